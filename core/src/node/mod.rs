@@ -182,6 +182,12 @@ impl Cluster {
         self.0.shared.reap_after
     }
 
+    /// The longest deadline that this node gives a request: [`NodeConfig::deadline_max`].
+    #[must_use]
+    pub fn deadline_max(&self) -> Duration {
+        self.0.shared.deadline_max
+    }
+
     /// The token that lets founding members in; none unless this node founded the cluster.
     #[must_use]
     pub fn join_token(&self) -> Option<String> {

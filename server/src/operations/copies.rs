@@ -25,9 +25,6 @@ const KEYS_AT_ONCE: usize = 8;
 const READS_MAX: usize = 5;
 /// Between two reads of a key, so that what was missing can arrive.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For so long all members must have been up before copies are removed: each has heard of the lower `n_val` then, and what it
-/// began before is over. That is twice the longest deadline of a request.
-const HEARD_AFTER: Duration = Duration::from_secs(120);
 /// How long it may take to go through one bucket.
 const BUCKET_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -35,6 +32,9 @@ const BUCKET_MAX: Duration = Duration::from_secs(24 * 3600);
 pub async fn run(cluster: Cluster, client: Client) {
     let (env, name) = (cluster.env().clone(), cluster.name().to_owned());
     let copier = Copier { env: env.clone(), services: Services::new(&cluster, client.clone()), client };
+    // Surplus replicas are removed only after all members have been up this long. By then every member has learned the
+    // lower `n_val`, and every request that it began earlier has passed its deadline.
+    let grace = cluster.deadline_max() * 2;
     // Since when all members are up, and these have too many copies.
     let mut surplus_since: Vec<(SurplusCopies, Instant)> = Vec::new();
     loop {
@@ -51,7 +51,7 @@ pub async fn run(cluster: Cluster, client: Client) {
             let known = surplus_since.iter().find(|(known, _)| *known == surplus);
             match known.map(|(_, since)| env.now().saturating_duration_since(*since)) {
                 None => surplus_since.push((surplus, env.now())),
-                Some(heard) if heard < HEARD_AFTER => {}
+                Some(heard) if heard < grace => {}
                 Some(_) if copier.is_for(&surplus.kind, surplus.bucket.as_ref(), &name) => {
                     copier.remove(&surplus).await;
                 }
