@@ -1,0 +1,1 @@
+//! Backup directories of a Rondel cluster: create, verify, restore.

@@ -1,0 +1,1 @@
+//! Parsers for the JSON, CSV and TSV files that Rondel imports.

@@ -1,0 +1,1 @@
+//! Configuration and assembly of a Rondel node.
