@@ -11,6 +11,7 @@ mod names;
 mod prefix;
 mod put;
 mod query;
+#[path = "../../../../client/import/src/record/mod.rs"]
 mod record;
 mod replace;
 #[cfg(test)]

@@ -6,11 +6,15 @@
 //! not see to that. For the same reason a file may be imported twice, and one that was interrupted goes on at the first record
 //! that is not done ([`Taken`]), though some behind it are.
 
+#[path = "../../../../../client/import/src/cells.rs"]
 mod cells;
+#[path = "../../../../../client/import/src/file.rs"]
 mod file;
 mod reading;
 mod report;
+#[path = "../../../../../client/import/src/rows.rs"]
 mod rows;
+#[path = "../../../../../client/import/src/table.rs"]
 mod table;
 mod taken;
 mod write;

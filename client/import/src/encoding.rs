@@ -1,0 +1,186 @@
+//! Text as people and their programs save it: with a byte-order mark, in UTF-16, or in a code page that somebody names.
+//!
+//! What comes out is UTF-8. Bytes that claim to be UTF-8 already are passed on as they are: whoever reads them knows best
+//! what to say of those that are not.
+
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use std::{
+    fs::File,
+    io::{self, Chain, Cursor, Read},
+    path::Path,
+};
+
+/// What is decoded at once.
+const CHUNK_BYTES: usize = 16 << 10;
+/// As many bytes as an encoding shows itself by.
+const SIGN_BYTES: usize = 4;
+
+/// A source whose first bytes have been looked at.
+pub(crate) type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
+
+/// The first bytes of a source, at least `min` if there are so many, and all of it.
+///
+/// # Errors
+/// The source can't be read.
+pub(crate) fn peek<R: Read>(mut source: R, min: usize, max: usize) -> io::Result<(Vec<u8>, Peeked<R>)> {
+    let (mut head, mut filled) = (vec![0; max], 0);
+    while filled < min {
+        match source.read(&mut head[filled..]) {
+            Ok(0) => break,
+            Ok(bytes) => filled += bytes,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    head.truncate(filled);
+    Ok((head.clone(), Cursor::new(head).chain(source)))
+}
+
+/// A text file as a whole: the configuration, a token.
+///
+/// # Errors
+/// It can't be read, or is no text.
+pub(crate) fn read(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    Utf8::new(File::open(path)?, None)?.read_to_end(&mut bytes)?;
+    let wrong = |_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as UTF-8");
+    String::from_utf8(bytes).map_err(wrong)
+}
+
+/// A text as UTF-8, without its byte-order mark.
+pub(crate) struct Utf8<R> {
+    source: Peeked<R>,
+    decoding: Option<Decoding>,
+}
+
+struct Decoding {
+    decoder: Decoder,
+    raw: Vec<u8>,
+    text: Vec<u8>,
+    /// What of both is still to be taken.
+    raw_left: std::ops::Range<usize>,
+    text_left: std::ops::Range<usize>,
+    ended: bool,
+}
+
+impl<R: Read> Utf8<R> {
+    /// Reads a text in the encoding that its byte-order mark or its first characters show, or else in the one that is
+    /// named, or else in UTF-8.
+    ///
+    /// # Errors
+    /// The source can't be read.
+    pub(crate) fn new(source: R, named: Option<&'static Encoding>) -> io::Result<Self> {
+        let (head, mut source) = peek(source, SIGN_BYTES, CHUNK_BYTES)?;
+        let (encoding, mark_bytes) = match (Encoding::for_bom(&head), &head[..]) {
+            (Some(marked), _) => marked,
+            (None, [1..=255, 0, 1..=255, 0, ..]) => (UTF_16LE, 0),
+            (None, [0, 1..=255, 0, 1..=255, ..]) => (UTF_16BE, 0),
+            (None, _) => (named.unwrap_or(UTF_8), 0),
+        };
+        source.get_mut().0.set_position(mark_bytes as u64);
+        let decoding = (encoding != UTF_8).then(|| Decoding {
+            decoder: encoding.new_decoder_without_bom_handling(),
+            raw: vec![0; CHUNK_BYTES],
+            text: vec![0; CHUNK_BYTES],
+            raw_left: 0..0,
+            text_left: 0..0,
+            ended: false,
+        });
+        Ok(Self { source, decoding })
+    }
+}
+
+impl<R: Read> Read for Utf8<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let Some(decoding) = &mut self.decoding else { return self.source.read(out) };
+        while decoding.text_left.is_empty() && !decoding.ended {
+            decoding.next(&mut self.source)?;
+        }
+        let bytes = out.len().min(decoding.text_left.len());
+        let from = decoding.text_left.start;
+        out[..bytes].copy_from_slice(&decoding.text[from..from + bytes]);
+        decoding.text_left.start += bytes;
+        Ok(bytes)
+    }
+}
+
+impl Decoding {
+    fn next(&mut self, source: &mut impl Read) -> io::Result<()> {
+        let mut is_last = false;
+        if self.raw_left.is_empty() {
+            self.raw_left = 0..source.read(&mut self.raw)?;
+            is_last = self.raw_left.is_empty();
+        }
+        let raw = &self.raw[self.raw_left.clone()];
+        let (result, read, written) =
+            self.decoder.decode_to_utf8_without_replacement(raw, &mut self.text, is_last);
+        self.raw_left.start += read;
+        self.text_left = 0..written;
+        self.ended = is_last && result == DecoderResult::InputEmpty;
+        match result {
+            DecoderResult::Malformed(..) => {
+                let name = self.decoder.encoding().name();
+                Err(io::Error::new(io::ErrorKind::InvalidData, format!("it has bytes that are not {name}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use encoding_rs::WINDOWS_1252;
+    use proptest::prelude::*;
+
+    /// A source that gives a few bytes at a time.
+    struct Trickle(Vec<u8>, usize);
+
+    impl Read for Trickle {
+        fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+            let bytes = self.0.len().min(self.1).min(out.len());
+            out[..bytes].copy_from_slice(&self.0[..bytes]);
+            self.0.drain(..bytes);
+            Ok(bytes)
+        }
+    }
+
+    fn text(bytes: Vec<u8>, at_once: usize, named: Option<&'static Encoding>) -> io::Result<String> {
+        let mut text = String::new();
+        Utf8::new(Trickle(bytes, at_once), named)?.read_to_string(&mut text)?;
+        Ok(text)
+    }
+
+    fn utf16(text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes_of).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn a_text_is_the_same_however_it_was_saved(body: String, at_once in 1usize..9) {
+            let with_mark = format!("\u{feff}{body}");
+            for bytes in [with_mark.clone().into_bytes(), utf16(&with_mark, u16::to_le_bytes), utf16(&with_mark, u16::to_be_bytes)] {
+                prop_assert_eq!(text(bytes, at_once, None).unwrap(), body.clone());
+            }
+        }
+    }
+
+    #[test]
+    fn utf16_shows_itself_without_a_mark_and_a_code_page_is_named() {
+        assert_eq!(text(utf16("{\"é\":1}", u16::to_le_bytes), 3, None).unwrap(), "{\"é\":1}");
+        assert_eq!(text(utf16("{\"é\":1}", u16::to_be_bytes), 3, None).unwrap(), "{\"é\":1}");
+        assert_eq!(text(b"12 \x80, zo\xeb".to_vec(), 3, Some(WINDOWS_1252)).unwrap(), "12 €, zoë");
+        assert_eq!(
+            text(b"\xef\xbb\xbfzo\xc3\xab".to_vec(), 3, Some(WINDOWS_1252)).unwrap(),
+            "zoë",
+            "the mark knows"
+        );
+    }
+
+    #[test]
+    fn half_a_character_is_told() {
+        let mut cut = utf16("\u{feff}ab", u16::to_le_bytes);
+        cut.pop();
+        assert!(text(cut, 3, None).unwrap_err().to_string().contains("not UTF-16LE"));
+    }
+}
