@@ -1,6 +1,3 @@
-//! Reads text files in any Unicode encoding.
+//! Reads text files in UTF-8 or UTF-16.
 
-#[path = "../../client/import/src/encoding.rs"]
-mod encoding;
-
-pub(crate) use encoding::{Utf8, peek, read};
+pub(crate) use rondel_import::read_text as read;

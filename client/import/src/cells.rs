@@ -1,32 +1,29 @@
-//! The rows of a table, cut into cells: as RFC 4180 has them, and as programs write them.
+//! Splits CSV and TSV text into rows and cells (RFC 4180).
 //!
-//! A quote that is meant as text, or a file that was cut off, makes a cell swallow the rows below it. So it is told where a
-//! quoted cell does not end, or does not end the way that such cells do.
+//! A literal quote or a truncated file makes a cell swallow the rows below it. The `csv` crate accepts such input
+//! silently; this splitter marks the row with a [`QuoteError`].
 
-use super::{
-    file::broken,
-    rows::{RECORD_BYTES_MAX, too_long},
-};
-use crate::failure::failure;
+use crate::{QuoteError, ReadError, ReadOptions};
 use std::io::BufRead;
 
-/// A row.
-pub(super) struct Cut {
+/// The cells of one row, before the header gives them a meaning.
+pub(crate) struct RawRow {
     /// Where it begins, from 1.
-    pub(super) line: u64,
+    pub(crate) line: u64,
     /// How many bytes of text it is.
-    pub(super) bytes: u64,
-    pub(super) cells: Vec<Vec<u8>>,
-    /// Why the cells may be others than they were meant to be.
-    pub(super) wrong: Option<String>,
+    pub(crate) bytes: u64,
+    pub(crate) cells: Vec<Vec<u8>>,
+    /// Set if the cell boundaries are unreliable.
+    pub(crate) quote_error: Option<QuoteError>,
 }
 
-/// Cuts a text.
-pub(super) struct Cells<R> {
+/// Reads a table row by row.
+pub(crate) struct Splitter<R> {
     text: R,
     delimiter: u8,
     /// Whether a cell may stand in quotes; else they are text like any other.
     has_quotes: bool,
+    row_bytes_max: u64,
     line: u64,
 }
 
@@ -42,34 +39,38 @@ enum At {
     Past,
 }
 
-const IF_TEXT: &str = "if quotes are text in this file, import it with --no-quotes";
-
-impl<R: BufRead> Cells<R> {
+impl<R: BufRead> Splitter<R> {
     /// The rows of a text whose first byte is in this line.
-    pub(super) fn new(text: R, (delimiter, has_quotes): (u8, bool), line: u64) -> Self {
-        Self { text, delimiter, has_quotes, line }
+    pub(crate) fn new(text: R, delimiter: u8, options: &ReadOptions, line: u64) -> Self {
+        Self {
+            text,
+            delimiter,
+            has_quotes: options.has_quotes,
+            row_bytes_max: options.record_bytes_max,
+            line,
+        }
     }
 
     /// The next row that is not blank.
     ///
     /// # Errors
     /// The text can't be read, or the row is longer than any that can be stored.
-    pub(super) fn next(&mut self) -> anyhow::Result<Option<Cut>> {
-        let mut row = Cut { line: self.line, bytes: 0, cells: Vec::new(), wrong: None };
+    pub(crate) fn next(&mut self) -> Result<Option<RawRow>, ReadError> {
+        let mut row = RawRow { line: self.line, bytes: 0, cells: Vec::new(), quote_error: None };
         let (mut cell, mut at, mut opened) = (Vec::new(), At::Begin, self.line);
         loop {
-            let byte = self.text.fill_buf().map_err(broken)?.first().copied();
+            let byte = self.text.fill_buf()?.first().copied();
             self.text.consume(usize::from(byte.is_some()));
             row.bytes += 1;
-            if row.bytes > RECORD_BYTES_MAX {
-                let error = too_long(row.line);
-                return Err(if at == At::Quoted { unclosed(&error, opened) } else { error });
+            if row.bytes > self.row_bytes_max {
+                let (line, bytes_max) = (row.line, self.row_bytes_max);
+                return Err(match at {
+                    At::Quoted => ReadError::TooLongInQuotes { line, bytes_max, quote_line: opened },
+                    _ => ReadError::TooLong { line, bytes_max },
+                });
             }
             if at == At::Quoted && byte.is_none() {
-                let why = format!(
-                    "the cell that begins with a quote in line {opened} has no end: see that the file is whole"
-                );
-                row.wrong.get_or_insert(format!("{why}; {IF_TEXT}"));
+                row.quote_error.get_or_insert(QuoteError::Unclosed { opened });
             }
             let ends = matches!(byte, None | Some(b'\n' | b'\r')) && (at != At::Quoted || byte.is_none());
             self.line += u64::from(byte == Some(b'\n'));
@@ -107,12 +108,8 @@ impl<R: BufRead> Cells<R> {
                         At::Begin | At::Plain => At::Plain,
                         At::Closed | At::Past if may_follow => At::Past,
                         At::Closed | At::Past => {
-                            let why = format!(
-                                "the cell that begins with a quote in line {opened} ends in line {}, and text \
-                                 follows it there; {IF_TEXT}",
-                                self.line
-                            );
-                            row.wrong.get_or_insert(why);
+                            row.quote_error
+                                .get_or_insert(QuoteError::TrailingText { opened, closed: self.line });
                             At::Plain
                         }
                     };
@@ -123,25 +120,18 @@ impl<R: BufRead> Cells<R> {
     }
 }
 
-/// Why a row is given up that has become too long inside of quotes.
-fn unclosed(too_long: &anyhow::Error, opened: u64) -> anyhow::Error {
-    failure(
-        format!("{too_long}, and the cell that begins with a quote in line {opened} has no end until there"),
-        format!("see that the file is whole, and its values no larger than servers take; {IF_TEXT}"),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
 
     fn cut(text: &str, has_quotes: bool) -> Vec<(u64, Vec<String>, Option<String>)> {
-        let mut cells = Cells::new(text.as_bytes(), (b',', has_quotes), 1);
+        let options = ReadOptions { has_quotes, ..ReadOptions::default() };
+        let mut cells = Splitter::new(text.as_bytes(), b',', &options, 1);
         let mut rows = Vec::new();
         while let Some(row) = cells.next().unwrap() {
             let text = row.cells.into_iter().map(|cell| String::from_utf8(cell).unwrap());
-            rows.push((row.line, text.collect(), row.wrong));
+            rows.push((row.line, text.collect(), row.quote_error.map(|error| error.to_string())));
         }
         rows
     }

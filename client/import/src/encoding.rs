@@ -1,7 +1,7 @@
-//! Text as people and their programs save it: with a byte-order mark, in UTF-16, or in a code page that somebody names.
+//! Transcodes text to UTF-8: from UTF-16, which is detected, or from a code page that the caller names.
 //!
-//! What comes out is UTF-8. Bytes that claim to be UTF-8 already are passed on as they are: whoever reads them knows best
-//! what to say of those that are not.
+//! A byte-order mark is removed. UTF-8 input passes through unvalidated, so that the parsers can report an invalid byte
+//! with its line and continue with the next record.
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use std::{
@@ -36,11 +36,11 @@ pub(crate) fn peek<R: Read>(mut source: R, min: usize, max: usize) -> io::Result
     Ok((head.clone(), Cursor::new(head).chain(source)))
 }
 
-/// A text file as a whole: the configuration, a token.
+/// Returns the content of a small UTF-8 or UTF-16 file, such as a configuration file, without its byte-order mark.
 ///
 /// # Errors
-/// It can't be read, or is no text.
-pub(crate) fn read(path: &Path) -> io::Result<String> {
+/// The file cannot be read. The kind is [`io::ErrorKind::InvalidData`] if it is in another encoding.
+pub fn read_text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     Utf8::new(File::open(path)?, None)?.read_to_end(&mut bytes)?;
     let wrong = |_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as UTF-8");

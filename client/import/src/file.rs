@@ -1,12 +1,15 @@
-//! The file to import as text: unpacked if it is packed, and refused at once if it is nothing that could be text.
+//! Turns a file into a stream of UTF-8: decompresses gzip and zstd, and rejects known binary formats by their signatures.
 
 use crate::{
-    failure::failure,
-    text::{Utf8, peek},
+    ReadError,
+    encoding::{Utf8, peek},
 };
 use encoding_rs::Encoding;
 use flate2::read::MultiGzDecoder;
-use std::io::{self, BufReader, Read};
+use std::{
+    fmt,
+    io::{self, BufRead, BufReader, Read},
+};
 
 /// How much is read at once. Progress counts it as done, so it is little.
 const READ_BYTES: usize = 32 << 10;
@@ -15,66 +18,100 @@ const HEAD_BYTES: usize = 512;
 /// What most kinds of files show themselves by.
 const SIGN_BYTES: usize = 6;
 
-/// A file's text.
-pub(super) type Text = BufReader<Box<dyn Read>>;
+/// A file format that is recognised by its signature and cannot be imported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ForeignFormat {
+    /// A zip archive, which includes `.xlsx` workbooks.
+    Zip,
+    /// An `.xls` workbook.
+    Xls,
+    /// A bzip2 stream.
+    Bzip2,
+    /// An xz stream.
+    Xz,
+    /// A 7-Zip archive.
+    SevenZip,
+    /// A tar archive.
+    Tar,
+    /// A gzip or zstd stream inside another one.
+    CompressedTwice,
+    /// An Apache Parquet file.
+    Parquet,
+    /// An Apache Avro container.
+    Avro,
+    /// An SQLite database.
+    Sqlite,
+    /// A PDF document.
+    Pdf,
+    /// Text in UTF-32.
+    Utf32,
+}
 
-/// The text in a file. It is unpacked as it is read, so that it takes no more memory than a plain one.
-///
-/// # Errors
-/// It can't be read, or is of another kind.
-pub(super) fn text(file: impl Read + 'static, named: Option<&'static Encoding>) -> anyhow::Result<Text> {
+impl ForeignFormat {
+    fn detect(head: &[u8]) -> Option<Self> {
+        let signatures: [(&[u8], Self); 13] = [
+            (b"PK\x03\x04", Self::Zip),
+            (b"\xD0\xCF\x11\xE0", Self::Xls),
+            (b"BZh", Self::Bzip2),
+            (b"\xFD7zXZ", Self::Xz),
+            (b"7z\xBC\xAF", Self::SevenZip),
+            (b"\x1F\x8B", Self::CompressedTwice),
+            (b"\x28\xB5\x2F\xFD", Self::CompressedTwice),
+            (b"PAR1", Self::Parquet),
+            (b"Obj\x01", Self::Avro),
+            (b"SQLite", Self::Sqlite),
+            (b"%PDF", Self::Pdf),
+            (b"\xFF\xFE\0\0", Self::Utf32),
+            (b"\0\0\xFE\xFF", Self::Utf32),
+        ];
+        let known = signatures.iter().find(|(signature, _)| head.starts_with(signature));
+        let is_tar = head.get(257..262).is_some_and(|signature| signature == b"ustar");
+        known.map(|(_, format)| *format).or(is_tar.then_some(Self::Tar))
+    }
+}
+
+/// Completes the sentence "this is …".
+impl fmt::Display for ForeignFormat {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Zip => "an Excel workbook or a zip archive",
+            Self::Xls => "an old Excel workbook",
+            Self::Bzip2 => "a bzip2 file",
+            Self::Xz => "an xz file",
+            Self::SevenZip => "a 7-Zip archive",
+            Self::Tar => "a tar archive",
+            Self::CompressedTwice => "a file that was packed twice",
+            Self::Parquet => "a Parquet file",
+            Self::Avro => "an Avro file",
+            Self::Sqlite => "an SQLite database",
+            Self::Pdf => "a PDF document",
+            Self::Utf32 => "in UTF-32",
+        })
+    }
+}
+
+/// Returns the text of a file. It is decompressed as it is read, so it takes no more memory than a plain file.
+pub(crate) fn text<'a>(
+    file: impl Read + 'a,
+    named: Option<&'static Encoding>,
+) -> Result<impl BufRead, ReadError> {
+    let decompressed = decompress(file).and_then(|content| peek(content, SIGN_BYTES, HEAD_BYTES));
+    let (head, content) = decompressed.map_err(ReadError::Open)?;
+    if let Some(format) = ForeignFormat::detect(&head) {
+        return Err(ReadError::NotText(format));
+    }
+    Ok(BufReader::with_capacity(READ_BYTES, Utf8::new(content, named).map_err(ReadError::Open)?))
+}
+
+fn decompress<'a>(file: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let (head, file) = peek(file, SIGN_BYTES, HEAD_BYTES)?;
-    let unpacked: Box<dyn Read> = match head[..] {
+    Ok(match head[..] {
         [0x1F, 0x8B, ..] => Box::new(MultiGzDecoder::new(file)),
-        // A frame, or one to skip, as parallel compressors begin with.
+        // A zstd frame, or the skippable frame with which parallel compressors begin.
         [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..] => {
             Box::new(zstd::Decoder::new(file)?)
         }
         _ => Box::new(file),
-    };
-    let (head, unpacked) = peek(unpacked, SIGN_BYTES, HEAD_BYTES)?;
-    if let Some((is, advice)) = foreign(&head) {
-        return Err(failure(format!("this is {is}, not text"), advice));
-    }
-    let text: Box<dyn Read> = Box::new(Utf8::new(unpacked, named)?);
-    Ok(BufReader::with_capacity(READ_BYTES, text))
-}
-
-/// What a file is that can't be imported, and what to do with it.
-fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
-    const SHEET: &str = "open it in the spreadsheet, and save the sheet as CSV (UTF-8)";
-    const UNPACK: &str = "unpack it first; gzip and zstd are unpacked on the way";
-    const EXPORT: &str = "export its rows as JSON Lines or CSV";
-    const UTF_8: &str = "save it as UTF-8";
-    let kinds: [(&[u8], &str, &str); 13] = [
-        (
-            b"PK\x03\x04",
-            "an Excel workbook or a zip archive",
-            "save the sheet as CSV (UTF-8), or unzip the file",
-        ),
-        (b"\xD0\xCF\x11\xE0", "an old Excel workbook", SHEET),
-        (b"BZh", "a bzip2 file", UNPACK),
-        (b"\xFD7zXZ", "an xz file", UNPACK),
-        (b"7z\xBC\xAF", "a 7-Zip archive", UNPACK),
-        (b"\x1F\x8B", "a file that was packed twice", UNPACK),
-        (b"\x28\xB5\x2F\xFD", "a file that was packed twice", UNPACK),
-        (b"PAR1", "a Parquet file", EXPORT),
-        (b"Obj\x01", "an Avro file", EXPORT),
-        (b"SQLite", "an SQLite database", EXPORT),
-        (b"%PDF", "a PDF document", EXPORT),
-        (b"\xFF\xFE\0\0", "in UTF-32", UTF_8),
-        (b"\0\0\xFE\xFF", "in UTF-32", UTF_8),
-    ];
-    let known = kinds.iter().find(|(sign, ..)| head.starts_with(sign)).map(|(_, is, advice)| (*is, *advice));
-    known.or_else(|| head.get(257..262).filter(|sign| *sign == b"ustar").map(|_| ("a tar archive", UNPACK)))
-}
-
-/// Why reading broke off, in words for whoever has the file.
-pub(super) fn broken(error: io::Error) -> anyhow::Error {
-    let advice = match error.kind() {
-        io::ErrorKind::UnexpectedEof => "the packed file is not whole: copy or pack it again",
-        io::ErrorKind::InvalidData => "save the file as UTF-8, or name its encoding with --encoding",
-        _ => "see that the file is whole and can be read",
-    };
-    failure(error, advice)
+    })
 }

@@ -1,1 +1,37 @@
 //! Parsers for the JSON, CSV and TSV files that Rondel imports.
+//!
+//! [`read`] streams the records of a file to a callback, and holds one record in memory at a time. It detects the
+//! compression, the encoding and the format from the content. An invalid record is passed on as a [`RecordError`] and
+//! reading continues; only a [`ReadError`] ends it.
+//!
+//! ```
+//! use rondel_import::{ReadOptions, read};
+//! use std::ops::ControlFlow;
+//!
+//! let mut keys = Vec::new();
+//! read(&b"key;value\nberlin;3.9\nparis;2.1\n"[..], &ReadOptions::default(), |row| {
+//!     keys.extend(row.item.map(|item| item.key));
+//!     ControlFlow::Continue(())
+//! })?;
+//! assert_eq!(keys, ["berlin", "paris"]);
+//! # Ok::<(), rondel_import::ReadError>(())
+//! ```
+
+#![forbid(unsafe_code)]
+
+mod cells;
+mod encoding;
+mod error;
+mod file;
+mod record;
+mod rows;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use encoding::read_text;
+pub use encoding_rs::Encoding;
+pub use error::{FieldNames, QuoteError, ReadError, RecordError};
+pub use file::ForeignFormat;
+pub use record::{Item, Pairs, Record, Text, text_or_base64};
+pub use rows::{ReadOptions, Row, read};

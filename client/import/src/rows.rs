@@ -1,13 +1,9 @@
-//! The records of a text, one after the other: JSON Lines, one JSON array, JSON texts over several lines, or a table.
+//! Detects the format of a text and streams its records: JSON Lines, a JSON array, concatenated JSON values, or a table.
 //!
-//! The text is never held as a whole. What is wrong with one record is told with it, and the next ones are read; only if
-//! no end of it can be found does reading stop.
+//! The text is never held in memory as a whole. An invalid record is delivered with its error, and reading continues
+//! unless the end of that record cannot be found.
 
-use super::{file::broken, table};
-use crate::{
-    commands::kv::record::{Item, Record, RecordError, json_error},
-    failure::failure,
-};
+use crate::{Encoding, Item, ReadError, Record, RecordError, file, table};
 use serde::{
     Deserializer as _,
     de::{Error as _, SeqAccess, Visitor},
@@ -21,41 +17,70 @@ use std::{
     rc::Rc,
 };
 
-/// The largest record: no server takes a larger object. Tests get there sooner.
-pub(super) const RECORD_KIB_MAX: u32 = if cfg!(test) { 4 << 10 } else { 128 << 10 };
-pub(super) const RECORD_BYTES_MAX: u64 = (RECORD_KIB_MAX as u64) << 10;
 /// How far the first line is looked at to tell what the text is.
 const FIRST_LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// A record, or what is wrong with it.
-pub(super) struct Row {
-    /// Where it begins, from 1.
-    pub(super) line: u64,
-    /// How many bytes of text it is, about.
-    pub(super) bytes: u64,
-    /// What it says.
-    pub(super) item: Result<Item, RecordError>,
+/// The properties of a file that [`read`] cannot detect.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ReadOptions {
+    /// The encoding of a file that has no byte-order mark and is not UTF-16. The default is UTF-8.
+    pub encoding: Option<&'static Encoding>,
+    /// The column or JSON field that holds the key; the whole row or object then becomes a JSON value. Case is ignored
+    /// if no name matches exactly. By default, rows and objects must have the fields of a [`Record`].
+    pub key_column: Option<String>,
+    /// Whether a table's cells may be quoted, which is the default. Otherwise quotes are literal, as in database dumps.
+    pub has_quotes: bool,
+    /// The size limit of one record's text, which bounds memory use. The default is [`Self::RECORD_BYTES_MAX`].
+    pub record_bytes_max: u64,
 }
 
-/// Takes records, until it breaks.
-pub(super) trait Take: FnMut(Row) -> ControlFlow<()> {}
+impl ReadOptions {
+    /// The default size limit of a record: 128 MiB. No server accepts a larger object.
+    pub const RECORD_BYTES_MAX: u64 = 128 << 20;
+}
+
+impl Default for ReadOptions {
+    fn default() -> Self {
+        Self { encoding: None, key_column: None, has_quotes: true, record_bytes_max: Self::RECORD_BYTES_MAX }
+    }
+}
+
+/// One record of a file, with its position.
+#[derive(Debug)]
+pub struct Row {
+    /// The line in which the record begins, from 1.
+    pub line: u64,
+    /// The approximate size of the record's text, after decompression.
+    pub bytes: u64,
+    /// The object that the record describes, or the reason why the record is invalid.
+    pub item: Result<Item, RecordError>,
+}
+
+/// Passes each record of `file` to `take`, in order, until the file ends or `take` breaks. Blocks while reading.
+///
+/// # Errors
+/// A [`ReadError`] if the rest of the file cannot be read. An invalid record is not an error: see [`Row::item`].
+pub fn read(
+    file: impl Read,
+    options: &ReadOptions,
+    mut take: impl FnMut(Row) -> ControlFlow<()>,
+) -> Result<(), ReadError> {
+    records(file::text(file, options.encoding)?, options, &mut take)
+}
+
+/// The consumer of records. It stops the reading by returning a break.
+pub(crate) trait Take: FnMut(Row) -> ControlFlow<()> {}
 
 impl<F: FnMut(Row) -> ControlFlow<()>> Take for F {}
 
-/// Reads all records. With `key_column` every object, or row, is one, and this field of it is its key. Without quotes,
-/// those of a table are text.
-///
-/// # Errors
-/// Why nothing more can be read.
-pub(super) fn read(
-    mut text: impl BufRead,
-    (key_column, has_quotes): (Option<&str>, bool),
-    take: &mut impl Take,
-) -> anyhow::Result<()> {
+/// Chooses the parser by the first line that is not blank.
+fn records(mut text: impl BufRead, options: &ReadOptions, take: &mut impl Take) -> Result<(), ReadError> {
+    let key_column = options.key_column.as_deref();
     let mut head = Vec::new();
     while head.trim_ascii().is_empty() {
         let room = FIRST_LINE_BYTES_MAX - head.len() as u64;
-        if (&mut text).take(room).read_until(b'\n', &mut head).map_err(broken)? == 0 {
+        if (&mut text).take(room).read_until(b'\n', &mut head)? == 0 {
             break;
         }
     }
@@ -63,22 +88,23 @@ pub(super) fn read(
     let ends = head.ends_with(b"\n");
     let text = Cursor::new(head).chain(text);
     match first.first() {
-        Some(b'[') => values(text, key_column, take, true),
+        Some(b'[') => values(text, options, take, true),
         Some(b'{') if ends && matches!(Record::parse(&first, key_column), Err(RecordError::Incomplete)) => {
-            values(text, key_column, take, false)
+            values(text, options, take, false)
         }
-        Some(b'{') | None => lines(text, key_column, take),
-        Some(_) => table::read(text, &first, (key_column, has_quotes), take),
+        Some(b'{') | None => lines(text, options, take),
+        Some(_) => table::read(text, &first, options, take),
     }
 }
 
-fn lines(mut text: impl BufRead, key_column: Option<&str>, take: &mut impl Take) -> anyhow::Result<()> {
+fn lines(mut text: impl BufRead, options: &ReadOptions, take: &mut impl Take) -> Result<(), ReadError> {
+    let (key_column, bytes_max) = (options.key_column.as_deref(), options.record_bytes_max);
     let mut line = Vec::new();
     for number in 1.. {
         line.clear();
-        let bytes = (&mut text).take(RECORD_BYTES_MAX).read_until(b'\n', &mut line).map_err(broken)? as u64;
-        if bytes == RECORD_BYTES_MAX {
-            return Err(too_long(number));
+        let bytes = (&mut text).take(bytes_max).read_until(b'\n', &mut line)? as u64;
+        if bytes == bytes_max {
+            return Err(ReadError::TooLong { line: number, bytes_max });
         }
         let json = line.trim_ascii();
         if bytes == 0 {
@@ -96,11 +122,12 @@ fn lines(mut text: impl BufRead, key_column: Option<&str>, take: &mut impl Take)
 /// JSON texts that may be longer than a line: the elements of an array, or one after the other.
 fn values(
     text: impl Read,
-    key_column: Option<&str>,
+    options: &ReadOptions,
     take: &mut impl Take,
     is_array: bool,
-) -> anyhow::Result<()> {
-    let (text, place) = Watched::new(text);
+) -> Result<(), ReadError> {
+    let key_column = options.key_column.as_deref();
+    let (text, place) = Watched::new(text, options.record_bytes_max);
     let enough = Cell::new(false);
     let mut taken = |json: Box<RawValue>| {
         let (line, bytes) = place.next();
@@ -124,16 +151,15 @@ fn values(
     read.map_err(|error| {
         let (line, _) = place.next();
         if error.is_io() {
-            return broken(error.into());
+            return ReadError::Io(error.into());
         }
-        let why = match json_error(error) {
-            RecordError::Incomplete => "the file ends in the middle of a record".to_owned(),
+        match RecordError::from_json(error) {
+            RecordError::Incomplete => ReadError::TruncatedJson { line },
             RecordError::Json(error) if error.to_string().contains("unicode") => {
-                RecordError::NotUtf8.to_string()
+                ReadError::InvalidJson { line, cause: RecordError::NotUtf8 }
             }
-            other => other.to_string(),
-        };
-        failure(format!("line {line}: {why}"), "correct the file; nothing after this place was read")
+            cause => ReadError::InvalidJson { line, cause },
+        }
     })
 }
 
@@ -157,23 +183,16 @@ impl<'de, F: FnMut(Box<RawValue>) -> bool> Visitor<'de> for Elements<'_, F> {
     }
 }
 
-/// Why a record is given up that has no end, and would fill the memory.
-pub(super) fn too_long(line: u64) -> anyhow::Error {
-    failure(
-        format!("the record in line {line} is longer than {} MiB", RECORD_BYTES_MAX >> 20),
-        "see that the file is what it should be, and split the value: no server takes so large a one",
-    )
-}
-
 /// A source that knows where the record begins that is being read from it, and ends if that becomes too long.
-pub(super) struct Watched<R> {
+struct Watched<R> {
     source: R,
     place: SourcePlace,
+    record_bytes_max: u64,
 }
 
 /// Where a [`Watched`] source stands.
 #[derive(Clone, Default)]
-pub(super) struct SourcePlace(Rc<Counts>);
+struct SourcePlace(Rc<Counts>);
 
 #[derive(Default)]
 struct Counts {
@@ -184,15 +203,15 @@ struct Counts {
 }
 
 impl<R: Read> Watched<R> {
-    pub(super) fn new(source: R) -> (Self, SourcePlace) {
+    fn new(source: R, record_bytes_max: u64) -> (Self, SourcePlace) {
         let place = SourcePlace::default();
-        (Self { source, place: place.clone() }, place)
+        (Self { source, place: place.clone(), record_bytes_max }, place)
     }
 }
 
 impl SourcePlace {
     /// The line in which the record began that has just been read, and its bytes; the next one begins.
-    pub(super) fn next(&self) -> (u64, u64) {
+    fn next(&self) -> (u64, u64) {
         (self.0.began.take().unwrap_or(self.0.lines.get() + 1), self.0.bytes.take())
     }
 }
@@ -210,9 +229,9 @@ impl<R: Read> Read for Watched<R> {
             }
         }
         counts.bytes.set(counts.bytes.get() + bytes as u64);
-        if counts.bytes.get() > RECORD_BYTES_MAX {
+        if counts.bytes.get() > self.record_bytes_max {
             let line = counts.began.get().unwrap_or(counts.lines.get() + 1);
-            return Err(io::Error::other(format!("{}", too_long(line))));
+            return Err(io::Error::other(ReadError::TooLong { line, bytes_max: self.record_bytes_max }));
         }
         Ok(bytes)
     }

@@ -1,37 +1,33 @@
-//! Tables: CSV as spreadsheets of every language save it, and TSV, with a header.
+//! Reads CSV and TSV tables that have a header. The delimiter is detected, since spreadsheets choose it by locale.
 //!
-//! Either the columns are the fields of a record (`key`, `value` …), or the command line names the one that holds the
-//! keys: then each row is stored as a JSON object. Cells stay the text that they are: `007` is no number.
+//! Either the columns are the fields of a record (`key`, `value` …), or the caller names the key column and each row
+//! becomes a JSON object. Cells stay strings, so `007` keeps its zeroes.
 
-use super::{
-    cells::{Cells, Cut},
-    file::broken,
-    rows::{Row, Take},
-};
 use crate::{
-    commands::kv::record::{Item, RecordError, list},
-    failure::failure,
+    FieldNames, Item, ReadError, ReadOptions, RecordError, Row,
+    cells::{RawRow, Splitter},
+    rows::Take,
 };
 use bytes::Bytes;
 use rondel_proto::riak::messages::RpbContent;
 use serde_json::{Map, Value};
-use std::io::BufRead;
+use std::io::{self, BufRead};
 
 /// What may stand between two cells; of equally frequent ones the first.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The fields of a record that a column can be.
 const FIELDS: [&str; 6] = ["key", "value", "bucket", "content_type", "charset", "content_encoding"];
 
-/// Reads all rows below the header; `first` is the first line that is not blank. Without quotes, these are text.
+/// Reads all rows below the header; `first` is the first line that is not blank.
 ///
 /// # Errors
 /// The header is none, or the text can't be read.
-pub(super) fn read(
+pub(crate) fn read(
     mut text: impl BufRead,
     first: &[u8],
-    (key_column, has_quotes): (Option<&str>, bool),
+    options: &ReadOptions,
     take: &mut impl Take,
-) -> anyhow::Result<()> {
+) -> Result<(), ReadError> {
     let first = first.split(|byte| *byte == b'\r').next().unwrap_or(first);
     let mut lines_before = 0;
     let delimiter = match first {
@@ -40,22 +36,22 @@ pub(super) fn read(
             lines_before = skip_line(&mut text)?;
             *delimiter
         }
-        _ => delimiter(first, has_quotes),
+        _ => delimiter(first, options.has_quotes),
     };
-    let mut rows = Cells::new(text, (delimiter, has_quotes), lines_before + 1);
+    let mut rows = Splitter::new(text, delimiter, options, lines_before + 1);
     let mut columns = None;
-    while let Some(Cut { line, bytes, cells, wrong }) = rows.next()? {
-        if wrong.is_none() && cells.iter().all(|cell| cell.trim_ascii().is_empty()) {
+    while let Some(RawRow { line, bytes, cells, quote_error }) = rows.next()? {
+        if quote_error.is_none() && cells.iter().all(|cell| cell.trim_ascii().is_empty()) {
             continue;
         }
         let Some(columns) = &columns else {
-            if let Some(why) = wrong {
-                return Err(failure(format!("line {line}: {why}"), "correct the header"));
+            if let Some(error) = quote_error {
+                return Err(ReadError::InvalidHeader { line, cause: RecordError::Quote(error) });
             }
-            columns = Some(Columns::new(&cells, line, key_column)?);
+            columns = Some(Columns::new(&cells, line, options.key_column.as_deref())?);
             continue;
         };
-        let item = wrong.map_or_else(|| columns.item(&cells), |why| Err(RecordError::Row(why)));
+        let item = quote_error.map_or_else(|| columns.item(&cells), |error| Err(RecordError::Quote(error)));
         if take(Row { line, bytes, item }).is_break() {
             break;
         }
@@ -63,12 +59,12 @@ pub(super) fn read(
     Ok(())
 }
 
-fn skip_line(text: &mut impl BufRead) -> anyhow::Result<u64> {
+fn skip_line(text: &mut impl BufRead) -> io::Result<u64> {
     let mut lines = 0;
     let mut line = Vec::new();
     while line.trim_ascii().is_empty() {
         line.clear();
-        text.read_until(b'\n', &mut line).map_err(broken)?;
+        text.read_until(b'\n', &mut line)?;
         lines += 1;
     }
     Ok(lines)
@@ -95,48 +91,34 @@ struct Columns {
 }
 
 impl Columns {
-    fn new(header: &[Vec<u8>], line: u64, key_column: Option<&str>) -> anyhow::Result<Self> {
+    fn new(header: &[Vec<u8>], line: u64, key_column: Option<&str>) -> Result<Self, ReadError> {
         let name = |cell: &Vec<u8>| std::str::from_utf8(cell).map(|name| name.trim().to_owned());
         let names = header.iter().map(name).collect::<Result<Vec<_>, _>>();
-        let names = names.map_err(|_| failure(format!("line {line}: {}", RecordError::NotUtf8), ENCODING))?;
+        let names = names.map_err(|_| ReadError::InvalidHeader { line, cause: RecordError::NotUtf8 })?;
         let twice =
             names.iter().enumerate().find(|(at, name)| !name.is_empty() && names[..*at].contains(name));
         if let Some((_, name)) = twice {
-            return Err(failure(
-                format!("line {line}: two columns are called `{name}`"),
-                "give each column a name of its own",
-            ));
+            return Err(ReadError::DuplicateColumn { line, name: name.clone() });
         }
         let Some(wanted) = key_column else { return Self::of_fields(names, line) };
         let find = |is: &dyn Fn(&String) -> bool| names.iter().position(is);
         let key = find(&|name| name == wanted).or_else(|| find(&|name| name.eq_ignore_ascii_case(wanted)));
         match key {
             Some(_) => Ok(Self { names, key }),
-            None => Err(failure(
-                format!("line {line}: there is no column `{wanted}`"),
-                format!(
-                    "--key-column takes one of {}; if this line is a title, delete what stands above the header",
-                    list(&names)
-                ),
-            )),
+            None => {
+                Err(ReadError::NoKeyColumn { line, wanted: wanted.to_owned(), columns: FieldNames(names) })
+            }
         }
     }
 
-    fn of_fields(names: Vec<String>, line: u64) -> anyhow::Result<Self> {
+    fn of_fields(names: Vec<String>, line: u64) -> Result<Self, ReadError> {
         let fields: Vec<_> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let known = |name: &String| name.is_empty() || FIELDS.contains(&&**name);
         if fields.iter().all(known) && FIELDS[..2].iter().all(|field| fields.iter().any(|name| name == field))
         {
             return Ok(Self { names: fields, key: None });
         }
-        Err(failure(
-            format!(
-                "line {line} is neither JSON nor the header of a table with the columns `key` and `value`: it has {}",
-                list(&names)
-            ),
-            "if this is the header, name the column of the keys with --key-column: each row is then stored as a JSON \
-             object; if there is none, add it",
-        ))
+        Err(ReadError::UnknownFormat { line, columns: FieldNames(names) })
     }
 
     fn item(&self, row: &[Vec<u8>]) -> Result<Item, RecordError> {
@@ -147,11 +129,7 @@ impl Columns {
             .enumerate()
             .find(|(at, cell)| !cell.trim().is_empty() && self.names.get(*at).is_none_or(String::is_empty));
         if let Some((at, _)) = nameless {
-            let text = format!(
-                "its cell {} has no column in the header: is a cell not quoted that should be?",
-                at + 1
-            );
-            return Err(RecordError::Row(text));
+            return Err(RecordError::ExtraCell { column: at + 1 });
         }
         // Cells at the end that are empty may be left out.
         let cell = |at: usize| cells.get(at).copied().unwrap_or_default();
@@ -180,5 +158,3 @@ impl Columns {
         Item::new(filled("bucket").map(name_of), filled("key").map(name_of).unwrap_or_default(), content)
     }
 }
-
-const ENCODING: &str = "save the file as UTF-8, or name its encoding with --encoding";

@@ -3,11 +3,11 @@
 use super::{
     Address, Connection, context_from, gave_up,
     names::{ObjectNames, ToldNames},
-    record::Text,
 };
 use crate::output::{Output, Report, visible};
 use clap::Args;
 use indicatif::HumanBytes;
+use rondel_import::Text;
 use rondel_proto::riak::{
     Code, QuorumArg,
     messages::{RpbContent, RpbDelReq, RpbGetReq, RpbGetResp},

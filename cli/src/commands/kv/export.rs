@@ -10,7 +10,6 @@ use super::{
     keys::KeyWriter,
     kind_of,
     names::BucketArgs,
-    record::Record,
     walk::{BucketWalk, Walked},
 };
 use crate::{
@@ -24,6 +23,7 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::HumanCount;
 use rondel_client::Client;
+use rondel_import::Record;
 use rondel_proto::riak::{
     QuorumArg,
     messages::{

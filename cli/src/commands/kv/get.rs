@@ -4,7 +4,6 @@
 use super::{
     Address, Connection, gave_up,
     names::{ObjectNames, ToldNames},
-    record::{Pairs, Text, text_or_base64},
 };
 use crate::{
     failure::{Kind, failure, failure_of},
@@ -12,6 +11,7 @@ use crate::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use clap::Args;
+use rondel_import::{Pairs, Text, text_or_base64};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbGetReq, RpbGetResp},

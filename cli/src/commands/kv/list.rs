@@ -7,7 +7,6 @@ use super::{
     Connection, LISTING_MS, bucket_type, gave_up, kind_of,
     names::{PrefixArgs, name},
     prefix, query,
-    record::text_or_base64,
     walk::{BucketWalk, Walked},
 };
 use crate::{
@@ -17,6 +16,7 @@ use crate::{
 use bytes::Bytes;
 use clap::Args;
 use rondel_client::{Error, Persistence};
+use rondel_import::text_or_base64;
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbIndexReq, RpbListBucketsReq, RpbListKeysReq};
 use serde::Serialize;
 use std::{

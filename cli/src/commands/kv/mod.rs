@@ -11,8 +11,6 @@ mod names;
 mod prefix;
 mod put;
 mod query;
-#[path = "../../../../client/import/src/record/mod.rs"]
-mod record;
 mod replace;
 #[cfg(test)]
 mod test_server;

@@ -1,7 +1,6 @@
 //! Names on the command line: whatever bytes a shell passes on, or any others in Base64. So each name that is listed can be
 //! read and deleted.
 
-use super::record::text_or_base64;
 use crate::{
     failure::Advise,
     output::{shell_word, visible},
@@ -10,6 +9,7 @@ use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use clap::Args;
+use rondel_import::text_or_base64;
 use serde::Serialize;
 use std::{
     ffi::{OsStr, OsString},

@@ -1,11 +1,12 @@
 //! `rondel kv query`: the keys of the objects that stand under some terms of an index, in the order of the terms.
 
-use super::{Connection, bucket_type, gave_up, names::BucketArgs, record::text_or_base64};
+use super::{Connection, bucket_type, gave_up, names::BucketArgs};
 use crate::output::{Output, Report, visible};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use rondel_client::{Client, Error, Persistence};
+use rondel_import::text_or_base64;
 use rondel_proto::riak::messages::{IndexQueryType, RpbIndexReq, RpbIndexResp, RpbPair};
 use serde::Serialize;
 use std::{

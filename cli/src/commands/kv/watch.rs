@@ -5,7 +5,6 @@ use super::{
     Connection, gave_up,
     names::{ObjectNames, PrefixArgs, ToldNames, name},
     prefix, query,
-    record::{Text, text_or_base64},
 };
 use crate::{
     failure::{Kind, kind},
@@ -17,6 +16,7 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::HumanCount;
 use rondel_client::Client;
+use rondel_import::{Text, text_or_base64};
 use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbGetResp, RpbIndexReq};
 use serde::Serialize;
 use std::{

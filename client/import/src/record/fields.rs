@@ -1,4 +1,4 @@
-//! Fields of a record that may hold any bytes, and still read as plain JSON where they are text.
+//! JSON forms of byte strings: plain strings where the bytes are UTF-8, and Base64 otherwise.
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
@@ -11,17 +11,18 @@ use serde::{
 use serde_json::value::RawValue;
 use std::{collections::BTreeSet, fmt};
 
-/// The bytes as text if they are text, or else in Base64.
-pub(in super::super) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+/// Returns `(Some(text), None)` for UTF-8 and `(None, Some(base64))` otherwise, for field pairs such as `key` and
+/// `key_base64`.
+pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Some(text.to_owned()), None),
         Err(_) => (None, Some(BASE64.encode(bytes))),
     }
 }
 
-/// Some bytes: a string, or `{"base64": "…"}` if they are no text. A number is read as it is written.
+/// A byte string in JSON: a string, or `{"base64": "…"}` if it is not UTF-8. A number is read as its literal text.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Text(pub(in super::super) Bytes);
+pub struct Text(pub Bytes);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,13 +56,13 @@ impl<'de> Deserialize<'de> for Text {
     }
 }
 
-/// Names with values, in their order: an object, or a list of pairs if a name is there twice or is no text.
+/// Ordered name-value pairs in JSON: an object, or a list of pairs if a name repeats or is not UTF-8.
 #[derive(Debug, Default)]
-pub(in super::super) struct Pairs(pub(in super::super) Vec<RpbPair>);
+pub struct Pairs(pub Vec<RpbPair>);
 
 impl Pairs {
-    /// Whether there are none.
-    pub(in super::super) fn is_empty(&self) -> bool {
+    /// Whether the list has no pairs.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 

@@ -1,6 +1,7 @@
-//! JSON texts that are kept as they were written: numbers above all, of which a parser would make something else.
+//! Handles JSON as text, so that numbers keep their exact digits instead of passing through a float.
 
-use super::{Item, RecordError, fields::Text, json_error, list};
+use super::{Item, fields::Text};
+use crate::{FieldNames, RecordError};
 use bytes::Bytes;
 use rondel_proto::riak::messages::RpbContent;
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 ///
 /// # Errors
 /// A string is none, such as half of a surrogate pair.
-pub(in super::super) fn compact(json: &str) -> serde_json::Result<String> {
+pub(super) fn compact(json: &str) -> serde_json::Result<String> {
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
     while let Some(at) = rest.find(|next: char| next == '"' || next.is_ascii_whitespace()) {
@@ -49,12 +50,12 @@ pub(super) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 
 /// The record that a JSON object is if one of its fields is the key.
 pub(super) fn row(text: &str, key_field: &str) -> Result<Item, RecordError> {
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(json_error)?;
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(RecordError::from_json)?;
     let alike = || fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(key_field)).map(|(_, key)| key);
-    let key = fields
-        .get(key_field)
-        .or_else(alike)
-        .ok_or_else(|| RecordError::NoKey { wanted: key_field.to_owned(), there: list(fields.keys()) })?;
+    let key = fields.get(key_field).or_else(alike).ok_or_else(|| RecordError::NoKey {
+        wanted: key_field.to_owned(),
+        fields: FieldNames(fields.keys().cloned().collect()),
+    })?;
     let Text(key) = serde_json::from_str(key.get())?;
     let content = RpbContent {
         value: Bytes::from(compact(text)?),

@@ -1,26 +1,33 @@
-//! One object as a line of JSON: what `import` reads and `export` writes.
-//!
-//! `{"bucket"? | "bucket_base64"?, "key" | "key_base64", "value" | "value_base64", "content_type"?, "charset"?,
-//! "content_encoding"?, "metadata"?, "indexes"?, "links"?}`. Keys and buckets may be numbers. A value that is
-//! no string is stored as its JSON text, with content type `application/json`.
+//! The JSON form of an object, which an import reads and an export writes. The round trip preserves every byte.
 
 mod fields;
 mod json;
 
-pub(super) use fields::{Pairs, Text, text_or_base64};
-pub(super) use json::compact;
+pub use fields::{Pairs, Text, text_or_base64};
 
+use crate::RecordError;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use fields::Link;
+use json::compact;
 use rondel_proto::riak::messages::RpbContent;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// A line.
+/// One value of a key as a JSON object.
+///
+/// | field | content |
+/// |---|---|
+/// | `key` or `key_base64` | required; a string or a number |
+/// | `value` or `value_base64` | required; a value that is not a string is stored as `application/json` |
+/// | `bucket` or `bucket_base64` | a string or a number |
+/// | `content_type`, `charset`, `content_encoding` | a [`Text`] |
+/// | `metadata`, `indexes` | [`Pairs`] |
+/// | `links` | a list of objects with `bucket`, `key` and `tag` |
+/// | `expires_at_ms` | milliseconds since the Unix epoch |
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Record {
+pub struct Record {
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "json::name")]
     bucket: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,69 +56,23 @@ pub(super) struct Record {
     expires_at_ms: Option<u64>,
 }
 
-/// What a record says.
+/// An object to store, parsed from a record.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Item {
-    /// The bucket, unless the command line names it.
-    pub(super) bucket: Option<Bytes>,
-    /// The key.
-    pub(super) key: Bytes,
-    /// The value, and what is said about it.
-    pub(super) content: RpbContent,
-}
-
-/// Why something is no record.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RecordError {
-    /// Not text.
-    #[error("it is not UTF-8: save the file as UTF-8, or name its encoding, such as --encoding windows-1252")]
-    NotUtf8,
-    /// A piece of JSON.
-    #[error(
-        "the JSON ends with the line, and is not complete: write each record in one line, or all of them as one array"
-    )]
-    Incomplete,
-    /// Not JSON, or other fields.
-    #[error("not a record: {}", told(.0))]
-    Json(#[from] serde_json::Error),
-    /// JSON with other fields than a record has.
-    #[error(
-        "not a record: {0}; to store such objects as they are, name the field of their keys with --key-column"
-    )]
-    OtherFields(String),
-    /// Not Base64.
-    #[error("{field} is not Base64: {source}")]
-    Base64 {
-        /// Which field.
-        field: &'static str,
-        /// Why.
-        source: base64::DecodeError,
-    },
-    /// Both of two fields.
-    #[error("give one of {0} and {0}_base64, not both")]
-    Both(&'static str),
-    /// Both of two fields, or neither.
-    #[error("give one of {0} and {0}_base64")]
-    NotOne(&'static str),
-    /// An empty name.
-    #[error("the {0} is empty")]
-    Empty(&'static str),
-    /// The field or column that the command line names for the key is not there.
-    #[error("it has no `{wanted}`, which is to be its key: --key-column takes one of {there}")]
-    NoKey {
-        /// What the command line names.
-        wanted: String,
-        /// What there is.
-        there: String,
-    },
-    /// A row of a table that does not fit its header.
-    #[error("{0}")]
-    Row(String),
+pub struct Item {
+    /// The bucket, if the record names one. Never empty.
+    pub bucket: Option<Bytes>,
+    /// The key. Never empty.
+    pub key: Bytes,
+    /// The value and its metadata.
+    pub content: RpbContent,
 }
 
 impl Record {
-    /// The record of one value of a key.
-    pub(super) fn of(bucket: &[u8], key: &[u8], content: &RpbContent) -> serde_json::Result<Self> {
+    /// Returns the record of one value of a key, for export.
+    ///
+    /// # Errors
+    /// The value cannot be encoded as a JSON string.
+    pub fn of(bucket: &[u8], key: &[u8], content: &RpbContent) -> serde_json::Result<Self> {
         let (key, key_base64) = text_or_base64(key);
         let (value, value_base64) = text_or_base64(&content.value);
         let (bucket, bucket_base64) = text_or_base64(bucket);
@@ -137,11 +98,11 @@ impl Record {
     ///
     /// # Errors
     /// [`RecordError`].
-    pub(super) fn parse(json: &[u8], key_field: Option<&str>) -> Result<Item, RecordError> {
+    pub(crate) fn parse(json: &[u8], key_field: Option<&str>) -> Result<Item, RecordError> {
         let text = std::str::from_utf8(json).map_err(|_| RecordError::NotUtf8)?;
         match key_field {
             Some(field) => json::row(text, field),
-            None => serde_json::from_str::<Self>(text).map_err(json_error)?.item(),
+            None => serde_json::from_str::<Self>(text).map_err(RecordError::from_json)?.item(),
         }
     }
 
@@ -186,7 +147,7 @@ impl Item {
     ///
     /// # Errors
     /// [`RecordError::Empty`]: no server would take it.
-    pub(super) fn new(bucket: Option<Bytes>, key: Bytes, content: RpbContent) -> Result<Self, RecordError> {
+    pub(crate) fn new(bucket: Option<Bytes>, key: Bytes, content: RpbContent) -> Result<Self, RecordError> {
         if key.is_empty() {
             return Err(RecordError::Empty("key"));
         }
@@ -195,32 +156,6 @@ impl Item {
         }
         Ok(Self { bucket, key, content })
     }
-}
-
-/// What is wrong with a JSON text, in words for whoever wrote it.
-pub(super) fn json_error(error: serde_json::Error) -> RecordError {
-    match error.to_string() {
-        _ if error.is_eof() => RecordError::Incomplete,
-        text if text.starts_with("unknown field") => RecordError::OtherFields(told(&error)),
-        _ => RecordError::Json(error),
-    }
-}
-
-/// Some names, as a message tells them.
-pub(super) fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    let mut names = names.into_iter().filter(|name| !name.is_empty());
-    let shown = names.by_ref().take(NAMES_SHOWN).map(|name| format!("`{name:.NAME_CHARS_SHOWN$}`"));
-    let shown = shown.collect::<Vec<_>>().join(", ");
-    if names.next().is_some() { shown + " …" } else { shown }
-}
-
-/// How many names a message has, and how many characters of each.
-const NAMES_SHOWN: usize = 12;
-const NAME_CHARS_SHOWN: usize = 40;
-
-/// Most records have one line, whose number in the file is told with it.
-fn told(error: &serde_json::Error) -> String {
-    error.to_string().replace(" at line 1 column ", " at column ")
 }
 
 fn from_base64(field: &'static str, text: &str) -> Result<Bytes, RecordError> {
@@ -298,7 +233,8 @@ mod tests {
         assert_eq!(alike.key, "8");
         assert_eq!(Record::parse(br#"{"ID": 7}"#, Some("id")).unwrap().key, "7");
         let error = Record::parse(br#"{"name":"Ana","born":1990}"#, Some("id")).unwrap_err();
-        assert!(error.to_string().ends_with("--key-column takes one of `born`, `name`"), "{error}");
+        let RecordError::NoKey { fields, .. } = error else { panic!("{error}") };
+        assert_eq!(fields.to_string(), "`born`, `name`");
     }
 
     #[test]
@@ -312,11 +248,11 @@ mod tests {
             (br#"{"bucket":"","key":"k","value":"v"}"#, "the bucket is empty"),
             (br#"{"key":"k","value_base64":"!"}"#, "value_base64 is not Base64"),
             (br#"{"key":"k","value":"v","valeu":"v"}"#, "unknown field `valeu`"),
-            (br#"{"id":7,"name":"Ana"}"#, "name the field of their keys with --key-column"),
+            (br#"{"id":7,"name":"Ana"}"#, "unknown field `id`"),
             (br#"{"bucket":"b","bucket_base64":"Yg==","key":"k","value":"v"}"#, "not both"),
             (br#"{"key":["k"],"value":"v"}"#, "a string or a number"),
             (br#"{"key":"k","value":"v",}"#, "trailing comma at column 24"),
-            (b"{\"key\":\"zo\xeb\",\"value\":\"v\"}", "--encoding windows-1252"),
+            (b"{\"key\":\"zo\xeb\",\"value\":\"v\"}", "it is not UTF-8"),
         ] {
             let error = Record::parse(line, None).unwrap_err().to_string();
             assert!(error.contains(told), "{error}");

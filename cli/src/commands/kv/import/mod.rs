@@ -6,20 +6,13 @@
 //! not see to that. For the same reason a file may be imported twice, and one that was interrupted goes on at the first record
 //! that is not done ([`Taken`]), though some behind it are.
 
-#[path = "../../../../../client/import/src/cells.rs"]
-mod cells;
-#[path = "../../../../../client/import/src/file.rs"]
-mod file;
+mod errors;
 mod reading;
 mod report;
-#[path = "../../../../../client/import/src/rows.rs"]
-mod rows;
-#[path = "../../../../../client/import/src/table.rs"]
-mod table;
 mod taken;
 mod write;
 
-use super::{Connection, bucket_type, gave_up, record::Item};
+use super::{Connection, bucket_type, gave_up};
 use crate::{
     commands::progress::Progress,
     failure::{Advise, Kind, advice, failure, failure_of},
@@ -28,16 +21,15 @@ use crate::{
 };
 use bytes::Bytes;
 use clap::Args;
-use encoding_rs::Encoding;
 use futures_util::future::join_all;
 use reading::Held;
 use report::{Failures, Imported};
 use rondel_client::{Client, Error};
+use rondel_import::{Encoding, Item, Row};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbGetResp, RpbPutReq},
 };
-use rows::Row;
 use std::{
     cell::{Cell, RefCell},
     hash::{BuildHasher, RandomState},
@@ -208,7 +200,7 @@ impl Import<'_> {
         let item = match item {
             Ok(item) => item,
             Err(error) => {
-                self.fail(*line, &error.to_string());
+                self.fail(*line, &errors::describe(error));
                 return true;
             }
         };

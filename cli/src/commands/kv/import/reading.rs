@@ -1,11 +1,9 @@
 //! Reads the file on a thread of its own: unpacking takes time, and a pipe may have nothing to read.
 
-use super::{
-    Options, file,
-    rows::{self, RECORD_KIB_MAX, Row},
-};
+use super::{Options, errors};
 use crate::{failure::Advise, rt};
 use anyhow::Context;
+use rondel_import::{ReadOptions, Row};
 use std::{
     fs::File,
     io::{self, Read},
@@ -21,8 +19,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Records that wait for a worker.
 const WAITING_MAX: usize = 256;
+/// The size limit of a record. Tests use a lower one, so that they reach it quickly.
+pub(super) const RECORD_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { ReadOptions::RECORD_BYTES_MAX };
 /// The text of all records that wait or are being written: as much as two of the largest.
-const HELD_KIB_MAX: u32 = 2 * RECORD_KIB_MAX;
+#[expect(clippy::cast_possible_truncation, reason = "the limit is far below 4 TiB")]
+const HELD_KIB_MAX: u32 = 2 * (RECORD_BYTES_MAX >> 10) as u32;
 
 /// A record on its way.
 pub(super) struct Held {
@@ -56,8 +57,7 @@ pub(super) fn open(path: &Path) -> anyhow::Result<(File, Option<u64>)> {
 /// The records of the file, but for those that are to be skipped. An error is the last item.
 pub(super) fn start(file: File, options: &Options) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Held>>> {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    let (named, key_column, skip) = (options.encoding, options.key_column.clone(), options.skip);
-    let has_quotes = !options.no_quotes;
+    let (read_options, skip) = (read_options(options), options.skip);
     let name = options.file.display().to_string();
     let (room, runtime) =
         (Arc::new(Semaphore::new(HELD_KIB_MAX as usize)), tokio::runtime::Handle::current());
@@ -65,7 +65,7 @@ pub(super) fn start(file: File, options: &Options) -> anyhow::Result<mpsc::Recei
     let file = Counted { file, read_bytes: read_bytes.clone() };
     let read = move || {
         let mut number = 0;
-        let mut hand_over = |row: Row| {
+        let hand_over = |row: Row| {
             number += 1;
             if number <= skip {
                 return ControlFlow::Continue(());
@@ -79,15 +79,23 @@ pub(super) fn start(file: File, options: &Options) -> anyhow::Result<mpsc::Recei
             // The import has ended if nobody takes it.
             if handed_over.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        let how = (key_column.as_deref(), has_quotes);
-        let read = file::text(file, named).and_then(|text| rows::read(text, how, &mut hand_over));
-        if let Err(error) = read {
+        if let Err(error) = rondel_import::read(file, &read_options, hand_over) {
+            let error = errors::read_failure(error);
             // As above.
             let _ = sender.blocking_send(Err(error.context(format!("cannot read all of {name}"))));
         }
     };
     rt::thread("import", read).context("cannot start a thread")?;
     Ok(receiver)
+}
+
+fn read_options(flags: &Options) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.encoding = flags.encoding;
+    options.key_column = flags.key_column.clone();
+    options.has_quotes = !flags.no_quotes;
+    options.record_bytes_max = RECORD_BYTES_MAX;
+    options
 }
 
 /// A file that says how far it has been read.

@@ -1,0 +1,115 @@
+//! Adds the command line's remedies, which name its flags, to the errors of the import parsers.
+
+use crate::failure::failure;
+use rondel_import::{ForeignFormat, ReadError, RecordError};
+use std::io::ErrorKind;
+
+const NAME_ENCODING: &str = "save the file as UTF-8, or name its encoding with --encoding";
+const NO_QUOTES: &str = "if quotes are text in this file, import it with --no-quotes";
+
+/// Returns the message for an invalid record, with the remedy if a flag offers one.
+pub(super) fn describe(error: &RecordError) -> String {
+    match error {
+        RecordError::NotUtf8 => {
+            format!("{error}: save the file as UTF-8, or name its encoding, such as --encoding windows-1252")
+        }
+        RecordError::UnknownField(_) => {
+            format!(
+                "{error}; to store such objects as they are, name the field of their keys with --key-column"
+            )
+        }
+        RecordError::NoKey { fields, .. } => format!("{error}: --key-column takes one of {fields}"),
+        RecordError::Quote(_) => format!("{error}; {NO_QUOTES}"),
+        _ => error.to_string(),
+    }
+}
+
+/// Converts an error that ends the reading into the command's failure, with advice.
+pub(super) fn read_failure(error: ReadError) -> anyhow::Error {
+    let message = match &error {
+        ReadError::Open(_) => return error.into(),
+        ReadError::InvalidJson { line, cause } | ReadError::InvalidHeader { line, cause } => {
+            format!("line {line}: {}", describe(cause))
+        }
+        _ => error.to_string(),
+    };
+    failure(message, advice(&error))
+}
+
+fn advice(error: &ReadError) -> String {
+    match error {
+        ReadError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
+            "the packed file is not whole: copy or pack it again".into()
+        }
+        ReadError::Io(error) if error.kind() == ErrorKind::InvalidData => NAME_ENCODING.into(),
+        ReadError::NotText(format) => conversion(*format).into(),
+        ReadError::TooLong { .. } => {
+            "see that the file is what it should be, and split the value: no server takes so large a one".into()
+        }
+        ReadError::TooLongInQuotes { .. } => {
+            format!("see that the file is whole, and its values no larger than servers take; {NO_QUOTES}")
+        }
+        ReadError::TruncatedJson { .. } | ReadError::InvalidJson { .. } => {
+            "correct the file; nothing after this place was read".into()
+        }
+        ReadError::InvalidHeader { cause: RecordError::NotUtf8, .. } => NAME_ENCODING.into(),
+        ReadError::InvalidHeader { .. } => "correct the header".into(),
+        ReadError::DuplicateColumn { .. } => "give each column a name of its own".into(),
+        ReadError::NoKeyColumn { columns, .. } => format!(
+            "--key-column takes one of {columns}; if this line is a title, delete what stands above the header"
+        ),
+        ReadError::UnknownFormat { .. } => {
+            "if this is the header, name the column of the keys with --key-column: each row is then stored as a JSON \
+             object; if there is none, add it"
+                .into()
+        }
+        _ => "see that the file is whole and can be read".into(),
+    }
+}
+
+/// How the user can turn a file of this format into one that can be imported.
+fn conversion(format: ForeignFormat) -> &'static str {
+    match format {
+        ForeignFormat::Zip => "save the sheet as CSV (UTF-8), or unzip the file",
+        ForeignFormat::Xls => "open it in the spreadsheet, and save the sheet as CSV (UTF-8)",
+        ForeignFormat::Bzip2
+        | ForeignFormat::Xz
+        | ForeignFormat::SevenZip
+        | ForeignFormat::Tar
+        | ForeignFormat::CompressedTwice => "unpack it first; gzip and zstd are unpacked on the way",
+        ForeignFormat::Utf32 => "save it as UTF-8",
+        _ => "export its rows as JSON Lines or CSV",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_import::ReadOptions;
+    use std::ops::ControlFlow;
+
+    fn first_error(file: &[u8], key_column: Option<&str>) -> String {
+        let mut options = ReadOptions::default();
+        options.key_column = key_column.map(str::to_owned);
+        let mut errors = Vec::new();
+        let read = rondel_import::read(file, &options, |row| {
+            errors.extend(row.item.err());
+            ControlFlow::Continue(())
+        });
+        read.unwrap();
+        describe(&errors[0])
+    }
+
+    #[test]
+    fn an_invalid_record_names_the_flag_that_helps() {
+        for (file, key_column, ending) in [
+            (&br#"{"id":7,"name":"Ana"}"#[..], None, "name the field of their keys with --key-column"),
+            (br#"{"name":"Ana","born":1990}"#, Some("id"), "--key-column takes one of `born`, `name`"),
+            (b"{\"key\":\"zo\xeb\",\"value\":\"v\"}", None, "--encoding windows-1252"),
+            (b"key,value\n1,\"open", None, "import it with --no-quotes"),
+        ] {
+            let message = first_error(file, key_column);
+            assert!(message.ends_with(ending), "{message}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Errors that end the reading of a file ([`ReadError`]) and errors that affect one record ([`RecordError`]).
+//!
+//! The messages state the problem. A remedy that depends on the caller's interface, such as a flag, is left to the caller.
+
+use crate::ForeignFormat;
+use std::{fmt, io};
+
+/// The rest of a file cannot be read. The records before the error have been delivered. Lines count from 1.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReadError {
+    /// The first bytes, which identify the compression and the encoding, cannot be read.
+    #[error(transparent)]
+    Open(io::Error),
+    /// Reading, decompressing or transcoding failed, or a multi-line JSON value exceeds the size limit.
+    ///
+    /// The kind is [`io::ErrorKind::UnexpectedEof`] for a truncated compressed file, and [`io::ErrorKind::InvalidData`]
+    /// for bytes that are invalid in the encoding.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The file has the signature of a format that cannot be imported.
+    #[error("this is {0}, not text")]
+    NotText(ForeignFormat),
+    /// A line or a table row exceeds the size limit.
+    #[error("the record in line {line} is longer than {} MiB", bytes_max >> 20)]
+    TooLong {
+        /// The line in which the record begins.
+        line: u64,
+        /// The size limit.
+        bytes_max: u64,
+    },
+    /// A table row exceeds the size limit inside a quoted cell, which suggests an unbalanced quote.
+    #[error(
+        "the record in line {line} is longer than {} MiB, and the cell that begins with a quote in line {quote_line} has \
+         no end until there",
+        bytes_max >> 20
+    )]
+    TooLongInQuotes {
+        /// The line in which the row begins.
+        line: u64,
+        /// The size limit.
+        bytes_max: u64,
+        /// The line of the opening quote.
+        quote_line: u64,
+    },
+    /// The file ends inside a JSON array or a multi-line JSON value.
+    #[error("line {line}: the file ends in the middle of a record")]
+    TruncatedJson {
+        /// The line in which the last record begins.
+        line: u64,
+    },
+    /// A JSON array or a multi-line JSON value has a syntax error, so the start of the next record is unknown.
+    #[error("line {line}: {cause}")]
+    InvalidJson {
+        /// The line in which the record begins.
+        line: u64,
+        /// The defect of the record.
+        cause: RecordError,
+    },
+    /// The header of a table is not UTF-8, or its quotes are unbalanced.
+    #[error("line {line}: {cause}")]
+    InvalidHeader {
+        /// The line of the header.
+        line: u64,
+        /// The defect of the header.
+        cause: RecordError,
+    },
+    /// Two columns of a table have the same name.
+    #[error("line {line}: two columns are called `{name}`")]
+    DuplicateColumn {
+        /// The line of the header.
+        line: u64,
+        /// The repeated name.
+        name: String,
+    },
+    /// The table lacks the column that [`ReadOptions::key_column`](crate::ReadOptions::key_column) names.
+    #[error("line {line}: there is no column `{wanted}`")]
+    NoKeyColumn {
+        /// The line of the header.
+        line: u64,
+        /// The name of the key column.
+        wanted: String,
+        /// The columns of the header.
+        columns: FieldNames,
+    },
+    /// No key column is named, and the first line is neither JSON nor a header of record fields.
+    #[error(
+        "line {line} is neither JSON nor the header of a table with the columns `key` and `value`: it has {columns}"
+    )]
+    UnknownFormat {
+        /// The first line that is not blank.
+        line: u64,
+        /// The cells of that line.
+        columns: FieldNames,
+    },
+}
+
+/// One record is invalid. The records after it can still be read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecordError {
+    /// The record is not valid UTF-8.
+    #[error("it is not UTF-8")]
+    NotUtf8,
+    /// The line ends inside a JSON value.
+    #[error(
+        "the JSON ends with the line, and is not complete: write each record in one line, or all of them as one array"
+    )]
+    Incomplete,
+    /// The JSON has a syntax error, or a field has the wrong type.
+    #[error("not a record: {}", without_first_line_number(.0))]
+    Json(#[from] serde_json::Error),
+    /// The JSON object has a field that a [`Record`](crate::Record) does not have.
+    #[error("not a record: {}", without_first_line_number(.0))]
+    UnknownField(#[source] serde_json::Error),
+    /// A `*_base64` field is not valid Base64.
+    #[error("{field} is not Base64: {source}")]
+    Base64 {
+        /// The name of the field.
+        field: &'static str,
+        /// The decoder's error.
+        source: base64::DecodeError,
+    },
+    /// The named optional field is given both as text and as Base64.
+    #[error("give one of {0} and {0}_base64, not both")]
+    Both(&'static str),
+    /// The named required field is missing, or is given both as text and as Base64.
+    #[error("give one of {0} and {0}_base64")]
+    NotOne(&'static str),
+    /// The named field, `key` or `bucket`, is empty.
+    #[error("the {0} is empty")]
+    Empty(&'static str),
+    /// The JSON object lacks the field that [`ReadOptions::key_column`](crate::ReadOptions::key_column) names.
+    #[error("it has no `{wanted}`, which is to be its key")]
+    NoKey {
+        /// The name of the key field.
+        wanted: String,
+        /// The fields of the object.
+        fields: FieldNames,
+    },
+    /// A table row has a non-blank cell in a column that the header does not name.
+    #[error("its cell {column} has no column in the header: is a cell not quoted that should be?")]
+    ExtraCell {
+        /// The position of the cell, from 1.
+        column: usize,
+    },
+    /// A table row has unbalanced quotes.
+    #[error(transparent)]
+    Quote(QuoteError),
+}
+
+impl RecordError {
+    /// Classifies an error of the JSON parser.
+    pub(crate) fn from_json(error: serde_json::Error) -> Self {
+        if error.is_eof() {
+            Self::Incomplete
+        } else if error.to_string().starts_with("unknown field") {
+            Self::UnknownField(error)
+        } else {
+            Self::Json(error)
+        }
+    }
+}
+
+/// A quoted cell is malformed, and may have swallowed the rows below it. Lines count from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum QuoteError {
+    /// The file ends inside a quoted cell.
+    #[error("the cell that begins with a quote in line {opened} has no end: see that the file is whole")]
+    Unclosed {
+        /// The line of the opening quote.
+        opened: u64,
+    },
+    /// Text follows the closing quote of a cell.
+    #[error(
+        "the cell that begins with a quote in line {opened} ends in line {closed}, and text follows it there"
+    )]
+    TrailingText {
+        /// The line of the opening quote.
+        opened: u64,
+        /// The line of the closing quote.
+        closed: u64,
+    },
+}
+
+/// The names of an object's fields or a table's columns, displayed as a list of bounded length.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FieldNames(pub(crate) Vec<String>);
+
+/// These bound a message about a file whose first line is data instead of a header.
+const NAMES_SHOWN: usize = 12;
+const NAME_CHARS_SHOWN: usize = 40;
+
+impl fmt::Display for FieldNames {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut names = self.0.iter().filter(|name| !name.is_empty());
+        let shown = names.by_ref().take(NAMES_SHOWN).map(|name| format!("`{name:.NAME_CHARS_SHOWN$}`"));
+        out.write_str(&shown.collect::<Vec<_>>().join(", "))?;
+        if names.next().is_some() { out.write_str(" …") } else { Ok(()) }
+    }
+}
+
+/// The parser counts lines within the record, and "line 1" would contradict the record's line in the file.
+fn without_first_line_number(error: &serde_json::Error) -> String {
+    error.to_string().replace(" at line 1 column ", " at column ")
+}
