@@ -1,14 +1,15 @@
-//! Text that fits the terminal: tables, whose rows are told in lines of their own where they would be too wide, and
-//! sentences that are broken between words. What goes elsewhere than to a terminal is never broken, since programs may
-//! read it.
+//! Fits tables and sentences to the terminal's width, measured in display columns.
+//!
+//! A table that is too wide is written row by row, and sentences wrap between words. Output to a pipe or a file never
+//! wraps, since programs may parse it.
 
-use console::Term;
+use console::{Alignment, Term, measure_text_width, pad_str};
 use std::io::{self, IsTerminal, Write};
 
 /// No terminal that people read is narrower.
 const WIDTH_MIN: usize = 20;
 
-/// How many characters a line has, where there is an end to it.
+/// The terminal's width in columns, or `None` if standard output is not a terminal.
 fn width() -> Option<usize> {
     if !io::stdout().is_terminal() {
         return None;
@@ -23,11 +24,11 @@ pub(crate) fn wrapped(text: &str, indent: &str) -> String {
 }
 
 fn wrapped_to(width: Option<usize>, text: &str, indent: &str) -> String {
-    let room = width.map_or(usize::MAX, |width| width.saturating_sub(indent.chars().count()).max(1));
+    let room = width.map_or(usize::MAX, |width| width.saturating_sub(measure_text_width(indent)).max(1));
     let mut lines = vec![String::new()];
     let mut length = 0;
     for word in text.split(' ') {
-        let added = word.chars().count();
+        let added = measure_text_width(word);
         if length > 0 && length + 1 + added > room {
             lines.push(String::new());
             length = 0;
@@ -102,19 +103,17 @@ impl Table {
 
     fn widths(&self) -> Vec<usize> {
         let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-            cells.max().unwrap_or(0).max(self.headings[column].chars().count())
+            let cells =
+                self.rows.iter().filter_map(|row| row.get(column)).map(|cell| measure_text_width(cell));
+            cells.max().unwrap_or(0).max(measure_text_width(self.headings[column]))
         };
         (0..self.headings.len()).map(width).collect()
     }
 }
 
 fn align(cell: &str, width: usize) -> String {
-    if cell.replace(',', "").parse::<f64>().is_ok() {
-        format!("{cell:>width$}")
-    } else {
-        format!("{cell:<width$}")
-    }
+    let is_number = cell.replace(',', "").parse::<f64>().is_ok();
+    pad_str(cell, width, if is_number { Alignment::Right } else { Alignment::Left }, None).into_owned()
 }
 
 #[cfg(test)]
@@ -149,5 +148,26 @@ mod tests {
         let broken = wrapped_to(Some(20), text, "  ");
         assert_eq!(broken, "  a node is down,\n  and others stand\n  in for it");
         assert_eq!(wrapped_to(Some(5), "unbreakable a", ""), "unbreakable\na");
+    }
+
+    #[test]
+    fn wide_and_combining_characters_keep_columns_aligned() {
+        let mut table = Table::new(["KEY", "N"]);
+        table.row(["東京都".into(), "1".into()]);
+        table.row(["cafe\u{301}".into(), "2".into()]);
+        let written = |width| {
+            let mut out = Vec::new();
+            table.write_within(Some(width), &mut out).unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(written(9), "KEY     N\n東京都  1\ncafe\u{301}    2\n");
+        assert_eq!(written(8), "東京都\n  n 1\ncafe\u{301}\n  n 2\n");
+    }
+
+    #[test]
+    fn sentences_wrap_by_display_width() {
+        assert_eq!(wrapped_to(Some(9), "東京 大阪 京都", ""), "東京 大阪\n京都");
+        let accents = "e\u{301}e\u{301} e\u{301}e\u{301}";
+        assert_eq!(wrapped_to(Some(5), accents, ""), accents);
     }
 }
