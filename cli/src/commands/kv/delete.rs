@@ -15,7 +15,7 @@ use rondel_proto::riak::{
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// What to delete.
+/// Arguments of `rondel kv delete`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]

@@ -40,7 +40,7 @@ const PAGE_KEYS_MAX: u32 = 1_000;
 /// Notes on how it goes are so far apart.
 const BETWEEN_NOTES: Duration = Duration::from_secs(10);
 
-/// What to delete.
+/// Arguments of `rondel kv erase`.
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("which").required(true).multiple(true))]
 pub(crate) struct Options {

@@ -41,7 +41,7 @@ use std::{
 /// How often one object is tried, over all servers.
 const ATTEMPTS: u32 = 20;
 
-/// What to export, and where to.
+/// Arguments of `rondel kv export`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]

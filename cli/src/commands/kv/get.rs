@@ -24,7 +24,7 @@ use std::{
     path::PathBuf,
 };
 
-/// What to read.
+/// Arguments of `rondel kv get`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]

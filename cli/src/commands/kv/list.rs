@@ -30,7 +30,7 @@ const PAGE_KEYS: u32 = 1_000;
 /// How often each page but the first is tried, over all servers.
 const ATTEMPTS: u32 = 20;
 
-/// What to list.
+/// Arguments of `rondel kv list`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// The bucket whose keys are listed; without it, the buckets are
@@ -187,7 +187,7 @@ async fn buckets(options: &Options, names: &mut Names) -> anyhow::Result<()> {
 struct Names {
     output: Output,
     is_for_terminal: bool,
-    /// Those that are no text.
+    /// How many names were not text.
     odd: u64,
     /// How many came, if they are only counted.
     counted: Option<u64>,

@@ -61,7 +61,7 @@ pub(crate) enum Command {
     Export(export::Options),
 }
 
-/// Runs the command.
+/// Runs a `rondel kv` subcommand on a single-threaded runtime.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     let runtime = rt::single_threaded()?;
     runtime.block_on(async {

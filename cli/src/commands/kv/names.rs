@@ -27,7 +27,7 @@ pub(crate) struct BucketArgs {
 }
 
 impl BucketArgs {
-    /// The name.
+    /// Returns the bucket's name, decoded from Base64 if the flag says so.
     ///
     /// # Errors
     /// It is not Base64.
@@ -74,7 +74,7 @@ pub(crate) struct ObjectArgs {
 }
 
 impl ObjectArgs {
-    /// The names.
+    /// Returns the bucket and key, decoded from Base64 where a flag says so.
     ///
     /// # Errors
     /// One of them is not Base64.
@@ -101,7 +101,7 @@ pub(crate) struct ObjectNames {
 }
 
 impl ObjectNames {
-    /// For people.
+    /// Returns `bucket/key` with control characters escaped, for text output.
     pub(crate) fn shown(&self) -> String {
         visible(&[&self.bucket, &b"/"[..], &self.key].concat())
     }
@@ -115,7 +115,7 @@ impl ObjectNames {
         format!("{} {}", word(&self.bucket, "--bucket-base64"), word(&self.key, "--key-base64"))
     }
 
-    /// For programs.
+    /// Returns the names as fields for JSON output.
     pub(crate) fn told(&self) -> ToldNames {
         let ((bucket, bucket_base64), (key, key_base64)) =
             (text_or_base64(&self.bucket), text_or_base64(&self.key));

@@ -25,7 +25,7 @@ use std::{
     path::PathBuf,
 };
 
-/// What to write, and what becomes of other values.
+/// Arguments of `rondel kv put`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub(crate) struct Options {
     replace: bool,
 }
 
-/// What to write.
+/// Arguments of `rondel kv set`, which `rondel kv put` extends.
 #[derive(Args, Debug)]
 pub(crate) struct Write {
     #[command(flatten)]

@@ -20,7 +20,7 @@ const PAGE_MATCHES: u32 = 1_000;
 /// How often each page but the first is tried, over all servers.
 const ATTEMPTS: u32 = 20;
 
-/// What to look for.
+/// Arguments of `rondel kv query`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -135,7 +135,7 @@ struct Match {
     term: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     term_base64: Option<String>,
-    /// As text shows it.
+    /// The entry's line in text output.
     #[serde(skip)]
     line: Vec<u8>,
 }
@@ -166,7 +166,7 @@ struct More {
 }
 
 impl Report for More {
-    /// Not among the keys.
+    /// Writes to standard error, so that standard output holds only keys.
     fn text(&self, _: &mut dyn Write) -> io::Result<()> {
         writeln!(io::stderr().lock(), "for more, add --continuation {}", self.continuation)
     }

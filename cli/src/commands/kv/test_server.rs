@@ -73,7 +73,6 @@ impl TestServer {
         TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
     }
 
-    /// Where it listens.
     pub(super) fn address(&self) -> String {
         self.address.to_string()
     }
@@ -88,7 +87,7 @@ impl TestServer {
         self.lock().answers_to_lose = count;
     }
 
-    /// Does not say what it has.
+    /// Makes the server refuse every get.
     pub(super) fn refuse_gets(&self) {
         self.lock().refuses_gets = true;
     }
@@ -105,7 +104,6 @@ impl TestServer {
         self.lock().objects.insert((bucket.into(), key.into()), (1, contents.collect()));
     }
 
-    /// How many objects there are.
     pub(super) fn count(&self) -> usize {
         self.lock().objects.len()
     }

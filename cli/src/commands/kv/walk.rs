@@ -15,16 +15,16 @@ pub(super) struct BucketWalk {
     request: RpbCSBucketReq,
 }
 
-/// How far it went.
+/// The outcome of a scan of a bucket.
 pub(super) enum Walked {
-    /// To the end.
+    /// The scan reached the end of the bucket.
     Whole,
     /// Servers refuse to go on, as Riak's do that have no indexes; there may be another way.
     Refused,
 }
 
 impl BucketWalk {
-    /// Of what is asked for.
+    /// Prepares a scan of the objects that `request` selects.
     ///
     /// # Errors
     /// The command line names no servers.
@@ -32,7 +32,7 @@ impl BucketWalk {
         Ok(Self { client: connection.client()?, request })
     }
 
-    /// Gives away part after part.
+    /// Passes each page of objects to `take`.
     ///
     /// # Errors
     /// Nobody answers any more, or `take` fails.

@@ -33,7 +33,7 @@ const PAGE_KEYS: u32 = 1_000;
 /// So much of a value is shown to people.
 const SHOWN_CHARS: usize = 200;
 
-/// What to watch.
+/// Arguments of `rondel kv watch`.
 #[derive(Args, Debug)]
 #[command(
     after_help = "It looks at the version of each key again and again: what is written twice between two looks is told once, \

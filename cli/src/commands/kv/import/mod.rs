@@ -45,7 +45,7 @@ const FINISHED_WITHIN: Duration = Duration::from_secs(10);
 /// Records whose keys fall to the same of so many places are written one after the other.
 const PLACES: usize = 4096;
 
-/// What to import, and how.
+/// Arguments of `rondel kv import`.
 #[derive(Args, Debug)]
 #[command(after_help = FILES)]
 pub(crate) struct Options {
@@ -321,9 +321,9 @@ impl Import<'_> {
 }
 
 enum Failed {
-    /// This record alone.
+    /// The record failed, and the import continues.
     Record(String),
-    /// Nobody answers.
+    /// No server answers, so the import stops.
     Servers(Error),
 }
 

@@ -51,7 +51,6 @@ impl Failures {
         }
     }
 
-    /// How many there are.
     pub(super) fn count(&self) -> u64 {
         self.count.get()
     }
@@ -69,7 +68,7 @@ impl Failures {
         }
     }
 
-    /// The first of them.
+    /// Takes the first failures, at most [`FAILURES_SHOWN`], for the JSON report.
     pub(super) fn take_first(&self) -> Vec<FailedLine> {
         self.first.take()
     }

@@ -36,7 +36,6 @@ impl Taken {
         }
     }
 
-    /// How many are under way.
     pub(super) fn under_way(&self) -> usize {
         self.under_way.len()
     }
