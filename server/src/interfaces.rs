@@ -1,6 +1,6 @@
-//! What an interface for clients is. [`INTERFACES`](crate::INTERFACES) lists them all.
+//! Client interfaces: the protocols that a node can serve, each on a listener of its own. [`all`] lists them.
 
-use crate::Guard;
+use crate::{Guard, http, pbc};
 use metrics::Recorder;
 use rondel_core::{
     Cluster,
@@ -9,6 +9,13 @@ use rondel_core::{
 use rondel_kv::Client;
 use std::sync::Arc;
 use tokio::sync::watch;
+
+/// Returns all client interfaces, in the order in which a node opens their listeners. Later releases may add more.
+#[must_use]
+pub const fn all() -> &'static [Interface] {
+    // A new interface needs a row at the end of this list, and a configuration key for its listener.
+    &[Interface { key: "listen.pb", open: pbc::open }, Interface { key: "listen.http", open: http::open }]
+}
 
 /// A way in for clients.
 #[derive(Debug, Clone, Copy)]

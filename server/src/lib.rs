@@ -38,6 +38,5 @@ pub use rondel_access::Who;
 
 use interfaces::Interface;
 
-/// All interfaces for clients. Whoever adds one adds a row here, and the key of its listener to the configuration.
-pub const INTERFACES: [Interface; 2] =
-    [Interface { key: "listen.pb", open: pbc::open }, Interface { key: "listen.http", open: http::open }];
+/// The Protocol Buffers and HTTP interfaces. This array cannot grow: [`interfaces::all`] is the complete list.
+pub const INTERFACES: [Interface; 2] = [interfaces::all()[0], interfaces::all()[1]];
