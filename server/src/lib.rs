@@ -27,6 +27,7 @@ pub mod riak_json;
 #[cfg(test)]
 mod rt;
 mod shares;
+pub mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod tls;

@@ -7,9 +7,15 @@ use super::{
     asked::{Asked, answer},
     refusal::Refusal,
 };
-use crate::{accept, operations::Error, riak::SERVER_VERSION};
+use crate::{
+    accept,
+    operations::Error,
+    riak::SERVER_VERSION,
+    snapshot::{MetricsSnapshot, RequestHistogram},
+};
 use axum::response::Response;
-use rondel_core::env::Env;
+use rondel_core::{env::Env, vnode::Vnode as _};
+use rondel_kv::KvVnode;
 use serde_json::{Map, Value, json};
 use std::{
     collections::VecDeque,
@@ -142,45 +148,23 @@ fn whole(figure: f64) -> u64 {
 impl Note {
     /// Picks the figures out of what Prometheus reads.
     fn read(metrics: &str) -> Self {
-        let mut note = Self::default();
-        for line in metrics.lines().filter(|line| !line.starts_with('#')) {
-            let Some((series, value)) = line.rsplit_once(' ') else { continue };
-            let Ok(value) = value.parse::<f64>() else { continue };
-            let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-            match name {
-                "rondel_core_read_repairs_total" => note.read_repairs = value,
-                "rondel_cli_pb_connections" => note.pb_connections = value,
-                "process_resident_memory_bytes" => note.memory_bytes = value,
-                _ => {}
-            }
-            let Some(("rondel_core_request_seconds", part)) = name.rsplit_once('_') else { continue };
-            if label(labels, "service") != Some("kv") || label(labels, "outcome") != Some("ok") {
-                continue;
-            }
-            let times = match label(labels, "operation") {
-                Some("read") => &mut note.gets,
-                Some("update") => &mut note.puts,
-                _ => continue,
-            };
-            match part {
-                "count" => times.count = value,
-                "sum" => times.sum_s = value,
-                _ => times
-                    .within
-                    .extend(label(labels, "le").and_then(|le| le.parse().ok()).map(|le| (le, value))),
-            }
+        let snapshot = MetricsSnapshot::parse(metrics);
+        Self {
+            gets: Times::of(&snapshot.reads(Some(KvVnode::NAME))),
+            puts: Times::of(&snapshot.writes(Some(KvVnode::NAME))),
+            read_repairs: snapshot.sum("rondel_core_read_repairs_total"),
+            pb_connections: snapshot.sum("rondel_cli_pb_connections"),
+            memory_bytes: snapshot.sum("process_resident_memory_bytes"),
         }
-        note
     }
 }
 
-/// The value of a label in `a="b",c="d"}`.
-fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
-    let of = |part: &'a str| part.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"');
-    labels.trim_end_matches('}').split(',').find_map(of)
-}
-
 impl Times {
+    fn of(requests: &RequestHistogram) -> Self {
+        let within = requests.buckets.iter().map(|&(bound_s, count)| (bound_s, count as f64));
+        Self { count: requests.succeeded as f64, sum_s: requests.sum_s, within: within.collect() }
+    }
+
     /// Those of the requests since then.
     fn since(&self, before: &Self) -> Self {
         let earlier = |place: usize| before.within.get(place).map_or(0.0, |(_, count)| *count);
