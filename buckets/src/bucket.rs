@@ -105,8 +105,7 @@ pub fn type_prefix(kind: &[u8]) -> Vec<u8> {
     prefix
 }
 
-/// Type, bucket and key of a row.
-#[doc(hidden)]
+/// Splits a row key ([`Bucket::row`]) into bucket type, bucket and key; `None` if it is malformed.
 #[must_use]
 pub fn parts(row: &[u8]) -> Option<[&[u8]; 3]> {
     let (kind, rest) = take_part(row)?;
@@ -114,15 +113,14 @@ pub fn parts(row: &[u8]) -> Option<[&[u8]; 3]> {
     Some([kind, bucket, key])
 }
 
-/// The field of an index under which a service has the keys of a type. No other field of it begins with this byte.
-#[doc(hidden)]
+/// Returns the index field under which a service lists the keys of the bucket type `kind`. It begins with a zero byte,
+/// which no other field of the service may do.
 #[must_use]
 pub fn keys_field(kind: &[u8]) -> Vec<u8> {
     [&[0], kind].concat()
 }
 
-/// The term of a key there: those of a bucket stand together, in the order of the keys.
-#[doc(hidden)]
+/// Returns the index term of a key under [`keys_field`]. The terms of a bucket are adjacent, and sorted by key.
 #[must_use]
 pub fn key_term(bucket: &[u8], key: &[u8]) -> Vec<u8> {
     let mut term = Vec::with_capacity(LENGTH_BYTES + bucket.len() + key.len());

@@ -25,9 +25,9 @@ mod props;
 mod quorums;
 mod types;
 
-pub use bucket::{Bucket, DEFAULT_TYPE, NAME_BYTES_MAX, bucket_bytes, position};
+pub use bucket::{Bucket, DEFAULT_TYPE, NAME_BYTES_MAX, bucket_bytes, key_term, keys_field, parts, position};
 #[doc(hidden)]
-pub use bucket::{key_term, keys_field, parts, put_part, take_part, type_prefix};
+pub use bucket::{put_part, take_part, type_prefix};
 pub use error::{NameError, PropsError};
 #[doc(hidden)]
 pub use known::Known;

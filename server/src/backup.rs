@@ -3,21 +3,31 @@
 //!
 //! Rows travel in frames, from a node to the command that keeps them, in the files that it writes, and back.
 
+use crate::services::{BackupMode, BucketService, RestoreOptions, RowStream, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use rondel_buckets::{Bucket, NameError, PropsError, Reads, SERVICE, Writes, parts, type_of_set};
+use futures_util::StreamExt as _;
+use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set};
 use rondel_core::{
     Cluster,
     node::{ChangeError, Properties},
     request::RequestError,
     sequence::PropertySet,
+    vnode::Vnode as _,
 };
-use rondel_dt::{Key, UpdateError, WholeValues};
-use rondel_kv::{Client, PutError, Restored, WholeObjects};
+use rondel_dt::{DtVnode, UpdateError};
+use rondel_kv::{Client, KvVnode, PutError, Restored};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
 
-/// The services whose settings belong to a backup.
-const SERVICES: [&str; 2] = [SERVICE, ACCESS];
+/// Begins the row key of any service but `rondel-kv` and `rondel-dt`; the service's name and its own row key follow.
+///
+/// The marker reads as an empty bucket type, which no bucket has. So such a row never collides with an object or a value,
+/// and a release that does not know the marker refuses the row.
+const SERVICE_MARKER: [u8; 2] = [0, 0];
+/// The service whose settings are users and grants.
 const ACCESS: &str = "access";
 /// Of the settings of `access`: whether security is on is decided anew in each cluster.
 const SWITCH: &str = "switch";
@@ -25,12 +35,29 @@ const SWITCH: &str = "switch";
 /// What a row holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holds {
-    /// An object.
+    /// An object, or a row of another service with [incremental](BackupMode::Incremental) backups.
     Object = 0,
-    /// A value of a data type.
+    /// A value of a data type, or a row of another service with [full](BackupMode::Full) backups.
     Value = 1,
     /// A value that is as it was in the copy before: instead of it, there is its [mark](Row::mark_of).
     AsBefore = 2,
+}
+
+impl Holds {
+    fn of_service(service: &dyn BucketService) -> Self {
+        match service.backup_mode() {
+            BackupMode::Incremental => Self::Object,
+            BackupMode::Full => Self::Value,
+        }
+    }
+
+    /// Returns the service of a row that has no [`SERVICE_MARKER`].
+    fn default_service(self) -> &'static str {
+        match self {
+            Self::Object => KvVnode::NAME,
+            Self::Value | Self::AsBefore => DtVnode::NAME,
+        }
+    }
 }
 
 /// A key with all that it holds, as it is stored.
@@ -38,7 +65,8 @@ pub enum Holds {
 pub struct Row {
     /// What.
     pub holds: Holds,
-    /// Its bucket type, bucket and key: see [`Bucket::row`].
+    /// Its bucket type, bucket and key: see [`Bucket::row`](rondel_buckets::Bucket::row). Unless the row is an object or
+    /// a value of a data type, the name of its service precedes them. [`Row::names`] reads both forms.
     pub row: Bytes,
     /// The archive.
     pub item: Bytes,
@@ -54,7 +82,7 @@ impl Row {
     /// Its bucket type, bucket and key.
     #[must_use]
     pub fn names(&self) -> Option<[&[u8]; 3]> {
-        parts(&self.row)
+        parts(self.service_and_key().1)
     }
 
     /// The same for people.
@@ -62,6 +90,23 @@ impl Row {
     pub fn told(&self) -> String {
         let parts = self.names().unwrap_or([&self.row, b"", b""]);
         parts.map(|part| part.escape_ascii().to_string()).join("/")
+    }
+
+    fn of_service(service: &dyn BucketService, row: Bytes, item: Bytes) -> Self {
+        let holds = Holds::of_service(service);
+        if service.name() == holds.default_service() {
+            return Self { holds, row, item };
+        }
+        let mut marked = SERVICE_MARKER.to_vec();
+        put_part(&mut marked, service.name().as_bytes());
+        marked.put_slice(&row);
+        Self { holds, row: marked.into(), item }
+    }
+
+    /// Returns the name of the row's service, and the row key within that service.
+    fn service_and_key(&self) -> (&[u8], &[u8]) {
+        let marked = self.row.strip_prefix(&SERVICE_MARKER).and_then(take_part);
+        marked.unwrap_or((self.holds.default_service().as_bytes(), &self.row))
     }
 }
 
@@ -203,6 +248,13 @@ pub enum RestoreError {
     Bad(String),
 }
 
+/// Lets any service report a failed request so that [`RestoreError::may_pass`] classifies it.
+impl From<RequestError> for RestoreError {
+    fn from(error: RequestError) -> Self {
+        Self::Value(error.into())
+    }
+}
+
 impl RestoreError {
     /// Whether the same may succeed later: too few nodes are up.
     #[must_use]
@@ -225,97 +277,87 @@ impl RestoreError {
 /// Gives and takes what belongs to backups of a node's cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Backups {
-    cluster: Cluster,
-    kv: Client,
-    dt: rondel_dt::Client,
+    registry: ServiceRegistry,
 }
 
 /// Rows under way.
 pub struct Rows {
-    backups: Backups,
     since_ms: u64,
     /// With how few slots the rows of each bucket type were written.
     types: BTreeMap<Bytes, u8>,
-    /// What is still to be scanned, by the number of slots. The values come last.
-    left: Vec<(Holds, u8)>,
-    now: Option<(u8, Scan)>,
+    /// The scans that have not begun, the next one last: a service and a number of slots.
+    left: Vec<(Arc<dyn BucketService>, u8)>,
+    now: Option<Scan>,
 }
 
-enum Scan {
-    Objects(WholeObjects),
-    Values(WholeValues),
+/// A running scan of one service, for the bucket types whose rows have at least `n` slots.
+struct Scan {
+    service: Arc<dyn BucketService>,
+    n: u8,
+    /// Never locked: the mutex only makes [`Rows`] `Sync`.
+    pages: Mutex<RowStream>,
 }
 
 impl Backups {
-    /// Those of a node's cluster.
+    /// Backs up objects and data types. [`Backups::from_registry`] backs up further services.
     #[must_use]
     pub fn new(cluster: &Cluster, kv: Client) -> Self {
-        let dt = rondel_dt::Client::new(cluster, rondel_dt::Config::default());
-        Self { cluster: cluster.clone(), kv, dt }
+        Self { registry: ServiceRegistry::new(cluster, kv) }
     }
 
-    /// All values of data types, and all objects that were written since a time, in milliseconds since 1970: deleted
-    /// ones, too.
+    /// Backs up and restores the rows and settings of all registered services.
+    #[must_use]
+    pub fn from_registry(registry: &ServiceRegistry) -> Self {
+        Self { registry: registry.clone() }
+    }
+
+    /// Returns the rows of a backup: first those written since `since_ms` (milliseconds since 1970) in services with
+    /// incremental backups, such as objects; then all rows of the other services, such as data types. Deleted keys are
+    /// included.
     #[must_use]
     pub fn rows(&self, since_ms: u64) -> Rows {
-        let types = self.kv.buckets().least_slots();
+        let types = self.registry.kv().buckets().least_slots();
         let slots = types.values().copied().collect::<BTreeSet<u8>>();
-        let left = [Holds::Value, Holds::Object].into_iter();
-        let left = left.flat_map(|holds| slots.iter().map(move |n| (holds, *n))).collect();
-        Rows { backups: self.clone(), since_ms, types, left, now: None }
+        let mut services: Vec<_> = self.registry.all().collect();
+        services.sort_by_key(|service| Holds::of_service(service.as_ref()));
+        let scans =
+            services.into_iter().rev().flat_map(|service| slots.iter().map(|n| (service.clone(), *n)));
+        Rows { since_ms, left: scans.collect(), types, now: None }
     }
 
-    /// Brings a row back: see [`Client::restore`].
+    /// Restores a row through its service: see [`BucketService::restore`].
     ///
     /// # Errors
-    /// [`RestoreError`]; trying again is harmless.
+    /// [`RestoreError`], also if the row's service is not registered; trying again is harmless.
     pub async fn restore(&self, row: Row, replace: bool, is_trial: bool) -> Result<Restored, RestoreError> {
-        match row.holds {
-            Holds::Object => return Ok(self.kv.restore(&row.row, row.item, replace, is_trial).await?),
-            Holds::AsBefore => return Err(RestoreError::Bad("its value is in the copy before".to_owned())),
-            Holds::Value => {}
+        if row.holds == Holds::AsBefore {
+            return Err(RestoreError::Bad("its value is in the copy before".to_owned()));
         }
-        let bad = || RestoreError::Bad("its bucket type, bucket or key can't be read".to_owned());
-        let [kind, name, key] = row.names().ok_or_else(bad)?;
-        let named = Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name));
-        let props = match self.kv.buckets().props(&named.map_err(PropsError::from)?) {
-            // The type comes first when it is meant.
-            Err(NameError::UnknownType(_)) if is_trial => return Ok(Restored::Done),
-            props => props.map_err(PropsError::from)?,
+        let (name, key) = row.service_and_key();
+        let Some(service) = self.registry.named(name) else {
+            return Err(RestoreError::Bad(format!("this node has no service `{}`", name.escape_ascii())));
         };
-        let unsatisfiable = |error: RequestError| RestoreError::Value(error.into());
-        let reads = Reads::default().of_core(&props).map_err(unsatisfiable)?;
-        let writes = Writes::default().of_core(&props).map_err(unsatisfiable)?;
-        let key = Key::new(kind, name, key).map_err(|_| bad())?;
-        let restored = self.dt.restore(&key, row.item, (replace, is_trial), (reads, writes)).await?;
-        Ok(match restored {
-            None => Restored::Nothing,
-            Some(true) => Restored::Done,
-            Some(false) => Restored::Stays,
-        })
-    }
-
-    fn scan(&self, holds: Holds, n: u8, since_ms: u64) -> Result<Scan, RequestError> {
-        match holds {
-            Holds::Object => self.kv.whole_objects(n, since_ms).map(Scan::Objects),
-            Holds::Value | Holds::AsBefore => self.dt.whole_values(n).map(Scan::Values),
-        }
+        let key = row.row.slice_ref(key);
+        service.restore(key, row.item, RestoreOptions { replace, dry_run: is_trial }).await
     }
 
     /// When the oldest of the writes was made that have come since a time, long after they were made; none if there was
     /// none. Both in milliseconds since 1970: see [`Cluster::belated_since`].
     pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
-        self.cluster.belated_since(since_ms).await
+        self.registry.cluster().belated_since(since_ms).await
     }
 
-    fn properties(&self) -> [(&'static str, Properties); 2] {
-        SERVICES.map(|service| (service, self.cluster.properties_of(service)))
+    /// Returns the property sets that belong to a backup, by service. Those of `rondel-kv` are the bucket properties.
+    fn properties(&self) -> Vec<(&'static str, Properties)> {
+        let services = self.registry.all().map(|service| service.name()).chain([ACCESS]);
+        services.map(|service| (service, self.registry.cluster().properties_of(service))).collect()
     }
 
     /// What the cluster has decided.
     #[must_use]
     pub fn settings(&self) -> Settings {
-        let status = self.cluster.status();
+        let cluster = self.registry.cluster();
+        let status = cluster.status();
         let mut sets = Vec::new();
         for (service, properties) in self.properties() {
             let told = |(name, set): (&str, &PropertySet)| Setting {
@@ -324,13 +366,15 @@ impl Backups {
                 n_val: set.n_val,
                 properties: String::from_utf8_lossy(&set.properties).into_owned(),
             };
-            sets.extend(properties.current().iter().filter(|(name, _)| *name != SWITCH).map(told));
+            sets.extend(
+                properties.current().iter().filter(|(name, _)| is_backed_up(service, name)).map(told),
+            );
         }
         Settings {
             cluster: status.cluster.unwrap_or_default(),
             lineage: status.lineage.map(|lineage| lineage.to_string()).unwrap_or_default(),
-            now_ms: self.cluster.env().unix_ms(),
-            remembers_ms: u64::try_from(self.cluster.reap_after().as_millis()).unwrap_or(u64::MAX),
+            now_ms: cluster.env().unix_ms(),
+            remembers_ms: u64::try_from(cluster.reap_after().as_millis()).unwrap_or(u64::MAX),
             sets,
         }
     }
@@ -342,8 +386,9 @@ impl Backups {
     pub async fn adopt(&self, settings: &[Setting]) -> Result<Vec<String>, ChangeError> {
         let mut new = Vec::new();
         for (service, properties) in self.properties() {
-            for setting in
-                settings.iter().filter(|setting| setting.service == service && setting.name != SWITCH)
+            for setting in settings
+                .iter()
+                .filter(|setting| setting.service == service && is_backed_up(service, &setting.name))
             {
                 if properties.current().get(&setting.name).is_some() {
                     continue;
@@ -359,6 +404,10 @@ impl Backups {
     }
 }
 
+fn is_backed_up(service: &str, setting: &str) -> bool {
+    (service, setting) != (ACCESS, SWITCH)
+}
+
 impl Rows {
     /// The next rows; `None` after the last. An error is the last: what has come is not all then.
     ///
@@ -366,26 +415,22 @@ impl Rows {
     /// [`RequestError`]: a part of the ring can't be answered for.
     pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
         loop {
-            let Some((n, scan)) = &mut self.now else {
-                let (holds, n) = self.left.pop()?;
-                match self.backups.scan(holds, n, self.since_ms) {
-                    Ok(scan) => self.now = Some((n, scan)),
+            let Some(Scan { service, n, pages }) = &mut self.now else {
+                let (service, n) = self.left.pop()?;
+                match service.back_up(n, self.since_ms) {
+                    Ok(pages) => self.now = Some(Scan { service, n, pages: Mutex::new(pages) }),
                     Err(error) => return Some(Err(error)),
                 }
                 continue;
             };
-            let (holds, page) = match scan {
-                Scan::Objects(objects) => (Holds::Object, objects.next().await),
-                Scan::Values(values) => (Holds::Value, values.next().await),
-            };
-            let Some(page) = page else {
+            let pages = pages.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let Some(page) = pages.next().await else {
                 self.now = None;
                 continue;
             };
             let is_meant = |row: &Row| row.names().is_some_and(|[kind, ..]| self.types.get(kind) == Some(n));
-            let rows = |page: Vec<(Bytes, Bytes)>| {
-                page.into_iter().map(|(row, item)| Row { holds, row, item }).filter(is_meant).collect()
-            };
+            let to_row = |(row, item)| Row::of_service(service.as_ref(), row, item);
+            let rows = |page: Vec<(Bytes, Bytes)>| page.into_iter().map(to_row).filter(is_meant).collect();
             return Some(page.map(rows));
         }
     }

@@ -9,6 +9,7 @@ use crate::{
     ledger::Ledger,
     meter::Meter,
     quotas::Quotas,
+    services::ServiceRegistry,
     shares::{Shares, Turn},
     tls::{Line, Tls, TlsFiles},
     usage::Usage,
@@ -34,6 +35,8 @@ pub struct Guard {
     ledger: Ledger,
     /// Where proxies stand that end TLS.
     plain_from: Arc<[IpNet]>,
+    /// The services behind the listeners; `None` for objects and data types alone.
+    registry: Option<Arc<ServiceRegistry>>,
 }
 
 impl Guard {
@@ -43,7 +46,7 @@ impl Guard {
         let (access, shares) = (Some(access), Shares::new(env));
         let quotas = Quotas::new(env, access.clone());
         let (audit, ledger) = (Some(audit), Ledger::default());
-        Self { access, shares, tls, audit, quotas, ledger, plain_from: plain_from.into() }
+        Self { access, shares, tls, audit, quotas, ledger, plain_from: plain_from.into(), registry: None }
     }
 
     /// One that lets everybody do everything: for programs without users.
@@ -52,7 +55,20 @@ impl Guard {
         let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".to_owned()], &NoopRecorder);
         let (shares, quotas) = (Shares::new(env), Quotas::new(env, None));
         let (ledger, plain_from) = (Ledger::default(), Arc::default());
-        Self { access: None, shares, tls, audit: None, quotas, ledger, plain_from }
+        Self { access: None, shares, tls, audit: None, quotas, ledger, plain_from, registry: None }
+    }
+
+    /// Makes listings, quotas and billing cover all services of `registry`, on every listener that is opened with the
+    /// returned guard. By default they cover objects and data types.
+    ///
+    /// Call this before the first listener is opened: quotas and billing keep the services that it was opened with.
+    #[must_use]
+    pub fn with_registry(self, registry: &ServiceRegistry) -> Self {
+        Self { registry: Some(Arc::new(registry.clone())), ..self }
+    }
+
+    pub(crate) fn registry(&self) -> Option<&ServiceRegistry> {
+        self.registry.as_deref()
     }
 
     /// The users, if there can be any.

@@ -1,8 +1,8 @@
 //! The interfaces for clients of a node: Riak's Protocol Buffers ([`pbc`]) and Riak's HTTP ([`http`]).
 //!
 //! Each has a listener with bounds on what its clients can take, and translates between their messages and one layer of
-//! operations, which is the only way to the services of the node, `rondel-kv` and `rondel-dt`. Nothing here prints, reads
-//! the environment or knows the configuration: that is the business of the binary.
+//! operations, which is the only way to the node's [`services`]: `rondel-kv`, `rondel-dt` and any that the node registers.
+//! Nothing here prints, reads the environment or knows the configuration: that is the business of the binary.
 
 #[doc(hidden)]
 pub mod accept;
@@ -26,6 +26,7 @@ mod riak;
 pub mod riak_json;
 #[cfg(test)]
 mod rt;
+pub mod services;
 mod shares;
 pub mod snapshot;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! What links to other clusters must know of buckets: a key belongs to as many slots as its bucket has copies here, and the
 //! types and properties of buckets are made where they are missing.
 
+use crate::services::ServiceRegistry;
 use rondel_buckets::{
     Bucket, DEFAULT_TYPE, Props, Repl, SERVICE, data_type_of, escaped, is_active, is_default_type, parts,
     type_of_set, unescaped,
@@ -15,20 +16,32 @@ use rondel_dt::DtVnode;
 use rondel_kv::{Client, KvVnode};
 use std::sync::Arc;
 
-/// Carries objects and data types from one cluster to another.
-pub struct CarriesBuckets(Client);
+/// Tells cross-cluster replication which services and buckets it carries.
+pub struct CarriesBuckets {
+    client: Client,
+    /// The names of the replicated services.
+    services: Vec<&'static str>,
+}
 
 impl CarriesBuckets {
-    /// As a node knows its buckets.
+    /// Carries objects and data types. [`CarriesBuckets::from_registry`] carries further services.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self(client)
+        Self { client, services: vec![KvVnode::NAME, DtVnode::NAME] }
+    }
+
+    /// Carries the rows of the registered services that
+    /// [replicate across clusters](crate::services::BucketService::replicates_across_clusters).
+    #[must_use]
+    pub fn from_registry(registry: &ServiceRegistry) -> Self {
+        let replicated = registry.all().filter(|service| service.replicates_across_clusters());
+        Self { client: registry.kv().clone(), services: replicated.map(|service| service.name()).collect() }
     }
 
     fn props(&self, key: &[u8]) -> Option<Arc<Props>> {
         let [kind, name, _] = parts(key)?;
         let bucket = Bucket::typed(kind.to_vec(), name.to_vec()).ok()?;
-        self.0.buckets().props(&bucket).ok()
+        self.client.buckets().props(&bucket).ok()
     }
 }
 
@@ -71,7 +84,7 @@ impl Carries for CarriesBuckets {
 
     /// What users have asked for, and whatever else a cluster keeps of itself, is its own.
     fn carries(&self, service: &str) -> bool {
-        [KvVnode::NAME, DtVnode::NAME].contains(&service)
+        self.services.contains(&service)
     }
 
     /// Objects and data types are different services: each cluster would have the keys of both, and see one of them.

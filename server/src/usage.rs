@@ -1,6 +1,6 @@
 //! How much is kept: in each bucket, in all buckets of a type, or everywhere.
 
-use crate::operations::Services;
+use crate::services::ServiceRegistry;
 use futures_util::StreamExt as _;
 use rondel_access::Target;
 use rondel_core::{
@@ -8,14 +8,14 @@ use rondel_core::{
     request::{RequestError, Total},
 };
 use rondel_kv::{Bucket, Client, ListError, ListOptions};
-use std::{fmt, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// How long listing the buckets of a type may take.
 const LISTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Says what is kept. Cheap to clone.
 #[derive(Clone)]
-pub struct Usage(Arc<Services>);
+pub struct Usage(Arc<ServiceRegistry>);
 
 impl fmt::Debug for Usage {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -35,17 +35,19 @@ pub enum UsageError {
 }
 
 impl Usage {
-    /// That of a node's cluster.
+    /// Counts objects and data types. [`Usage::from_registry`] counts further services.
     #[must_use]
     pub fn new(cluster: &Cluster, client: Client) -> Self {
-        Self(Arc::new(Services::new(cluster, client)))
+        Self::from_registry(&ServiceRegistry::new(cluster, client))
     }
 
-    pub(crate) fn of_services(services: &Arc<Services>) -> Self {
-        Self(services.clone())
+    /// Counts the items of all registered services.
+    #[must_use]
+    pub fn from_registry(registry: &ServiceRegistry) -> Self {
+        Self(Arc::new(registry.clone()))
     }
 
-    /// What each of these holds: objects and data types, with the bytes of their keys.
+    /// Returns the items and bytes, keys included, that all services together hold in each target.
     ///
     /// # Errors
     /// [`RequestError`], also while no member has counted.
@@ -64,7 +66,7 @@ impl Usage {
     /// [`UsageError`].
     pub async fn of_all_buckets(&self) -> Result<Vec<(Bucket, Total)>, UsageError> {
         let mut buckets = Vec::new();
-        for kind in self.0.kv.types().into_iter().filter(|kind| kind.active) {
+        for kind in self.0.kv().types().into_iter().filter(|kind| kind.active) {
             buckets.extend(self.of_buckets(&kind.name).await?);
         }
         Ok(buckets)
@@ -76,7 +78,7 @@ impl Usage {
     /// [`UsageError`].
     pub async fn of_buckets(&self, kind: &[u8]) -> Result<Vec<(Bucket, Total)>, UsageError> {
         let options = ListOptions { timeout: Some(LISTED_WITHIN) };
-        let mut names = pin!(self.0.buckets(kind, options));
+        let mut names = self.0.list_buckets(kind, options);
         let mut buckets = Vec::new();
         while let Some(some) = names.next().await {
             let typed = some?.into_iter().filter_map(|name| Bucket::typed(kind.to_vec(), name).ok());

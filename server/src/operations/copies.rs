@@ -7,15 +7,12 @@
 //! Where it was lowered, the copies that are too many are removed, and this is noted in the same way. A node that has not
 //! heard of the new number would look for them, so all members must have been there for a while.
 
-use super::services::{Holding, Services};
+use crate::services::{Registered, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all};
 use rondel_core::{Cluster, env::Env, node::MemberState};
 use rondel_kv::{Bucket, Client, ListError, ListOptions, Need, Reads, ShortOfCopies, SurplusCopies};
-use std::{
-    pin::pin,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// How often the properties are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -29,9 +26,17 @@ const PAUSE: Duration = Duration::from_millis(50);
 const BUCKET_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes copies wherever they are missing, and removes them where they are too many, for as long as the node runs.
+///
+/// Covers objects and data types. [`run_with_registry`] covers further services.
 pub async fn run(cluster: Cluster, client: Client) {
+    run_with_registry(ServiceRegistry::new(&cluster, client)).await;
+}
+
+/// Adjusts the replicas of all registered services after each change of an `n_val`, for as long as the node runs.
+pub async fn run_with_registry(registry: ServiceRegistry) {
+    let cluster = registry.cluster().clone();
     let (env, name) = (cluster.env().clone(), cluster.name().to_owned());
-    let copier = Copier { env: env.clone(), services: Services::new(&cluster, client.clone()), client };
+    let copier = Copier { env: env.clone(), client: registry.kv().clone(), registry };
     // Surplus replicas are removed only after all members have been up this long. By then every member has learned the
     // lower `n_val`, and every request that it began earlier has passed its deadline.
     let grace = cluster.deadline_max() * 2;
@@ -64,7 +69,7 @@ pub async fn run(cluster: Cluster, client: Client) {
 struct Copier {
     env: Env,
     client: Client,
-    services: Services,
+    registry: ServiceRegistry,
 }
 
 impl Copier {
@@ -114,14 +119,14 @@ impl Copier {
         &'a self,
         kind: &Bytes,
         bucket: Option<&Bucket>,
-        is_done: impl AsyncFn(&'a Self, Bucket, Bytes, Holding) -> bool,
+        is_done: impl AsyncFn(&'a Self, Bucket, Bytes, Registered) -> bool,
     ) -> Result<usize, ListError> {
         let within = || ListOptions { timeout: Some(BUCKET_MAX) };
         let mut left = 0;
         if let Some(bucket) = bucket {
             return self.each_key(bucket, within(), &is_done).await;
         }
-        let mut buckets = pin!(self.services.buckets(kind, within()));
+        let mut buckets = self.registry.list_buckets(kind, within());
         while let Some(names) = buckets.next().await.transpose()? {
             for name in names {
                 left += self.each_key(&Bucket::typed(kind.clone(), name)?, within(), &is_done).await?;
@@ -134,14 +139,15 @@ impl Copier {
         &'a self,
         bucket: &Bucket,
         within: ListOptions,
-        is_done: &impl AsyncFn(&'a Self, Bucket, Bytes, Holding) -> bool,
+        is_done: &impl AsyncFn(&'a Self, Bucket, Bytes, Registered) -> bool,
     ) -> Result<usize, ListError> {
         let mut left = 0;
-        for holding in self.services.holdings(bucket) {
-            let mut keys = pin!(self.services.keys_with(bucket, holding, within));
+        for registered in self.registry.serving(bucket) {
+            let mut keys = registered.service.list_keys(bucket, within);
             while let Some(keys) = keys.next().await.transpose()? {
                 for some in keys.chunks(KEYS_AT_ONCE) {
-                    let done = some.iter().map(|key| is_done(self, bucket.clone(), key.clone(), holding));
+                    let done =
+                        some.iter().map(|key| is_done(self, bucket.clone(), key.clone(), registered.clone()));
                     left += join_all(done).await.into_iter().filter(|is_done| !is_done).count();
                 }
             }
@@ -150,9 +156,9 @@ impl Copier {
     }
 
     /// Whether only the slots that a key should have hold it, after a few tries at most.
-    async fn is_nowhere_else(&self, bucket: Bucket, key: Bytes, holding: Holding) -> bool {
+    async fn is_nowhere_else(&self, bucket: Bucket, key: Bytes, registered: Registered) -> bool {
         for _ in 0..READS_MAX {
-            if self.services.remove_surplus(&bucket, &key, holding).await {
+            if registered.service.remove_surplus(&bucket, &key).await {
                 return true;
             }
             self.env.sleep(PAUSE).await;
@@ -161,10 +167,10 @@ impl Copier {
     }
 
     /// Whether all slots that a key should have hold it, after a few reads at most.
-    async fn is_everywhere(&self, bucket: Bucket, key: Bytes, holding: Holding) -> bool {
+    async fn is_everywhere(&self, bucket: Bucket, key: Bytes, registered: Registered) -> bool {
         let reads = Reads { r: Some(Need::All), notfound_ok: Some(false), ..Reads::default() };
         for _ in 0..READS_MAX {
-            if self.services.is_held(&bucket, &key, holding, reads).await {
+            if registered.service.contains(&bucket, &key, reads).await {
                 return true;
             }
             self.env.sleep(PAUSE).await;

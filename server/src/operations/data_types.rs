@@ -5,9 +5,12 @@ use super::{
     Needs, Operation,
     Permission::{self, Get as MayGet, Put as MayPut},
     error::{Error, Side},
-    services::{Services, kind_of, row, update_error},
+    services::{Services, row, update_error},
 };
-use crate::riak::{AskedReads, AskedWrites};
+use crate::{
+    riak::{AskedReads, AskedWrites},
+    services::kind_of,
+};
 use bytes::Bytes;
 use rondel_dt::{Change, Context, Fetched, Kind, UpdateOptions};
 use rondel_kv::{Bucket, DEFAULT_TYPE, DataType, NameError, Props};
@@ -132,7 +135,7 @@ impl Operation for Update {
         };
         let made = key.is_none().then(|| on.kv.make_key());
         let row = row(&bucket, key.as_ref().or(made.as_ref()).map_or(&[], |key| &key[..]))?;
-        let value = on.dt.update(&row, &change, asked).await.map_err(update_error)?;
+        let value = on.dt.client.update(&row, &change, asked).await.map_err(update_error)?;
         Ok(Updated { made, value: value.filter(|_| return_value) })
     }
 }

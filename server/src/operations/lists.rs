@@ -26,7 +26,7 @@ impl Operation for Keys {
     }
 
     async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
-        let keys = on.keys(&self.bucket, ListOptions { timeout: self.timeout });
+        let keys = on.registry.list_keys(&self.bucket, ListOptions { timeout: self.timeout });
         Ok(Box::pin(keys.map(|batch| batch.map_err(Error::from))))
     }
 }
@@ -45,7 +45,7 @@ impl Operation for Buckets {
     }
 
     async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
-        let names = on.buckets(&self.kind, ListOptions { timeout: self.timeout });
+        let names = on.registry.list_buckets(&self.kind, ListOptions { timeout: self.timeout });
         Ok(Box::pin(names.map(|batch| batch.map_err(Error::from))))
     }
 }

@@ -28,6 +28,7 @@ use crate::{
     audit::Event,
     guard::Guard,
     meter::{Meter, Metered},
+    services::ServiceRegistry,
     usage::Usage,
 };
 use futures_util::{Stream, StreamExt as _, stream};
@@ -104,9 +105,10 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn new(cluster: &Cluster, client: Client, guard: Guard) -> Self {
-        let services = Arc::new(Services::new(cluster, client));
-        guard.watch(cluster, &Usage::of_services(&services));
-        Self { services, guard }
+        let registry =
+            guard.registry().cloned().unwrap_or_else(|| ServiceRegistry::new(cluster, client.clone()));
+        guard.watch(cluster, &Usage::from_registry(&registry));
+        Self { services: Arc::new(Services::new(client, registry)), guard }
     }
 
     /// Carries an operation out for somebody.

@@ -5,9 +5,12 @@ use super::{
     Needs, Operation,
     Permission::{Delete as MayDelete, Get as MayGet, Put as MayPut},
     error::Error,
-    services::{Services, kind_of},
+    services::Services,
 };
-use crate::riak::{AskedReads, AskedWrites, context};
+use crate::{
+    riak::{AskedReads, AskedWrites, context},
+    services::kind_of,
+};
 use bytes::Bytes;
 use rondel_kv::{
     Bucket, Content, DEFAULT_TYPE, DeleteOptions, Deleted, Fetched, GetOptions, PutOptions, Stored,

@@ -1,17 +1,12 @@
 //! Queries of secondary indexes, in pages that are asked for one by one.
 //!
-//! Objects and data types are services of their own, and a bucket without a type may have both. So where a query is for
-//! keys, it is for the entries of both, in one order. A key that has an object and a counter comes twice, the object
-//! first.
+//! Several services may have keys in one bucket, so a query for keys merges the entries of all of them in one order. A key
+//! appears once for each service that has it, in the order in which the services were registered.
 
-use super::{
-    Needs, Operation, Parts,
-    Permission::Index,
-    error::Error,
-    services::{Holding, Services},
-};
+use super::{Needs, Operation, Parts, Permission::Index, error::Error, services::Services};
+use crate::services::{KV_RANK, Registered};
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{future::join_all, stream};
 use rondel_buckets::type_prefix;
 use rondel_core::request::{IndexEntry, IndexPage, IndexQuery, RequestError};
 use rondel_kv::{BUCKET_INDEX, Bucket, Indexed, KEY_INDEX, Matches, QueryOptions, Terms};
@@ -63,8 +58,12 @@ impl Query {
         let Self { bucket, index, terms, options, left } = &mut self;
         let wanted = left.map_or(PAGE_MATCHES, |left| left.min(PAGE_MATCHES));
         options.limit = Some(wanted);
-        let entries = if has_terms(index) { Entries::of_objects(on) } else { Entries::of_keys(on, bucket) };
-        let mut found = on.kv.query_in(&entries, bucket, index, terms, options.clone()).await?;
+        // Only objects have secondary indexes.
+        let mut found = if has_terms(index) {
+            on.kv.query_in(&on.kv, bucket, index, terms, options.clone()).await?
+        } else {
+            on.kv.query_in(&Entries::of_keys(on, bucket), bucket, index, terms, options.clone()).await?
+        };
         *left = left.map(|left| left - found.matches.len());
         // Whoever asks for pages gets what was found when the time was over, and how to go on.
         let is_cut = left.is_some() && found.matches.len() < wanted;
@@ -96,58 +95,52 @@ impl Operation for KeysFrom {
     }
 }
 
-/// The entries of a query, whichever services have them.
-struct Entries<'a> {
-    on: &'a Services,
-    objects: bool,
-    data_types: bool,
-}
+/// The merged key indexes of the services that serve a bucket.
+struct Entries(Vec<Registered>);
 
-impl<'a> Entries<'a> {
-    /// Those that objects say themselves: data types have none.
-    fn of_objects(on: &'a Services) -> Self {
-        Self { on, objects: true, data_types: false }
-    }
-
-    /// Those of the keys of a bucket.
-    fn of_keys(on: &'a Services, bucket: &Bucket) -> Self {
-        let holdings = on.holdings(bucket);
-        let objects = holdings.contains(&Holding::Object);
-        Self { on, objects, data_types: holdings.iter().any(|holding| *holding != Holding::Object) }
-    }
-
-    /// Those of data types. Each stands directly behind that of an object with the same key, so that a page can end between
-    /// the two.
-    async fn page_of_data_types(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
-        let after = query.after.clone().map(|last| {
-            let row = [&type_prefix(query.field.get(1..).unwrap_or_default())[..], &last.term].concat();
-            let was_object = last.key == row;
-            IndexEntry { key: if was_object { Bytes::new() } else { row.into() }, ..last }
-        });
-        let mut page = self.on.dt.find_keys(&IndexQuery { after, ..query.clone() }).await?;
-        for entry in &mut page.entries {
-            entry.key = [&entry.key[..], b"\0"].concat().into();
-        }
-        Ok(page)
+impl Entries {
+    fn of_keys(on: &Services, bucket: &Bucket) -> Self {
+        let mut services = on.registry.serving(bucket);
+        services.sort_by_key(|registered| registered.rank);
+        Self(services)
     }
 }
 
-impl Indexed for Entries<'_> {
+impl Indexed for Entries {
     async fn page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
-        match (self.objects, self.data_types) {
-            (_, false) => self.on.kv.page(query).await,
-            (false, true) => self.page_of_data_types(query).await,
-            (true, true) => {
-                let (objects, data_types) =
-                    tokio::join!(self.on.kv.page(query), self.page_of_data_types(query));
-                Ok(merged([objects?, data_types?], query.limit))
-            }
+        if let [only] = &self.0[..] {
+            return ranked_page(only, query).await;
         }
+        let requests: Vec<_> = self.0.iter().map(|service| ranked_page(service, query)).collect();
+        let pages = join_all(requests).await.into_iter().collect::<Result<_, _>>()?;
+        Ok(merged(pages, query.limit))
     }
 }
 
-/// One page of two, as far as both of them reach.
-fn merged(pages: [IndexPage; 2], limit: usize) -> IndexPage {
+/// Returns a page of one service's key index, with the service's rank encoded in each entry.
+///
+/// An object's entry has its row key. Any other entry has the row key and one more byte, its service's rank less one. Entries
+/// of the same key thus differ, and a continuation can point between them.
+async fn ranked_page(registered: &Registered, query: &IndexQuery) -> Result<IndexPage, RequestError> {
+    let Registered { rank, service } = registered;
+    if *rank == KV_RANK {
+        return service.query_keys(query).await;
+    }
+    let suffix = [rank - 1];
+    let after = query.after.clone().map(|last| {
+        let row = [&type_prefix(query.field.get(1..).unwrap_or_default())[..], &last.term].concat();
+        let is_still_due = last.key.strip_prefix(&row[..]).is_some_and(|of_last| of_last < &suffix[..]);
+        IndexEntry { key: if is_still_due { Bytes::new() } else { row.into() }, ..last }
+    });
+    let mut page = service.query_keys(&IndexQuery { after, ..query.clone() }).await?;
+    for entry in &mut page.entries {
+        entry.key = [&entry.key[..], &suffix].concat().into();
+    }
+    Ok(page)
+}
+
+/// Merges pages into one, up to the first entry after which one of them was cut off.
+fn merged(pages: Vec<IndexPage>, limit: usize) -> IndexPage {
     let reached = pages.iter().filter(|page| page.more).filter_map(|page| page.entries.last()).min().cloned();
     let is_any_cut = pages.iter().any(|page| page.more);
     let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
@@ -176,8 +169,8 @@ mod tests {
             (page(&["a", "c"], true), page(&["b"], true), 9, page(&["a", "b"], true)),
             (page(&["a"], true), page(&[], false), 1, page(&["a"], true)),
         ] {
-            assert_eq!(merged([one.clone(), other.clone()], limit), expected);
-            assert_eq!(merged([other, one], limit), expected);
+            assert_eq!(merged(vec![one.clone(), other.clone()], limit), expected);
+            assert_eq!(merged(vec![other, one], limit), expected);
         }
     }
 }

@@ -1,0 +1,170 @@
+//! The replicated data types of `rondel-dt` as a [`BucketService`].
+//!
+//! `rondel-dt` knows no bucket properties, so this module derives replica counts and quorums from them.
+
+use super::{BackupMode, BucketService, NameStream, RestoreOptions, RowStream};
+use crate::backup::RestoreError;
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, stream};
+use rondel_buckets::{Buckets, parts};
+use rondel_core::{
+    Cluster,
+    request::{IndexPage, IndexQuery, RequestError, Total},
+    vnode::Vnode as _,
+};
+use rondel_dt::{BadKey, Client, Config, DtVnode, Fetched, Key, Kind, Names};
+use rondel_kv::{
+    Bucket, DEFAULT_TYPE, DataType, GetError, ListError, ListOptions, NameError, Props, PropsError, Reads,
+    Restored, Writes,
+};
+
+/// Serves the buckets that have a data type, and the counters of the default bucket type.
+#[derive(Clone)]
+pub(crate) struct DataTypes {
+    pub(crate) client: Client,
+    buckets: Buckets,
+}
+
+impl DataTypes {
+    pub(crate) fn new(cluster: &Cluster, buckets: Buckets) -> Self {
+        Self { client: Client::new(cluster, Config::default()), buckets }
+    }
+
+    /// Reads a value. If the bucket's `n_val` was raised and the read finds nothing, asks the former replicas again.
+    pub(crate) async fn fetch(
+        &self,
+        bucket: &Bucket,
+        key: &Key,
+        kind: Kind,
+        props: &Props,
+        reads: &Reads,
+    ) -> Result<Option<Fetched>, GetError> {
+        let found = self.client.fetch(key, kind, reads.of_core(props)?).await;
+        let least = self.buckets.least_n_val(bucket)?;
+        match (found?, reads.of_core_before(props, least)) {
+            (None, Some(before)) => Ok(self.client.fetch(key, kind, before).await?),
+            (found, _) => Ok(found),
+        }
+    }
+
+    async fn restore_row(
+        &self,
+        row: Bytes,
+        item: Bytes,
+        RestoreOptions { replace, dry_run }: RestoreOptions,
+    ) -> Result<Restored, RestoreError> {
+        let bad = || RestoreError::Bad("its bucket type, bucket or key can't be read".to_owned());
+        let [kind, name, key] = parts(&row).ok_or_else(bad)?;
+        let bucket = Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name));
+        let props = match self.buckets.props(&bucket.map_err(PropsError::from)?) {
+            // The real restore creates the bucket type first.
+            Err(NameError::UnknownType(_)) if dry_run => return Ok(Restored::Done),
+            props => props.map_err(PropsError::from)?,
+        };
+        let quorums = (Reads::default().of_core(&props)?, Writes::default().of_core(&props)?);
+        let key = Key::new(kind, name, key).map_err(|_| bad())?;
+        Ok(match self.client.restore(&key, item, (replace, dry_run), quorums).await? {
+            None => Restored::Nothing,
+            Some(true) => Restored::Done,
+            Some(false) => Restored::Stays,
+        })
+    }
+}
+
+impl BucketService for DataTypes {
+    fn name(&self) -> &'static str {
+        DtVnode::NAME
+    }
+
+    fn serves(&self, kind: &[u8], props: &Props) -> bool {
+        props.datatype.is_some() || kind == DEFAULT_TYPE
+    }
+
+    fn list_keys(&self, bucket: &Bucket, options: ListOptions) -> NameStream {
+        let least = self.buckets.least_n_val(bucket).map_err(ListError::from);
+        let list = |n| self.client.keys(bucket.kind(), bucket.name(), n, options.timeout).map_err(list_error);
+        name_stream(least.and_then(list))
+    }
+
+    fn list_buckets(&self, kind: &[u8], options: ListOptions) -> NameStream {
+        let least = self.buckets.loosest_of_type(kind).map_err(ListError::from);
+        let list = |(n, _)| self.client.buckets(kind, n, options.timeout).map_err(list_error);
+        name_stream(least.and_then(list))
+    }
+
+    fn query_keys<'a>(&'a self, query: &'a IndexQuery) -> BoxFuture<'a, Result<IndexPage, RequestError>> {
+        Box::pin(self.client.find_keys(query))
+    }
+
+    fn totals<'a>(&'a self, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, Result<Vec<Total>, RequestError>> {
+        Box::pin(self.client.totals(prefixes))
+    }
+
+    fn backup_mode(&self) -> BackupMode {
+        BackupMode::Full
+    }
+
+    fn back_up(&self, n: u8, _since_ms: u64) -> Result<RowStream, RequestError> {
+        let scan = self.client.whole_values(n)?;
+        Ok(Box::pin(stream::unfold(scan, async |mut scan| Some((scan.next().await?, scan)))))
+    }
+
+    fn restore(
+        &self,
+        row: Bytes,
+        item: Bytes,
+        options: RestoreOptions,
+    ) -> BoxFuture<'_, Result<Restored, RestoreError>> {
+        Box::pin(self.restore_row(row, item, options))
+    }
+
+    fn contains<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8], reads: Reads) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let key = Key::new(bucket.kind(), bucket.name(), key);
+            let (Ok(props), Ok(key)) = (self.buckets.props(bucket), key) else { return false };
+            let kind = kind_of(props.datatype.unwrap_or(DataType::Counter));
+            self.fetch(bucket, &key, kind, &props, &reads).await.is_ok_and(|found| found.is_some())
+        })
+    }
+
+    fn remove_surplus<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8]) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let key = Key::new(bucket.kind(), bucket.name(), key);
+            let (Ok(props), Ok(key)) = (self.buckets.props(bucket), key) else { return false };
+            self.client.hold_in_fewer(&key, props.n_val).await == Ok(true)
+        })
+    }
+}
+
+pub(crate) fn kind_of(datatype: DataType) -> Kind {
+    match datatype {
+        DataType::Counter => Kind::Counter,
+        DataType::Set => Kind::Set,
+        DataType::GSet => Kind::Gset,
+        DataType::Map => Kind::Map,
+        DataType::Hll => Kind::Hll,
+    }
+}
+
+/// Turns a listing into a stream that ends with its first error.
+fn name_stream(names: Result<Names, ListError>) -> NameStream {
+    let names = match names {
+        Ok(names) => names,
+        Err(error) => return Box::pin(stream::iter([Err(error)])),
+    };
+    Box::pin(stream::unfold(Some(names), async |names| {
+        let mut names = names?;
+        match names.next().await? {
+            Ok(batch) => Some((Ok(batch), Some(names))),
+            Err(error) => Some((Err(error.into()), None)),
+        }
+    }))
+}
+
+fn list_error(error: rondel_dt::ListError) -> ListError {
+    match error {
+        rondel_dt::ListError::Key(BadKey::Empty(_)) => NameError::EmptyBucket.into(),
+        rondel_dt::ListError::Key(BadKey::TooLong { len, max }) => NameError::TooLong { len, max }.into(),
+        rondel_dt::ListError::Request(request) => request.into(),
+    }
+}
