@@ -2,9 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 
+mod notes;
+mod registry;
+
 use bytes::{Buf, BytesMut};
 use metrics::NoopRecorder;
 use rondel_core::{
+    Cluster,
     node::{Builder, NodeConfig},
     testing::{Control, Shape, Sim, TestCluster},
 };
@@ -60,21 +64,24 @@ fn with_listeners<F: Future<Output = ()>>(
     sim.run_until(async {
         cluster.form().await;
         for node in cluster.nodes() {
-            let (node, stop) = (cluster.node(node).await, watch::channel(false));
-            let (env, client) = (node.env().clone(), Client::new(&node, Config::default()));
-            let listener = env.listen(([0, 0, 0, 0], PORT).into()).unwrap();
-            env.listen(([0, 0, 0, 0], PORT).into()).unwrap_err();
-            let guard = Guard::open(&env);
-            let (service, metrics) =
-                (KvService::new(&node, client, guard.clone()), PbMetrics::new(&NoopRecorder));
-            env.spawn("clients", async move {
-                let (_stop, stopped) = stop;
-                serve(node.env().clone(), listener, service, guard, limits, metrics, stopped).await;
-            });
+            let node = cluster.node(node).await;
+            listen(&node, Guard::open(node.env()), limits);
         }
         test(cluster).await;
     });
     sim.trace_hash()
+}
+
+/// Serves Protocol Buffers on a node until it ends.
+fn listen(node: &Cluster, guard: Guard, limits: PbLimits) {
+    let (env, client) = (node.env().clone(), Client::new(node, Config::default()));
+    let listener = env.listen(([0, 0, 0, 0], PORT).into()).unwrap();
+    env.listen(([0, 0, 0, 0], PORT).into()).unwrap_err();
+    let (service, metrics) = (KvService::new(node, client, guard.clone()), PbMetrics::new(&NoopRecorder));
+    node.env().spawn("clients", async move {
+        let (_stop, stopped) = watch::channel(false);
+        serve(env, listener, service, guard, limits, metrics, stopped).await;
+    });
 }
 
 /// All keys of a bucket, in pages.
