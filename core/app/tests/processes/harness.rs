@@ -3,22 +3,32 @@
 //! `cargo test -p rondel-app` builds the examples first; with `--test processes` they run as they were built last.
 
 use rondel_core::env::Env;
+use serde_json::Value;
 use std::{
     future::Future,
     net::{TcpListener, UdpSocket},
+    ops::Range,
     path::{Path, PathBuf},
     process::Stdio,
+    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines},
+    net::TcpStream,
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
 /// No wait of these tests takes long on a machine that does anything else; past this they have failed.
 const DEADLINE: Duration = Duration::from_secs(120);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Below the ephemeral range, so the kernel gives none of them to another socket, and below the ports of the CLI's tests.
+const PORTS: Range<u16> = 20_000..24_000;
+/// For requests, transfers and HTTP.
+const PORTS_PER_NODE: u16 = 3;
+/// More blocks of ports than all tests of this binary reserve together.
+const BLOCKS_PER_RUN: u32 = 64;
 
 /// How a process is started, now and again.
 pub(crate) struct Start {
@@ -34,6 +44,14 @@ pub(crate) struct Node {
     pub(crate) child: Child,
     stdin: ChildStdin,
     stdout: Lines<BufReader<ChildStdout>>,
+}
+
+/// How many members a node sees up and down, and how many hints it keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) up: usize,
+    pub(crate) down: usize,
+    pub(crate) hints: u64,
 }
 
 fn built(example: &str) -> PathBuf {
@@ -64,7 +82,7 @@ impl Start {
         Self {
             example,
             data: dir.path().join(name),
-            port: free_port(),
+            port: reserve_ports(),
             origin: origin.map(str::to_owned),
             words,
         }
@@ -89,7 +107,7 @@ impl Start {
 
     pub(crate) fn node(&self) -> Node {
         let mut command = Command::new(built(self.example));
-        command.arg("--data").arg(&self.data).args(["--port", &self.port.to_string(), "--http", "off"]);
+        command.arg("--data").arg(&self.data).args(["--port", &self.port.to_string()]);
         command
             .args(&self.origin)
             .args(&self.words)
@@ -134,6 +152,31 @@ impl Start {
             env.sleep(LOOK_EVERY).await;
         }
     }
+
+    /// Returns the members and hints that the node reports at `/status`.
+    pub(crate) async fn status(&self) -> Status {
+        let request = "GET /status HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
+        let response = http(&format!("127.0.0.1:{}", self.port + 2), request).await;
+        let status: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+        // A node that is starting reports neither.
+        let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
+        let count = |state: &str| members.iter().filter(|member| member["state"] == state).count();
+        Status { up: count("up"), down: count("down"), hints: status["hints"].as_u64().unwrap_or(0) }
+    }
+
+    /// Waits until the node's status meets a condition.
+    pub(crate) async fn until(&self, is_met: impl Fn(Status) -> bool) {
+        let env = Env::production();
+        let until = env.now() + DEADLINE;
+        loop {
+            let status = self.status().await;
+            if is_met(status) {
+                return;
+            }
+            assert!(env.now() < until, "{} still has {status:?}", self.data.display());
+            env.sleep(LOOK_EVERY).await;
+        }
+    }
 }
 
 impl Node {
@@ -149,13 +192,40 @@ impl Node {
     }
 }
 
-/// The first of three ports that were free a moment ago.
-pub(crate) fn free_port() -> u16 {
-    let first =
-        std::iter::repeat_with(|| UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
+/// Sends an HTTP request, and returns the whole response. Retries until the server listens.
+pub(crate) async fn http(at: &str, request: &str) -> String {
+    let connect = async {
+        loop {
+            match TcpStream::connect(at).await {
+                Ok(stream) => return stream,
+                Err(_) => Env::production().sleep(LOOK_EVERY).await,
+            }
+        }
+    };
+    let mut stream = within_deadline("the web server", connect).await;
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+/// Returns the first of [`PORTS_PER_NODE`] consecutive ports that no other test of this process gets.
+///
+/// A node must get its ports back after a restart, so it cannot listen on port 0. Ports that another program holds are
+/// skipped.
+pub(crate) fn reserve_ports() -> u16 {
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    let blocks = (PORTS.end - PORTS.start) / PORTS_PER_NODE;
     let is_free = |port: u16| {
         UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port)).is_ok()
     };
-    let mut first = first.filter(|port| *port < u16::MAX - 2 && (*port..port + 3).all(is_free));
-    first.next().expect("an endless iterator")
+    let mut candidates = (0..blocks).map(|_| {
+        // Concurrent runs of this binary start far apart.
+        let block = std::process::id()
+            .wrapping_mul(BLOCKS_PER_RUN)
+            .wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
+        PORTS.start + u16::try_from(block % u32::from(blocks)).unwrap() * PORTS_PER_NODE
+    });
+    let free = candidates.find(|first| (*first..first + PORTS_PER_NODE).all(is_free));
+    free.unwrap_or_else(|| panic!("no {PORTS_PER_NODE} consecutive ports of {PORTS:?} are free"))
 }

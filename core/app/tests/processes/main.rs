@@ -4,13 +4,9 @@
 
 mod harness;
 
-use harness::{LOOK_EVERY, Start, free_port, within_deadline};
+use harness::{LOOK_EVERY, Node, Start, Status, http, reserve_ports, within_deadline};
 use rondel_core::env::Env;
 use std::path::Path;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_counts_on_though_each_node_is_killed_once() {
@@ -36,6 +32,55 @@ async fn a_program_counts_on_though_each_node_is_killed_once() {
     assert!(ended.success());
     nodes[0].type_in("word").await;
     assert_eq!(nodes[0].line().await, "word: 4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_node_gets_every_count_by_hinted_handoff() {
+    const HEALTHY: Status = Status { up: 3, down: 0, hints: 0 };
+    let dir = tempfile::tempdir().unwrap();
+    let (starts, mut nodes) = Start::three("count", &dir, [&[]; 3]).await;
+    // A node would use a fallback for a member that it has not seen yet.
+    for start in &starts {
+        start.until(|status| status == HEALTHY).await;
+    }
+    let mut total = 0;
+    count_words(&mut nodes, 4, &mut total).await;
+
+    nodes[2].child.kill().await.unwrap();
+    count_words(&mut nodes[..2], 3, &mut total).await;
+    // Once both survivors see the node down, each write commits together with its hint.
+    for start in &starts[..2] {
+        start.until(|status| status.down == 1).await;
+    }
+    count_words(&mut nodes[..2], 2, &mut total).await;
+    assert!(
+        starts[0].status().await.hints + starts[1].status().await.hints > 0,
+        "no hints for the dead node"
+    );
+
+    nodes[2] = starts[2].node();
+    for start in &starts {
+        start.until(|status| status == HEALTHY).await;
+    }
+    for node in &mut nodes[..2] {
+        node.child.kill().await.unwrap();
+    }
+    // The totals now come from the replica that was down, and from no other.
+    starts[2].until(|status| status.down == 2).await;
+    count_words(&mut nodes[2..], 1, &mut total).await;
+}
+
+/// Counts some words once per round, through each node in turn, and checks each total. `total` is how often each word has
+/// been counted.
+async fn count_words(nodes: &mut [Node], rounds: usize, total: &mut usize) {
+    for _ in 0..rounds {
+        *total += 1;
+        for (at, word) in ["visits", "likes", "stock", "balance"].into_iter().enumerate() {
+            let node = &mut nodes[(*total + at) % nodes.len()];
+            node.type_in(word).await;
+            assert_eq!(node.line().await, format!("{word}: {total}"));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,33 +125,16 @@ async fn until_there(path: &Path) {
     }
 }
 
-/// A node is up before its program listens.
-async fn connect(at: &str) -> TcpStream {
-    loop {
-        match TcpStream::connect(at).await {
-            Ok(stream) => return stream,
-            Err(_) => Env::production().sleep(LOOK_EVERY).await,
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_there_on_another_node_when_its_own_is_killed() {
     let dir = tempfile::tempdir().unwrap();
-    let at = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let at = [(); 3].map(|()| format!("127.0.0.1:{}", reserve_ports()));
     let words = [[at[0].as_str()], [&at[1]], [&at[2]]];
     let (_starts, mut nodes) = Start::three("sessions", &dir, [&words[0], &words[1], &words[2]]).await;
-    let ask = async |at: &str, request: &str| {
-        let mut stream = within_deadline("the web server", connect(at)).await;
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
-    };
     let put = "PUT /9f3a HTTP/1.1\r\nHost: sessions\r\nContent-Length: 3\r\nConnection: close\r\n\r\nann";
-    assert!(ask(&at[0], put).await.starts_with("HTTP/1.1 200"));
+    assert!(http(&at[0], put).await.starts_with("HTTP/1.1 200"));
     nodes[0].child.kill().await.unwrap();
     let get = |id: &str| format!("GET /{id} HTTP/1.1\r\nHost: sessions\r\nConnection: close\r\n\r\n");
-    assert!(ask(&at[1], &get("9f3a")).await.ends_with("\r\n\r\nann"));
-    assert!(ask(&at[2], &get("other")).await.starts_with("HTTP/1.1 404"));
+    assert!(http(&at[1], &get("9f3a")).await.ends_with("\r\n\r\nann"));
+    assert!(http(&at[2], &get("other")).await.starts_with("HTTP/1.1 404"));
 }
