@@ -23,11 +23,11 @@ const READ_AT_ONCE: usize = 32;
 /// What somebody has asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Asked {
-    /// How often.
+    /// The number of requests.
     pub requests: u64,
     /// The bytes of keys and values that he has sent.
     pub bytes_in: u64,
-    /// Those that he was sent.
+    /// Bytes sent to the user.
     pub bytes_out: u64,
 }
 
@@ -48,7 +48,7 @@ impl Asked {
 pub struct Line {
     /// The user; none where it is told what a bucket has held.
     pub user: Option<String>,
-    /// Of what.
+    /// The bucket, bucket type or cluster that the line accounts for.
     pub on: Target,
     /// What was asked for.
     pub asked: Asked,

@@ -40,15 +40,15 @@ pub enum AccessError {
     /// No user or group can have this name.
     #[error("`{name}` can't be the name of a user or a group: {why}")]
     Name {
-        /// Which.
+        /// The name of the user or group.
         name: String,
-        /// Why.
+        /// The naming rule that the name breaks.
         why: &'static str,
     },
     /// The name is taken.
     #[error("there is a {} `{name}` already", kind(*.is_group))]
     Taken {
-        /// Which.
+        /// The name of the user or group.
         name: String,
         /// By a group, or by a user.
         is_group: bool,

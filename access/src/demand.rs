@@ -27,7 +27,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_millis(800);
 #[wire(released = none)]
 #[derive(Copy, PartialEq, Eq, Default)]
 pub struct Demand {
-    /// How often.
+    /// Requests per second.
     pub requests: u64,
     /// Bytes of keys and values, both ways.
     pub bytes: u64,

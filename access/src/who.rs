@@ -72,9 +72,9 @@ pub enum Denied {
     /// It has not been granted.
     #[error("Permission denied: User '{user}' does not have '{permission}' on {on}")]
     Lacks {
-        /// To whom.
+        /// The user who made the request.
         user: String,
-        /// What.
+        /// The permission that the user lacks.
         permission: Permission,
         /// On what.
         on: String,

@@ -18,9 +18,9 @@ pub enum NameError {
     /// Type, bucket and key are too long together.
     #[error("bucket type, bucket and key have {len} bytes together; at most {max} are allowed")]
     TooLong {
-        /// How long they are.
+        /// Their combined length in bytes.
         len: usize,
-        /// What is allowed.
+        /// The limit in bytes.
         max: usize,
     },
     /// There is no such bucket type, or it has not been activated.

@@ -14,11 +14,11 @@ const PAGE_MATCHES: u32 = 1_000;
 /// How many replicas must answer. What is not said is as the bucket has it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Quorums {
-    /// Reads.
+    /// Replicas that must answer a read.
     pub r: Option<QuorumArg>,
     /// Reads: owners.
     pub pr: Option<QuorumArg>,
-    /// Writes.
+    /// Replicas that must acknowledge a write.
     pub w: Option<QuorumArg>,
     /// Writes: owners.
     pub pw: Option<QuorumArg>,

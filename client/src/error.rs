@@ -16,9 +16,9 @@ pub enum ConnectionError {
     /// The server can't be reached.
     #[error("cannot connect to {address}")]
     Connect {
-        /// Whom.
+        /// The server's address.
         address: String,
-        /// Why.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The connection broke before anything was sent.
@@ -93,9 +93,9 @@ impl ConnectionError {
 pub struct Error {
     /// How many attempts there were.
     pub attempts: u32,
-    /// Whom the last one asked.
+    /// The server of the last attempt.
     pub host: String,
-    /// What became of it.
+    /// The error of the last attempt.
     pub cause: ConnectionError,
 }
 

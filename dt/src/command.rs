@@ -53,7 +53,7 @@ pub enum What {
 /// What became of an update.
 #[wire(released = none)]
 pub enum Updated {
-    /// It was done.
+    /// The update was applied.
     Done,
     /// It was done, and this is known now.
     Facts(Facts),
@@ -98,10 +98,10 @@ pub struct Restore {
     pub(crate) replace: bool,
 }
 
-/// What became of it.
+/// The outcome of a [`Restore`].
 #[wire(released = none)]
 pub enum RestoreReply {
-    /// It is there again.
+    /// The value was restored.
     Done,
     /// There is a value, which stays.
     Stays,

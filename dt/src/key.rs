@@ -24,9 +24,9 @@ pub enum BadKey {
     /// The parts are too long together.
     #[error("bucket type, bucket and key have {len} bytes together; at most {max} are allowed")]
     TooLong {
-        /// How long they are.
+        /// Their combined length in bytes.
         len: usize,
-        /// What is allowed.
+        /// The limit in bytes.
         max: usize,
     },
 }

@@ -50,7 +50,7 @@ impl WholeObjects {
 /// What became of an object that was to be brought back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restored {
-    /// It is there again.
+    /// The key was restored.
     Done,
     /// There is a value, which stays.
     Stays,

@@ -29,7 +29,7 @@ pub struct Put {
 #[wire]
 #[derive(Copy, PartialEq, Eq, Default)]
 pub enum Condition {
-    /// None.
+    /// The put is unconditional.
     #[default]
     Always,
     /// If there is no object, or only a deleted one.
@@ -42,7 +42,7 @@ pub enum Condition {
 #[wire(released = 0xd83e_0643_ef2a_3337)]
 #[derive(PartialEq, Eq)]
 pub enum PutReply {
-    /// It was done.
+    /// The put was applied.
     Done,
     /// It was done, and this is the object now.
     Object(Object),

@@ -22,7 +22,7 @@ pub struct LookAt {}
 #[wire(released = none)]
 #[derive(PartialEq, Eq)]
 pub enum HeldCopy {
-    /// Nothing.
+    /// The replica has no row for the key.
     Absent,
     /// Something that can't be read.
     Damaged,

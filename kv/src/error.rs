@@ -30,9 +30,9 @@ pub enum PutError {
          or split the value"
     )]
     TooLarge {
-        /// What it would have.
+        /// The size of the object after the put, in bytes.
         bytes: u64,
-        /// What is allowed.
+        /// The size limit in bytes.
         max: u64,
     },
     /// The object has too many siblings. Nothing was done.
@@ -40,7 +40,7 @@ pub enum PutError {
         "the object would have more than {max} siblings: read it, and write the resolved value with its context"
     )]
     TooManySiblings {
-        /// What is allowed.
+        /// The limit on siblings.
         max: u32,
     },
     /// [`Condition::Absent`](crate::Condition::Absent): there is an object. Nothing was done.
@@ -80,7 +80,7 @@ pub enum ListError {
     /// The time was up.
     #[error("the listing took longer than {seconds} s: allow it more time")]
     Timeout {
-        /// What was allowed.
+        /// The timeout of the listing.
         seconds: u64,
     },
 }

@@ -115,14 +115,14 @@ pub enum Frame {
     },
     /// The answer.
     Reply {
-        /// Whose answer.
+        /// The correlation id of the request.
         correlation: u64,
         /// The archive of the reply.
         body: Bytes,
     },
     /// Why there is no answer.
     Failure {
-        /// Whose answer.
+        /// The correlation id of the request.
         correlation: u64,
         /// The kind.
         code: u16,
@@ -131,7 +131,7 @@ pub enum Frame {
     },
     /// The write is in memory; the answer follows when it is durable, or has failed.
     Accepted {
-        /// Whose answer.
+        /// The correlation id of the request.
         correlation: u64,
     },
 }
@@ -142,9 +142,9 @@ pub enum FrameError {
     /// Longer than the stream allows.
     #[error("a frame of {len} bytes, where {max} are allowed")]
     TooLong {
-        /// What it says.
+        /// The length that the frame declares, in bytes.
         len: usize,
-        /// What is allowed.
+        /// The stream's limit in bytes.
         max: usize,
     },
     /// Shorter than its own fields.

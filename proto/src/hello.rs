@@ -93,7 +93,7 @@ pub enum HelloError {
     /// Longer than [`HELLO_BYTES_MAX`].
     #[error("a hello of {len} bytes, where {HELLO_BYTES_MAX} are allowed")]
     TooLong {
-        /// What it says.
+        /// The length that the hello declares, in bytes.
         len: usize,
     },
     /// Shorter than its own fields.

@@ -36,7 +36,7 @@ const REFUSED_CHARS_MAX: usize = 1_000;
 /// Something that somebody has done, or could not.
 #[derive(Debug, Clone)]
 pub struct Event<'a> {
-    /// Who.
+    /// The client that made the request.
     pub who: &'a Who,
     /// What: a permission, a resource, or `login`.
     pub what: &'a str,

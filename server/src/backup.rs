@@ -63,7 +63,7 @@ impl Holds {
 /// A key with all that it holds, as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// What.
+    /// The kind of row.
     pub holds: Holds,
     /// Its bucket type, bucket and key: see [`Bucket::row`](rondel_buckets::Bucket::row). Unless the row is an object or
     /// a value of a data type, the name of its service precedes them. [`Row::names`] reads both forms.
@@ -194,7 +194,7 @@ impl Frame {
 pub struct Settings {
     /// What people call the cluster.
     pub cluster: String,
-    /// Which one it is.
+    /// The cluster's identifier, which differs between clusters of the same name.
     pub lineage: String,
     /// When it said so: milliseconds since 1970.
     pub now_ms: u64,
@@ -207,7 +207,7 @@ pub struct Settings {
 /// One property set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
-    /// Whose.
+    /// The service that owns the set.
     pub service: String,
     /// Its name there.
     pub name: String,
@@ -234,16 +234,16 @@ impl Setting {
 /// Why a row was not brought back.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// An object.
+    /// Writing an object failed.
     #[error(transparent)]
     Object(#[from] PutError),
-    /// A value.
+    /// Writing a value of a data type, or a row of another service, failed.
     #[error(transparent)]
     Value(#[from] UpdateError),
     /// Its bucket has no type here.
     #[error(transparent)]
     Props(#[from] PropsError),
-    /// It is none.
+    /// The row is malformed, or cannot be restored by this node.
     #[error("{0}")]
     Bad(String),
 }

@@ -63,9 +63,9 @@ impl Deref for Running {
 
 /// How a program ends before it has begun, or after.
 enum End {
-    /// As it should.
+    /// The program ended successfully.
     Done,
-    /// As clap says.
+    /// The command line asked for help, or was invalid.
     Usage(clap::Error),
 }
 

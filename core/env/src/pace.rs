@@ -35,7 +35,7 @@ impl Pace {
         Self(Arc::new(Budget { bytes_per_s: AtomicU64::new(bytes_per_s), paid_at: Mutex::new(None) }))
     }
 
-    /// How much it is.
+    /// Returns the budget in bytes per second.
     #[must_use]
     pub fn bytes_per_s(&self) -> u64 {
         self.0.bytes_per_s.load(Ordering::Relaxed)

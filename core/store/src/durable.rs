@@ -42,7 +42,7 @@ pub enum DurableError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The file is something else.

@@ -71,7 +71,7 @@ pub enum FileKind {
     SpareLog,
     /// A segment that no opening would read, in which rows have their values.
     Values,
-    /// Rows.
+    /// A file of rows.
     Rows,
 }
 
@@ -80,7 +80,7 @@ pub enum FileKind {
 pub struct FileReport {
     /// The file.
     pub path: PathBuf,
-    /// What it is.
+    /// The file's role in the store.
     pub kind: FileKind,
     /// Its length.
     pub bytes: u64,

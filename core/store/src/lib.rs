@@ -97,7 +97,7 @@ impl fmt::Debug for RowKey {
 /// A physical change of one row: its new bytes, or its end. Never an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// Which row.
+    /// The key of the row.
     pub at: RowKey,
     /// What it becomes; `None` removes it.
     pub value: Option<Bytes>,
@@ -150,7 +150,7 @@ pub struct Progress {
 /// Whether a store takes writes. What forbids more is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Admission {
-    /// It does.
+    /// The store accepts all writes.
     Open,
     /// It does, but the backlog grows: new client writes should wait a little.
     Slow,
@@ -209,7 +209,7 @@ pub struct StoreStats {
     pub scrub_rounds: u64,
     /// Rows whose checksums it has tried.
     pub scrubbed_rows: u64,
-    /// Their bytes.
+    /// Bytes that the scrubber has verified.
     pub scrubbed_bytes: u64,
     /// Rows (or files that can't be read on) that it found damaged in its last round, or in this one if that is more, and
     /// that have not been repaired since.

@@ -109,7 +109,7 @@ pub struct Row {
     pub n_val: u8,
     /// The actor under which this store issues dots for the row; never sent (docs/protocols.md §1).
     pub mine: Option<Actor>,
-    /// What it holds.
+    /// The content of the row.
     pub body: Body,
 }
 

@@ -24,9 +24,9 @@ pub enum UpdateError {
     /// The value is too large. Nothing was done.
     #[error("the value would have {bytes} bytes; at most {max} are allowed: spread it over several keys")]
     TooLarge {
-        /// What it would have.
+        /// The size of the value after the update, in bytes.
         bytes: u64,
-        /// What is allowed.
+        /// The size limit in bytes.
         max: u64,
     },
     /// A counter is full. Nothing was done.

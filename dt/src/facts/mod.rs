@@ -45,7 +45,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 #[wire(released = none)]
 #[derive(PartialEq, Eq, Default)]
 pub struct Facts {
-    /// What it has seen.
+    /// The updates that this value has seen.
     pub(crate) vector: VersionVector,
     /// What of that is not gone: in the order of their places, and of their dots at one place.
     pub(crate) facts: Vec<Fact>,
@@ -71,9 +71,9 @@ pub struct Fact {
 pub enum Holds {
     /// All that the dot's actor has counted at this place.
     Counted {
-        /// Upwards.
+        /// The sum of the increments.
         up: u64,
-        /// Downwards.
+        /// The sum of the decrements.
         down: u64,
     },
     /// The text of a register.

@@ -28,7 +28,7 @@ pub(crate) fn count(draft: &mut Draft, place: Vec<u8>, by: i64) -> Result<(), Fu
     Ok(())
 }
 
-/// What it stands at.
+/// Returns the counter's value.
 pub(super) fn read(at: At<'_>) -> i128 {
     let parts = at.own().filter_map(|fact| match fact.holds() {
         Some(ArchivedHolds::Counted { up, down }) => {

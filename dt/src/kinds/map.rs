@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Field {
     /// Its name.
     pub name: Bytes,
-    /// What it holds.
+    /// The data type of the field.
     pub kind: Kind,
 }
 

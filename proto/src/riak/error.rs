@@ -88,7 +88,7 @@ pub enum RiakError {
     /// An update of another data type than the bucket holds.
     #[error("Operation type is `{operation}` but  bucket type is `{bucket}`.")]
     WrongOperation {
-        /// What it is of.
+        /// The data type of the update.
         operation: &'static str,
         /// What the bucket holds.
         bucket: &'static str,

@@ -36,9 +36,9 @@ pub enum FrameError {
     /// It is longer than allowed.
     #[error("a frame of {len} bytes, where {max} are allowed")]
     TooLong {
-        /// How long it is.
+        /// The length of the frame in bytes.
         len: usize,
-        /// How long it may be.
+        /// The limit in bytes.
         max: usize,
     },
 }

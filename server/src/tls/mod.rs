@@ -59,17 +59,17 @@ pub enum TlsError {
     /// A file can't be read.
     #[error("cannot read {}: {error}", path.display())]
     Unreadable {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The error from the operating system.
         error: io::Error,
     },
     /// A file has nothing of the kind.
     #[error("{} has no {what} in PEM", path.display())]
     Missing {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// What it should have.
+        /// The kind of PEM block that is missing.
         what: &'static str,
     },
     /// They don't fit together.

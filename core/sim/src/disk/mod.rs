@@ -29,7 +29,7 @@ use std::{
 /// What a power cut leaves of writes, lengths and names that were not durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CrashMode {
-    /// Nothing.
+    /// Everything that was not durable is lost.
     LoseAll,
     /// Everything, as if it had been synced.
     KeepAll,

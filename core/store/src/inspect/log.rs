@@ -30,7 +30,7 @@ pub struct LogRecord {
     pub offset: u64,
     /// The number of its batch, over all openings of the store; of a seal, that of the last batch before it.
     pub number: u64,
-    /// What it says.
+    /// The decoded content of the record.
     pub recorded: Recorded,
 }
 
@@ -51,7 +51,7 @@ pub enum Recorded {
     },
     /// A group of batches ends; when it was written, all up to this number were durable.
     Sealed {
-        /// That number.
+        /// The number of the last durable batch.
         durable: u64,
     },
 }

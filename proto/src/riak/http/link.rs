@@ -10,7 +10,7 @@ pub struct Link {
     pub bucket: Bytes,
     /// The key.
     pub key: Bytes,
-    /// What it means.
+    /// The link's `riaktag`, which names the relation.
     pub tag: Bytes,
 }
 
