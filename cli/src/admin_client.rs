@@ -17,6 +17,8 @@ use hyper::{HeaderMap, Request, Response, StatusCode, body::Incoming, header};
 use hyper_util::rt::TokioIo;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
+    env,
+    ffi::OsStr,
     net::ToSocketAddrs,
     pin::pin,
     sync::atomic::{AtomicU64, Ordering},
@@ -27,8 +29,10 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-/// How long one request may take.
+/// How long one request may take, unless [`TIMEOUT_VARIABLE`] is set.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The environment variable that replaces [`TIMEOUT`], in seconds.
+const TIMEOUT_VARIABLE: &str = "RONDEL_ADMIN_TIMEOUT_S";
 /// How long a change of the cluster may take.
 const CHANGED_WITHIN: Duration = Duration::from_secs(60);
 /// How long nodes may take for rows that are to be brought back: each of them may wait for replicas.
@@ -78,12 +82,31 @@ impl Answer {
     }
 }
 
+/// Returns the timeout of an ordinary request.
+///
+/// # Errors
+/// [`TIMEOUT_VARIABLE`] is not a positive whole number.
+pub(crate) fn timeout() -> anyhow::Result<Duration> {
+    parse_timeout(&env::var_os(TIMEOUT_VARIABLE).unwrap_or_default())
+}
+
+fn parse_timeout(text: &OsStr) -> anyhow::Result<Duration> {
+    if text.is_empty() {
+        return Ok(TIMEOUT);
+    }
+    let seconds = text.to_str().and_then(|text| text.parse::<u64>().ok()).filter(|seconds| *seconds > 0);
+    seconds
+        .map(Duration::from_secs)
+        .with_context(|| format!("{TIMEOUT_VARIABLE} is `{}`, which is no timeout", text.display()))
+        .advise(|| "give a whole number of seconds, at least 1, or unset the variable".into())
+}
+
 /// Asks for a resource, whatever the status.
 ///
 /// # Errors
 /// There is nobody, or no answer in time.
 pub(crate) async fn get(address: &str, path: &str) -> anyhow::Result<Answer> {
-    get_within(address, path, TIMEOUT).await
+    get_within(address, path, timeout()?).await
 }
 
 /// As [`get`], with a limit of one's own.
@@ -102,7 +125,7 @@ pub(crate) async fn post(address: &str, path: &str, body: &impl Serialize) -> an
     let request = Request::post(path)
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::from(serde_json::to_vec(body)?))?;
-    send_within(address, request, CHANGED_WITHIN).await
+    send_within(address, request, CHANGED_WITHIN.max(timeout()?)).await
 }
 
 /// Sends a JSON value with a secret; the answer may take as long as it wants.
@@ -284,5 +307,15 @@ mod tests {
         let error = rt::single_threaded().unwrap().block_on(answer).err().unwrap();
         assert!(error.to_string().contains("silent"), "{error}");
         node.unwrap().join().unwrap();
+    }
+
+    #[test]
+    fn the_timeout_variable_is_empty_or_a_positive_number_of_seconds() {
+        assert_eq!(parse_timeout("".as_ref()).unwrap(), Duration::from_secs(10));
+        assert_eq!(parse_timeout("45".as_ref()).unwrap(), Duration::from_secs(45));
+        for wrong in ["soon", "0", "-1", "1.5", "10s"] {
+            let message = parse_timeout(wrong.as_ref()).unwrap_err().to_string();
+            assert!(message.contains(&format!("RONDEL_ADMIN_TIMEOUT_S is `{wrong}`")), "{message}");
+        }
     }
 }

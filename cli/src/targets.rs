@@ -2,6 +2,7 @@
 //! environment, whichever of the two it names.
 
 use crate::{
+    admin_client,
     cluster_file::{ClusterFileNode, DIR_DEFAULT, read_cluster_file},
     credentials,
     failure::{Kind, failure_of},
@@ -80,9 +81,10 @@ impl AdminHosts {
     /// The admin listeners, at least one.
     ///
     /// # Errors
-    /// As [`PbHosts::resolve`], or the user's credentials can't be used.
+    /// As [`PbHosts::resolve`], or the user's credentials or timeout can't be used.
     pub(crate) fn resolve(&self) -> anyhow::Result<Vec<String>> {
         credentials::check()?;
+        admin_client::timeout()?;
         resolve(&self.named(), &self.local, ADMIN_DEFAULT, |node| &node.admin)
     }
 

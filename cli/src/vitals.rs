@@ -37,6 +37,11 @@ pub(crate) struct Vitals {
     pub(crate) certificate_ends_s: Option<u64>,
     /// For how long it may have lacked something that a linked cluster has.
     pub(crate) link_lag_s: u64,
+    /// The node's `doctor.link_lag_s`: a greater replication lag is a finding. Older releases do not report it.
+    ///
+    /// It travels with the vitals because rules run on every node and in the CLI, which lack this node's configuration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) link_lag_max_s: Option<u64>,
     /// What has happened there lately.
     pub(crate) lately: Lately,
 }

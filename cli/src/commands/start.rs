@@ -237,7 +237,13 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<End>
     let guard = Guard::new(&env, access.clone(), tls.clone(), audit, &config.plain_from);
     // First the gate: what the admin listener serves from here on has been checked.
     gate.guard_with(guard.clone());
-    told.started(cluster.clone(), client.clone(), config.said_of_cluster.clone(), config.dir.clone());
+    told.started(
+        cluster.clone(),
+        client.clone(),
+        config.said_of_cluster.clone(),
+        config.dir.clone(),
+        config.link_lag_max_s,
+    );
     env.spawn("word", prepared.keep(told.clone(), cluster.clone()));
     env.spawn("certificates", tls.keep(access));
     open_socket(&env, &gate, resources, admin_stopped);
@@ -340,6 +346,7 @@ fn node_config(config: &Config) -> anyhow::Result<NodeConfig> {
     node.lanes = config.lanes;
     node.origin = origin(config)?;
     node.reap_after = Duration::from_secs(config.store_reap_after_s);
+    node.deadline_max = Duration::from_secs(config.deadline_max_s);
     node.store = StoreConfig {
         backend: config.store_backend,
         cache_bytes: config.store_cache_bytes,
@@ -670,5 +677,14 @@ mod tests {
         layers.assignment("buckets.default.sync_on_write=one");
         let config = Config::from_layers(layers).unwrap();
         assert_eq!(kv_config(&config).default_type.sync_on_write, SyncOnWrite::One);
+    }
+
+    #[test]
+    fn the_longest_deadline_reaches_the_node() {
+        let deadline_max = |layers| node_config(&Config::from_layers(layers).unwrap()).unwrap().deadline_max;
+        assert_eq!(deadline_max(Layers::defaults()), NodeConfig::new("dir", "name").deadline_max);
+        let mut layers = Layers::defaults();
+        layers.assignment("cluster.deadline_max_s=5");
+        assert_eq!(deadline_max(layers), Duration::from_secs(5));
     }
 }

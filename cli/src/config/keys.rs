@@ -145,6 +145,13 @@ pub(crate) const KEYS: &[Key] = &[
         about: "How many copies a new cluster keeps of each partition. Only used by the node that starts it.",
     },
     Key {
+        name: "cluster.deadline_max_s",
+        kind: Kind::Count { min: 1, max: 60 },
+        default: "60",
+        about: "The longest deadline of a request, in seconds; longer timeouts of clients are cut to it. It must be the same \
+                on all nodes, because tombstone garbage collection waits twice this long for requests in flight.",
+    },
+    Key {
         name: "store.backend",
         kind: Kind::Choice(&["log", "redb"]),
         default: "log",
@@ -323,6 +330,13 @@ pub(crate) const KEYS: &[Key] = &[
         default: "",
         about: "Where the audit log goes: logins, refusals and changes, a line of JSON each, once security is on. To the \
                 node's log if empty.",
+    },
+    Key {
+        name: "doctor.link_lag_s",
+        kind: Kind::Count { min: 1, max: 366 * 24 * 3600 },
+        default: "60",
+        about: "The replication lag of this node behind a linked cluster, in seconds, above which `rondel doctor`, `rondel \
+                status` and the admin page warn (`link-lags`).",
     },
     Key {
         name: "log.level",

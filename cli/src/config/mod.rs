@@ -72,6 +72,8 @@ pub(crate) struct Config {
     pub(crate) partitions: u32,
     /// Copies that a new cluster keeps.
     pub(crate) replicas: u8,
+    /// The longest deadline of a request, in seconds.
+    pub(crate) deadline_max_s: u64,
     /// What somebody has said, and not only the defaults, of what the cluster decides: its keys and values.
     pub(crate) said_of_cluster: Vec<(&'static str, serde_json::Value)>,
     /// What keeps the rows.
@@ -108,6 +110,8 @@ pub(crate) struct Config {
     pub(crate) security_required: bool,
     /// Where the audit log goes, if not to the node's.
     pub(crate) audit_file: Option<PathBuf>,
+    /// The replication lag, in seconds, above which the doctor warns about this node.
+    pub(crate) link_lag_max_s: u64,
     /// What to log.
     pub(crate) log_filter: String,
     /// How to log.
@@ -219,6 +223,7 @@ impl Config {
             founders_said: is_said(&layers, "cluster.founders"),
             partitions: number(&layers, "cluster.partitions"),
             replicas: number(&layers, "cluster.replicas"),
+            deadline_max_s: number(&layers, "cluster.deadline_max_s"),
             said_of_cluster: said_of_cluster(&layers),
             store_backend: match text(&layers, "store.backend").as_deref() {
                 Some("redb") => Backend::Redb,
@@ -251,6 +256,7 @@ impl Config {
                 .unwrap_or_default(),
             security_required: text(&layers, "security.required").as_deref() == Some("true"),
             audit_file: maybe_path(&layers, "audit.file"),
+            link_lag_max_s: number(&layers, "doctor.link_lag_s"),
             log_filter: text(&layers, "log.level").unwrap_or_default(),
             log_format: match text(&layers, "log.format").as_deref() {
                 Some("json") => Format::Json,
@@ -524,5 +530,21 @@ mod tests {
         assert_eq!(join.token().unwrap(), "secret");
         let shown = format!("{:?}", config("[cluster]\njoin = \"secret\"\n").unwrap());
         assert!(!shown.contains("secret"), "{shown}");
+    }
+
+    #[test]
+    fn the_longest_deadline_is_from_one_second_to_a_minute() {
+        assert_eq!(config("[cluster]\ndeadline_max_s = 1\n").unwrap().deadline_max_s, 1);
+        for wrong in [0, 61] {
+            let message = refusal(&format!("[cluster]\ndeadline_max_s = {wrong}\n"));
+            assert!(message.contains("cluster.deadline_max_s") && message.contains("1 to 60"), "{message}");
+        }
+    }
+
+    #[test]
+    fn the_lag_threshold_is_a_minute_unless_it_is_set() {
+        assert_eq!(config("").unwrap().link_lag_max_s, 60);
+        assert_eq!(config("[doctor]\nlink_lag_s = 5\n").unwrap().link_lag_max_s, 5);
+        assert!(refusal("[doctor]\nlink_lag_s = 0\n").contains("doctor.link_lag_s"));
     }
 }

@@ -313,4 +313,20 @@ mod tests {
         let finding: Finding = serde_json::from_str(json).unwrap();
         assert_eq!((finding.severity, &*finding.what), (Severity::Note, "a"));
     }
+
+    #[test]
+    fn replication_lag_is_judged_by_the_threshold_of_the_lagging_node() {
+        let lags = |vitals: &str| {
+            let mut status = sound();
+            status.node.vitals = Some(serde_json::from_str(vitals).unwrap());
+            rules(&status) == ["link-lags"]
+        };
+        assert!(lags(r#"{"link_lag_s":6,"link_lag_max_s":5}"#));
+        assert!(!lags(r#"{"link_lag_s":5,"link_lag_max_s":5}"#));
+        assert!(!lags(r#"{"link_lag_s":61,"link_lag_max_s":600}"#));
+        assert!(
+            lags(r#"{"link_lag_s":61}"#) && !lags(r#"{"link_lag_s":60}"#),
+            "older nodes send no threshold"
+        );
+    }
 }

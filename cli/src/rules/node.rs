@@ -18,8 +18,8 @@ const HINTS_MIN: u64 = 1_000;
 const FILES_MIN: u64 = 10_000;
 /// A certificate that ends sooner should have been renewed. Nodes renew their own ones by themselves, long before.
 const CERTIFICATE_ENDS_S: u64 = 14 * 24 * 3600;
-/// Linked clusters compare themselves every few seconds.
-const LINK_LAG_S: u64 = 60;
+/// The replication lag threshold for nodes of older releases, which report none.
+const LINK_LAG_MAX_S_DEFAULT: u64 = 60;
 /// Less than so much of a disk is little: the store needs room for what it has overwritten.
 const DISK_FREE_PERCENT: u64 = 3;
 /// A process that has so much of its machine's memory may soon be killed.
@@ -215,7 +215,7 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             "start nodes that are down, and free full disks; `rondel repair status` names those that it waits for",
         );
     }
-    if vitals.link_lag_s > LINK_LAG_S {
+    if vitals.link_lag_s > vitals.link_lag_max_s.unwrap_or(LINK_LAG_MAX_S_DEFAULT) {
         let lag = HumanDuration(Duration::from_secs(vitals.link_lag_s));
         add(
             (Warning, "link-lags"),

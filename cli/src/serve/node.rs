@@ -112,9 +112,19 @@ impl NodeAdmin {
     }
 
     /// Tells of the node from now on, and of what its configuration says that is not so. Its data is in `dir`.
-    pub(crate) fn started(&self, cluster: Cluster, client: Client, said: Vec<Said>, dir: PathBuf) {
+    pub(crate) fn started(
+        &self,
+        cluster: Cluster,
+        client: Client,
+        said: Vec<Said>,
+        dir: PathBuf,
+        link_lag_max_s: u64,
+    ) {
         let env = cluster.env().clone();
-        env.spawn("vitals", self.watch.clone().keep(cluster.clone(), self.metrics.clone(), dir));
+        env.spawn(
+            "vitals",
+            self.watch.clone().keep(cluster.clone(), self.metrics.clone(), dir, link_lag_max_s),
+        );
         env.spawn("hint rates", self.rates.clone().keep(cluster.clone()));
         env.spawn("settings", settings::warn(said.clone(), cluster.clone(), client.clone()));
         let _ = self.said.set(said);

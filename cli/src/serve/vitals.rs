@@ -107,7 +107,14 @@ impl Watch {
     }
 
     /// Looks for as long as the node runs.
-    pub(super) async fn keep(self, cluster: Cluster, metrics: PrometheusHandle, dir: PathBuf) {
+    pub(super) async fn keep(
+        self,
+        cluster: Cluster,
+        metrics: PrometheusHandle,
+        dir: PathBuf,
+        link_lag_max_s: u64,
+    ) {
+        self.lock().vitals.link_lag_max_s = Some(link_lag_max_s);
         let env = cluster.env().clone();
         let (began, started_often) = (env.now(), cluster.was_started_often());
         for look in 1.. {
@@ -176,6 +183,7 @@ impl Seen {
             clock_behind_ms: whole(number(metrics, "rondel_core_clock_behind_seconds") * 1000.0),
             certificate_ends_s: (certificate != 0.0).then(|| count(certificate.max(0.0))),
             link_lag_s: count(number(metrics, "rondel_core_link_lag_seconds")),
+            link_lag_max_s: self.vitals.link_lag_max_s,
             lately: self.vitals.lately.clone(),
         };
     }
