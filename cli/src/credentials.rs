@@ -3,10 +3,9 @@
 
 use crate::{failure::Advise, text};
 use anyhow::{Context, ensure};
-use rondel_client::{Login, tls};
-use std::{env, path::PathBuf, sync::Arc};
-use tokio::net::TcpStream;
-use tokio_rustls::{client::TlsStream, rustls::ClientConfig};
+use rondel_admin::client::AdminClient;
+use rondel_client::Login;
+use std::{env, path::PathBuf};
 
 /// The user's name.
 const USER: &str = "RONDEL_USER";
@@ -28,36 +27,26 @@ pub(crate) struct Credentials {
     pub(crate) authorities: Option<Vec<u8>>,
 }
 
-impl Credentials {
-    /// Begins TLS with a server whom one of the authorities knows.
-    ///
-    /// # Errors
-    /// None does, or the certificates can't be used.
-    pub(crate) async fn tls(&self, address: &str, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
-        let stream = tls::connect(self.config()?, address, stream).await;
-        stream.with_context(|| format!("no TLS with {address}")).advise(|| {
-            format!("see that {CA} names the authorities of this cluster: `rondel security ca` prints them")
-        })
-    }
-
-    fn config(&self) -> anyhow::Result<Arc<ClientConfig>> {
-        let authorities = self.authorities.as_deref().unwrap_or_default();
-        tls::client_config(authorities, self.certificate.as_deref())
-            .with_context(|| format!("the certificates can't be used ({CA}, {CERTIFICATE})"))
-            .advise(files)
-    }
-}
-
-/// Refuses what can be shown to no server, before one is asked: later, each would pass for one that does not answer.
+/// Returns an admin client with the user's credentials.
 ///
 /// # Errors
-/// A file can't be read, or has no certificates.
-pub(crate) fn check() -> anyhow::Result<()> {
-    let known = read().advise(|| "name a file that this user can read, or unset the variable".into())?;
-    if known.authorities.is_some() {
-        known.config()?;
-    }
-    Ok(())
+/// A file can't be read, or has no usable certificates.
+pub(crate) fn admin_client() -> anyhow::Result<AdminClient> {
+    let Credentials { user, password, certificate, authorities } =
+        read().advise(|| "name a file that this user can read, or unset the variable".into())?;
+    let Some(authorities) = authorities else { return Ok(AdminClient::default()) };
+    let client = AdminClient::with_tls(&authorities, certificate.as_deref())
+        .with_context(|| format!("the certificates can't be used ({CA}, {CERTIFICATE})"))
+        .advise(files)?;
+    Ok(match user {
+        Some(user) => client.with_password(&user, &password),
+        None => client,
+    })
+}
+
+/// Returns the advice for a failed TLS handshake.
+pub(crate) fn tls_advice() -> String {
+    format!("see that {CA} names the authorities of this cluster: `rondel security ca` prints them")
 }
 
 /// Reads them.

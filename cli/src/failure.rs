@@ -66,11 +66,13 @@ pub(crate) trait Advise<T> {
 
 impl<T, E: Into<anyhow::Error>> Advise<T> for Result<T, E> {
     fn advise(self, advice: impl FnOnce() -> String) -> anyhow::Result<T> {
-        self.map_err(|error| {
-            let cause = error.into();
-            Advised { kind: kind(&cause), advice: advice(), cause }.into()
-        })
+        self.map_err(|error| with_advice(error.into(), advice()))
     }
+}
+
+/// Adds advice to an error, which keeps its message and kind.
+pub(crate) fn with_advice(cause: anyhow::Error, advice: String) -> anyhow::Error {
+    Advised { kind: kind(&cause), advice, cause }.into()
 }
 
 /// An error made of a message and advice.

@@ -12,6 +12,7 @@ const CRATES: &[(&str, &str)] = &[
     ("rondel_core::store", "rondel_store"),
     ("rondel_kv", "rondel_buckets"),
     ("rondel::serve", "rondel_server"),
+    ("rondel::serve", "rondel_admin::serve"),
 ];
 
 /// Sends this process's logs to standard error.

@@ -5,12 +5,8 @@
 
 #![deny(unsafe_code)]
 
-mod admin_api;
 mod admin_client;
 mod args;
-mod backup_api;
-mod bucket_type_api;
-mod cluster_api;
 mod cluster_file;
 mod commands;
 mod config;
@@ -18,25 +14,19 @@ mod credentials;
 mod examples;
 mod failure;
 mod files;
-mod link_api;
 mod logging;
 mod memory;
 mod output;
-mod quota_api;
-mod rates;
-mod repair_api;
+mod reports;
 mod rt;
-mod rules;
-mod security_api;
-mod serve;
 mod targets;
 mod text;
-mod vitals;
 mod width;
 
 use args::format_of;
 use failure::{Kind, kind};
 use output::Output;
+use rondel_admin::api::backup as backup_api;
 use std::{env, io, process::ExitCode};
 
 fn main() -> ExitCode {

@@ -4,6 +4,7 @@
 //! another program; an error is `{"error": {"code", "message", "advice"}}` with its [`Kind`].
 
 pub(crate) use crate::width::{Table, wrapped};
+pub(crate) use rondel_admin::escape::{shell_word, visible};
 
 use crate::failure::{Kind, advice, kind};
 use clap::ValueEnum;
@@ -135,37 +136,6 @@ pub(crate) fn message(error: &anyhow::Error) -> String {
     message
 }
 
-/// What somebody has stored, as people can look at it: control characters and bytes that are no text are spelt out, so that
-/// they do nothing to a terminal.
-pub(crate) fn visible(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '\n' | '\t' => text.push(character),
-                control if control.is_control() || turns(control) => text.extend(control.escape_default()),
-                other => text.push(other),
-            }
-        }
-        chunk.invalid().iter().for_each(|byte| text.extend(byte.escape_ascii().map(char::from)));
-    }
-    text
-}
-
-/// Whether a character shows nothing and changes the order of those around it: a name could pass for another one.
-fn turns(character: char) -> bool {
-    matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// A name as a shell takes it for one word.
-pub(crate) fn shell_word(name: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-./:@%+=,".contains(&byte);
-    if !name.is_empty() && !name.starts_with('-') && name.bytes().all(is_plain) {
-        return name.to_owned();
-    }
-    format!("'{}'", name.replace('\'', "'\\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -216,14 +186,5 @@ mod tests {
         let quoted = anyhow::Error::from(io()).context("cannot open: disk on fire").context("cannot start");
         assert_eq!(message(&quoted), "cannot start: cannot open: disk on fire");
         assert_eq!(message(&anyhow::Error::from(io()).context("cannot open")), "cannot open: disk on fire");
-    }
-
-    #[test]
-    fn what_is_stored_does_nothing_to_a_terminal_or_a_shell() {
-        assert_eq!(visible(b"a\x1b[2J\tz\xc3\xab\xff\r\n"), "a\\u{1b}[2J\tzë\\xff\\r\n");
-        assert_eq!(visible("a\u{202e}b".as_bytes()), "a\\u{202e}b");
-        assert_eq!(shell_word("key-1.txt"), "key-1.txt");
-        assert_eq!(shell_word("it's $(reboot)"), r"'it'\''s $(reboot)'");
-        assert_eq!((shell_word(""), shell_word("-x")), ("''".to_owned(), "'-x'".to_owned()));
     }
 }

@@ -4,7 +4,6 @@
 use crate::{
     admin_client,
     cluster_file::{ClusterFileNode, DIR_DEFAULT, read_cluster_file},
-    credentials,
     failure::{Kind, failure_of},
 };
 use anyhow::Context;
@@ -83,8 +82,8 @@ impl AdminHosts {
     /// # Errors
     /// As [`PbHosts::resolve`], or the user's credentials or timeout can't be used.
     pub(crate) fn resolve(&self) -> anyhow::Result<Vec<String>> {
-        credentials::check()?;
-        admin_client::timeout()?;
+        // Found later, a wrong variable would make every node look unreachable.
+        admin_client::from_environment()?;
         resolve(&self.named(), &self.local, ADMIN_DEFAULT, |node| &node.admin)
     }
 

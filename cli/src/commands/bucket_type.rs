@@ -2,13 +2,13 @@
 
 use super::cluster::{change, get};
 use crate::{
-    bucket_type_api::{BucketType, BucketTypes, Named, WithProps},
     failure::{Kind, failure, failure_of},
     output::{Output, Report, shell_word},
     rt,
     targets::{AdminHosts, ByName},
 };
 use clap::{Args, Subcommand};
+use rondel_admin::api::bucket_types::{BucketType, BucketTypes, Named, WithProps};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::io::{self, Write};

@@ -1,15 +1,19 @@
 //! `rondel cluster`: the members of a cluster, and changes of them: seen first, then done.
 
 use crate::{
-    admin_client::{self, Answer},
-    cluster_api::{self, Commit, Members, Plan, Recovered, Token, Wish},
+    admin_client,
     failure::{Kind, failure, failure_of},
     output::{Output, Report, message},
+    reports::cluster::write_plan,
     rt,
     targets::AdminHosts,
 };
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
+use rondel_admin::{
+    api::cluster::{self as api, Commit, Members, Plan, Recovered, Token, Wish},
+    client::Answer,
+};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::io::{self, Write};
@@ -135,7 +139,7 @@ struct Staged {
 
 impl Report for Staged {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "staged: {}", self.staged.text())?;
+        writeln!(out, "staged: {}", self.staged)?;
         writeln!(out, "`rondel cluster plan` shows what would move, `rondel cluster commit` does it")
     }
 }
@@ -148,7 +152,7 @@ struct Committed {
 
 impl Report for Committed {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.committed.table(out)?;
+        write_plan(&self.committed, out)?;
         writeln!(out, "`rondel transfers --wait` shows how far it is")
     }
 }
@@ -203,7 +207,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 stage(&hosts, Wish::Replicas { replicas }, output).await
             }
             Command::Forget(Forget { node, hosts }) => {
-                let gone = cluster_api::Forget { node };
+                let gone = api::Forget { node };
                 change::<serde_json::Value>(&hosts, "/v1/cluster/forget", &gone).await?;
                 Ok(output.report(&Done { done: "nobody waits any more for what it has" })?)
             }
@@ -262,7 +266,7 @@ async fn first<T: DeserializeOwned>(
             Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
                 unable.get_or_insert_with(|| refused(&host, &answer));
             }
-            Ok(answer) if answer.status.is_success() => return answer.json(&host, path),
+            Ok(answer) if answer.status.is_success() => return admin_client::decode(&answer, &host, path),
             Ok(answer) => return Err(refused(&host, &answer)),
             Err(error) => problems.push(message(&error)),
         }

@@ -4,11 +4,12 @@ use super::status;
 use crate::{
     failure::{Kind, failure, kind},
     output::{Output, Report, message},
+    reports::status::write_findings,
     rt,
-    rules::{self, Finding, Severity},
     targets::AdminHosts,
 };
 use clap::Args;
+use rondel_admin::rules::{Finding, Severity};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -30,7 +31,7 @@ impl Report for Diagnosis {
         if self.findings.is_empty() {
             return writeln!(out, "nothing is wrong");
         }
-        rules::write(&self.findings, out)
+        write_findings(&self.findings, out)
     }
 }
 

@@ -2,9 +2,7 @@
 
 use super::{cluster, kv::name};
 use crate::{
-    cluster_api::Token,
     failure::Advise,
-    link_api::{self, Direction, Links, Named, Removed},
     output::{Output, Report},
     rt,
     targets::AdminHosts,
@@ -12,6 +10,10 @@ use crate::{
 };
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use rondel_admin::{
+    api::cluster::Token,
+    api::links::{self as api, Direction, Links, Named, Removed},
+};
 use rondel_kv::DEFAULT_TYPE;
 use rondel_server::links::part_name;
 use serde::Serialize;
@@ -170,11 +172,11 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                     (_, true) => Direction::Takes,
                     _ => Direction::BothWays,
                 };
-                let offer = link_api::Offer { name, direction, only };
+                let offer = api::Offer { name, direction, only };
                 Ok(output.report(&cluster::change::<Token>(&hosts, "/v1/links/offer", &offer).await?)?)
             }
             Some(Change::Accept(Accept { name, token, again, hosts })) => {
-                let offer = link_api::Accept { name: name.clone(), token: read(&token)?, again };
+                let offer = api::Accept { name: name.clone(), token: read(&token)?, again };
                 cluster::change::<Value>(&hosts, "/v1/links/accept", &offer).await?;
                 Ok(output.report(&Linked { linked: name })?)
             }
@@ -188,7 +190,7 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&Changed { link: name, what: "the link goes on".to_owned() })?)
             }
             Some(Change::Limit(Limit { name, limit: Mib(mib), hosts })) => {
-                let limit = link_api::Limit { name: name.clone(), bytes_per_s: mib.map(|mib| mib << 20) };
+                let limit = api::Limit { name: name.clone(), bytes_per_s: mib.map(|mib| mib << 20) };
                 cluster::change::<Value>(&hosts, "/v1/links/limit", &limit).await?;
                 let what = match mib {
                     Some(mib) => format!("each node takes {mib} MiB/s over it at most"),

@@ -1,16 +1,10 @@
 //! `rondel quota`: how much a bucket or a type may hold, and how often a user may ask.
 
 use super::cluster::{change, get};
-use crate::{
-    config::value::parse_bytes,
-    failure::Advise,
-    output::Output,
-    quota_api::{For, Quota, Quotas},
-    rt,
-    targets::AdminHosts,
-};
+use crate::{config::value::parse_bytes, failure::Advise, output::Output, rt, targets::AdminHosts};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
+use rondel_admin::api::quotas::{For, Quota, Quotas};
 use serde_json::Value;
 
 const PATH: &str = "/v1/quotas";

@@ -1,13 +1,9 @@
 //! `rondel repair`: whether all replicas are equal, and having them compared now.
 
 use super::cluster;
-use crate::{
-    output::Output,
-    repair_api::{AsideFate, Now, Repairs, SetAside},
-    rt,
-    targets::AdminHosts,
-};
+use crate::{output::Output, rt, targets::AdminHosts};
 use clap::{Args, Subcommand};
+use rondel_admin::api::repair::{AsideFate, Now, Repairs, SetAside};
 use std::time::{Duration, Instant};
 
 /// How often a comparison that is waited for is looked at.

@@ -6,16 +6,16 @@ use crate::{
     admin_client,
     failure::{Advise, failure},
     output::{Output, Report, Table},
+    reports::security::{Grants, Preview, Sources},
     rt,
-    security_api::{
-        Certificate, CertificateFor, ChangeRole, Do, Grant, Grants, Preview, Roles, Security, Source,
-        Sources, Switch,
-    },
     targets::{AdminHosts, ByName},
 };
 use anyhow::Context;
 use clap::{ArgAction, Args, Subcommand};
 use rondel_access::Permission;
+use rondel_admin::api::security::{
+    Certificate, CertificateFor, ChangeRole, Do, Grant, Roles, Security, Source, Switch,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -247,7 +247,7 @@ async fn preview(hosts: &AdminHosts) -> anyhow::Result<Preview> {
         if !answer.status.is_success() {
             continue;
         }
-        let told: Security = answer.json(&host, PATH)?;
+        let told: Security = admin_client::decode(&answer, &host, PATH)?;
         asked.insert(told.node);
         members.extend(told.members);
         would_refuse.extend(told.would_refuse);

@@ -14,25 +14,15 @@ use crate::{
     files::write_private,
     logging, memory,
     output::message,
-    serve::{
-        admin::{self, AdminService as _},
-        backup, bucket_types, cluster,
-        gate::{Caller, Gate},
-        links,
-        listener::{self, AdminListener},
-        node::NodeAdmin,
-        quotas, security,
-        word::{Prepared, WordVnode},
-    },
 };
 use again::End;
 use anyhow::Context;
-use axum::{Router, extract::connect_info::Connected, serve::IncomingStream};
 use clap::Args;
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rondel_access::Access;
+use rondel_admin::serve::{AdminServer, StartedNode, StatusCache, StatusVnode};
 use rondel_core::{
     env::{Env, Listener},
     membership::JoinToken,
@@ -52,7 +42,7 @@ use rondel_server::{
     tls::Tls,
 };
 use std::{
-    fmt, io,
+    io,
     net::{IpAddr, SocketAddr, UdpSocket},
     path::Path,
     pin::pin,
@@ -197,29 +187,25 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<End>
     tls.check()
         .context("clients can't be given TLS")
         .advise(|| "correct tls.cert, tls.key, tls.client_ca and tls.client_crl, or leave them out".into())?;
-    let prepared = Prepared::default();
+    let status = StatusCache::default();
     let builder = Cluster::builder(env.clone(), node_config(config)?)
         .service::<KvVnode>(VnodeConfig::default())
         .service::<DtVnode>(())
-        .service::<WordVnode>(prepared.clone())
+        .service::<StatusVnode>(status.clone())
         .recorder(recorder.clone());
     let builder = rondel_access::counting(builder);
     let audit = Audit::new(&env, config.audit_file.clone(), &*recorder)
         .context("cannot write the audit log (audit.file)")
         .advise(|| "name a file that this user can write".into())?;
-    let (stop_admin, admin_stopped) = watch::channel(false);
     env.spawn("systemd", systemd::tell_of_start(builder.phase()));
-    let told = Arc::new(NodeAdmin::new(&env, builder.phase(), recorder.clone()));
-    let gate = Gate::new(&env, config.security_required);
-    let resources = admin::router(&gate, told.clone())
-        .merge(cluster::router(&gate, told.clone()))
-        .merge(bucket_types::router(&gate, told.clone()))
-        .merge(quotas::router(&gate, told.clone()))
-        .merge(security::router(&gate, told.clone()))
-        .merge(backup::router(&gate, told.clone()))
-        .merge(links::router(&gate, told.clone()));
-    let admin_listener = AdminListener::new(&env, admin_listener, tls.clone());
-    env.spawn("admin", serve_admin(admin_listener, resources.clone(), admin_stopped.clone()));
+    let admin = AdminServer::start(
+        &env,
+        admin_listener,
+        tls.clone(),
+        builder.phase(),
+        recorder.clone(),
+        config.security_required,
+    );
     // A start may take long: a node that joins a cluster waits for it.
     let cluster = tokio::select! {
         biased;
@@ -235,18 +221,16 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<End>
     cluster.reach_for_links(config.advertise_links);
     let access = Access::new(&cluster, config.security_required);
     let guard = Guard::new(&env, access.clone(), tls.clone(), audit, &config.plain_from);
-    // First the gate: what the admin listener serves from here on has been checked.
-    gate.guard_with(guard.clone());
-    told.started(
-        cluster.clone(),
-        client.clone(),
-        config.said_of_cluster.clone(),
-        config.dir.clone(),
-        config.link_lag_max_s,
-    );
-    env.spawn("word", prepared.keep(told.clone(), cluster.clone()));
+    admin.attach(StartedNode {
+        cluster: cluster.clone(),
+        client: client.clone(),
+        guard: guard.clone(),
+        status,
+        configured: config.said_of_cluster.clone(),
+        dir: config.dir.clone(),
+        link_lag_max_s: config.link_lag_max_s,
+    });
     env.spawn("certificates", tls.keep(access));
-    open_socket(&env, &gate, resources, admin_stopped);
     if let Some(token) = cluster.join_token() {
         leave_token(&config.dir, &token)?;
     }
@@ -256,7 +240,7 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<End>
         client: &client,
         guard: &guard,
         recorder: &recorder,
-        read_metrics: Arc::new(move || told.metrics()),
+        read_metrics: admin.metrics_reader(),
         connections_max,
     };
     let serving = listeners.into_iter().map(|(interface, listener)| {
@@ -311,7 +295,7 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<End>
         tracing::info!("this node has left its cluster; its data directory can be removed");
     }
     cluster.shutdown().await;
-    stop_admin.send_replace(true);
+    drop(admin);
     Ok(end)
 }
 
@@ -461,31 +445,6 @@ fn listen_for_clients(env: &Env, wanted: &[ClientListener]) -> anyhow::Result<Ve
 
 fn listen(env: &Env, key: &str, address: SocketAddr) -> anyhow::Result<Listener> {
     cannot_listen(env.listen(address), key, address)
-}
-
-async fn serve_admin<L>(listener: L, resources: Router, stopped: watch::Receiver<bool>)
-where
-    L: axum::serve::Listener<Addr: fmt::Debug>,
-    Caller: for<'a> Connected<IncomingStream<'a, L>>,
-{
-    if let Err(error) = admin::serve(listener, resources, stopped).await {
-        tracing::error!(%error, "the admin listener has failed");
-    }
-}
-
-fn open_socket(env: &Env, gate: &Gate, resources: Router, stopped: watch::Receiver<bool>) {
-    // Nobody else can have taken it.
-    let name = format!("rondel-admin-{:016x}", env.random_u64());
-    match listener::socket(&name) {
-        Ok(socket) => {
-            gate.has_socket(name);
-            env.spawn("admin socket", serve_admin(socket, resources, stopped));
-        }
-        Err(error) => tracing::warn!(
-            %error,
-            "no socket for this machine's owner: once security is on, every command here needs a password"
-        ),
-    }
 }
 
 /// What clients call this node, for a certificate of its own.

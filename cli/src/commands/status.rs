@@ -1,7 +1,6 @@
 //! `rondel status`: the cluster as one of its nodes sees it.
 
 use crate::{
-    admin_api::{Health, Status},
     admin_client,
     failure::{Kind, failure, failure_of},
     output::{Output, Report, message},
@@ -10,6 +9,10 @@ use crate::{
 };
 use clap::Args;
 use futures_util::future::join_all;
+use rondel_admin::{
+    api::status::{Health, Status},
+    client::Answer,
+};
 use std::{
     io::{self, Write},
     time::Duration,
@@ -38,7 +41,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         if options.health {
             let (host, answer) = first(&hosts, "/health").await?;
-            let health = answer.json::<Health>(&host, "/health")?;
+            let health = admin_client::decode::<Health>(&answer, &host, "/health")?;
             output.report(&health)?;
             return match health.reason {
                 Some(reason) if !health.serving => {
@@ -66,7 +69,7 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
         let answer = admin_client::get_within(host, PATH, STATUS_WITHIN).await?;
         match answer.refusal() {
             Some(refusal) => Err(anyhow::anyhow!("{host}: {refusal}")),
-            None => answer.json::<Status>(host, PATH),
+            None => admin_client::decode::<Status>(&answer, host, PATH),
         }
     }));
     let (mut statuses, mut problems) = (Vec::new(), Vec::new());
@@ -86,7 +89,7 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     }
     // Most admin listeners can be reached from their own machine alone.
     if let Ok(answer) = admin_client::get_within(host, PATH_OF_ALL, STATUS_WITHIN).await
-        && let Ok(whole) = answer.json::<Status>(host, PATH_OF_ALL)
+        && let Ok(whole) = admin_client::decode::<Status>(&answer, host, PATH_OF_ALL)
     {
         base.cluster.set_aside_items = whole.cluster.set_aside_items;
         whole.others.into_iter().for_each(|node| base.hear(node));
@@ -95,7 +98,7 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     Ok(base)
 }
 
-async fn first(hosts: &[String], path: &str) -> anyhow::Result<(String, admin_client::Answer)> {
+async fn first(hosts: &[String], path: &str) -> anyhow::Result<(String, Answer)> {
     let mut problems = Vec::new();
     for host in hosts {
         match admin_client::get(host, path).await {

@@ -2,13 +2,13 @@
 
 use super::cluster;
 use crate::{
-    cluster_api::{Limit, Transfers},
     failure::{Kind, failure_of},
     output::{Output, Report},
     rt,
     targets::AdminHosts,
 };
 use clap::Args;
+use rondel_admin::api::cluster::{Limit, Transfers};
 use serde::Serialize;
 use std::{
     io::{self, Write},

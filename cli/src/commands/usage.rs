@@ -1,15 +1,11 @@
 //! `rondel usage`: what each bucket holds, and what was used in a month.
 
 use super::cluster::get;
-use crate::{
-    output::Output,
-    quota_api::{self, Usage},
-    rt,
-    targets::AdminHosts,
-};
+use crate::{output::Output, reports::quotas::write_csv, rt, targets::AdminHosts};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rondel_access::Month;
+use rondel_admin::api::quotas::{self as api, Usage};
 use std::io;
 
 #[derive(Args, Debug)]
@@ -31,8 +27,8 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     if let Some(month) = options.month {
         let path = format!("/v1/usage/{month}");
-        let used = rt::single_threaded()?.block_on(get::<quota_api::Month>(&options.hosts, &path))?;
-        return if options.csv { used.csv(io::stdout().lock()) } else { Ok(output.report(&used)?) };
+        let used = rt::single_threaded()?.block_on(get::<api::Month>(&options.hosts, &path))?;
+        return if options.csv { write_csv(&used, io::stdout().lock()) } else { Ok(output.report(&used)?) };
     }
     let path = match &options.kind {
         Some(kind) => format!("/v1/usage?type={}", utf8_percent_encode(kind, NON_ALPHANUMERIC)),

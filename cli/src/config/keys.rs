@@ -2,9 +2,7 @@
 //! `rondel config describe` and the documentation.
 
 use super::value::Kind;
-
-/// The greatest share of the data that a node can have, in relation to the others.
-pub(crate) const CAPACITY_MAX: u32 = 1_000_000;
+use rondel_admin::api::cluster::CAPACITY_MAX;
 
 /// One key.
 #[derive(Debug)]

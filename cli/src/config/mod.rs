@@ -6,14 +6,15 @@ mod keys;
 mod layers;
 pub(crate) mod value;
 
-pub(crate) use keys::{CAPACITY_MAX, KEYS, Key};
+pub(crate) use keys::{KEYS, Key};
 pub(crate) use layers::{ConfigPlace, Layers, Problem};
 use value::hosts;
-pub(crate) use value::{Kind, Value, networks};
+pub(crate) use value::{Kind, Value};
 
 use crate::output::Format;
 use clap::Args;
 use ipnet::IpNet;
+use rondel_admin::api::security::networks;
 use rondel_core::store::Backend;
 use rondel_kv::{PropsChange, SyncOnWrite};
 use rondel_server::{INTERFACES, interfaces::Interface, tls::TlsFiles};

@@ -1,7 +1,7 @@
 //! The kinds of configuration values, and how each is read from text.
 
 use crate::logging::parse_filter;
-use ipnet::IpNet;
+use rondel_admin::api::security::networks;
 use rondel_kv::PropsChange;
 use std::{
     fmt,
@@ -179,19 +179,6 @@ impl fmt::Display for Value {
             Self::Number(number) => number.fmt(out),
         }
     }
-}
-
-/// The networks of a list. One address is a network, too.
-///
-/// # Errors
-/// What is none.
-pub(crate) fn networks(text: &str) -> Result<Vec<IpNet>, String> {
-    let all = text.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != NONE);
-    let network = |word: &str| {
-        let known = word.parse::<IpNet>().ok().or_else(|| word.parse::<IpAddr>().ok().map(IpNet::from));
-        known.ok_or_else(|| word.to_owned())
-    };
-    all.map(network).collect()
 }
 
 /// The names of a list.

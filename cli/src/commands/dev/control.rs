@@ -180,9 +180,9 @@ pub(super) async fn command(dir: &Path, verb: Verb, node: &str) -> anyhow::Resul
     let command = Command { verb, node: node.to_owned() };
     let answer = admin_client::post_json(&door.address, PATH, &door.secret, &command).await?;
     if answer.status == StatusCode::OK {
-        return answer.json(&door.address, PATH);
+        return admin_client::decode(&answer, &door.address, PATH);
     }
-    let refused = answer.json::<Refused>(&door.address, PATH)?;
+    let refused = admin_client::decode::<Refused>(&answer, &door.address, PATH)?;
     Err(failure_of(refused.code, refused.message, refused.advice))
 }
 

@@ -5,9 +5,7 @@
 
 use super::layout::{Layout, NodeHome};
 use crate::{
-    admin_api::Health,
     admin_client,
-    cluster_api::Token,
     cluster_file::{ClusterFile, ClusterFileNode},
     commands::start::TOKEN_FILE,
     failure::{Kind, failure, failure_of},
@@ -20,6 +18,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use rondel_admin::{api::cluster::Token, api::status::Health};
 use rondel_core::env::Env;
 use std::{
     env, fs, io,
@@ -155,7 +154,7 @@ impl Supervisor {
             let admin = node.home.admin.to_string();
             match admin_client::post(&admin, "/v1/cluster/token", &serde_json::json!({})).await {
                 Ok(answer) if answer.status.is_success() => {
-                    return Ok(answer.json::<Token>(&admin, "/v1/cluster/token")?.token);
+                    return Ok(admin_client::decode::<Token>(&answer, &admin, "/v1/cluster/token")?.token);
                 }
                 Ok(answer) => {
                     let why = answer.refusal().unwrap_or_else(|| answer.text());
@@ -397,7 +396,7 @@ impl Supervisor {
         let serves = || async {
             match admin_client::get(&admin, "/health").await {
                 Ok(answer) if answer.status.is_success() => Ok(()),
-                Ok(answer) => match answer.json::<Health>(&admin, "/health") {
+                Ok(answer) => match admin_client::decode::<Health>(&answer, &admin, "/health") {
                     Ok(Health { withdrawn: true, .. }) => Err(NotReady::Ever),
                     Ok(Health { reason: Some(reason), .. }) => Err(NotReady::Yet(reason)),
                     _ => Err(NotReady::Yet(answer.text())),

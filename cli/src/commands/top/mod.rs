@@ -2,16 +2,19 @@
 
 use super::status;
 use crate::{
-    admin_api::{DOWN, Status},
     admin_client,
     output::{Output, Report, Table},
-    rates::{Rate, Sample},
+    reports::status::member_state,
     rt,
     targets::AdminHosts,
 };
 use clap::Args;
 use futures_util::future::join_all;
 use indicatif::{HumanBytes, HumanCount};
+use rondel_admin::{
+    api::status::{DOWN, Status},
+    rates::{Rate, Sample},
+};
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -83,7 +86,7 @@ async fn look(options: &Options) -> anyhow::Result<(Status, Samples)> {
     let metrics = join_all(hosts.iter().map(|host| async move {
         let metrics = admin_client::get_within(host, "/metrics", METRICS_WITHIN).await.ok()?;
         let status = admin_client::get_within(host, "/v1/status", METRICS_WITHIN).await.ok()?;
-        let Status { node, .. } = status.json(host, "/v1/status").ok()?;
+        let Status { node, .. } = admin_client::decode(&status, host, "/v1/status").ok()?;
         let run = format!("{} {}", node.id, node.pid);
         Some((node.id, Sample::read(&metrics.text(), run, rt::now())))
     }));
@@ -102,7 +105,7 @@ impl Look {
             let heard = own.and_then(|node| node.vitals.as_ref()).filter(|_| member.state != DOWN);
             Node {
                 name: member.name.clone(),
-                state: member.shown_state(),
+                state: member_state(member),
                 reads: rates.map(|[reads, _]| reads).or_else(|| heard?.reads),
                 writes: rates.map(|[_, writes]| writes).or_else(|| heard?.writes),
                 hints_kept: member.hints_kept,

@@ -1,0 +1,178 @@
+//! The text of `rondel cluster` and `rondel transfers`.
+
+use crate::output::{Report, Table};
+use indicatif::{HumanBytes, HumanDuration};
+use rondel_admin::api::cluster::{Members, Plan, Recovered, Token, Transfers, Waiting};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+impl Report for Members {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let mut table =
+            Table::new(["NODE", "STATUS", "ZONE", "CAPACITY", "SLOTS TO GET", "TO GIVE", "VOTES", "ADDRESS"]);
+        for member in &self.members {
+            table.row([
+                member.name.clone(),
+                member.status.clone(),
+                member.zone.clone(),
+                member.capacity.to_string(),
+                member.arriving.to_string(),
+                member.leaving.to_string(),
+                if member.votes { "yes" } else { "" }.to_owned(),
+                member.address.clone(),
+            ]);
+        }
+        table.write(out)?;
+        self.staged.iter().try_for_each(|wish| writeln!(out, "staged: {wish}"))?;
+        for node in &self.removed {
+            writeln!(
+                out,
+                "removed: {node}, which may still bring what only it has; if it is gone for good, \
+                 `rondel cluster forget {node}`"
+            )?;
+        }
+        if let Some(trouble) = &self.trouble {
+            return writeln!(out, "{trouble}");
+        }
+        let joining = self.members.iter().any(|member| member.status == "joining");
+        match joining || !self.staged.is_empty() {
+            true => {
+                writeln!(out, "`rondel cluster plan` shows what would move, `rondel cluster commit` does it")
+            }
+            false => Ok(()),
+        }
+    }
+}
+
+impl Report for Recovered {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(
+            out,
+            "These nodes go on, and decide changes of the cluster again: {}",
+            self.survivors.join(", ")
+        )?;
+        if self.lost.is_empty() {
+            return Ok(());
+        }
+        writeln!(out, "Never start these again with the data that they had: {}", self.lost.join(", "))?;
+        writeln!(
+            out,
+            "Now take them out: `rondel cluster leave NODE --force`, or `rondel cluster replace NODE NEW --force`, then \
+             `rondel cluster plan`"
+        )
+    }
+}
+
+impl Report for Plan {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        write_plan(self, out)?;
+        writeln!(out, "`rondel cluster commit` does exactly this; `rondel cluster clear` forgets it")
+    }
+}
+
+/// Writes what a plan moves.
+pub(crate) fn write_plan(plan: &Plan, out: &mut dyn Write) -> io::Result<()> {
+    plan.staged.iter().try_for_each(|wish| writeln!(out, "{wish}"))?;
+    let mut table = Table::new(["NODE", "", "ZONE", "SLOTS NOW", "THEN"]);
+    for member in &plan.members {
+        table.row([
+            member.name.clone(),
+            member.becomes.clone(),
+            member.zone.clone(),
+            member.slots_before.to_string(),
+            member.slots_after.to_string(),
+        ]);
+    }
+    table.write(out)?;
+    writeln!(
+        out,
+        "{} slots move, about {}, in about {}; every partition keeps {} copies",
+        plan.moves,
+        HumanBytes(plan.bytes),
+        HumanDuration(Duration::from_secs(plan.seconds.max(1))),
+        plan.replicas
+    )?;
+    if plan.under_replicated > 0 {
+        writeln!(out, "{} partitions have fewer nodes than copies then: add nodes", plan.under_replicated)?;
+    }
+    if plan.sharing_zones > 0 {
+        writeln!(out, "{} partitions have two copies in one zone then", plan.sharing_zones)?;
+    }
+    Ok(())
+}
+
+impl Report for Token {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{}", self.token)
+    }
+}
+
+impl Report for Transfers {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.running.is_empty() && self.waiting.is_empty() {
+            writeln!(out, "nothing moves")?;
+        }
+        let mut table =
+            Table::new(["PARTITION", "SLOT", "FROM", "TO", "DONE", "", "MOVED", "PER SECOND", "LEFT"]);
+        for transfer in &self.running {
+            let (done, running_ms) = (u64::from(transfer.done), transfer.running_ms.max(1));
+            let left_ms = running_ms * 1000u64.saturating_sub(done) / done.max(1);
+            table.row([
+                transfer.partition.to_string(),
+                transfer.slot.to_string(),
+                transfer.from.clone().unwrap_or_else(|| "all others".into()),
+                transfer.to.clone(),
+                bar(transfer.done),
+                format!("{} %", done / 10),
+                HumanBytes(transfer.bytes).to_string(),
+                HumanBytes(transfer.bytes * 1000 / running_ms).to_string(),
+                if done == 0 { "?".into() } else { format!("{} s", left_ms.div_ceil(1000)) },
+            ]);
+        }
+        table.write(out)?;
+        for waiting in &self.waiting {
+            let Waiting { node, arriving, leaving, .. } = waiting;
+            match (arriving, leaving) {
+                (0, _) => writeln!(out, "{node} has {leaving} slots to give away")?,
+                (_, 0) => writeln!(out, "{node} waits for {arriving} slots")?,
+                _ => writeln!(out, "{node} waits for {arriving} slots, and has {leaving} to give away")?,
+            }
+        }
+        self.silent.iter().try_for_each(|node| writeln!(out, "{node} does not say what it fetches"))
+    }
+}
+
+/// How many thousandths of something are done, ten characters wide.
+fn bar(done: u16) -> String {
+    let full = usize::from(done / 100).min(10);
+    format!("{}{}", "#".repeat(full), ".".repeat(10 - full))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(report: &impl Report) -> String {
+        let mut out = Vec::new();
+        report.text(&mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn transfers_show_how_far_they_are_and_how_long_they_take() {
+        let transfers = serde_json::json!({
+            "running": [{
+                "partition": 7, "slot": 1, "from": "node1", "to": "node4",
+                "rows": 10, "bytes": 1 << 20, "done": 250, "running_ms": 1000,
+            }],
+            "waiting": [{ "node": "node4", "arriving": 12, "leaving": 0 }],
+            "silent": [],
+        });
+        let shown = text(&serde_json::from_value::<Transfers>(transfers).unwrap());
+        assert!(shown.contains("node4  ##........  25 %"), "{shown}");
+        assert!(shown.contains("3 s") && shown.contains("node4 waits for 12 slots"), "{shown}");
+        assert_eq!(text(&Transfers::default()), "nothing moves\n");
+    }
+}

@@ -1,0 +1,67 @@
+//! The text of `rondel link`.
+
+use crate::output::{Report, Table, visible};
+use indicatif::{HumanBytes, HumanCount};
+use rondel_admin::api::links::{Links, Removed, State};
+use rondel_server::links::of_part_name;
+use std::io::{self, Write};
+
+impl Report for Links {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.links.is_empty() {
+            return writeln!(out, "there is no link to another cluster; `rondel link offer NAME` begins one");
+        }
+        let mut table =
+            Table::new(["LINK", "CLUSTER", "CARRIES", "STATE", "LAG", "COPIED HERE", "", "DELETES KEPT"]);
+        for link in &self.links {
+            let lags = !matches!(link.state, State::Offered | State::Giving);
+            let lag =
+                link.lag_ms.filter(|_| lags).map_or_else(|| "-".to_owned(), |ms| format!("{} s", ms / 1000));
+            table.row([
+                link.name.clone(),
+                link.cluster.as_deref().map_or_else(|| "-".to_owned(), |cluster| visible(cluster.as_bytes())),
+                match link.only.is_empty() {
+                    true => link.direction.to_string(),
+                    false => format!("{}, in part", link.direction),
+                },
+                link.state.to_string(),
+                lag,
+                format!("{} rows", HumanCount(link.copied_rows)),
+                HumanBytes(link.copied_bytes).to_string(),
+                HumanCount(link.kept_deletes).to_string(),
+            ]);
+        }
+        table.write(out)?;
+        for link in &self.links {
+            if !link.only.is_empty() {
+                let parts = link.only.iter().filter_map(|part| of_part_name(part)).map(|(kind, bucket)| {
+                    let bucket = bucket.map(|bucket| format!("/{}", visible(&bucket))).unwrap_or_default();
+                    format!("{}{bucket}", visible(&kind))
+                });
+                writeln!(out, "{} carries only {}", link.name, parts.collect::<Vec<_>>().join(", "))?;
+            }
+            for (node, error) in &link.errors {
+                writeln!(out, "{}, {node}: {error}", link.name)?;
+            }
+            for remark in &link.remarks {
+                writeln!(out, "{}: {}", link.name, visible(remark.as_bytes()))?;
+            }
+            for node in &link.silent {
+                writeln!(out, "{}, {node} does not answer; others take over what it compares", link.name)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Report for Removed {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        match self.told {
+            true => writeln!(out, "the link has ended, on both sides"),
+            false => writeln!(
+                out,
+                "the link has ended here; the other cluster did not answer: remove it there, too"
+            ),
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Renders responses of the admin API as text for the terminal, one module for each module of [`rondel_admin::api`].
+
+mod bucket_types;
+pub(crate) mod cluster;
+mod links;
+pub(crate) mod quotas;
+mod repair;
+pub(crate) mod security;
+pub(crate) mod status;

@@ -1,0 +1,204 @@
+//! The text of `rondel status` and of the doctor's findings.
+
+use crate::output::{Report, Table, wrapped};
+use indicatif::{HumanBytes, HumanCount};
+use rondel_admin::{
+    api::status::{ClusterStatus, DOWN, MemberStatus, NodeStatus, Status},
+    rules::Finding,
+};
+use std::io::{self, Write};
+
+impl Report for Status {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        write_cluster(&self.cluster, out)?;
+        writeln!(out)?;
+        let mut table = Table::new(["NODE", "STATE", "SLOTS", "HINTS KEPT", "ZONE", "ADDRESS"]);
+        for member in &self.members {
+            let asked = if member.id == self.node.id { "*" } else { "" };
+            table.row([
+                format!("{}{asked}", member.name),
+                member_state(member),
+                member.slots.to_string(),
+                HumanCount(member.hints_kept).to_string(),
+                member.zone.clone(),
+                member.address.clone(),
+            ]);
+        }
+        table.write(out)?;
+        if !self.members.is_empty() {
+            writeln!(out, "* as this node sees it")?;
+        }
+        writeln!(out)?;
+        self.speaking().try_for_each(|node| write_node(node, out))?;
+        self.unanswered.iter().try_for_each(|what| writeln!(out, "{what}"))?;
+        if !self.findings.is_empty() {
+            writeln!(out)?;
+        }
+        write_findings(&self.findings, out)
+    }
+}
+
+/// Writes each finding with its reason and remedy.
+pub(crate) fn write_findings(findings: &[Finding], out: &mut dyn Write) -> io::Result<()> {
+    for Finding { severity, what, why, remedy, .. } in findings {
+        for (indent, text) in [
+            ("", format!("{severity}: {what}")),
+            ("  ", why.clone()),
+            ("  ", format!("what to do: {remedy}")),
+        ] {
+            writeln!(out, "{}", wrapped(&text, indent))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a member's state with its qualifiers, such as `up, slow`.
+pub(crate) fn member_state(member: &MemberStatus) -> String {
+    if member.state == DOWN {
+        return member.state.clone();
+    }
+    let besides = [
+        (member.slow, ", slow"),
+        (member.behind, ", behind"),
+        (member.reluctant, ", reluctant"),
+        (member.lacking_ppm > 0, ", refilling"),
+    ];
+    let besides = besides.into_iter().filter_map(|(holds, what)| holds.then_some(what));
+    format!("{}{}", member.state, besides.collect::<String>())
+}
+
+fn write_node(node: &NodeStatus, out: &mut dyn Write) -> io::Result<()> {
+    let NodeStatus { name, store, .. } = node;
+    writeln!(out, "{name}: store {}, {} on disk", store.state, HumanBytes(store.file_bytes))?;
+    if store.lacking_ppm > 0 {
+        let percent = store.lacking_ppm as f64 / 1e4;
+        writeln!(out, "{name} refills {percent:.2} % of its positions from the other nodes")?;
+    }
+    for kept in &node.hints {
+        writeln!(out, "{name} keeps {} for {}{}", hints(kept.hints), kept.member, kept.pace())?;
+    }
+    Ok(())
+}
+
+fn write_cluster(cluster: &ClusterStatus, out: &mut dyn Write) -> io::Result<()> {
+    let ClusterStatus { present, partitions, replicas, .. } = cluster;
+    if let Some(needed) = cluster.needed {
+        return writeln!(out, "the cluster is being formed: {present} of {needed} members have joined");
+    }
+    let (Some(name), Some(epoch)) = (&cluster.name, cluster.epoch) else {
+        return writeln!(out, "the node is in no cluster yet");
+    };
+    writeln!(
+        out,
+        "cluster {name}: {present} members, {partitions} partitions x {replicas} copies, epoch {epoch}"
+    )?;
+    match cluster.hints_outstanding {
+        0 => writeln!(out, "no hints outstanding"),
+        outstanding => writeln!(out, "{} outstanding", hints(outstanding)),
+    }
+}
+
+fn hints(count: u64) -> String {
+    format!("{} hint{}", HumanCount(count), if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample() -> Status {
+        serde_json::from_str(include_str!("../../../server/admin/src/api/sample_status.json")).unwrap()
+    }
+
+    fn text(status: &Status) -> String {
+        let (mut status, mut out) = (status.clone(), Vec::new());
+        status.judge();
+        status.text(&mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn the_text_tells_what_is_wrong_and_who_was_asked() {
+        let text = text(&sample());
+        assert!(text.starts_with("cluster rondel: 2 members, 64 partitions x 3 copies, epoch 4\n"), "{text}");
+        assert!(text.contains("\ncritical: node2 is down\n  It does not answer"), "{text}");
+        assert!(text.contains("\nwarning: 64 partitions have fewer nodes than copies\n"), "{text}");
+        assert!(text.contains("\n12 hints outstanding\n"), "{text}");
+        assert!(text.contains("\nnode1*  up        64          12  default"), "{text}");
+        assert!(text.contains("\nnode2   down      64           0  default"), "{text}");
+        assert!(text.contains("node1 keeps 12 hints for node2"), "{text}");
+    }
+
+    #[test]
+    fn the_text_tells_how_fast_hints_go_and_what_keeps_the_cluster_from_changing() {
+        let mut status = sample();
+        (status.node.hints[0].hints, status.node.hints[0].per_s) = (90_000, 1_500);
+        status.cluster.trouble = Some("2 of 3 are down".into());
+        let text = text(&status);
+        let hints = "node1 keeps 90,000 hints for node2; 1,500 a second are handed over, which takes another 60 seconds\n";
+        assert!(text.contains(hints), "{text}");
+        assert!(text.contains("\ncritical: 2 of 3 are down\n"), "{text}");
+    }
+
+    #[test]
+    fn a_member_that_is_slow_behind_or_reluctant_is_shown_as_that_while_it_is_up() {
+        let mut status = sample();
+        for member in &mut status.members {
+            (member.slow, member.behind, member.reluctant) = (true, true, true);
+        }
+        let text = text(&status);
+        assert!(text.contains("\nnode1*  up, slow, behind, reluctant  "), "{text}");
+        assert!(text.contains("\nwarning: node1 leaves coordinating updates to others\n"), "{text}");
+        assert!(text.contains("\nnode2   down  ") && !text.contains("node2 leaves coordinating"), "{text}");
+    }
+
+    #[test]
+    fn a_store_that_is_refilled_says_how_much_is_left_and_where_the_damaged_file_is() {
+        let mut status = sample();
+        status.members[0].lacking_ppm = 62_500;
+        status.node.store.lacking_ppm = 62_500;
+        status.node.store.set_aside = vec!["/data/store/rows-003.redb.damaged".into()];
+        let text = text(&status);
+        assert!(text.contains("\nnode1*  up, refilling"), "{text}");
+        assert!(text.contains("node1 refills 6.25 % of its positions"), "{text}");
+        assert!(
+            text.contains("node1 has set aside a damaged file: /data/store/rows-003.redb.damaged"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_cluster_that_is_being_formed_says_whom_it_waits_for() {
+        let mut status = sample();
+        status.cluster.needed = Some(3);
+        status.node.serving = false;
+        status.node.reason = Some("it waits for the other founders".into());
+        let text = text(&status);
+        assert!(text.starts_with("the cluster is being formed: 2 of 3 members have joined\n"), "{text}");
+        assert!(text.contains("node1 does not serve\n  It waits for the other founders.\n"), "{text}");
+    }
+
+    #[test]
+    fn whoever_answers_speaks_for_itself_and_the_others_are_told_of() {
+        let (mut asked, mut other) = (sample(), sample());
+        other.node.id = "id of node2".into();
+        other.node.name = "node2".into();
+        other.node.store.state = "disk-full".into();
+        other.members[1].trouble = Some("its disk is on fire".into());
+        other.members[1].reluctant = true;
+        asked.members[1].trouble = Some("hearsay".into());
+        let mut third = asked.members[1].clone();
+        (third.id, third.name) = ("id of node3".into(), "node3".into());
+        asked.members.push(third);
+        asked.take_in(&other);
+        assert_eq!(asked.members[1].trouble.as_deref(), Some("its disk is on fire"));
+        assert!(asked.members[1].reluctant, "it knows best");
+        let text = text(&asked);
+        assert!(text.contains("node1: store ok") && text.contains("node2: store disk-full"), "{text}");
+        assert!(
+            text.contains("node3 has withdrawn from service\n  Hearsay.\n")
+                && !text.contains("  Hearsay.\n  node2"),
+            "{text}"
+        );
+    }
+}

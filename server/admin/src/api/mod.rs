@@ -1,0 +1,14 @@
+//! The JSON bodies of version 1 of the admin API, one module for each group of routes.
+//!
+//! Releases only add fields, and readers ignore fields that they do not know, so nodes and clients of different releases
+//! understand each other.
+
+pub mod backup;
+pub mod bucket_types;
+pub mod cluster;
+pub mod links;
+pub mod quotas;
+pub mod repair;
+pub mod security;
+pub mod status;
+pub mod vitals;

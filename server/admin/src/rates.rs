@@ -1,0 +1,161 @@
+//! Rates and latencies between two looks at a node's metrics, for `rondel top` and for what a node says of itself.
+
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// Requests that a node coordinated since its start, by how long they took.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Histogram {
+    failed: u64,
+    /// How many succeeded within so many microseconds.
+    within: BTreeMap<u64, u64>,
+}
+
+/// A look at a node.
+#[derive(Debug, Clone)]
+pub struct Sample {
+    at: Instant,
+    /// Another process counts anew.
+    run: String,
+    reads: Histogram,
+    writes: Histogram,
+}
+
+/// What happened between two looks.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+pub struct Rate {
+    /// Successes.
+    pub per_s: f64,
+    /// Failures, all together.
+    pub failed: u64,
+    /// Half of the successes took at most so many microseconds; none if there were none, or they took longer than is
+    /// measured.
+    pub p50_us: Option<u64>,
+    pub p99_us: Option<u64>,
+    pub p999_us: Option<u64>,
+}
+
+impl Sample {
+    /// Reads the metrics of a node, whose process is `run`.
+    pub fn read(metrics: &str, run: String, at: Instant) -> Self {
+        let mut sample = Self { at, run, reads: Histogram::default(), writes: Histogram::default() };
+        for line in metrics.lines() {
+            let Some(rest) = line.strip_prefix("rondel_core_request_seconds") else { continue };
+            let Some((kind, rest)) = rest.split_once('{') else { continue };
+            let Some((labels, value)) = rest.rsplit_once("} ") else { continue };
+            let label = |name: &str| {
+                let found = labels.split(',').find_map(|label| label.strip_prefix(name)?.strip_prefix("=\""));
+                found.map(|value| value.trim_end_matches('"'))
+            };
+            let histogram = match label("operation") {
+                Some("read") => &mut sample.reads,
+                Some("update") => &mut sample.writes,
+                _ => continue,
+            };
+            let value = value.parse().unwrap_or(0);
+            match (kind, label("outcome")) {
+                ("_bucket", Some("ok")) => {
+                    let bound = label("le").and_then(|le| Duration::try_from_secs_f64(le.parse().ok()?).ok());
+                    let us =
+                        bound.map_or(u64::MAX, |bound| u64::try_from(bound.as_micros()).unwrap_or(u64::MAX));
+                    *histogram.within.entry(us).or_default() += value;
+                }
+                ("_count", Some(outcome)) if outcome != "ok" => histogram.failed += value,
+                _ => {}
+            }
+        }
+        sample
+    }
+
+    /// What lies between two looks.
+    pub(crate) fn seconds_since(&self, before: &Self) -> f64 {
+        self.at.saturating_duration_since(before.at).as_secs_f64()
+    }
+
+    /// Reads and writes since an earlier look; none if the node was started again.
+    pub fn since(&self, before: &Self) -> Option<[Rate; 2]> {
+        let seconds = self.seconds_since(before);
+        let is_same = self.run == before.run && seconds > 0.0;
+        is_same.then(|| {
+            [(&self.reads, &before.reads), (&self.writes, &before.writes)]
+                .map(|(now, before)| now.since(before, seconds))
+        })
+    }
+}
+
+impl Histogram {
+    fn since(&self, before: &Self, seconds: f64) -> Rate {
+        let new = |le: u64| {
+            let held = |of: &Self| of.within.get(&le).copied().unwrap_or(0);
+            held(self).saturating_sub(held(before))
+        };
+        // The last bound is none: it has all.
+        let all = self.within.keys().next_back().map_or(0, |last| new(*last));
+        let bound = |share: f64| {
+            let enough = |le: &&u64| new(**le) as f64 >= all as f64 * share;
+            self.within.keys().find(enough).copied().filter(|le| all > 0 && *le < u64::MAX)
+        };
+        Rate {
+            per_s: all as f64 / seconds,
+            failed: self.failed.saturating_sub(before.failed),
+            p50_us: bound(0.5),
+            p99_us: bound(0.99),
+            p999_us: bound(0.999),
+        }
+    }
+}
+
+/// A number among a node's metrics, summed over its labels; 0 if there is none.
+pub(crate) fn number(metrics: &str, name: &str) -> f64 {
+    let values = metrics.lines().filter_map(|line| {
+        let rest = line.strip_prefix(name)?;
+        if !rest.starts_with([' ', '{']) {
+            return None;
+        }
+        rest.rsplit_once(' ')?.1.parse::<f64>().ok()
+    });
+    values.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rt;
+
+    fn metrics(fast: u64, all: u64, failed: u64) -> String {
+        let name = "rondel_core_request_seconds";
+        let labels = r#"service="kv",operation="read",outcome="ok""#;
+        format!(
+            "# HELP {name} text\n{name}_bucket{{{labels},le=\"0.001\"}} {fast}\n{name}_bucket{{{labels},le=\"0.5\"}} {all}\n\
+             {name}_bucket{{{labels},le=\"+Inf\"}} {all}\n{name}_count{{{labels}}} {all}\n\
+             {name}_count{{service=\"kv\",operation=\"read\",outcome=\"failed\"}} {failed}\n"
+        )
+    }
+
+    #[test]
+    fn rates_and_bounds_are_those_between_two_looks() {
+        let now = rt::now();
+        let before = Sample::read(&metrics(50, 60, 1), "a".into(), now);
+        let after = Sample::read(&metrics(147, 160, 3), "a".into(), now + Duration::from_secs(2));
+        let [reads, writes] = after.since(&before).unwrap();
+        let expected = Rate {
+            per_s: 50.0,
+            failed: 2,
+            p50_us: Some(1_000),
+            p99_us: Some(500_000),
+            p999_us: Some(500_000),
+        };
+        assert_eq!((reads, writes), (expected, Rate::default()));
+        let restarted = Sample::read(&metrics(1, 1, 0), "b".into(), now + Duration::from_secs(4));
+        assert_eq!(restarted.since(&after), None);
+    }
+
+    #[test]
+    fn a_number_is_summed_over_its_labels_and_not_mixed_up_with_longer_names() {
+        let metrics = "# TYPE a counter\na{x=\"1\"} 2\na{x=\"2\"} 3\na_b 50\nc 1.5\n";
+        assert_eq!([number(metrics, "a"), number(metrics, "c"), number(metrics, "d")], [5.0, 1.5, 0.0]);
+    }
+}

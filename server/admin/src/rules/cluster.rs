@@ -1,0 +1,84 @@
+//! What is wrong with the cluster as a whole.
+
+use super::{
+    Finding, MAJORITY_DOWN,
+    Severity::{Critical, Note, Warning},
+};
+use crate::api::status::{NodeStatus, Status};
+use indicatif::HumanCount;
+use std::collections::BTreeSet;
+
+pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding> {
+    let cluster = &status.cluster;
+    let mut found = Vec::new();
+    if let Some(needed) = cluster.needed {
+        found.push(Finding::new(
+            (Critical, "forming"),
+            format!("the cluster is being formed: {} of {needed} nodes are there", cluster.present),
+            "No node serves before all founders have found each other.",
+            "start the others, with the same `cluster.founders`",
+        ));
+    }
+    if let Some(trouble) = &cluster.trouble {
+        found.push(Finding::new(
+            (Critical, MAJORITY_DOWN),
+            // What follows is the remedy, which stands below.
+            trouble.split(". ").next().unwrap_or(trouble),
+            "Data is served, and no member, bucket type or user can be changed.",
+            "start the nodes that are down; if they are gone for good: `rondel cluster recover --unsafe`",
+        ));
+    }
+    if cluster.partitions_under_replicated > 0 {
+        let few = HumanCount(cluster.partitions_under_replicated);
+        found.push(Finding::new(
+            (Warning, "under-replicated"),
+            format!("{few} partitions have fewer nodes than copies"),
+            "Some nodes hold more than one copy, and all of them are lost with the node.",
+            "add nodes: `rondel cluster token` prints what one needs",
+        ));
+    }
+    if cluster.set_aside_items > 0 {
+        let items = HumanCount(cluster.set_aside_items);
+        found.push(Finding::new(
+            (Warning, "items-set-aside"),
+            format!("{items} items are set aside"),
+            "They were in an old data directory and nowhere else: either they were deleted, or written there alone.",
+            "`rondel repair set-aside` says where; `--restore` brings them back, `--discard` forgets them",
+        ));
+    }
+    found.extend(unfinished(status));
+    let releases: BTreeSet<&String> = speaking.iter().map(|node| &node.release).collect();
+    if releases.len() > 1 {
+        let releases: Vec<&str> = releases.into_iter().map(String::as_str).collect();
+        found.push(Finding::new(
+            (Note, "releases-differ"),
+            format!("nodes run different releases: {}", releases.join(", ")),
+            "What only the newer release can do is refused until all nodes have it.",
+            "upgrade the others, one after the other",
+        ));
+    }
+    found
+}
+
+/// A change that somebody has begun.
+fn unfinished(status: &Status) -> Option<Finding> {
+    let idle: Vec<&str> =
+        status.members.iter().filter(|member| member.idle).map(|member| member.name.as_str()).collect();
+    let staged = status.cluster.staged;
+    let mut what = Vec::new();
+    if !idle.is_empty() {
+        let verb = if idle.len() > 1 { "have joined and own" } else { "has joined and owns" };
+        what.push(format!("{} {verb} nothing yet", idle.join(", ")));
+    }
+    if staged > 0 {
+        what.push(format!("{staged} change{} staged", if staged > 1 { "s are" } else { " is" }));
+    }
+    (!what.is_empty()).then(|| {
+        Finding::new(
+            (Note, "change-unfinished"),
+            what.join("; "),
+            "Nothing moves before it is planned and committed.",
+            "see what would move with `rondel cluster plan`, and do it with `rondel cluster commit`",
+        )
+    })
+}

@@ -1,0 +1,164 @@
+//! What is wrong with a member, as any node sees it.
+
+use super::{
+    Finding,
+    Severity::{Critical, Note, Warning},
+    sentence,
+};
+use crate::{
+    api::status::{DOWN, MemberStatus, NodeStatus},
+    escape::shell_word,
+};
+use rondel_core::node::is_disk_failure;
+
+/// A clock that differs by more than this from the others is wrong: core then has others coordinate updates.
+const CLOCK_OFF_MS: u64 = 1_000;
+
+/// `own` is what the node says of itself, if it does; `speaking` are all that do.
+pub(super) fn findings(
+    member: &MemberStatus,
+    own: Option<&NodeStatus>,
+    speaking: &[&NodeStatus],
+) -> Vec<Finding> {
+    let name = &member.name;
+    let connections = || speaking.iter().flat_map(|node| &node.connections);
+    let found = if let Some(trouble) = &member.trouble {
+        vec![withdrawn(name, trouble, own)]
+    } else if member.state == DOWN && connections().any(|to| to.member == *name && to.estranged) {
+        vec![address_taken(member)]
+    } else if member.state == DOWN {
+        vec![down(name)]
+    } else {
+        let waits_in_vain = speaking.iter().any(|by| missed_at(by, name).is_some())
+            || own.is_some_and(|own| own.store.state == "disk-full");
+        let conditions = conditions(member).filter(|found| !waits_in_vain || found.rule != "behind");
+        conditions.chain(reluctance(member, own)).chain(transfers_blocked(name, speaking)).collect()
+    };
+    found.into_iter().map(|finding| finding.about(name)).collect()
+}
+
+fn withdrawn(name: &str, trouble: &str, own: Option<&NodeStatus>) -> Finding {
+    let what = format!("{name} has withdrawn from service");
+    if is_disk_failure(trouble) || own.is_some_and(|own| own.store.state == "failed") {
+        let remedy = "free some space if the disk is full; if it is broken, move the data directory to another one; if its file \
+                      system has become read-only, check it and mount it again; then start the node";
+        return Finding::new((Critical, "disk-error"), what, sentence(trouble), remedy);
+    }
+    Finding::new((Critical, "withdrawn"), what, sentence(trouble), "do what this says; its log has more")
+}
+
+fn down(name: &str) -> Finding {
+    let gone = shell_word(name);
+    let remedy = format!(
+        "start it again; if it is gone for good: `rondel cluster replace {gone} NEW --force` with a node that has just \
+         joined, or `rondel cluster leave {gone} --force`, then `rondel cluster plan` and `rondel cluster commit`"
+    );
+    let why = "It does not answer, or does not serve. The other members stand in for it.";
+    Finding::new((Critical, "node-down"), format!("{name} is down"), why, remedy)
+}
+
+/// Its process may run, and be as sound as ever.
+fn address_taken(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
+    Finding::new(
+        (Critical, "address-taken"),
+        format!("somebody else answers at the address of {name}, {address}"),
+        "The nodes know each other by their certificates, so no data goes there. The other members stand in for it.",
+        "see which process listens there, and end it or give it another address; then start the member with the data directory \
+         that it joined with",
+    )
+}
+
+/// Others reach it for requests and not for transfers. Who reaches fewer than those that miss it is the one to blame; where
+/// two miss only each other it may be either.
+fn transfers_blocked(name: &str, speaking: &[&NodeStatus]) -> Option<Finding> {
+    let times = |name: &str| speaking.iter().filter(|by| missed_at(by, name).is_some()).count();
+    let mut misses = speaking.iter().filter_map(|by| Some((*by, missed_at(by, name)?)));
+    let (by, at) = misses.find(|(by, _)| times(&by.name) <= times(name))?;
+    let own = speaking.iter().find(|node| node.name == name);
+    let back = own.and_then(|own| missed_at(own, &by.name)).filter(|_| times(&by.name) == times(name));
+    if back.is_some() && *by.name < *name {
+        return None; // That is told of the other one.
+    }
+    let what = match back {
+        Some(back) => {
+            format!("{name} and {} can't reach each other for transfers, at {at} and {back}", by.name)
+        }
+        None => format!("{name} can't be reached for transfers, at {at}"),
+    };
+    Some(Finding::new(
+        (Warning, "transfers-blocked"),
+        what,
+        "What others keep for it waits, its copies are not compared, and no data moves to it or away.",
+        "let the other nodes reach this port over UDP, in firewalls and network policies: it is that of `listen.bulk`",
+    ))
+}
+
+fn missed_at<'a>(by: &'a NodeStatus, name: &str) -> Option<&'a str> {
+    by.connections.iter().find(|to| to.member == name)?.no_transfers_at.as_deref()
+}
+
+fn conditions(member: &MemberStatus) -> impl Iterator<Item = Finding> {
+    let name = &member.name;
+    let conditions = [
+        (
+            member.slow,
+            (Warning, "slow"),
+            "is slow",
+            "It answers much later than the others, and is asked last.",
+            "look at its disk and its load",
+        ),
+        (
+            member.behind,
+            (Note, "behind"),
+            "is behind",
+            "It may lack writes that other members keep for it. It takes new ones, and is asked last.",
+            "wait: `rondel status` says how long that takes",
+        ),
+        (
+            member.lacking_ppm > 0,
+            (Warning, "refilling"),
+            "refills a part of its store",
+            "It was damaged or lost, and is fetched from the other members.",
+            "wait, and start members that are down. Where no other member has a copy, nothing comes back: stop the node, and \
+             give the rest up with `rondel store accept-loss DIR`",
+        ),
+    ];
+    let conditions = conditions.into_iter().filter(|(holds, ..)| *holds);
+    conditions
+        .map(move |(_, rule, what, why, remedy)| Finding::new(rule, format!("{name} {what}"), why, remedy))
+}
+
+/// Why it leaves coordinating updates to others, or soon will.
+fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding> {
+    let (name, vitals) = (&member.name, own.and_then(|own| own.vitals.as_ref()));
+    let behind_ms = vitals.map_or(0, |vitals| vitals.clock_behind_ms);
+    if behind_ms.unsigned_abs() > CLOCK_OFF_MS {
+        let (off, side) =
+            (behind_ms.unsigned_abs() as f64 / 1e3, if behind_ms > 0 { "behind" } else { "ahead of" });
+        return Some(Finding::new(
+            (Warning, "clock-off"),
+            format!("the clock of {name} is {off:.1} s {side} the others"),
+            "Until it is right, other nodes coordinate updates for it, and items may expire too early or too late.",
+            "set it, and keep it set with NTP: `timedatectl` shows whether it is. The node notices it by itself",
+        ));
+    }
+    let started_often = vitals.is_some_and(|vitals| vitals.started_often);
+    if !member.reluctant && !started_often {
+        return None;
+    }
+    if vitals.is_some() {
+        return Some(Finding::new(
+            (Warning, "restarts"),
+            format!("{name} was started more than three times within an hour"),
+            "Connections to it break each time, and then it leaves coordinating updates to others for a minute.",
+            "see why it stopped at the end of its log; if that says nothing, the system may have killed it for want of \
+             memory: `journalctl -k` shows it",
+        ));
+    }
+    Some(Finding::new(
+        (Warning, "reluctant"),
+        format!("{name} leaves coordinating updates to others"),
+        "It was started more than three times within an hour, or its clock is off.",
+        "wait a minute; if it stays so, set its clock: `timedatectl` shows whether NTP does",
+    ))
+}

@@ -1,0 +1,320 @@
+//! What is wrong with a cluster, why that matters, and what mends it. `rondel doctor`, `rondel status` and the page of
+//! the admin listener all say what stands here. `docs/operations.md` has a section on each.
+
+mod cluster;
+mod member;
+mod node;
+
+use crate::api::status::{NodeStatus, Status};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The rule that finds that nobody can change the cluster.
+pub(crate) const MAJORITY_DOWN: &str = "majority-down";
+
+/// How bad it is; the worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Clients get errors or soon will, or data is in danger.
+    Critical,
+    /// The cluster copes, and has less in reserve.
+    Warning,
+    /// It passes by itself, or can wait.
+    #[serde(other)]
+    Note,
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        })
+    }
+}
+
+/// Something that is wrong.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    pub severity: Severity,
+    pub what: String,
+    pub why: String,
+    /// Commands stand between backticks.
+    pub remedy: String,
+    /// Names the rule, for programs.
+    #[serde(default)]
+    pub rule: String,
+    /// The member that it is about, if it is about one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+impl Finding {
+    fn new(
+        (severity, rule): (Severity, &str),
+        what: impl Into<String>,
+        why: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        let (what, why, remedy) = (what.into(), why.into(), remedy.into());
+        Self { severity, what, why, remedy, rule: rule.to_owned(), node: None }
+    }
+
+    fn about(self, node: &str) -> Self {
+        Self { node: Some(node.to_owned()), ..self }
+    }
+
+    /// Nobody answers who could tell more.
+    pub fn nobody_answers(why: String) -> Self {
+        let remedy = "start the nodes, or name their admin listeners with --admin; if all have lost their data: \
+                      `rondel backup restore` brings a copy into a new cluster";
+        Self::new((Severity::Critical, "no-node-answers"), "no node answers", why, remedy)
+    }
+}
+
+/// All that is wrong, the worst first.
+pub(crate) fn findings(status: &Status) -> Vec<Finding> {
+    let speaking: Vec<&NodeStatus> = std::iter::once(&status.node).chain(&status.others).collect();
+    let of = |name: &str| speaking.iter().find(|node| node.name == name).copied();
+    let mut found = cluster::findings(status, &speaking);
+    let of_member = |member| member::findings(member, of(&member.name), &speaking);
+    found.extend(status.members.iter().flat_map(of_member));
+    found.extend(speaking.iter().flat_map(|node| node::findings(node, &status.members, &speaking)));
+    found.sort_by_key(|finding| finding.severity);
+    found
+}
+
+/// With a capital letter and a full stop.
+fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    let text: String = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
+    if text.ends_with(['.', '!', '?']) { text } else { format!("{text}.") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        api::status::{Connection, tests::sample},
+        api::vitals::Vitals,
+    };
+
+    fn whats(status: &Status) -> Vec<(Severity, String)> {
+        findings(status).into_iter().map(|finding| (finding.severity, finding.what)).collect()
+    }
+
+    fn rules(status: &Status) -> Vec<String> {
+        findings(status).into_iter().map(|finding| finding.rule).collect()
+    }
+
+    fn sound() -> Status {
+        let mut status = sample();
+        status.cluster.partitions_under_replicated = 0;
+        status.members[1].state = "up".into();
+        status
+    }
+
+    #[test]
+    fn a_sound_cluster_has_no_findings() {
+        assert_eq!(findings(&sound()), []);
+    }
+
+    #[test]
+    fn the_worst_comes_first_and_each_has_a_remedy() {
+        let mut status = sample();
+        status.members[0].behind = true;
+        status.node.store.state = "disk-full".into();
+        status.node.hints[0].hints = 5_000;
+        let mut third = status.members[0].clone();
+        (third.id, third.name) = ("id of node3".into(), "node3".into());
+        status.members.push(third);
+        let found = findings(&status);
+        assert!(found.iter().all(|finding| !finding.why.is_empty() && !finding.remedy.is_empty()));
+        let expected = [
+            (Severity::Critical, "node2 is down"),
+            (Severity::Critical, "node1: the disk is full"),
+            (Severity::Warning, "64 partitions have fewer nodes than copies"),
+            (Severity::Note, "node3 is behind"),
+        ];
+        assert_eq!(whats(&status), expected.map(|(severity, what)| (severity, what.to_owned())));
+        assert!(found[0].remedy.contains("`rondel cluster replace node2 NEW --force`"));
+        assert_eq!(found[0].node.as_deref(), Some("node2"));
+    }
+
+    #[test]
+    fn writes_that_wait_for_a_member_that_is_up_are_told() {
+        let mut status = sound();
+        status.node.hints[0].hints = 5_000;
+        assert_eq!(whats(&status), [(Severity::Note, "5,000 writes wait at node1 for node2".to_owned())]);
+        let mut other = status.node.clone();
+        (other.id, other.name) = ("id of node2".into(), "node2".into());
+        other.hints.clear();
+        other.store.state = "disk-full".into();
+        status.others.push(other);
+        assert_eq!(rules(&status), ["disk-full"], "that is why they wait");
+    }
+
+    #[test]
+    fn a_member_whose_address_somebody_else_has_is_not_to_be_started_there() {
+        let mut status = sound();
+        let taken =
+            Connection { member: "node2".into(), connected: false, estranged: true, ..Connection::default() };
+        status.node.connections.push(taken);
+        assert_eq!(findings(&status), [], "it is reached in another way");
+        status.members[1].state = "down".into();
+        assert_eq!(rules(&status), ["address-taken"]);
+    }
+
+    #[test]
+    fn a_firewall_that_lets_no_transfers_pass_is_named_once() {
+        let mut status = sound();
+        status.members[1].behind = true;
+        let missed = |member: &str| Connection {
+            member: member.into(),
+            connected: true,
+            no_transfers_at: Some("192.0.2.2:8100".into()),
+            ..Connection::default()
+        };
+        status.node.connections = vec![missed("node2")];
+        let mut others = [status.node.clone(), status.node.clone()];
+        (others[0].name, others[1].name) = ("node2".into(), "node3".into());
+        others[0].connections = vec![missed("node1"), missed("node3")];
+        status.others.extend(others);
+        let found = findings(&status);
+        assert_eq!(rules(&status), ["transfers-blocked"], "{found:?}");
+        assert_eq!(found[0].node.as_deref(), Some("node2"));
+        assert!(found[0].what.contains("192.0.2.2:8100"));
+        status.others.pop();
+        status.others[0].connections.pop();
+        let found = findings(&status);
+        assert_eq!(rules(&status), ["transfers-blocked"], "{found:?}");
+        assert!(found[0].what.starts_with("node1 and node2 can't reach each other"), "{found:?}");
+    }
+
+    #[test]
+    fn what_is_over_is_told_for_a_while_and_needs_nobody() {
+        let mut status = sound();
+        let mut vitals = Vitals::default();
+        (vitals.lately.requests, vitals.lately.failed, vitals.lately.turned_away) = (100, 50, 7);
+        let mut severities = |vitals: &Vitals| {
+            status.node.vitals = Some(vitals.clone());
+            findings(&status).into_iter().map(|finding| finding.severity).collect::<Vec<_>>()
+        };
+        assert_eq!(severities(&vitals), [Severity::Critical; 2], "an older node does not tell when it was");
+        (vitals.lately.failed_now, vitals.lately.turned_away_now) = (Some(1), Some(1));
+        assert_eq!(severities(&vitals), [Severity::Critical; 2]);
+        (vitals.lately.failed_now, vitals.lately.turned_away_now) = (Some(0), Some(0));
+        assert_eq!(severities(&vitals), [Severity::Note; 2]);
+    }
+
+    #[test]
+    fn a_node_that_has_withdrawn_is_told_of_once() {
+        let mut status = sound();
+        status.members[0].trouble = Some("its disk is on fire".into());
+        (status.node.serving, status.node.reason) = (false, Some("its disk is on fire".into()));
+        let found = findings(&status);
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!((&*found[0].why, &*found[0].rule), ("Its disk is on fire.", "withdrawn"));
+        status.members[0].trouble = Some("the store has stopped: I/O error".into());
+        assert_eq!(rules(&status), ["disk-error"], "others know no more of it than this");
+        status.members[0].trouble = Some("its disk is on fire".into());
+        status.node.store.state = "failed".into();
+        let found = findings(&status);
+        assert_eq!((found.len(), &*found[0].rule), (1, "disk-error"), "{found:?}");
+    }
+
+    #[test]
+    fn a_node_that_coordinates_no_updates_is_told_why() {
+        let mut status = sound();
+        status.members[0].reluctant = true;
+        assert_eq!(rules(&status), ["reluctant"], "an older node does not tell");
+        status.node.vitals = Some(Vitals::default());
+        assert_eq!(rules(&status), ["restarts"]);
+        status.members[0].reluctant = false;
+        assert_eq!(rules(&status), Vec::<String>::new());
+        status.node.vitals = Some(Vitals { started_often: true, ..Vitals::default() });
+        assert_eq!(rules(&status), ["restarts"], "somebody may come to look later");
+        status.node.vitals = Some(Vitals { clock_behind_ms: -4_200, ..Vitals::default() });
+        assert_eq!(
+            whats(&status),
+            [(Severity::Warning, "the clock of node1 is 4.2 s ahead of the others".to_owned())]
+        );
+    }
+
+    #[test]
+    fn what_a_node_has_seen_lately_is_told() {
+        let mut status = sound();
+        let mut vitals = Vitals { files_max: 1_024, certificate_ends_s: Some(86_400), ..Vitals::default() };
+        (vitals.memory_bytes, vitals.machine_memory_bytes) = (95, 100);
+        (vitals.disk_free_bytes, vitals.disk_bytes) = (2, 100);
+        vitals.link_lag_s = 61;
+        vitals.lately.turned_away = 7;
+        vitals.lately.unknown_writes = 1;
+        (vitals.lately.requests, vitals.lately.failed) = (1_000, 50);
+        vitals.lately.is_slow = true;
+        vitals.lately.lacks_items = true;
+        vitals.lately.compares_nothing = true;
+        status.node.vitals = Some(vitals);
+        let mut found = rules(&status);
+        found.sort();
+        let expected = [
+            "certificate-ends",
+            "clients-turned-away",
+            "copies-differ",
+            "copies-not-compared",
+            "disk-nearly-full",
+            "few-files",
+            "link-lags",
+            "memory-short",
+            "requests-fail",
+            "requests-slow",
+            "unknown-writes",
+        ];
+        assert_eq!(found, expected);
+    }
+
+    /// Every name of a rule stands behind its severity in these sources.
+    #[test]
+    fn the_manual_lists_every_rule() {
+        let manual = include_str!("../../../../docs/operations.md");
+        let sources = [
+            include_str!("mod.rs").split("#[cfg(test)]").next().unwrap(),
+            include_str!("cluster.rs"),
+            include_str!("member.rs"),
+            include_str!("node.rs"),
+        ];
+        let severities = ["Critical, \"", "Warning, \"", "Note, \""];
+        let named =
+            sources.iter().flat_map(|source| severities.map(|severity| source.split(severity).skip(1)));
+        let mut names: Vec<&str> = named.flatten().filter_map(|rest| rest.split('"').next()).collect();
+        names.push(MAJORITY_DOWN);
+        assert!(names.len() > 30, "{names:?}");
+        let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
+        assert!(missing.is_empty(), "docs/operations.md does not list {missing:?}");
+    }
+
+    #[test]
+    fn what_a_newer_node_finds_can_be_read() {
+        let json = r#"{"severity":"dire","what":"a","why":"b","remedy":"c","mood":"bad"}"#;
+        let finding: Finding = serde_json::from_str(json).unwrap();
+        assert_eq!((finding.severity, &*finding.what), (Severity::Note, "a"));
+    }
+
+    #[test]
+    fn replication_lag_is_judged_by_the_threshold_of_the_lagging_node() {
+        let lags = |vitals: &str| {
+            let mut status = sound();
+            status.node.vitals = Some(serde_json::from_str(vitals).unwrap());
+            rules(&status) == ["link-lags"]
+        };
+        assert!(lags(r#"{"link_lag_s":6,"link_lag_max_s":5}"#));
+        assert!(!lags(r#"{"link_lag_s":5,"link_lag_max_s":5}"#));
+        assert!(!lags(r#"{"link_lag_s":61,"link_lag_max_s":600}"#));
+        assert!(
+            lags(r#"{"link_lag_s":61}"#) && !lags(r#"{"link_lag_s":60}"#),
+            "older nodes send no threshold"
+        );
+    }
+}

@@ -1,0 +1,261 @@
+//! The admin listener: a versioned JSON API that the command line itself uses, metrics for Prometheus, health.
+//!
+//! Until security is on, whoever reaches it can change the cluster (see [`super::cluster`] and [`super::gate`]).
+
+use super::{
+    gate::{Caller, Gate, Resources},
+    page,
+};
+use crate::api::status::{Health, Status};
+use axum::{
+    Json, Router,
+    extract::{Query, State, connect_info::Connected},
+    http::{HeaderMap, StatusCode, Uri, header},
+    response::{IntoResponse, Response},
+    routing::get,
+    serve::{IncomingStream, Listener},
+};
+use rondel_access::Permission::View;
+use serde::Deserialize;
+use serde_json::json;
+use std::{fmt, future::Future, io, sync::Arc};
+use tokio::sync::watch;
+
+/// What the listener asks its node.
+pub(crate) trait AdminService: Send + Sync + 'static {
+    /// The cluster as the node sees it, or as all nodes do; or how far its start has got.
+    fn status(&self, of_all: bool) -> impl Future<Output = Result<Status, String>> + Send;
+
+    /// Whether the node serves.
+    fn health(&self) -> Health;
+
+    /// Every metric, as Prometheus reads it.
+    fn metrics(&self) -> String;
+}
+
+/// What programs can read; from the fifth on they are of [`super::cluster`] and [`super::bucket_types`].
+const RESOURCES: [&str; 11] = [
+    "/health",
+    "/live",
+    "/metrics",
+    "/v1/status",
+    "/v1/cluster",
+    "/v1/transfers",
+    "/v1/repair",
+    "/v1/ring",
+    "/v1/history",
+    "/v1/object",
+    "/v1/bucket-types",
+];
+/// The format of Prometheus' text, as it wants to be called.
+const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Serves until `stop` turns true, or its sender is gone, and then until the requests at hand are answered.
+///
+/// # Errors
+/// The listener is broken.
+pub(crate) async fn serve<L>(
+    listener: L,
+    resources: Router,
+    mut stop: watch::Receiver<bool>,
+) -> io::Result<()>
+where
+    L: Listener<Addr: fmt::Debug>,
+    Caller: for<'a> Connected<IncomingStream<'a, L>>,
+{
+    let stopped = async move {
+        // A sender that is gone ends the listener too.
+        let _ = stop.wait_for(|stop| *stop).await;
+    };
+    let service = resources.into_make_service_with_connect_info::<Caller>();
+    axum::serve(listener, service).with_graceful_shutdown(stopped).await
+}
+
+/// What every node tells, whether or not it has started.
+pub(crate) fn router<S: AdminService>(gate: &Gate, service: Arc<S>) -> Router {
+    Resources::of_start(gate)
+        .route_for_users("/", get(index))
+        .route_for_everybody("/page.css", get(page::css))
+        .route_for_everybody("/page.js", get(page::js))
+        .route_for_everybody("/health", get(health::<S>))
+        .route_for_everybody("/live", get(live))
+        .route(View, "/metrics", get(metrics::<S>))
+        .route(View, "/v1/status", get(status::<S>))
+        .with_state(service)
+        .fallback(unknown)
+}
+
+/// The page for people, the resources for programs.
+async fn index(headers: HeaderMap) -> Response {
+    let answer = match page::is_preferred(&headers) {
+        true => page::html().await,
+        false => Json(json!({ "resources": RESOURCES })).into_response(),
+    };
+    ([(header::VARY, "accept")], answer).into_response()
+}
+
+async fn health<S: AdminService>(State(service): State<Arc<S>>) -> Response {
+    let health = service.health();
+    let status = if health.serving { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(health)).into_response()
+}
+
+/// Whether the process answers. One that does not serve is not helped by another start.
+async fn live() -> Response {
+    Json(json!({ "live": true })).into_response()
+}
+
+async fn metrics<S: AdminService>(State(service): State<Arc<S>>) -> Response {
+    ([(header::CONTENT_TYPE, METRICS_TYPE)], service.metrics()).into_response()
+}
+
+/// What a status is of, if not of the node alone.
+#[derive(Deserialize)]
+struct Of {
+    of: Option<String>,
+}
+
+async fn status<S: AdminService>(State(service): State<Arc<S>>, Query(Of { of }): Query<Of>) -> Response {
+    match service.status(of.as_deref() == Some("all")).await {
+        Ok(status) => Json(status).into_response(),
+        Err(why) => {
+            let message = format!("the node is starting: {why}");
+            let error = json!({ "error": { "message": message, "advice": "wait, or see its log" } });
+            (StatusCode::SERVICE_UNAVAILABLE, Json(error)).into_response()
+        }
+    }
+}
+
+async fn unknown(uri: Uri) -> Response {
+    let message = format!("there is no resource {}", uri.path());
+    let error = json!({ "error": { "message": message, "advice": "GET / lists the resources" } });
+    (StatusCode::NOT_FOUND, Json(error)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        api::status::tests::sample,
+        client::{AdminClient, Answer},
+        rt,
+        serve::{bucket_types, cluster, links, listener::AdminListener, node::NodeAdmin},
+    };
+    use ::metrics::NoopRecorder;
+    use metrics_exporter_prometheus::PrometheusBuilder;
+    use rondel_core::{env::Env, node::StartPhase, testing::Sim};
+    use rondel_server::tls::{Tls, TlsFiles};
+
+    struct Fake {
+        serving: bool,
+    }
+
+    impl AdminService for Fake {
+        async fn status(&self, _: bool) -> Result<Status, String> {
+            if self.serving { Ok(sample()) } else { Err("it opens its store".into()) }
+        }
+
+        fn health(&self) -> Health {
+            let reason = (!self.serving).then(|| "the store has failed".into());
+            Health { serving: self.serving, reason, withdrawn: false, forming: false, warnings: Vec::new() }
+        }
+
+        fn metrics(&self) -> String {
+            "rondel_core_members 3\n".into()
+        }
+    }
+
+    /// Asks a listener for each path, then stops it and waits until it has ended.
+    fn ask<const N: usize>(serving: bool, paths: [&str; N]) -> [Answer; N] {
+        ask_with(|_| Router::new(), serving, &paths).try_into().ok().unwrap()
+    }
+
+    fn ask_with(more: impl FnOnce(&Gate) -> Router, serving: bool, paths: &[&str]) -> Vec<Answer> {
+        rt::single_threaded().unwrap().block_on(async {
+            let env = Env::production();
+            let listener = env.listen("127.0.0.1:0".parse().unwrap()).unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let tls = Tls::new(&env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
+            let listener = AdminListener::new(&env, listener, tls);
+            let gate = Gate::new(&env, false);
+            let resources = router(&gate, Arc::new(Fake { serving })).merge(more(&gate));
+            let (stop, stopped) = watch::channel(false);
+            let asked = async {
+                let mut answers = Vec::new();
+                for path in paths {
+                    answers.push(AdminClient::default().get(&address, path).await.unwrap());
+                }
+                stop.send_replace(true);
+                answers
+            };
+            let (served, answers) = tokio::join!(serve(listener, resources, stopped), asked);
+            served.unwrap();
+            answers
+        })
+    }
+
+    #[test]
+    fn health_is_200_or_503_with_the_reason() {
+        let [well] = ask(true, ["/health"]);
+        assert_eq!((well.status.as_u16(), well.text().as_str()), (200, r#"{"serving":true}"#));
+        let [ill] = ask(false, ["/health"]);
+        assert_eq!(ill.status.as_u16(), 503);
+        assert_eq!(ill.text(), r#"{"serving":false,"reason":"the store has failed"}"#);
+    }
+
+    #[test]
+    fn status_reads_back_as_it_was_and_metrics_are_text() {
+        let [status, metrics] = ask(true, ["/v1/status", "/metrics"]);
+        assert_eq!(serde_json::from_slice::<Status>(&status.body).unwrap(), sample());
+        assert_eq!(metrics.text(), "rondel_core_members 3");
+    }
+
+    #[test]
+    fn a_node_that_is_starting_has_no_status_and_says_how_far_it_is() {
+        let [starting] = ask(false, ["/v1/status"]);
+        assert_eq!(starting.status.as_u16(), 503);
+        assert!(starting.text().contains("the node is starting: it opens its store"), "{}", starting.text());
+    }
+
+    #[test]
+    fn whoever_prefers_html_gets_the_page_and_others_the_resources() {
+        let index = |accept: &str| {
+            let headers = HeaderMap::from_iter([(header::ACCEPT, accept.parse().unwrap())]);
+            rt::single_threaded().unwrap().block_on(index(headers))
+        };
+        let (page, list) = (index("text/html"), index("*/*"));
+        assert_eq!(page.headers()[header::CONTENT_TYPE], "text/html; charset=utf-8");
+        assert_eq!(list.headers()[header::CONTENT_TYPE], "application/json");
+        let policy = page.headers()[header::CONTENT_SECURITY_POLICY].to_str().unwrap();
+        assert!(policy.starts_with("default-src 'none';") && !policy.contains("unsafe"), "{policy}");
+        assert!([&page, &list].iter().all(|answer| answer.headers()[header::VARY] == "accept"));
+    }
+
+    #[test]
+    fn what_the_page_asks_for_and_the_index_names_is_there() {
+        let sim = Sim::new(1);
+        let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
+        let (_phase, phase) = watch::channel(StartPhase::default());
+        let node = Arc::new(NodeAdmin::new(&sim.node_env(0), phase, recorder));
+        let paths: Vec<String> = page::asks_for().into_iter().map(|path| format!("/{path}")).collect();
+        let paths: Vec<&str> = paths.iter().map(String::as_str).chain(RESOURCES).collect();
+        assert!(paths.contains(&"/page.js") && paths.contains(&"/v1/ring"), "{paths:?}");
+        let more = |gate: &Gate| {
+            cluster::router(gate, node.clone())
+                .merge(bucket_types::router(gate, node.clone()))
+                .merge(links::router(gate, node))
+        };
+        let answers = ask_with(more, true, &paths);
+        for (path, answer) in paths.iter().zip(answers) {
+            assert_ne!(answer.status, StatusCode::NOT_FOUND, "{path}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_resource_is_told_where_the_known_ones_are() {
+        let [unknown, index] = ask(true, ["/v2/status", "/"]);
+        assert_eq!(unknown.status.as_u16(), 404);
+        assert!(unknown.text().contains("there is no resource /v2/status"));
+        assert!(index.text().contains("/v1/status"));
+    }
+}

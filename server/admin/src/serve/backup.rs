@@ -1,0 +1,174 @@
+//! Backups through the admin listener. A backup has everything, the hashes of passwords included: so it is for
+//! administrators.
+
+use super::{
+    cluster::{Answer, Refused, running},
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+};
+use crate::api::backup::{Adopted, Belated, Members, Since, Taken, Trial, Within};
+use axum::{
+    Json, Router,
+    body::{Body, to_bytes},
+    extract::{Query, State, rejection::JsonRejection},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use bytes::{Bytes, BytesMut};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use rondel_access::Permission::Administer;
+use rondel_core::{env::Env, request::RequestError};
+use rondel_kv::Restored;
+use rondel_server::backup::{Backups, Frame, RestoreError, Row, Rows, Settings};
+use std::{io, sync::Arc, time::Duration};
+
+/// Rows leave in pieces of about this.
+const PIECE_BYTES: usize = 256 << 10;
+/// And so often, rows or not: whoever waits can tell a long search from a node that is gone.
+const PIECE_EVERY: Duration = Duration::from_secs(5);
+/// The most bytes of rows that are brought back in one request; a single row may have more.
+const REQUEST_BYTES_MAX: usize = 96 << 20;
+/// Rows that are brought back at once.
+const AT_ONCE: usize = 64;
+
+/// The resources.
+pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(gate)
+        .route(Administer, "/v1/backup/settings", get(settings))
+        .route(Administer, "/v1/backup/settings", post(adopt))
+        .route(Administer, "/v1/backup/belated", get(belated))
+        .route(Administer, "/v1/backup/members", get(members))
+        .route(Administer, "/v1/backup/rows", get(rows))
+        .route(Administer, "/v1/backup/rows", post(restore))
+        .with_state(node)
+}
+
+fn backups(node: &NodeAdmin) -> Result<Backups, Refused> {
+    let cluster = running(node)?;
+    let client = node.client().ok_or_else(|| unavailable("the node is starting"))?;
+    Ok(Backups::new(cluster, client.clone()))
+}
+
+fn unavailable(message: impl ToString) -> Refused {
+    let advice = "try again once `rondel status` shows that all nodes are up";
+    Refused { status: StatusCode::SERVICE_UNAVAILABLE, message: message.to_string(), advice }
+}
+
+async fn settings(State(node): State<Arc<NodeAdmin>>) -> Answer<Settings> {
+    Ok(Json(backups(&node)?.settings()))
+}
+
+async fn adopt(
+    State(node): State<Arc<NodeAdmin>>,
+    settings: Result<Json<Settings>, JsonRejection>,
+) -> Answer<Adopted> {
+    let (backups, Json(Settings { sets, .. })) = (backups(&node)?, settings?);
+    Ok(Json(Adopted { new: backups.adopt(&sets).await? }))
+}
+
+async fn belated(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(Since { since_ms }): Query<Since>,
+) -> Answer<Belated> {
+    Ok(Json(Belated { written_ms: backups(&node)?.belated_since(since_ms).await }))
+}
+
+async fn members(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(Within { within_ms }): Query<Within>,
+) -> Answer<Members> {
+    let cluster = running(&node)?;
+    let away = cluster.away_within(Duration::from_millis(within_ms)).await;
+    let members = cluster.members().borrow().members.iter().map(|member| member.node.to_string()).collect();
+    Ok(Json(Members { members, away: away.iter().map(ToString::to_string).collect() }))
+}
+
+/// All rows, and the end; without that, the node has given up.
+async fn rows(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(Since { since_ms }): Query<Since>,
+) -> Result<Response, Refused> {
+    let sending =
+        Sending { rows: backups(&node)?.rows(since_ms), sent: 0, env: running(&node)?.env().clone() };
+    let pieces = stream::unfold(Some(sending), async |sending: Option<Sending>| {
+        let mut sending = sending?;
+        match sending.piece().await {
+            Ok((piece, goes_on)) => Some((Ok(piece), Some(sending).filter(|_| goes_on))),
+            Err(error) => {
+                tracing::warn!(%error, "a backup can't go on");
+                Some((Err(io::Error::other(error)), None))
+            }
+        }
+    });
+    Ok(Body::from_stream(Box::pin(pieces)).into_response())
+}
+
+/// Rows on their way to whoever keeps them.
+struct Sending {
+    rows: Rows,
+    sent: u64,
+    env: Env,
+}
+
+impl Sending {
+    /// The next piece, and whether others follow.
+    async fn piece(&mut self) -> Result<(Bytes, bool), RequestError> {
+        let mut out = BytesMut::with_capacity(2 * PIECE_BYTES);
+        let until = self.env.now() + PIECE_EVERY;
+        // Pages without rows may follow each other for long.
+        while out.len() < PIECE_BYTES && self.env.now() < until {
+            let Ok(page) = self.env.timeout_at(until, self.rows.next()).await else { break };
+            let Some(page) = page else {
+                Frame::End(self.sent).put(&mut out);
+                return Ok((out.freeze(), false));
+            };
+            let page = page?;
+            self.sent += page.len() as u64;
+            page.into_iter().for_each(|row| Frame::Row(row).put(&mut out));
+        }
+        if out.is_empty() {
+            Frame::Alive.put(&mut out);
+        }
+        Ok((out.freeze(), true))
+    }
+}
+
+async fn restore(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(Trial { replace, dry_run }): Query<Trial>,
+    body: Body,
+) -> Answer<Taken> {
+    let backups = backups(&node)?;
+    let bad = |message: String| Refused {
+        status: StatusCode::BAD_REQUEST,
+        message,
+        advice: "send what `rondel backup restore` sends",
+    };
+    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| bad(error.to_string()))?;
+    let (mut body, mut rows) = (BytesMut::from(body), Vec::<Row>::new());
+    while let Some(frame) = Frame::take(&mut body).map_err(|error| bad(error.to_string()))? {
+        if let Frame::Row(row) = frame {
+            rows.push(row);
+        }
+    }
+    let (backups, names): (&Backups, Vec<String>) = (&backups, rows.iter().map(Row::told).collect());
+    let restored = stream::iter(rows.into_iter().enumerate())
+        .map(|(at, row)| async move { (at, backups.restore(row, replace, dry_run).await) }.boxed())
+        .buffer_unordered(AT_ONCE);
+    let restored: Vec<(usize, Result<Restored, RestoreError>)> = restored.collect().await;
+    let mut taken = Taken::default();
+    for (at, restored) in restored {
+        match restored {
+            Ok(Restored::Done) => taken.tally.restored += 1,
+            Ok(Restored::Stays) => taken.tally.stayed += 1,
+            Ok(Restored::Nothing) => taken.tally.deleted += 1,
+            Err(error) if error.may_pass() => {
+                taken.left.insert(at);
+                taken.why = Some(error.to_string());
+            }
+            Err(error) => taken.refused.push(format!("{}: {error}", names[at])),
+        }
+    }
+    Ok(Json(taken))
+}

@@ -1,0 +1,95 @@
+//! Bucket types through the admin listener.
+
+use super::{
+    cluster::{Answer, Refused},
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+};
+use crate::api::bucket_types::{BucketType, BucketTypes, Named, WithProps};
+use axum::{
+    Json, Router,
+    extract::{State, rejection::JsonRejection},
+    http::StatusCode,
+    routing::{get, post},
+};
+use rondel_access::Permission::{Operate, View};
+use rondel_kv::{Client, NameError, PropsChange, PropsError};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The resources.
+pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(gate)
+        .route(View, "/v1/bucket-types", get(types))
+        .route(Operate, "/v1/bucket-types/create", post(create))
+        .route(Operate, "/v1/bucket-types/activate", post(activate))
+        .route(Operate, "/v1/bucket-types/update", post(update))
+        .with_state(node)
+}
+
+impl From<PropsError> for Refused {
+    fn from(error: PropsError) -> Self {
+        let (status, advice) = match &error {
+            PropsError::Change(change) => return change.clone().into(),
+            PropsError::Name(NameError::UnknownType(_)) => {
+                (StatusCode::NOT_FOUND, "`rondel bucket-type list` shows all types; `create` makes one")
+            }
+            PropsError::Name(_) | PropsError::Reserved(_) => (StatusCode::BAD_REQUEST, "choose another name"),
+            PropsError::Invalid(_) => {
+                (StatusCode::BAD_REQUEST, "correct these properties; nothing has changed")
+            }
+            PropsError::Active(_) | PropsError::Inactive(_) => {
+                (StatusCode::CONFLICT, "`rondel bucket-type list` shows which types are active")
+            }
+        };
+        Self { status, message: error.to_string(), advice }
+    }
+}
+
+fn client(node: &NodeAdmin) -> Result<&Client, Refused> {
+    node.client().ok_or_else(|| Refused {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        message: "the node is starting".into(),
+        advice: "wait, or ask another node",
+    })
+}
+
+async fn types(State(node): State<Arc<NodeAdmin>>) -> Answer<BucketTypes> {
+    let told = |kind: rondel_kv::BucketType| BucketType {
+        name: String::from_utf8_lossy(&kind.name).into_owned(),
+        active: kind.active,
+        props: kind.props.to_json(),
+    };
+    Ok(Json(BucketTypes { bucket_types: client(&node)?.types().into_iter().map(told).collect() }))
+}
+
+async fn create(
+    State(node): State<Arc<NodeAdmin>>,
+    wanted: Result<Json<WithProps>, JsonRejection>,
+) -> Answer<Value> {
+    let (client, Json(WithProps { name, props })) = (client(&node)?, wanted?);
+    client.create_type(name.as_bytes(), &meant(props)?).await?;
+    Ok(Json(json!({})))
+}
+
+async fn activate(
+    State(node): State<Arc<NodeAdmin>>,
+    wanted: Result<Json<Named>, JsonRejection>,
+) -> Answer<Value> {
+    let (client, Json(Named { name })) = (client(&node)?, wanted?);
+    client.activate_type(name.as_bytes()).await?;
+    Ok(Json(json!({})))
+}
+
+async fn update(
+    State(node): State<Arc<NodeAdmin>>,
+    wanted: Result<Json<WithProps>, JsonRejection>,
+) -> Answer<Value> {
+    let (client, Json(WithProps { name, props })) = (client(&node)?, wanted?);
+    client.set_type_props(name.as_bytes(), &meant(props)?).await?;
+    Ok(Json(json!({})))
+}
+
+fn meant(props: serde_json::Map<String, Value>) -> Result<PropsChange, PropsError> {
+    PropsChange::from_json(&Value::Object(props)).map_err(PropsError::Invalid)
+}

@@ -1,0 +1,409 @@
+//! Changing the cluster through the admin listener, and what is on its way.
+
+use super::{
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+    warnings,
+};
+use crate::{
+    api::cluster::{
+        CAPACITY_MAX, Commit, Forget, Limit, Member, Members, Plan, PlannedMember, Recovered, Ring, Slot,
+        Token, Transfer, Transfers, Waiting, Wish,
+    },
+    api::vitals::History,
+};
+use axum::{
+    Json, Router,
+    extract::{State, rejection::JsonRejection},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use rondel_access::Permission::{Administer, Operate, View};
+use rondel_core::{
+    node::{ChangeError, Cluster, PlanView, SlotView},
+    ring::Phase,
+    sequence::{self, ChangeId, MemberStatus},
+};
+use rondel_proto::id::NodeId;
+use serde_json::json;
+use std::sync::Arc;
+
+/// What to do while nothing can be decided.
+const WITHOUT_A_MAJORITY: &str = "start the nodes that are down, and try again; if most of those that vote are gone for good, \
+                                  `rondel cluster recover` lets the others decide";
+
+/// The resources.
+pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(gate)
+        .route(View, "/v1/cluster", get(members))
+        .route(Operate, "/v1/cluster/stage", post(stage))
+        .route(Operate, "/v1/cluster/clear", post(clear))
+        .route(Operate, "/v1/cluster/plan", post(plan))
+        .route(Operate, "/v1/cluster/commit", post(commit))
+        // Whoever has it can have a node of his own join, which members trust with everything.
+        .route(Administer, "/v1/cluster/token", post(token))
+        .route(Operate, "/v1/cluster/forget", post(forget))
+        .route(Operate, "/v1/cluster/recover", post(recover))
+        .route(View, "/v1/ring", get(ring))
+        .route(View, "/v1/history", get(history))
+        .route(View, "/v1/transfers", get(transfers))
+        .route(Operate, "/v1/transfers/limit", post(limit))
+        .merge(super::object::router(gate))
+        .merge(super::repair::router(gate))
+        .with_state(node)
+}
+
+/// Why something was not done, as every command reads it.
+pub(super) struct Refused {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+    pub(super) advice: &'static str,
+}
+
+pub(super) type Answer<T> = Result<Json<T>, Refused>;
+
+impl IntoResponse for Refused {
+    fn into_response(self) -> Response {
+        let error = json!({ "error": { "message": self.message, "advice": self.advice } });
+        (self.status, Json(error)).into_response()
+    }
+}
+
+impl From<ChangeError> for Refused {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Refused(message) => Self {
+                status: StatusCode::CONFLICT,
+                message,
+                advice: "`rondel cluster members` shows how things are",
+            },
+            ChangeError::Undecided(_) => Self {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                message: error.to_string(),
+                advice: WITHOUT_A_MAJORITY,
+            },
+        }
+    }
+}
+
+impl From<JsonRejection> for Refused {
+    fn from(rejection: JsonRejection) -> Self {
+        Self {
+            status: rejection.status(),
+            message: rejection.body_text(),
+            advice: "send what the manual shows",
+        }
+    }
+}
+
+pub(super) fn running(node: &NodeAdmin) -> Result<&Cluster, Refused> {
+    node.cluster().ok_or_else(|| Refused {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        message: "the node is starting".into(),
+        advice: "wait, or ask another node",
+    })
+}
+
+async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
+    let cluster = running(&node)?;
+    let now = cluster.members().borrow().clone();
+    let names = Names(now.members.clone());
+    let transfers = cluster.transfers().await;
+    let count =
+        |of: &std::collections::BTreeMap<NodeId, usize>, node| of.get(&node).copied().unwrap_or(0) as u64;
+    let mut members: Vec<Member> = now
+        .members
+        .iter()
+        .map(|member| Member {
+            id: member.node.to_string(),
+            name: member.name.clone(),
+            status: member.status.to_string(),
+            zone: member.zone.clone(),
+            capacity: member.capacity,
+            address: member.addr.clone(),
+            arriving: count(&transfers.arriving, member.node),
+            leaving: count(&transfers.leaving, member.node),
+            votes: now.voters.contains(&member.node),
+        })
+        .collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    let staged = cluster.staged().await.iter().map(|wish| names.told(wish)).collect();
+    let trouble = warnings::majority_lost(&cluster.status(), &now.voters);
+    let removed = cluster.removed().await.into_iter().map(|member| member.name).collect();
+    Ok(Json(Members { epoch: now.epoch.0, members, staged, removed, trouble }))
+}
+
+async fn stage(
+    State(node): State<Arc<NodeAdmin>>,
+    wish: Result<Json<Wish>, JsonRejection>,
+) -> Answer<serde_json::Value> {
+    let (cluster, Json(wish)) = (running(&node)?, wish?);
+    let names = Names::of_members(cluster);
+    cluster.stage(names.meant(wish)?).await?;
+    Ok(Json(json!({})))
+}
+
+async fn clear(State(node): State<Arc<NodeAdmin>>) -> Answer<serde_json::Value> {
+    running(&node)?.clear_staged().await?;
+    Ok(Json(json!({})))
+}
+
+async fn plan(State(node): State<Arc<NodeAdmin>>) -> Answer<Plan> {
+    let cluster = running(&node)?;
+    let plan = cluster.plan().await.map_err(|error| refused(cluster, error))?;
+    let names = Names::of_members(cluster);
+    Ok(Json(names.plan(&plan)))
+}
+
+async fn commit(
+    State(node): State<Arc<NodeAdmin>>,
+    commit: Result<Json<Commit>, JsonRejection>,
+) -> Answer<serde_json::Value> {
+    let (cluster, Json(Commit { plan })) = (running(&node)?, commit?);
+    let id = |text: String| {
+        u128::from_str_radix(&text, 16).map(ChangeId).map_err(|_| Refused {
+            status: StatusCode::BAD_REQUEST,
+            message: format!("`{text}` names no plan"),
+            advice: "give the name that `rondel cluster plan` shows, or none",
+        })
+    };
+    cluster.commit(plan.map(id).transpose()?).await.map_err(|error| refused(cluster, error))?;
+    Ok(Json(json!({})))
+}
+
+/// While nothing can be decided, that is what to know, whatever else is in the way.
+fn refused(cluster: &Cluster, error: ChangeError) -> Refused {
+    let trouble = warnings::majority_lost(&cluster.status(), &cluster.members().borrow().voters);
+    trouble.map_or_else(|| error.into(), |why| ChangeError::Undecided(why).into())
+}
+
+async fn token(State(node): State<Arc<NodeAdmin>>) -> Answer<Token> {
+    Ok(Json(Token { token: running(&node)?.new_join_token().await? }))
+}
+
+async fn forget(
+    State(node): State<Arc<NodeAdmin>>,
+    forget: Result<Json<Forget>, JsonRejection>,
+) -> Answer<serde_json::Value> {
+    let (cluster, Json(Forget { node })) = (running(&node)?, forget?);
+    let removed = cluster.removed().await;
+    let is_meant = |member: &&sequence::Member| member.name == node || member.node.to_string() == node;
+    let gone = removed.iter().find(is_meant).ok_or_else(|| Refused {
+        status: StatusCode::NOT_FOUND,
+        message: format!("nobody waits for a removed node `{node}`"),
+        advice: "`rondel cluster members` lists those that may still bring something",
+    })?;
+    cluster.forget_removed(gone.node).await?;
+    Ok(Json(json!({})))
+}
+
+async fn recover(State(node): State<Arc<NodeAdmin>>) -> Answer<Recovered> {
+    let cluster = running(&node)?;
+    let recovered = cluster.recover().await?;
+    let names = Names::of_members(cluster);
+    let named = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| names.of(node)).collect();
+    Ok(Json(Recovered {
+        lineage: recovered.lineage.to_string(),
+        survivors: named(recovered.survivors),
+        lost: named(recovered.lost),
+    }))
+}
+
+async fn ring(State(node): State<Arc<NodeAdmin>>) -> Answer<Ring> {
+    let ring = ring_of(running(&node)?).ok_or_else(|| Refused {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        message: "the cluster is being formed".into(),
+        advice: "start the other founding members",
+    })?;
+    Ok(Json(ring))
+}
+
+fn ring_of(cluster: &Cluster) -> Option<Ring> {
+    let names = Names::of_members(cluster);
+    let ring = cluster.ring()?;
+    let slot = |slot: &SlotView| Slot {
+        owner: names.of(slot.owner),
+        next: slot.next.map(|next| names.of(next)),
+        phase: phase(slot).map(str::to_owned),
+    };
+    let partitions = ring.partitions.iter().map(|slots| slots.iter().map(slot).collect());
+    Some(Ring { epoch: ring.epoch.0, partitions: partitions.collect() })
+}
+
+fn phase(slot: &SlotView) -> Option<&'static str> {
+    match slot.phase {
+        Phase::Stable => slot.next.map(|_| "planned"),
+        Phase::Dual => Some("dual"),
+        Phase::Switch => Some("switch"),
+        Phase::Back => Some("back"),
+        Phase::Fill => Some("fill"),
+    }
+}
+
+async fn history(State(node): State<Arc<NodeAdmin>>) -> Answer<History> {
+    Ok(Json(node.history(running(&node)?).await))
+}
+
+async fn transfers(State(node): State<Arc<NodeAdmin>>) -> Answer<Transfers> {
+    let cluster = running(&node)?;
+    let names = Names::of_members(cluster);
+    let all = cluster.transfers().await;
+    let running = all.running.iter().map(|transfer| Transfer {
+        partition: transfer.partition,
+        slot: transfer.slot,
+        from: transfer.from.map(|node| names.of(node)),
+        to: names.of(transfer.to),
+        rows: transfer.rows,
+        bytes: transfer.bytes,
+        done: transfer.done,
+        running_ms: u64::try_from(transfer.running.as_millis()).unwrap_or(u64::MAX),
+    });
+    let count =
+        |of: &std::collections::BTreeMap<NodeId, usize>, node| of.get(&node).copied().unwrap_or(0) as u64;
+    let mut waiting: Vec<Waiting> = names
+        .0
+        .iter()
+        .map(|member| Waiting {
+            node: member.name.clone(),
+            arriving: count(&all.arriving, member.node),
+            leaving: count(&all.leaving, member.node),
+        })
+        .filter(|waiting| waiting.arriving + waiting.leaving > 0)
+        .collect();
+    waiting.sort_by(|a, b| a.node.cmp(&b.node));
+    let silent = all.silent.iter().map(|node| names.of(*node)).collect();
+    Ok(Json(Transfers { running: running.collect(), waiting, silent }))
+}
+
+async fn limit(
+    State(node): State<Arc<NodeAdmin>>,
+    limit: Result<Json<Limit>, JsonRejection>,
+) -> Answer<serde_json::Value> {
+    let (cluster, Json(Limit { bytes_per_s })) = (running(&node)?, limit?);
+    cluster.limit_transfers(bytes_per_s.max(1));
+    Ok(Json(json!({})))
+}
+
+/// The members' names, which people use, and their identities, which core does.
+pub(super) struct Names(Vec<sequence::Member>);
+
+impl Names {
+    pub(super) fn of_members(cluster: &Cluster) -> Self {
+        Self(cluster.members().borrow().members.clone())
+    }
+
+    pub(super) fn of(&self, node: NodeId) -> String {
+        let member = self.0.iter().find(|member| member.node == node);
+        member.map_or_else(|| node.to_string(), |member| member.name.clone())
+    }
+
+    fn node(&self, name: &str) -> Result<NodeId, Refused> {
+        let member = self.0.iter().find(|member| member.name == name || member.node.to_string() == name);
+        member.map(|member| member.node).ok_or_else(|| {
+            let names: Vec<&str> = self.0.iter().map(|member| member.name.as_str()).collect();
+            Refused {
+                status: StatusCode::NOT_FOUND,
+                message: format!("there is no member `{name}`; there are {}", names.join(", ")),
+                advice: "`rondel cluster members` lists them",
+            }
+        })
+    }
+
+    fn meant(&self, wish: Wish) -> Result<sequence::Wish, Refused> {
+        Ok(match wish {
+            Wish::Leave { node, forced } => sequence::Wish::Leave { node: self.node(&node)?, forced },
+            Wish::Replace { old, new, forced } => {
+                sequence::Wish::Replace { old: self.node(&old)?, new: self.node(&new)?, forced }
+            }
+            Wish::Capacity { capacity, .. } if !(1..=CAPACITY_MAX).contains(&capacity) => {
+                return Err(Refused {
+                    status: StatusCode::BAD_REQUEST,
+                    message: format!("a share is a number from 1 to {CAPACITY_MAX}, not {capacity}"),
+                    advice: "`rondel cluster leave` takes everything from a node",
+                });
+            }
+            Wish::Capacity { node, capacity } => {
+                sequence::Wish::SetCapacity { node: self.node(&node)?, capacity }
+            }
+            Wish::Zone { node, zone } => sequence::Wish::SetZone { node: self.node(&node)?, zone },
+            Wish::Replicas { replicas } => sequence::Wish::SetReplicas { replicas },
+        })
+    }
+
+    fn told(&self, wish: &sequence::Wish) -> Wish {
+        match wish {
+            sequence::Wish::Leave { node, forced } => Wish::Leave { node: self.of(*node), forced: *forced },
+            sequence::Wish::Replace { old, new, forced } => {
+                Wish::Replace { old: self.of(*old), new: self.of(*new), forced: *forced }
+            }
+            sequence::Wish::SetCapacity { node, capacity } => {
+                Wish::Capacity { node: self.of(*node), capacity: *capacity }
+            }
+            sequence::Wish::SetZone { node, zone } => Wish::Zone { node: self.of(*node), zone: zone.clone() },
+            sequence::Wish::SetReplicas { replicas } => Wish::Replicas { replicas: *replicas },
+        }
+    }
+
+    fn plan(&self, plan: &PlanView) -> Plan {
+        let mut members: Vec<PlannedMember> = plan
+            .members
+            .iter()
+            .map(|member| PlannedMember {
+                name: member.name.clone(),
+                becomes: match member.status {
+                    _ if member.leaves => "leaves",
+                    MemberStatus::Joining => "joins",
+                    MemberStatus::Leaving | MemberStatus::Exiting => "is leaving",
+                    MemberStatus::Valid | MemberStatus::Down => "stays",
+                }
+                .to_owned(),
+                zone: member.zone.clone(),
+                slots_before: member.slots_before as u64,
+                slots_after: member.slots_after as u64,
+            })
+            .collect();
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        Plan {
+            plan: plan.id.to_string(),
+            staged: plan.wishes.iter().map(|wish| self.told(wish)).collect(),
+            members,
+            moves: plan.moves as u64,
+            bytes: plan.bytes,
+            seconds: plan.seconds,
+            replicas: plan.replicas,
+            under_replicated: plan.under_replicated as u64,
+            sharing_zones: plan.sharing_zones as u64,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_core::testing::{Shape, Sim, TestCluster};
+    use rondel_kv::{KvVnode, VnodeConfig};
+
+    #[test]
+    fn the_ring_tells_what_is_to_move_and_then_who_has_it() {
+        let sim = Sim::new(1);
+        let cluster =
+            TestCluster::new(&sim, Shape::of(3), |node| node.service::<KvVnode>(VnodeConfig::default()));
+        let moves = |ring: &Ring| {
+            let slots = ring.partitions.iter().flatten();
+            let moving = slots.clone().filter(|slot| slot.next.is_some()).count();
+            (slots.filter(|slot| slot.owner == "node-3").count(), moving)
+        };
+        sim.run_until(async {
+            cluster.form().await;
+            let node = cluster.node(0).await;
+            assert_eq!(moves(&ring_of(&node).unwrap()), (0, 0));
+            cluster.join(3).await;
+            cluster.commit().await.unwrap();
+            let ring = ring_of(&node).unwrap();
+            assert_eq!(moves(&ring), (0, 12), "{ring:?}");
+            cluster.settle().await.unwrap();
+            assert_eq!(moves(&ring_of(&node).unwrap()), (12, 0));
+        });
+    }
+}

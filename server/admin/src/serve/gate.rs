@@ -1,0 +1,373 @@
+//! Who may use the admin listener. Each of its resources names the permission that it needs, or that it is for everybody:
+//! there is no other way to add one.
+
+use super::cluster::Refused;
+use axum::{
+    Router,
+    extract::{ConnectInfo, Request, State},
+    http::{HeaderValue, Method, StatusCode, header},
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse, Response},
+    routing::MethodRouter,
+};
+use rondel_access::{Access, Denied, LoginError, On, Permission};
+use rondel_core::env::Env;
+use rondel_kv::Bucket;
+use rondel_server::{Guard, Who, audit::Event};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::oneshot;
+
+/// What a client who is refused reads of the socket on which the owner of the machine needs no password.
+pub(crate) const SOCKET_HEADER: &str = "rondel-socket";
+
+/// Lets clients of the admin listener in. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Gate(Arc<Inner>);
+
+struct Inner {
+    env: Env,
+    guard: OnceLock<Guard>,
+    socket: OnceLock<String>,
+    /// Nobody but the owner of the machine is served before the node knows its users.
+    is_required: bool,
+}
+
+/// A client, as its connection shows it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Caller {
+    pub(crate) guest: Who,
+    pub(crate) certificate: Option<Arc<str>>,
+}
+
+impl Gate {
+    pub(crate) fn new(env: &Env, is_required: bool) -> Self {
+        let (guard, socket) = (OnceLock::new(), OnceLock::new());
+        Self(Arc::new(Inner { env: env.clone(), guard, socket, is_required }))
+    }
+
+    /// The node knows its users from now on.
+    pub(crate) fn guard_with(&self, guard: Guard) {
+        let _ = self.0.guard.set(guard);
+    }
+
+    /// Where the owner of the machine needs no password.
+    pub(crate) fn has_socket(&self, name: String) {
+        let _ = self.0.socket.set(name);
+    }
+
+    pub(crate) fn guard(&self) -> Option<&Guard> {
+        self.0.guard.get()
+    }
+
+    /// Whether somebody may read what is in a bucket.
+    pub(super) fn may_read(&self, who: &Who, bucket: &Bucket) -> Result<(), Refused> {
+        let Some(guard) = self.guard() else { return Ok(()) };
+        guard.may_on(who, &[Permission::Get], On::Bucket(bucket)).map_err(|denied| Refused {
+            status: StatusCode::FORBIDDEN,
+            message: denied.to_string(),
+            advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
+        })
+    }
+
+    /// Whether somebody may see the cluster, for a resource that has something for others, too.
+    pub(super) fn shows_cluster(&self, who: &Who) -> bool {
+        let access = self.guard().and_then(Guard::access);
+        access.is_none_or(|access| access.may(who, &[Permission::View], On::Cluster).is_ok())
+    }
+
+    /// Whether somebody may know which buckets of a type there are; with [`On::Cluster`], all names, those of users too.
+    pub(super) fn shows_names(&self, who: &Who, on: On<'_>) -> bool {
+        let access = self.guard().and_then(Guard::access);
+        let may = |access: &Access, permission, on| access.may(who, &[permission], on).is_ok();
+        access.is_none_or(|access| {
+            may(access, Permission::Administer, On::Cluster) || may(access, Permission::ListBuckets, on)
+        })
+    }
+
+    /// Lets somebody in who has the permission; if none is needed, whoever has logged in or may see the cluster.
+    async fn admit(&self, caller: &Caller, said: Option<&[u8]>, needs: Needs) -> Result<Who, Refused> {
+        let Needs { permission: needs, tells_of_start } = needs;
+        let Some(guard) = self.0.guard.get() else {
+            // Nobody asks for the permission again: the node may serve before the body of the request is there.
+            let is_for_guests = tells_of_start && !self.0.is_required;
+            if !is_for_guests && caller.guest.login.is_none() {
+                return Err(Refused {
+                    status: StatusCode::SERVICE_UNAVAILABLE,
+                    message: "the node is starting, and does not know its users yet".into(),
+                    advice: "wait, or ask another node",
+                });
+            }
+            return Ok(caller.guest.clone());
+        };
+        let who = guard.who(&caller.guest, caller.certificate.as_deref(), said).await;
+        let who = who.map_err(|error| Refused {
+            status: match error {
+                LoginError::Wrong => StatusCode::UNAUTHORIZED,
+                LoginError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            },
+            message: error.to_string(),
+            advice: LOG_IN,
+        })?;
+        let admitted = match needs {
+            Some(needs) => guard.may(&who, needs),
+            None => guard.knows(&who).or_else(|_| guard.may(&who, Permission::View)),
+        };
+        admitted.map_err(|denied| match denied {
+            Denied::Lacks { .. } => Refused {
+                status: StatusCode::FORBIDDEN,
+                message: denied.to_string(),
+                advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
+            },
+            Denied::NeedsLogin | Denied::NeedsTls => Refused {
+                status: StatusCode::UNAUTHORIZED,
+                message: format!(
+                    "security is on, and guests do not have `{}`",
+                    needs.unwrap_or(Permission::View)
+                ),
+                advice: LOG_IN,
+            },
+        })?;
+        Ok(who)
+    }
+}
+
+impl Gate {
+    /// Whoever is refused is told where the machine's owner needs no login.
+    fn refuse(&self, refused: Refused) -> Response {
+        let status = refused.status;
+        let mut response = refused.into_response();
+        if status == StatusCode::UNAUTHORIZED {
+            let realm = HeaderValue::from_static("Basic realm=\"Rondel\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, realm);
+        }
+        if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&status) {
+            let socket = self.0.socket.get().and_then(|name| HeaderValue::from_str(name).ok());
+            socket.map(|socket| response.headers_mut().insert(SOCKET_HEADER, socket));
+        }
+        response
+    }
+}
+
+const LOG_IN: &str = "give RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, or run the command on the machine of a node, as the \
+                      user that the node runs as";
+
+/// What changes something is none that a browser sends: a page from elsewhere could make one send it to a listener on this
+/// machine.
+fn is_of_a_browser(request: &Request) -> bool {
+    request.method() != Method::GET && request.headers().contains_key(header::ORIGIN)
+}
+
+/// What a resource asks of its clients.
+#[derive(Debug, Clone, Copy)]
+struct Needs {
+    /// None where all users are served.
+    permission: Option<Permission>,
+    /// It tells how far the node has got, also before that knows its users.
+    tells_of_start: bool,
+}
+
+/// Serves a request in a task of its own: a client that hangs up ends nothing half-way, neither a login nor a change.
+async fn check(State((gate, needs)): State<(Gate, Needs)>, request: Request, next: Next) -> Response {
+    let (answer, answered) = oneshot::channel();
+    gate.0.env.clone().spawn("admin request", async move {
+        let _ = answer.send(serve(&gate, needs, request, next).await);
+    });
+    answered.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> Response {
+    if is_of_a_browser(&request) {
+        let message = "a browser's request changes nothing here".to_owned();
+        return Refused { status: StatusCode::FORBIDDEN, message, advice: "use `rondel`" }.into_response();
+    }
+    let caller = request.extensions().get::<ConnectInfo<Caller>>().map(|ConnectInfo(caller)| caller.clone());
+    let said = request.headers().get(header::AUTHORIZATION).cloned();
+    let said = said.as_ref().map(|value| value.as_bytes());
+    let who = match gate.admit(&caller.unwrap_or_default(), said, needs).await {
+        Ok(who) => who,
+        Err(refused) => return gate.refuse(refused),
+    };
+    let what = (request.method() != Method::GET).then(|| request.uri().path().to_owned());
+    let was_audited = gate.guard().is_some_and(Guard::is_audited);
+    request.extensions_mut().insert(who.clone());
+    let response = next.run(request).await;
+    if let (Some(what), Some(guard)) = (what, gate.guard()) {
+        let result = if response.status().is_success() { "ok" } else { "failed" };
+        guard.note_change(&Event { who: &who, what: &what, on: None, result, more: None }, was_audited);
+    }
+    response
+}
+
+/// Resources with what they need.
+pub(crate) struct Resources<S> {
+    gate: Gate,
+    tells_of_start: bool,
+    router: Router<S>,
+}
+
+impl<S: Clone + Send + Sync + 'static> Resources<S> {
+    pub(crate) fn new(gate: &Gate) -> Self {
+        Self { gate: gate.clone(), tells_of_start: false, router: Router::new() }
+    }
+
+    /// Those that tell how far a node has got: they are served before it knows its users, too.
+    pub(crate) fn of_start(gate: &Gate) -> Self {
+        Self { tells_of_start: true, ..Self::new(gate) }
+    }
+
+    /// Adds one for those who may do this.
+    pub(crate) fn route(self, needs: Permission, path: &str, methods: MethodRouter<S>) -> Self {
+        self.route_checked(Some(needs), path, methods)
+    }
+
+    /// Adds one for all users: what it says to each is its own matter.
+    pub(crate) fn route_for_users(self, path: &str, methods: MethodRouter<S>) -> Self {
+        self.route_checked(None, path, methods)
+    }
+
+    fn route_checked(self, permission: Option<Permission>, path: &str, methods: MethodRouter<S>) -> Self {
+        let needs = Needs { permission, tells_of_start: self.tells_of_start };
+        let methods = methods.route_layer(from_fn_with_state((self.gate.clone(), needs), check));
+        Self { router: self.router.route(path, methods), ..self }
+    }
+
+    /// Adds one for everybody.
+    pub(crate) fn route_for_everybody(self, path: &str, methods: MethodRouter<S>) -> Self {
+        Self { router: self.router.route(path, methods), ..self }
+    }
+
+    pub(crate) fn merge(self, other: Self) -> Self {
+        Self { router: self.router.merge(other.router), ..self }
+    }
+
+    /// The resources, to be served.
+    pub(crate) fn with_state(self, state: S) -> Router {
+        self.router.with_state(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        client::AdminClient,
+        rt,
+        serve::{admin, listener::AdminListener},
+    };
+    use axum::routing::{get, post};
+    use metrics::NoopRecorder;
+    use rondel_core::node::{Cluster, NodeConfig};
+    use rondel_kv::{KvVnode, VnodeConfig};
+    use rondel_server::{
+        audit::Audit,
+        tls::{Tls, TlsFiles},
+    };
+    use std::{fs, time::Duration};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpStream,
+        sync::{Notify, mpsc, watch},
+    };
+
+    /// Has a listener with these resources while a test runs, until all connections have ended.
+    async fn with_listener<T>(resources: Router, test: impl AsyncFnOnce(&str) -> T) -> T {
+        let env = Env::production();
+        let listener = env.listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let tls = Tls::new(&env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
+        let listener = AdminListener::new(&env, listener, tls);
+        let (stop, stopped) = watch::channel(false);
+        let test = async {
+            let outcome = test(&address).await;
+            stop.send_replace(true);
+            outcome
+        };
+        let (served, outcome) = tokio::join!(admin::serve(listener, resources, stopped), test);
+        served.unwrap();
+        outcome
+    }
+
+    #[test]
+    fn before_a_node_knows_its_users_it_tells_guests_only_how_far_it_is() {
+        rt::single_threaded().unwrap().block_on(async {
+            let gate = Gate::new(&Env::production(), false);
+            let answer = || get(async || "served");
+            let resources = Resources::of_start(&gate)
+                .route(Permission::View, "/start", answer())
+                .merge(Resources::new(&gate).route(Permission::Administer, "/users", answer()))
+                .with_state(());
+            with_listener(resources, async |address: &str| {
+                let asked = async |path: &str| AdminClient::default().get(address, path).await.unwrap();
+                assert_eq!(asked("/start").await.text(), "served");
+                let refused = asked("/users").await;
+                assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE, "{}", refused.text());
+            })
+            .await;
+            let needs = Needs { permission: Some(Permission::Administer), tells_of_start: false };
+            let owner = Caller { guest: Who::owner_of_the_machine(), certificate: None };
+            assert!(gate.admit(&owner, None, needs).await.is_ok());
+        });
+    }
+
+    #[test]
+    fn what_was_begun_is_done_though_its_client_hangs_up() {
+        rt::single_threaded().unwrap().block_on(async {
+            let (tell, mut told) = mpsc::channel(1);
+            let go_on = Arc::new(Notify::new());
+            let awaited = go_on.clone();
+            let change = get(async move || {
+                tell.send("begun").await.unwrap();
+                awaited.notified().await;
+                tell.send("done").await.unwrap();
+            });
+            let gate = Gate::new(&Env::production(), false);
+            let resources = Resources::of_start(&gate).route(Permission::Operate, "/change", change);
+            with_listener(resources.with_state(()), async |address: &str| {
+                let mut client = TcpStream::connect(address).await.unwrap();
+                client.write_all(b"GET /change HTTP/1.1\r\nHost: n\r\n\r\n").await.unwrap();
+                assert_eq!(told.recv().await, Some("begun"));
+            })
+            .await;
+            // The connection has ended by now.
+            go_on.notify_one();
+            assert_eq!(told.recv().await, Some("done"));
+        });
+    }
+
+    #[test]
+    fn the_end_of_security_is_in_the_audit_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("audit");
+        rt::single_threaded().unwrap().block_on(async {
+            let env = Env::production();
+            let builder = Cluster::builder(env.clone(), NodeConfig::new(folder.path().join("data"), "n"));
+            let cluster = builder.service::<KvVnode>(VnodeConfig::default()).start().await.unwrap();
+            cluster.serving().await.unwrap();
+            let access = Access::new(&cluster, false);
+            access.enable(false).await.unwrap();
+            let tls = Tls::new(&env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
+            let audit = Audit::new(&env, Some(log.clone()), &NoopRecorder).unwrap();
+            let (gate, guard) = (Gate::new(&env, false), Guard::new(&env, access.clone(), tls, audit, &[]));
+            gate.guard_with(guard.clone());
+            let end = post(async move || access.disable().await.unwrap());
+            let resources = Resources::new(&gate).route(Permission::Operate, "/end", end);
+            with_listener(resources.with_state(()), async |address: &str| {
+                let mut client = TcpStream::connect(address).await.unwrap();
+                let request = b"POST /end HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n";
+                client.write_all(request).await.unwrap();
+                let mut told = String::new();
+                client.read_to_string(&mut told).await.unwrap();
+                assert!(told.starts_with("HTTP/1.1 200"), "{told}");
+            })
+            .await;
+            let last = Event { who: &Who::default(), what: "last", on: None, result: "ok", more: None };
+            guard.note_change(&last, true);
+            let written = || fs::read_to_string(&log).unwrap_or_default();
+            while !written().ends_with('\n') || !written().contains("last") {
+                rt::sleep(Duration::from_millis(5)).await;
+            }
+            assert!(written().contains("/end"), "{}", written());
+            cluster.shutdown().await;
+        });
+    }
+}

@@ -1,0 +1,476 @@
+//! What the admin listener tells of a node of core.
+
+use super::{
+    admin::AdminService,
+    cluster::Names,
+    hints::Rates,
+    settings::{self, Said},
+    vitals::Watch,
+    warnings,
+    word::{self, AskPast, AskStatus},
+};
+use crate::{
+    api::status::{
+        ClusterStatus, Connection, DOWN, Health, HintsFor, MemberStatus, NodeStatus, Status, StoreStatus,
+    },
+    api::vitals::{History, Past},
+};
+use metrics_exporter_prometheus::{PrometheusHandle, PrometheusRecorder};
+use nix::time::{ClockId, clock_gettime};
+use rondel_core::{
+    env::Env,
+    node::{self, Cluster, MemberState, NodeState, StartPhase, StoreState},
+    sequence,
+    store::Admission,
+};
+use rondel_kv::Client;
+use rondel_proto::id::NodeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
+
+/// How often the samples of histograms are counted. Until then each takes memory, whether or not anybody asks for metrics.
+const UPKEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// How often members are asked for items that they have set aside, and how long that may take.
+const ASIDE_EVERY: Duration = Duration::from_secs(60);
+const ASIDE_WITHIN: Duration = Duration::from_secs(1);
+
+/// How much processor time the process has used.
+const CPU: &str = "process_cpu_seconds_total";
+/// How many of the nodes that decide changes of the cluster are down.
+const VOTERS_DOWN: &str = "rondel_voters_down";
+/// Whether the node serves clients.
+const SERVING: &str = "rondel_serving";
+/// Whether clients' writes are refused for want of room.
+const DISK_FULL: &str = "rondel_disk_full";
+/// How many hints this node keeps for each of the others.
+const HINTS: &str = "rondel_hints_kept";
+
+/// A node, and the metrics that it reports.
+pub(crate) struct NodeAdmin {
+    phase: watch::Receiver<StartPhase>,
+    cluster: OnceLock<Cluster>,
+    client: OnceLock<Client>,
+    said: OnceLock<Vec<Said>>,
+    rates: Rates,
+    watch: Watch,
+    aside: Mutex<Option<(Instant, u64)>>,
+    /// The members of which it was told how many hints there are for them.
+    hinted: Mutex<BTreeSet<String>>,
+    recorder: Arc<PrometheusRecorder>,
+    metrics: PrometheusHandle,
+    process: metrics_process::Collector,
+}
+
+impl NodeAdmin {
+    /// Tells of a node that is being started.
+    pub(crate) fn new(
+        env: &Env,
+        phase: watch::Receiver<StartPhase>,
+        recorder: Arc<PrometheusRecorder>,
+    ) -> Self {
+        let (metrics, process) = (recorder.handle(), metrics_process::Collector::default());
+        env.spawn("metrics", keep_up(env.clone(), metrics.clone()));
+        metrics::with_local_recorder(&*recorder, || {
+            process.describe();
+            metrics::describe_gauge!(VOTERS_DOWN, "Nodes that decide changes of the cluster and are down");
+            metrics::describe_gauge!(SERVING, "1 while the node serves clients");
+            metrics::describe_gauge!(
+                DISK_FULL,
+                "1 while clients' writes are refused because the disk is full"
+            );
+            metrics::describe_gauge!(HINTS, "Hints that this node keeps, by the member that they wait for");
+        });
+        Self {
+            phase,
+            cluster: OnceLock::new(),
+            client: OnceLock::new(),
+            said: OnceLock::new(),
+            rates: Rates::default(),
+            watch: Watch::default(),
+            aside: Mutex::default(),
+            hinted: Mutex::default(),
+            recorder,
+            metrics,
+            process,
+        }
+    }
+
+    /// The node, once it has started.
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.get()
+    }
+
+    /// The node's own client, once it has started.
+    pub(crate) fn client(&self) -> Option<&Client> {
+        self.client.get()
+    }
+
+    /// Tells of the node from now on, and of what its configuration says that is not so. Its data is in `dir`.
+    pub(crate) fn started(
+        &self,
+        cluster: Cluster,
+        client: Client,
+        said: Vec<Said>,
+        dir: PathBuf,
+        link_lag_max_s: u64,
+    ) {
+        let env = cluster.env().clone();
+        env.spawn(
+            "vitals",
+            self.watch.clone().keep(cluster.clone(), self.metrics.clone(), dir, link_lag_max_s),
+        );
+        env.spawn("hint rates", self.rates.clone().keep(cluster.clone()));
+        env.spawn("settings", settings::warn(said.clone(), cluster.clone(), client.clone()));
+        let _ = self.said.set(said);
+        let _ = self.client.set(client);
+        // There is one start; a second node would be a mistake of this process, and the first one stays.
+        let _ = self.cluster.set(cluster);
+    }
+}
+
+impl NodeAdmin {
+    /// The cluster as this node sees it.
+    pub(super) fn told(&self, cluster: &Cluster) -> Status {
+        let (known, members) = (cluster.status(), cluster.members().borrow().clone());
+        let mut told = status(&known, &cluster.estranged(), &self.rates);
+        for node in cluster.unreachable_for_transfers() {
+            let of = members.members.iter().find(|member| member.node == node);
+            let to = told.node.connections.iter_mut().find(|to| of.is_some_and(|of| of.name == to.member));
+            if let (Some(of), Some(to)) = (of, to) {
+                to.no_transfers_at = Some(of.bulk_addr.clone());
+            }
+        }
+        told.cluster.trouble = warnings::majority_lost(&known, &members.voters);
+        told.node.vitals = Some(self.watch.vitals()).filter(|vitals| vitals.processors > 0);
+        let joining: Vec<String> = members
+            .members
+            .iter()
+            .filter(|member| member.status == sequence::MemberStatus::Joining)
+            .map(|member| member.node.to_string())
+            .collect();
+        if !joining.is_empty() {
+            let slots = cluster.ring().map(|ring| ring.partitions).unwrap_or_default().into_iter().flatten();
+            let awaited: BTreeSet<String> = slots
+                .flat_map(|slot| slot.next.into_iter().chain([slot.owner]))
+                .map(|node| node.to_string())
+                .collect();
+            let is_idle = |id: &String| joining.contains(id) && !awaited.contains(id);
+            told.members.iter_mut().for_each(|member| member.idle = is_idle(&member.id));
+        }
+        if let (Some(said), Some(client)) = (self.said.get(), self.client.get()) {
+            told.node.overruled = settings::differing(said, cluster, client);
+        }
+        told
+    }
+
+    /// How this node has fared.
+    pub(super) fn past(&self) -> Past {
+        self.watch.past()
+    }
+
+    /// How all nodes have fared that answer.
+    pub(super) async fn history(&self, cluster: &Cluster) -> History {
+        let names = Names::of_members(cluster);
+        let others = word::of_others::<Past, _>(cluster, AskPast {}).await;
+        let others = others.into_iter().map(|(node, past)| (names.of(node), past));
+        History { nodes: others.chain([(names.of(cluster.node()), self.past())]).collect() }
+    }
+
+    /// How many items are set aside on all members, as of a minute ago: to ask takes a while.
+    async fn items_set_aside(&self, cluster: &Cluster) -> u64 {
+        let now = cluster.env().now();
+        let known = *self.aside.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((at, items)) = known
+            && now.saturating_duration_since(at) < ASIDE_EVERY
+        {
+            return items;
+        }
+        let asked = cluster.env().timeout(ASIDE_WITHIN, cluster.set_aside()).await;
+        let items = asked.map_or(0, |items| items.values().sum());
+        *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, items));
+        items
+    }
+
+    /// What an operator is to be woken for.
+    fn publish(&self) {
+        let is_true = |holds: bool| f64::from(u8::from(holds));
+        let serves = |cluster: &Cluster| health(&cluster.state().borrow()).serving;
+        metrics::gauge!(SERVING).set(is_true(self.cluster.get().is_some_and(serves)));
+        let Some(cluster) = self.cluster.get() else { return };
+        let (status, members) = (cluster.status(), cluster.members().borrow().clone());
+        metrics::gauge!(VOTERS_DOWN).set(warnings::voters_down(&status, &members.voters).len() as f64);
+        metrics::gauge!(DISK_FULL).set(is_true(status.store.admission == Admission::DiskFull));
+        let kept: BTreeMap<NodeId, u64> = status.hints.into_iter().collect();
+        let others = members.members.into_iter().filter(|member| member.node != cluster.node());
+        let hints = others.map(|member| (member.name, kept.get(&member.node).copied().unwrap_or(0)));
+        tell_hints(&self.hinted, hints.collect());
+    }
+}
+
+/// Tells how many hints there are for each member. One that has none is told, too, and once it has left as well: it may
+/// have had some at the last scrape, and a gauge keeps what it was.
+fn tell_hints(told: &Mutex<BTreeSet<String>>, hints: BTreeMap<String, u64>) {
+    let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+    for gone in told.iter().filter(|member| !hints.contains_key(*member)) {
+        metrics::gauge!(HINTS, "member" => gone.clone()).set(0.0);
+    }
+    for (member, hints) in hints {
+        told.insert(member.clone());
+        metrics::gauge!(HINTS, "member" => member).set(hints as f64);
+    }
+}
+
+impl AdminService for NodeAdmin {
+    async fn status(&self, of_all: bool) -> Result<Status, String> {
+        let Some(cluster) = self.cluster.get() else { return Err(self.phase.borrow().to_string()) };
+        let mut told = self.told(cluster);
+        told.cluster.staged = cluster.staged().await.len() as u64;
+        if of_all {
+            let (others, items) = tokio::join!(
+                word::of_others::<NodeStatus, _>(cluster, AskStatus {}),
+                self.items_set_aside(cluster)
+            );
+            others.into_values().for_each(|node| told.hear(node));
+            told.cluster.set_aside_items = items;
+            told.judge();
+        }
+        Ok(told)
+    }
+
+    fn health(&self) -> Health {
+        match self.cluster.get() {
+            Some(cluster) => {
+                let health = health(&cluster.state().borrow());
+                Health { warnings: warnings::of(&self.told(cluster)), ..health }
+            }
+            None => starting(&self.phase.borrow()),
+        }
+    }
+
+    fn metrics(&self) -> String {
+        if let Some(cluster) = self.cluster.get() {
+            cluster.refresh_metrics();
+        }
+        metrics::with_local_recorder(&*self.recorder, || {
+            self.process.collect();
+            self.publish();
+        });
+        self.metrics.run_upkeep();
+        with_exact_cpu(&self.metrics.render())
+    }
+}
+
+/// Counters are whole numbers here, and a rate of processor time is often less than one.
+fn with_exact_cpu(metrics: &str) -> String {
+    let Ok(used) = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID) else { return metrics.to_owned() };
+    let exact = format!("{CPU} {}", Duration::from(used).as_secs_f64());
+    let line =
+        |line: &str| if line.starts_with(&format!("{CPU} ")) { exact.clone() } else { line.to_owned() };
+    metrics.lines().map(|text| line(text) + "\n").collect()
+}
+
+async fn keep_up(env: Env, metrics: PrometheusHandle) {
+    loop {
+        env.sleep(UPKEEP_EVERY).await;
+        metrics.run_upkeep();
+    }
+}
+
+fn starting(phase: &StartPhase) -> Health {
+    let reason = Some(format!("it is starting: {phase}"));
+    let forming = matches!(phase, StartPhase::Joining { .. });
+    Health { serving: false, reason, withdrawn: false, forming, warnings: Vec::new() }
+}
+
+fn health(state: &NodeState) -> Health {
+    let reason = state.reason();
+    let withdrawn = matches!(state, NodeState::Failed(_));
+    let forming = matches!(state, NodeState::Forming { .. });
+    Health { serving: reason.is_none(), reason, withdrawn, forming, warnings: Vec::new() }
+}
+
+fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Status {
+    let name_of = |node: NodeId| {
+        let member = status.members.iter().find(|member| member.node == node);
+        member.map_or_else(|| node.to_string(), |member| member.name.clone())
+    };
+    let (present, needed) = match status.state {
+        NodeState::Forming { present, needed } => (present, Some(needed as u64)),
+        _ => (status.members.len(), None),
+    };
+    let Health { serving, reason, .. } = health(&status.state);
+    Status {
+        node: NodeStatus {
+            id: status.node.to_string(),
+            name: status.name.clone(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            serving,
+            reason,
+            store: store(&status.store),
+            hints: status
+                .hints
+                .iter()
+                .map(|(node, hints)| HintsFor {
+                    member: name_of(*node),
+                    hints: *hints,
+                    per_s: rates.per_s(*node),
+                })
+                .collect(),
+            connections: status
+                .connections
+                .iter()
+                .map(|peer| Connection {
+                    member: name_of(peer.node),
+                    connected: peer.connected,
+                    rtt_us: peer.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+                    in_flight: peer.in_flight as u64,
+                    sent_bytes: peer.sent_bytes,
+                    received_bytes: peer.received_bytes,
+                    failures: peer.failures,
+                    estranged: estranged.contains(&peer.node),
+                    no_transfers_at: None,
+                })
+                .collect(),
+            overruled: Vec::new(),
+            vitals: None,
+        },
+        cluster: ClusterStatus {
+            name: status.cluster.clone(),
+            lineage: status.lineage.map(|lineage| lineage.to_string()),
+            epoch: status.epoch.map(|epoch| epoch.0),
+            present: present as u64,
+            needed,
+            partitions: status.partitions as u64,
+            replicas: status.replicas.into(),
+            partitions_under_replicated: status.under_replicated as u64,
+            hints_outstanding: status.members.iter().map(|member| member.hints).sum(),
+            trouble: None,
+            staged: 0,
+            set_aside_items: 0,
+        },
+        members: members(&status.members),
+        others: Vec::new(),
+        unanswered: Vec::new(),
+        findings: Vec::new(),
+    }
+}
+
+fn members(members: &[node::MemberStatus]) -> Vec<MemberStatus> {
+    let mut members = members.iter().map(member).collect::<Vec<_>>();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members
+}
+
+fn member(member: &node::MemberStatus) -> MemberStatus {
+    let state = match member.state {
+        MemberState::Up => "up",
+        MemberState::Suspect => "suspect",
+        MemberState::Down => DOWN,
+    };
+    MemberStatus {
+        id: member.node.to_string(),
+        name: member.name.clone(),
+        address: member.addr.to_string(),
+        zone: member.zone.clone(),
+        state: state.to_owned(),
+        down_ms: member.down_for.map(|down| u64::try_from(down.as_millis()).unwrap_or(u64::MAX)),
+        slow: member.slow,
+        behind: member.behind,
+        reluctant: member.reluctant,
+        lacking_ppm: member.lacking_ppm.into(),
+        idle: false,
+        slots: member.slots as u64,
+        hints_kept: member.hints,
+        trouble: member.trouble.clone(),
+    }
+}
+
+fn store(store: &StoreState) -> StoreStatus {
+    let state = match store.admission {
+        _ if store.failed => "failed",
+        Admission::Open => "ok",
+        Admission::Slow => "slow",
+        Admission::Full => "full",
+        Admission::DiskFull => "disk-full",
+    };
+    StoreStatus {
+        state: state.to_owned(),
+        file_bytes: store.stats.file_bytes + store.stats.log_bytes + store.stats.kept_bytes,
+        backlog_bytes: store.stats.backlog_bytes,
+        cache_bytes: store.stats.cache_bytes,
+        damaged_rows: store.stats.damaged_rows,
+        lacking_ppm: store.stats.gap_ppm,
+        set_aside: store.set_aside.iter().map(|path| path.display().to_string()).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use metrics_exporter_prometheus::PrometheusBuilder;
+    use rondel_core::testing::Sim;
+
+    #[test]
+    fn samples_are_counted_though_nobody_reads_the_metrics() {
+        let sim = Sim::new(1);
+        let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
+        let (_phase, phase) = watch::channel(StartPhase::Joining { last: None });
+        let admin = NodeAdmin::new(&sim.node_env(0), phase, recorder.clone());
+        metrics::with_local_recorder(&*recorder, || metrics::histogram!("waited").record(0.5));
+        // Counted samples are in a distribution, which bears the name; before, they lie in the registry.
+        let counted = || format!("{:?}", admin.metrics).matches("Summary(").count();
+        assert_eq!(counted(), 0);
+        sim.run_for(2 * UPKEEP_EVERY);
+        assert_eq!(counted(), 1);
+    }
+
+    /// One that was taken out by force may have had many, and an alert would go on.
+    #[test]
+    fn no_hints_wait_for_a_member_that_has_left() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let told = Mutex::default();
+        let hints = |of: &[(&str, u64)]| {
+            let hints = of.iter().map(|(member, hints)| ((*member).to_owned(), *hints)).collect();
+            metrics::with_local_recorder(&recorder, || tell_hints(&told, hints));
+            recorder.handle().render()
+        };
+        assert!(hints(&[("b", 7), ("c", 900)]).contains("rondel_hints_kept{member=\"c\"} 900"));
+        let left = hints(&[("b", 6)]);
+        assert!(left.contains("rondel_hints_kept{member=\"c\"} 0"), "{left}");
+        assert!(left.contains("rondel_hints_kept{member=\"b\"} 6"), "{left}");
+    }
+
+    #[test]
+    fn a_node_that_is_starting_says_how_far_it_is() {
+        let last = Some("nobody answers".to_owned());
+        assert!(!starting(&StartPhase::Store).forming, "it may have a cluster");
+        let health = starting(&StartPhase::Joining { last });
+        assert!(health.forming);
+        assert_eq!((health.serving, health.withdrawn), (false, false), "it has only to wait");
+        assert_eq!(
+            health.reason.unwrap(),
+            "it is starting: it waits to be let into its cluster: nobody answers"
+        );
+    }
+
+    #[test]
+    fn only_a_serving_node_is_healthy_and_the_others_say_why() {
+        assert_eq!(
+            health(&NodeState::Serving),
+            Health { serving: true, reason: None, withdrawn: false, forming: false, warnings: Vec::new() }
+        );
+        let forming = health(&NodeState::Forming { present: 1, needed: 3 });
+        assert!(forming.forming && !forming.withdrawn, "it has only to wait");
+        assert_eq!(forming.reason.unwrap(), "the cluster is being formed: 1 of 3 members have joined");
+        let failed = health(&NodeState::Failed("the store has stopped".into()));
+        assert_eq!((failed.serving, failed.reason.as_deref()), (false, Some("the store has stopped")));
+        assert!(failed.withdrawn);
+    }
+}

@@ -1,0 +1,235 @@
+//! One key, with its siblings and where each copy is: `GET /v1/object`. For people who look into a cluster. Whoever may
+//! read the bucket sees the siblings; whoever may see the cluster, too, sees the copies.
+
+use super::{
+    cluster::{Answer, Names, Refused, running},
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+};
+use crate::escape::visible;
+use axum::{
+    Extension, Json,
+    extract::{Query, State},
+    http::StatusCode,
+    routing::get,
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use rondel_access::Who;
+use rondel_core::Cluster;
+use rondel_kv::{Bucket, CopyAt, DEFAULT_TYPE, GetError, GetOptions, HeldCopy, Sibling};
+use serde::{Deserialize, Serialize};
+use std::{sync::Arc, time::Duration};
+
+/// So much of a value is shown.
+const VALUE_BYTES_SHOWN: usize = 4 << 10;
+/// A reader waits no longer for it.
+const READ_WITHIN: Duration = Duration::from_secs(5);
+
+/// The resource.
+pub(super) fn router(gate: &Gate) -> Resources<Arc<NodeAdmin>> {
+    let gate_of_bucket = gate.clone();
+    let object = move |node, who, asked| look_up(gate_of_bucket.clone(), node, who, asked);
+    Resources::new(gate).route_for_users("/v1/object", get(object))
+}
+
+/// What is looked up. A name that is no text comes in Base64.
+#[derive(Deserialize)]
+struct Asked {
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    bucket: Option<String>,
+    bucket_base64: Option<String>,
+    key: Option<String>,
+    key_base64: Option<String>,
+}
+
+/// What a key holds, and where.
+#[derive(Serialize)]
+struct Object {
+    /// Its partition; none until the cluster is formed.
+    partition: Option<u16>,
+    /// What a reader sees, the newest first.
+    siblings: Vec<Shown>,
+    /// None for who may not see the cluster.
+    copies: Vec<Copy>,
+}
+
+/// A sibling as people can look at it: what is no text is spelt out.
+#[derive(Serialize)]
+struct Shown {
+    /// The beginning, if it is long.
+    value: String,
+    bytes: usize,
+    is_whole: bool,
+    deleted: bool,
+    content_type: Option<String>,
+    last_modified_ms: u64,
+    expires_at_ms: Option<u64>,
+    metadata: Vec<[String; 2]>,
+    indexes: Vec<[String; 2]>,
+}
+
+/// What one of the nodes holds that serve the key.
+#[derive(Serialize)]
+struct Copy {
+    node: String,
+    /// If not, it stands in for an owner.
+    is_owner: bool,
+    /// whole: as most copies are; differs; absent; damaged; silent; down.
+    state: &'static str,
+    siblings: Option<u32>,
+    bytes: Option<u64>,
+}
+
+async fn look_up(
+    gate: Gate,
+    State(node): State<Arc<NodeAdmin>>,
+    Extension(who): Extension<Who>,
+    Query(asked): Query<Asked>,
+) -> Answer<Object> {
+    let cluster = running(&node)?;
+    let client = node.client().ok_or_else(|| Refused {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        message: "the node is starting".into(),
+        advice: "wait, or ask another node",
+    })?;
+    let name = named("bucket", asked.bucket, asked.bucket_base64)?;
+    let key = named("key", asked.key, asked.key_base64)?;
+    let kind = asked.kind.filter(|kind| !kind.is_empty());
+    let kind = kind.map_or(Bytes::from_static(DEFAULT_TYPE), Bytes::from);
+    let bucket = Bucket::typed(kind, name).map_err(|error| wrong(error.to_string()))?;
+    gate.may_read(&who, &bucket)?;
+    let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
+    // First the copies: the read mends those that differ.
+    let copies = client.copies(&bucket, &key).await.map_err(refused)?;
+    let fetched = client.get(&bucket, &key, options).await.map_err(refused)?;
+    Ok(Json(Object {
+        partition: copies.first().map(|copy| copy.slot.partition),
+        siblings: fetched.iter().flat_map(|fetched| &fetched.siblings).map(Shown::new).collect(),
+        copies: match gate.shows_cluster(&who) {
+            true => shown(&copies).into_iter().chain(away(cluster, &copies)).collect(),
+            false => Vec::new(),
+        },
+    }))
+}
+
+fn named(what: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes, Refused> {
+    match (text, base64) {
+        (_, Some(base64)) => match BASE64_STANDARD.decode(&base64) {
+            Ok(bytes) => Ok(bytes.into()),
+            Err(_) => Err(wrong(format!("`{base64}` is not Base64"))),
+        },
+        (Some(text), None) => Ok(text.into()),
+        (None, None) => Err(wrong(format!("no {what} is named"))),
+    }
+}
+
+fn wrong(message: String) -> Refused {
+    Refused {
+        status: StatusCode::BAD_REQUEST,
+        message,
+        advice: "name a bucket, a key, and the type if it has one",
+    }
+}
+
+fn refused(error: GetError) -> Refused {
+    match error {
+        GetError::Name(error) => wrong(error.to_string()),
+        error => Refused {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            message: error.to_string(),
+            advice: "see which nodes are down; `rondel dt get` reads data types",
+        },
+    }
+}
+
+impl Shown {
+    fn new(sibling: &Sibling) -> Self {
+        let content = &sibling.content;
+        let value = &content.value[..content.value.len().min(VALUE_BYTES_SHOWN)];
+        let pairs = |pairs: &[(Vec<u8>, Option<Vec<u8>>)]| {
+            let shown = |(name, value): &(Vec<u8>, Option<Vec<u8>>)| {
+                [visible(name), visible(value.as_deref().unwrap_or_default())]
+            };
+            pairs.iter().map(shown).collect::<Vec<_>>()
+        };
+        Self {
+            value: visible(value),
+            bytes: content.value.len(),
+            is_whole: value.len() == content.value.len(),
+            deleted: sibling.is_deleted(),
+            content_type: content.content_type.as_ref().map(|kind| visible(kind)),
+            last_modified_ms: sibling.last_modified_us() / 1_000,
+            expires_at_ms: content.expires_at_ms,
+            metadata: pairs(&content.user_metadata),
+            indexes: pairs(&content.indexes),
+        }
+    }
+}
+
+/// The owners in whose place others stand.
+fn away(cluster: &Cluster, copies: &[CopyAt]) -> Vec<Copy> {
+    let (names, ring) = (Names::of_members(cluster), cluster.ring());
+    let Some((ring, first)) = ring.as_ref().zip(copies.first()) else { return Vec::new() };
+    let owners =
+        ring.partitions.get(usize::from(first.slot.partition)).into_iter().flatten().take(copies.len());
+    let answers = |node| copies.iter().any(|copy| copy.slot.is_owner && copy.slot.node == node);
+    let away = owners.map(|slot| slot.owner).filter(|owner| !answers(*owner));
+    away.map(|owner| Copy {
+        node: names.of(owner),
+        is_owner: true,
+        state: "down",
+        siblings: None,
+        bytes: None,
+    })
+    .collect()
+}
+
+/// The copy that most nodes hold is the whole one; of several that are as frequent, the first owner's.
+fn shown(copies: &[CopyAt]) -> Vec<Copy> {
+    let digest = |copy: &CopyAt| match copy.held {
+        Some(HeldCopy::Object { digest, .. }) => Some(digest),
+        _ => None,
+    };
+    let alike = |of: u64| copies.iter().filter(|copy| digest(copy) == Some(of)).count();
+    let whole = copies.iter().rev().filter_map(digest).max_by_key(|of| alike(*of));
+    let one = |copy: &CopyAt| {
+        let (state, siblings, bytes) = match &copy.held {
+            None => ("silent", None, None),
+            Some(HeldCopy::Absent) => ("absent", None, None),
+            Some(HeldCopy::Damaged) => ("damaged", None, None),
+            Some(HeldCopy::Object { digest, siblings, bytes }) => {
+                (if Some(*digest) == whole { "whole" } else { "differs" }, Some(*siblings), Some(*bytes))
+            }
+        };
+        Copy { node: copy.slot.name.clone(), is_owner: copy.slot.is_owner, state, siblings, bytes }
+    };
+    // An owner that stands in for another has one copy all the same.
+    let is_told = |at: usize| copies[..at].iter().any(|other| other.slot.node == copies[at].slot.node);
+    copies.iter().enumerate().filter(|(at, _)| !is_told(*at)).map(|(_, copy)| one(copy)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_core::node::ServedSlot;
+    use rondel_proto::id::NodeId;
+
+    #[test]
+    fn a_copy_that_differs_from_most_others_is_told() {
+        let copy = |node: u128, held| {
+            let slot =
+                ServedSlot { partition: 7, node: NodeId(node), name: format!("node{node}"), is_owner: true };
+            CopyAt { slot, held }
+        };
+        let object = |digest| Some(HeldCopy::Object { digest, siblings: 1, bytes: 9 });
+        let states = |copies: &[CopyAt]| shown(copies).iter().map(|copy| copy.state).collect::<Vec<_>>();
+        let copies = [copy(1, object(5)), copy(2, object(6)), copy(3, object(6)), copy(4, None)];
+        assert_eq!(states(&copies), ["differs", "whole", "whole", "silent"]);
+        let copies = [copy(1, object(5)), copy(2, object(5)), copy(1, object(5))];
+        assert_eq!(states(&copies), ["whole", "whole"], "one node holds one copy, whatever it stands for");
+        let copies = [copy(1, object(5)), copy(2, Some(HeldCopy::Absent)), copy(3, Some(HeldCopy::Damaged))];
+        assert_eq!(states(&copies), ["whole", "absent", "damaged"]);
+    }
+}

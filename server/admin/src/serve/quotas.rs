@@ -1,0 +1,186 @@
+//! Quotas, and what is kept, through the admin listener.
+
+use super::{
+    cluster::{Answer, Refused, running},
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+    security::{Node, bad},
+};
+use crate::api::quotas::{BucketUsage, For, Kept, Line, Month, Quota, Quotas, Usage, Used};
+use axum::{
+    Extension, Json, Router,
+    extract::{Path, Query, State, rejection::JsonRejection},
+    http::StatusCode,
+    routing::{get, post},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use rondel_access::{
+    Limited, On,
+    Permission::{Administer, View},
+    Target, Who,
+};
+use rondel_core::request::Total;
+use rondel_server::usage;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{cmp::Reverse, sync::Arc};
+
+/// The resources.
+pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(gate)
+        .route(View, "/v1/quotas", get(quotas))
+        .route(Administer, "/v1/quotas", post(set))
+        .route(View, "/v1/usage", get(usage))
+        .route(View, "/v1/usage/{month}", get(month))
+        .with_state(Node { gate: gate.clone(), node })
+}
+
+fn usage_of(node: &NodeAdmin) -> Result<usage::Usage, Refused> {
+    let cluster = running(node)?;
+    let client = node.client().ok_or_else(|| unable("the node is starting"))?;
+    Ok(usage::Usage::new(cluster, client.clone()))
+}
+
+fn unable(why: impl ToString) -> Refused {
+    let advice = "try again once `rondel status` shows that all nodes are up";
+    Refused { status: StatusCode::SERVICE_UNAVAILABLE, message: why.to_string(), advice }
+}
+
+fn kept(total: Total) -> Kept {
+    Kept { objects: total.items, bytes: total.bytes }
+}
+
+/// Quotas name users and buckets: those that somebody may not know are left out.
+async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Answer<Quotas> {
+    let all = node.access()?.quotas();
+    let is_shown = |of: &Limited| match of {
+        Limited::On(Target::Bucket(it)) => node.gate.shows_names(&who, On::Type(it.kind())),
+        Limited::On(_) => true,
+        Limited::User(_) => node.gate.shows_names(&who, On::Cluster),
+    };
+    let targets: Vec<Target> = all.keys().filter_map(target).cloned().collect();
+    // Nobody may have counted yet: the limits are known anyway.
+    let totals = usage_of(&node.node)?.of(&targets).await.ok();
+    let used = |of: &Limited| {
+        let place = targets.iter().position(|target| Some(target) == self::target(of))?;
+        Some(kept(*totals.as_ref()?.get(place)?))
+    };
+    let told = |(of, quota): (&Limited, &rondel_access::Quota)| {
+        let rondel_access::Quota { bytes, objects, requests, bandwidth } = *quota;
+        Used { quota: Quota { of: told_of(of), bytes, objects, requests, bandwidth }, used: used(of) }
+    };
+    Ok(Json(Quotas { quotas: all.iter().filter(|(of, _)| is_shown(of)).map(told).collect() }))
+}
+
+fn target(of: &Limited) -> Option<&Target> {
+    match of {
+        Limited::On(target) => Some(target),
+        Limited::User(_) => None,
+    }
+}
+
+fn told_of(of: &Limited) -> For {
+    let text = |name: &[u8]| Some(String::from_utf8_lossy(name).into_owned());
+    match of {
+        Limited::User(name) => For { user: Some(name.clone()), ..For::default() },
+        Limited::On(Target::Any) => For { r#type: Some("any".to_owned()), ..For::default() },
+        Limited::On(Target::Type(kind)) => For { r#type: text(kind), ..For::default() },
+        Limited::On(Target::Bucket(it)) => {
+            For { r#type: text(it.kind()), bucket: text(it.name()), user: None }
+        }
+    }
+}
+
+async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection>) -> Answer<Value> {
+    let Json(Quota { of, bytes, objects, requests, bandwidth }) = wanted?;
+    let is_of_user = of.user.is_some();
+    let of = match of {
+        For { user: Some(user), r#type: None, bucket: None } => Limited::User(user),
+        For { user: None, r#type: Some(kind), bucket } => {
+            let target = Target::of(&kind, bucket.as_deref());
+            Limited::On(target.map_err(|error| bad(error, "name a bucket type, and a bucket of it"))?)
+        }
+        _ => return Err(bad("it is not clear whose quota this is", "name a user, or a type and a bucket")),
+    };
+    if is_of_user && (bytes.is_some() || objects.is_some()) {
+        return Err(bad("a user's requests can be limited, not what buckets hold", "limit the bucket"));
+    }
+    if !is_of_user && (requests.is_some() || bandwidth.is_some()) {
+        return Err(bad("requests and bandwidth are limited by user", "name a user, or `guest`"));
+    }
+    let quota = rondel_access::Quota { bytes, objects, requests, bandwidth };
+    node.access()?.set_quota(&of, quota).await?;
+    Ok(Json(json!({})))
+}
+
+#[derive(Deserialize)]
+struct Of {
+    r#type: Option<String>,
+}
+
+async fn usage(
+    State(node): State<Node>,
+    Extension(who): Extension<Who>,
+    Query(Of { r#type }): Query<Of>,
+) -> Answer<Usage> {
+    let usage = usage_of(&node.node)?;
+    let client = node.node.client().ok_or_else(|| unable("the node is starting"))?;
+    let kinds = match r#type {
+        Some(kind) => vec![kind.into()],
+        None => client.types().into_iter().filter(|kind| kind.active).map(|kind| kind.name).collect(),
+    };
+    let mut buckets = Vec::new();
+    for kind in kinds {
+        let some = usage.of_buckets(&kind).await.map_err(unable)?;
+        if !node.gate.shows_names(&who, On::Type(&kind)) {
+            let all = some.iter().fold(Total::default(), |all, (_, total)| all.plus(*total));
+            let r#type = String::from_utf8_lossy(&kind).into_owned();
+            buckets.push(BucketUsage { r#type, bucket: String::new(), kept: kept(all) });
+            continue;
+        }
+        buckets.extend(some.into_iter().map(|(bucket, total)| BucketUsage {
+            r#type: String::from_utf8_lossy(bucket.kind()).into_owned(),
+            bucket: String::from_utf8_lossy(bucket.name()).into_owned(),
+            kept: kept(total),
+        }));
+    }
+    buckets.sort_by_key(|bucket| (Reverse(bucket.kept.bytes), bucket.bucket.clone()));
+    Ok(Json(Usage { buckets }))
+}
+
+async fn month(
+    State(node): State<Node>,
+    Extension(who): Extension<Who>,
+    Path(month): Path<String>,
+) -> Answer<Month> {
+    let month: rondel_access::Month = month.parse().map_err(|error| bad(error, "name a year and a month"))?;
+    if !node.gate.shows_names(&who, On::Cluster) {
+        return Err(Refused {
+            status: StatusCode::FORBIDDEN,
+            message:
+                "the usage of a month names users and buckets, which needs `riak_kv.list_buckets` on any"
+                    .into(),
+            advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
+        });
+    }
+    let guard = node.gate.guard().ok_or_else(|| unable("the node is starting"))?;
+    let lines = guard.usage_of(month).await.map_err(unable)?;
+    Ok(Json(Month { month: month.to_string(), lines: lines.into_iter().map(line).collect() }))
+}
+
+fn line(line: rondel_access::Line) -> Line {
+    let named = |name: Option<&[u8]>| match name.map(|name| (str::from_utf8(name), name)) {
+        None => (None, None),
+        Some((Ok(text), _)) => (Some(text.to_owned()), None),
+        Some((Err(_), bytes)) => (None, Some(BASE64_STANDARD.encode(bytes))),
+    };
+    let (kind, bucket) = match &line.on {
+        Target::Any => (None, None),
+        Target::Type(kind) => (Some(&kind[..]), None),
+        Target::Bucket(it) => (Some(&it.kind()[..]), Some(&it.name()[..])),
+    };
+    let ((r#type, type_base64), (bucket, bucket_base64)) = (named(kind), named(bucket));
+    let rondel_access::Asked { requests, bytes_in, bytes_out } = line.asked;
+    let (user, kept) = (line.user, kept(line.held));
+    Line { user, r#type, type_base64, bucket, bucket_base64, requests, bytes_in, bytes_out, kept }
+}

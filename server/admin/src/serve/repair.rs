@@ -1,0 +1,92 @@
+//! How alike the replicas are, through the admin listener.
+
+use super::{
+    cluster::{Answer, Names, Refused, running},
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+};
+use crate::api::repair::{AsideFate, Member, Now, Partition, Repairs, SetAside};
+use axum::{
+    Json,
+    extract::{State, rejection::JsonRejection},
+    http::StatusCode,
+    routing::{get, post},
+};
+use rondel_access::Permission::{Operate, View};
+use rondel_core::node::{self, Cluster};
+use rondel_proto::id::NodeId;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The resources.
+pub(super) fn router(gate: &Gate) -> Resources<Arc<NodeAdmin>> {
+    Resources::new(gate)
+        .route(View, "/v1/repair", get(status))
+        .route(Operate, "/v1/repair/now", post(now))
+        .route(View, "/v1/repair/set-aside", get(set_aside))
+        .route(Operate, "/v1/repair/set-aside", post(deal_with_aside))
+}
+
+async fn status(State(node): State<Arc<NodeAdmin>>) -> Answer<Repairs> {
+    let cluster = running(&node)?;
+    let names = Names::of_members(cluster);
+    Ok(Json(shown(&names, &cluster.repairs().await)))
+}
+
+async fn now(State(node): State<Arc<NodeAdmin>>, now: Result<Json<Now>, JsonRejection>) -> Answer<Repairs> {
+    let (cluster, Json(Now { partition })) = (running(&node)?, now?);
+    let partitions = cluster.status().partitions;
+    if let Some(partition) = partition.filter(|partition| usize::from(*partition) >= partitions) {
+        return Err(Refused {
+            status: StatusCode::NOT_FOUND,
+            message: format!("there is no partition {partition}"),
+            advice: "`rondel repair status --format json` lists them",
+        });
+    }
+    let names = Names::of_members(cluster);
+    Ok(Json(shown(&names, &cluster.repair_now(partition).await)))
+}
+
+async fn set_aside(State(node): State<Arc<NodeAdmin>>) -> Answer<SetAside> {
+    let cluster = running(&node)?;
+    Ok(Json(aside(cluster, &cluster.set_aside().await, false)))
+}
+
+async fn deal_with_aside(
+    State(node): State<Arc<NodeAdmin>>,
+    fate: Result<Json<AsideFate>, JsonRejection>,
+) -> Answer<SetAside> {
+    let (cluster, Json(AsideFate { restore })) = (running(&node)?, fate?);
+    let items = match restore {
+        true => cluster.restore_set_aside().await,
+        false => cluster.discard_set_aside().await,
+    };
+    Ok(Json(aside(cluster, &items, true)))
+}
+
+fn aside(cluster: &Cluster, items: &BTreeMap<NodeId, u64>, settled: bool) -> SetAside {
+    let names = Names::of_members(cluster);
+    SetAside { members: items.iter().map(|(node, items)| (names.of(*node), *items)).collect(), settled }
+}
+
+fn shown(names: &Names, repairs: &node::Repairs) -> Repairs {
+    let member = |(node, member): (&_, &node::MemberRepair)| {
+        let partition = |(partition, of): (&u16, &node::PartitionRepair)| Partition {
+            partition: *partition,
+            alike_ms: of.alike.map(|alike| u64::try_from(alike.as_millis()).unwrap_or(u64::MAX)),
+            differing: of.differing,
+        };
+        Member {
+            node: names.of(*node),
+            partitions: member.partitions.iter().map(partition).collect(),
+            waits_for: member.waits_for.iter().map(|node| names.of(*node)).collect(),
+            fetched_items: member.rows,
+            fetched_bytes: member.bytes,
+            removed_items: member.removed,
+            removable_items: member.removable,
+            held_up_by: member.held_up_by.iter().map(|node| names.of(*node)).collect(),
+        }
+    };
+    let mut members: Vec<Member> = repairs.members.iter().map(member).collect();
+    members.sort_by(|a, b| a.node.cmp(&b.node));
+    Repairs { members, silent: repairs.silent.iter().map(|node| names.of(*node)).collect() }
+}

@@ -1,0 +1,121 @@
+//! Starts and stops the admin listener.
+//!
+//! The listener starts before its node, so that health checks can report how far the start has got. The routes that
+//! need the node answer once it is attached.
+
+use super::{
+    admin::{self, AdminService as _},
+    backup, bucket_types, cluster,
+    gate::{Caller, Gate},
+    links,
+    listener::{self, AdminListener},
+    node::NodeAdmin,
+    quotas, security,
+    word::StatusCache,
+};
+use axum::{Router, extract::connect_info::Connected, serve::IncomingStream};
+use metrics_exporter_prometheus::PrometheusRecorder;
+use rondel_core::{
+    Cluster,
+    env::{Env, Listener},
+    node::StartPhase,
+};
+use rondel_kv::Client;
+use rondel_server::{Guard, tls::Tls};
+use std::{fmt, path::PathBuf, sync::Arc};
+use tokio::sync::watch;
+
+/// A running admin listener. When it is dropped, the listener answers the requests in progress and closes.
+pub struct AdminServer {
+    node: Arc<NodeAdmin>,
+    gate: Gate,
+    routes: Router,
+    stop: watch::Sender<bool>,
+}
+
+/// The parts of a started node that the admin listener works with.
+pub struct StartedNode {
+    /// The node.
+    pub cluster: Cluster,
+    /// The node's key-value client.
+    pub client: Client,
+    /// Authenticates and authorizes requests.
+    pub guard: Guard,
+    /// The cache with which the node's [`StatusVnode`](super::StatusVnode) was registered.
+    pub status: StatusCache,
+    /// Explicitly configured keys and their values, for settings that the cluster may have decided differently.
+    pub configured: Vec<(&'static str, serde_json::Value)>,
+    /// The data directory, whose free space is monitored.
+    pub dir: PathBuf,
+    /// The replication lag, in seconds, above which the rules warn about this node.
+    pub link_lag_max_s: u64,
+}
+
+impl AdminServer {
+    /// Starts serving on `listener` for a node whose start is reported by `phase`.
+    ///
+    /// With `security_required`, requests need a grant even before the node knows whether security is on.
+    pub fn start(
+        env: &Env,
+        listener: Listener,
+        tls: Tls,
+        phase: watch::Receiver<StartPhase>,
+        recorder: Arc<PrometheusRecorder>,
+        security_required: bool,
+    ) -> Self {
+        let node = Arc::new(NodeAdmin::new(env, phase, recorder));
+        let gate = Gate::new(env, security_required);
+        let routes = admin::router(&gate, node.clone())
+            .merge(cluster::router(&gate, node.clone()))
+            .merge(bucket_types::router(&gate, node.clone()))
+            .merge(quotas::router(&gate, node.clone()))
+            .merge(security::router(&gate, node.clone()))
+            .merge(backup::router(&gate, node.clone()))
+            .merge(links::router(&gate, node.clone()));
+        let (stop, stopped) = watch::channel(false);
+        env.spawn("admin", serve_admin(AdminListener::new(env, listener, tls), routes.clone(), stopped));
+        Self { node, gate, routes, stop }
+    }
+
+    /// Enables the routes that need the node, and opens the local socket for the machine's owner. Call it once.
+    pub fn attach(&self, started: StartedNode) {
+        let StartedNode { cluster, client, guard, status, configured, dir, link_lag_max_s } = started;
+        let env = cluster.env().clone();
+        // The guard comes first, so that no request reaches the node unauthorized.
+        self.gate.guard_with(guard);
+        self.node.started(cluster.clone(), client, configured, dir, link_lag_max_s);
+        env.spawn("word", status.keep(self.node.clone(), cluster));
+        open_socket(&env, &self.gate, self.routes.clone(), self.stop.subscribe());
+    }
+
+    /// Returns a function that renders all metrics of the node in Prometheus' text format.
+    pub fn metrics_reader(&self) -> Arc<dyn Fn() -> String + Send + Sync> {
+        let node = self.node.clone();
+        Arc::new(move || node.metrics())
+    }
+}
+
+async fn serve_admin<L>(listener: L, resources: Router, stopped: watch::Receiver<bool>)
+where
+    L: axum::serve::Listener<Addr: fmt::Debug>,
+    Caller: for<'a> Connected<IncomingStream<'a, L>>,
+{
+    if let Err(error) = admin::serve(listener, resources, stopped).await {
+        tracing::error!(%error, "the admin listener has failed");
+    }
+}
+
+fn open_socket(env: &Env, gate: &Gate, resources: Router, stopped: watch::Receiver<bool>) {
+    // Nobody else can have taken it.
+    let name = format!("rondel-admin-{:016x}", env.random_u64());
+    match listener::socket(&name) {
+        Ok(socket) => {
+            gate.has_socket(name);
+            env.spawn("admin socket", serve_admin(socket, resources, stopped));
+        }
+        Err(error) => tracing::warn!(
+            %error,
+            "no socket for this machine's owner: once security is on, every command here needs a password"
+        ),
+    }
+}

@@ -1,0 +1,371 @@
+//! A node watches itself: it reads its own metrics every few seconds, and remembers an hour.
+
+use crate::{
+    api::vitals::{Lately, Past, Vitals},
+    rates::{Rate, Sample, number},
+};
+use metrics_exporter_prometheus::PrometheusHandle;
+use nix::{
+    sys::resource::{Resource, getrlimit},
+    time::{ClockId, clock_gettime},
+};
+use rondel_core::Cluster;
+use std::{
+    collections::VecDeque,
+    fs,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Between two looks; rates are of the last two of them.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// So many looks make a point of the history.
+const LOOKS_PER_POINT: usize = 3;
+/// An hour.
+const POINTS_MAX: usize = 240;
+const POINTS_PER_MINUTE: usize = 4;
+/// For so long it is told that a node was started often.
+const STARTS_TOLD: Duration = Duration::from_hours(1);
+/// One request of a hundred should not take longer.
+const SLOW_US: u64 = 100_000;
+
+/// A series of the history: its name, and its figure of some seconds.
+type Series = (&'static str, fn(&Point) -> Option<f64>);
+
+const SERIES: [Series; 13] = [
+    ("reads_per_s", |point| Some(point.reads.per_s.round())),
+    ("writes_per_s", |point| Some(point.writes.per_s.round())),
+    ("failed", |point| Some((point.reads.failed + point.writes.failed) as f64)),
+    ("processors_busy", |point| Some((point.processors_busy * 100.0).round() / 100.0)),
+    ("memory_bytes", |point| Some(point.memory_bytes as f64)),
+    ("disk_used_bytes", |point| Some(point.disk_used_bytes as f64)),
+    ("hints", |point| Some(point.hints as f64)),
+    ("reads_p50_us", |point| point.reads.p50_us.map(|us| us as f64)),
+    ("reads_p99_us", |point| point.reads.p99_us.map(|us| us as f64)),
+    ("reads_p999_us", |point| point.reads.p999_us.map(|us| us as f64)),
+    ("writes_p50_us", |point| point.writes.p50_us.map(|us| us as f64)),
+    ("writes_p99_us", |point| point.writes.p99_us.map(|us| us as f64)),
+    ("writes_p999_us", |point| point.writes.p999_us.map(|us| us as f64)),
+];
+
+/// What a node knows of itself. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Watch(Arc<Mutex<Seen>>);
+
+#[derive(Debug, Default)]
+struct Seen {
+    /// The last looks, as many as a point needs.
+    looks: VecDeque<Look>,
+    points: VecDeque<Point>,
+    vitals: Vitals,
+    until_ms: u64,
+}
+
+#[derive(Debug)]
+struct Look {
+    sample: Sample,
+    processor_time: Duration,
+}
+
+/// What is kept of some seconds.
+#[derive(Debug, Clone, Default)]
+struct Point {
+    reads: Rate,
+    writes: Rate,
+    seconds: f64,
+    processors_busy: f64,
+    memory_bytes: u64,
+    disk_used_bytes: u64,
+    hints: u64,
+    /// Of the whole life of the process.
+    turned_away: u64,
+    unknown_writes: u64,
+    lacked_items: u64,
+    compared: u64,
+}
+
+impl Watch {
+    pub(super) fn vitals(&self) -> Vitals {
+        self.lock().vitals.clone()
+    }
+
+    /// The last hour, series by series.
+    pub(super) fn past(&self) -> Past {
+        let seen = self.lock();
+        let figures = SERIES.iter().map(|(name, of)| {
+            let figures: Vec<Option<f64>> = seen.points.iter().map(of).collect();
+            ((*name).to_owned(), figures)
+        });
+        let every = LOOK_EVERY * u32::try_from(LOOKS_PER_POINT).unwrap_or(1);
+        Past {
+            until_ms: seen.until_ms,
+            every_ms: u64::try_from(every.as_millis()).unwrap_or(u64::MAX),
+            series: figures.collect(),
+        }
+    }
+
+    /// Looks for as long as the node runs.
+    pub(super) async fn keep(
+        self,
+        cluster: Cluster,
+        metrics: PrometheusHandle,
+        dir: PathBuf,
+        link_lag_max_s: u64,
+    ) {
+        self.lock().vitals.link_lag_max_s = Some(link_lag_max_s);
+        let env = cluster.env().clone();
+        let (began, started_often) = (env.now(), cluster.was_started_often());
+        for look in 1.. {
+            cluster.refresh_metrics();
+            let text = metrics.render();
+            let now = env.now();
+            let place = dir.clone();
+            let disk = env.block(move || space(&place)).await.unwrap_or_default();
+            let hints = cluster.hints().iter().map(|(_, hints)| hints).sum();
+            let machine = Machine::now(disk);
+            let running = now.saturating_duration_since(began);
+            let point_at_ms = (look % LOOKS_PER_POINT == 0).then(|| env.unix_ms());
+            {
+                let mut seen = self.lock();
+                seen.look(&text, (now, running), hints, &machine, point_at_ms);
+                seen.vitals.started_often = started_often && running < STARTS_TOLD;
+            }
+            env.sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Seen> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Seen {
+    fn look(
+        &mut self,
+        metrics: &str,
+        (now, running): (Instant, Duration),
+        hints: u64,
+        machine: &Machine,
+        point_at_ms: Option<u64>,
+    ) {
+        self.take(metrics, now, machine);
+        self.vitals.running_s = running.as_secs();
+        if let Some(at_ms) = point_at_ms {
+            self.note(metrics, hints, machine);
+            self.until_ms = at_ms;
+        }
+    }
+
+    /// Brings what is told up to date.
+    fn take(&mut self, metrics: &str, at: Instant, machine: &Machine) {
+        let sample = Sample::read(metrics, String::new(), at);
+        self.looks.push_back(Look { sample, processor_time: machine.processor_time });
+        while self.looks.len() > LOOKS_PER_POINT + 1 {
+            self.looks.pop_front();
+        }
+        let before = self.looks.len().saturating_sub(3);
+        let (rates, processors_busy) = self.since(before);
+        let certificate = number(metrics, "rondel_cli_certificate_expires_seconds");
+        self.vitals = Vitals {
+            running_s: self.vitals.running_s,
+            started_often: self.vitals.started_often,
+            reads: rates.map(|[reads, _]| reads),
+            writes: rates.map(|[_, writes]| writes),
+            processors: thread::available_parallelism().map_or(0, |count| count.get() as u64),
+            processors_busy,
+            memory_bytes: machine.memory_bytes,
+            machine_memory_bytes: machine.machine_memory_bytes,
+            disk_bytes: machine.disk_bytes,
+            disk_free_bytes: machine.disk_free_bytes,
+            files_max: getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft),
+            clock_behind_ms: whole(number(metrics, "rondel_core_clock_behind_seconds") * 1000.0),
+            certificate_ends_s: (certificate != 0.0).then(|| count(certificate.max(0.0))),
+            link_lag_s: count(number(metrics, "rondel_core_link_lag_seconds")),
+            link_lag_max_s: self.vitals.link_lag_max_s,
+            lately: self.vitals.lately.clone(),
+        };
+    }
+
+    /// Rates, and processors that were busy, since one of the last looks.
+    fn since(&self, before: usize) -> (Option<[Rate; 2]>, f64) {
+        let (Some(before), Some(now)) = (self.looks.get(before), self.looks.back()) else {
+            return (None, 0.0);
+        };
+        let seconds = now.sample.seconds_since(&before.sample);
+        let used = now.processor_time.saturating_sub(before.processor_time).as_secs_f64();
+        (now.sample.since(&before.sample), if seconds > 0.0 { used / seconds } else { 0.0 })
+    }
+
+    /// Adds a point to the history, and says what has happened lately.
+    fn note(&mut self, metrics: &str, hints: u64, machine: &Machine) {
+        let (rates, processors_busy) = self.since(0);
+        let [reads, writes] = rates.unwrap_or_default();
+        let counted = |names: &[&str]| names.iter().map(|name| count(number(metrics, name))).sum();
+        let first_and_last = self.looks.front().zip(self.looks.back());
+        let seconds = first_and_last.map_or(0.0, |(first, last)| last.sample.seconds_since(&first.sample));
+        self.points.push_back(Point {
+            reads,
+            writes,
+            seconds,
+            processors_busy,
+            memory_bytes: machine.memory_bytes,
+            disk_used_bytes: machine.disk_bytes.saturating_sub(machine.disk_free_bytes),
+            hints,
+            turned_away: counted(&[
+                "rondel_cli_pb_connections_refused_total",
+                "rondel_cli_http_connections_refused_total",
+            ]),
+            unknown_writes: counted(&["rondel_core_foreign_dots_total"]),
+            lacked_items: counted(&["rondel_core_exchanged_rows_total"]),
+            compared: counted(&["rondel_core_compared_partitions_total"]),
+        });
+        while self.points.len() > POINTS_MAX {
+            self.points.pop_front();
+        }
+        self.vitals.lately = lately(&self.points);
+    }
+}
+
+fn lately(points: &VecDeque<Point>) -> Lately {
+    let last = |minutes: usize| points.range(points.len().saturating_sub(minutes * POINTS_PER_MINUTE)..);
+    // What was counted before the first point is older than that, unless the process is.
+    let grown = |of: fn(&Point) -> u64, minutes: usize| {
+        let behind = points.len().checked_sub(minutes * POINTS_PER_MINUTE + 1);
+        let before = behind.and_then(|at| points.get(at)).map_or(0, of);
+        points.back().map_or(0, of).saturating_sub(before)
+    };
+    let done = |point: &Point| count((point.reads.per_s + point.writes.per_s) * point.seconds);
+    let failed = |point: &Point| point.reads.failed + point.writes.failed;
+    let is_slow = |point: &&Point| {
+        [&point.reads, &point.writes]
+            .into_iter()
+            .any(|rate| rate.per_s > 0.0 && rate.p99_us.is_none_or(|us| us > SLOW_US))
+    };
+    let is_whole = points.len() >= POINTS_MAX;
+    let lacked = |point: &Point| point.lacked_items;
+    let mut tens = points.iter().step_by(10 * POINTS_PER_MINUTE).map(lacked).chain(points.back().map(lacked));
+    let first = tens.next().unwrap_or(0);
+    Lately {
+        requests: last(5).map(|point| done(point) + failed(point)).sum(),
+        failed: last(5).map(failed).sum(),
+        failed_now: Some(last(1).map(failed).sum()),
+        is_slow: 2 * last(10).filter(is_slow).count() > 10 * POINTS_PER_MINUTE,
+        turned_away: grown(|point| point.turned_away, 5),
+        turned_away_now: Some(grown(|point| point.turned_away, 1)),
+        unknown_writes: grown(|point| point.unknown_writes, 60),
+        lacks_items: is_whole
+            && tens
+                .scan(first, |before, now| Some(now > std::mem::replace(before, now)))
+                .all(|has_grown| has_grown),
+        compares_nothing: is_whole
+            && points.back().map(|point| point.compared) == points.front().map(|point| point.compared)
+            && points.front().is_some_and(|point| point.compared > 0),
+    }
+}
+
+/// What the operating system says.
+#[derive(Debug, Default)]
+struct Machine {
+    processor_time: Duration,
+    memory_bytes: u64,
+    machine_memory_bytes: u64,
+    disk_bytes: u64,
+    disk_free_bytes: u64,
+}
+
+impl Machine {
+    fn now((disk_bytes, disk_free_bytes): (u64, u64)) -> Self {
+        Self {
+            processor_time: clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID)
+                .map_or(Duration::ZERO, Duration::from),
+            memory_bytes: kibibytes("/proc/self/status", "VmRSS:"),
+            machine_memory_bytes: kibibytes("/proc/meminfo", "MemTotal:").min(memory_max()),
+            disk_bytes,
+            disk_free_bytes,
+        }
+    }
+}
+
+/// The size of a file system, and what is free there.
+fn space(dir: &Path) -> (u64, u64) {
+    (fs4::total_space(dir).unwrap_or(0), fs4::available_space(dir).unwrap_or(0))
+}
+
+/// What a container lets the process have.
+fn memory_max() -> u64 {
+    let text = fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
+    text.trim().parse().unwrap_or(u64::MAX)
+}
+
+/// A line of such a file; 0 where there is none, as on macOS.
+fn kibibytes(file: &str, name: &str) -> u64 {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let number = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    number.unwrap_or(0) * 1024
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "such a cast keeps within the bounds"
+)]
+fn count(number: f64) -> u64 {
+    number.round() as u64
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "such a cast keeps within the bounds")]
+fn whole(number: f64) -> i64 {
+    number.round() as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn points(count: usize, point: impl Fn(u64) -> Point) -> VecDeque<Point> {
+        (0..count as u64).map(point).collect()
+    }
+
+    #[test]
+    fn what_happened_long_ago_is_forgotten() {
+        let away = |at: u64| Point { turned_away: at.min(3), unknown_writes: 2, ..Point::default() };
+        let now = lately(&points(10, away));
+        assert_eq!((now.turned_away, now.unknown_writes), (3, 2), "the process is younger than that");
+        assert_eq!(now.turned_away_now, Some(0));
+        let now = lately(&points(100, away));
+        assert_eq!((now.turned_away, now.unknown_writes), (0, 2));
+    }
+
+    #[test]
+    fn a_minute_of_slow_requests_is_nothing_and_most_of_ten_are_something() {
+        let slow = Rate { per_s: 1.0, p99_us: Some(SLOW_US * 2), ..Rate::default() };
+        let point = |from: u64| {
+            move |at: u64| Point { reads: if at < from { Rate::default() } else { slow }, ..Point::default() }
+        };
+        assert!(!lately(&points(40, point(36))).is_slow);
+        assert!(lately(&points(40, point(10))).is_slow);
+    }
+
+    #[test]
+    fn copies_differ_if_items_are_lacked_again_and_again_for_an_hour() {
+        let point = |lacked: fn(u64) -> u64| {
+            move |at: u64| Point { lacked_items: lacked(at), compared: 7 + at, ..Point::default() }
+        };
+        assert!(lately(&points(POINTS_MAX, point(|at| at / 39))).lacks_items);
+        assert!(!lately(&points(POINTS_MAX, point(|at| at.min(100)))).lacks_items, "that is over");
+        assert!(!lately(&points(40, point(|at| at))).lacks_items, "it has just started");
+        let still = |at: u64| Point { compared: 7, lacked_items: at, ..Point::default() };
+        assert!(lately(&points(POINTS_MAX, still)).compares_nothing);
+        assert!(!lately(&points(POINTS_MAX, point(|_| 0))).compares_nothing);
+    }
+
+    #[test]
+    fn requests_that_failed_count_among_all() {
+        let rate = Rate { per_s: 2.0, failed: 1, ..Rate::default() };
+        let now = lately(&points(100, |_| Point { reads: rate, seconds: 15.0, ..Point::default() }));
+        assert_eq!((now.requests, now.failed, now.failed_now), (620, 20, Some(4)));
+    }
+}

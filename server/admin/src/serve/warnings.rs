@@ -1,0 +1,63 @@
+//! What an operator should look at though the node serves.
+
+use crate::{
+    api::status::Status,
+    rules::{self, Finding, MAJORITY_DOWN},
+};
+use rondel_core::{
+    node::{MemberState, NodeStatus},
+    proto::id::NodeId,
+};
+
+/// What there is to say, each in a sentence without its end: what rules find about this node, and that nobody can change the
+/// cluster. A probe of one node need not know of the others.
+pub(super) fn of(told: &Status) -> Vec<String> {
+    let concerns = |finding: &Finding| {
+        finding.node.as_ref().map_or(finding.rule == MAJORITY_DOWN, |node| *node == told.node.name)
+    };
+    let findings = rules::findings(told).into_iter().filter(concerns);
+    findings.map(|Finding { what, why, .. }| format!("{what}: {}", why.trim_end_matches('.'))).collect()
+}
+
+/// What is said while most of those that decide changes of the cluster, the `voters`, are down.
+pub(super) fn majority_lost(status: &NodeStatus, voters: &[NodeId]) -> Option<String> {
+    let name_of = |node: &NodeId| {
+        let member = status.members.iter().find(|member| member.node == *node);
+        member.map_or_else(|| node.to_string(), |member| member.name.clone())
+    };
+    let mut down: Vec<String> = voters_down(status, voters).iter().map(name_of).collect();
+    down.sort();
+    (!down.is_empty() && 2 * down.len() >= voters.len()).then(|| {
+        format!(
+            "{} of the {} nodes that decide changes of the cluster are down: {}. Nothing can be changed until they are back; \
+             if they are gone for good, `rondel cluster recover` lets the others decide",
+            down.len(),
+            voters.len(),
+            down.join(", ")
+        )
+    })
+}
+
+/// Those that decide changes of the cluster and are down.
+pub(super) fn voters_down(status: &NodeStatus, voters: &[NodeId]) -> Vec<NodeId> {
+    let down = status.members.iter().filter(|member| member.state == MemberState::Down);
+    down.map(|member| member.node).filter(|node| voters.contains(node)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::tests::sample;
+
+    #[test]
+    fn a_node_warns_of_itself_and_of_a_lost_majority() {
+        let mut told = sample();
+        assert_eq!(of(&told), Vec::<String>::new(), "that another one is down is not its own trouble");
+        told.node.store.state = "disk-full".into();
+        told.cluster.trouble = Some("2 of 3 are down".into());
+        let warnings = of(&told);
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].starts_with("2 of 3 are down: Data is served"), "{warnings:?}");
+        assert_eq!(warnings[1], "node1: the disk is full: Writes are refused there, and reads still work");
+    }
+}

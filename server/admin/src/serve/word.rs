@@ -1,0 +1,168 @@
+//! What each node says of itself reaches every other one: a service without state, whose vnodes answer with what their node
+//! has prepared. So any admin listener tells of the whole cluster, though it may be the only one that can be reached.
+//!
+//! Nodes tell JSON, as their admin listeners do: fields are only ever added.
+
+use super::node::NodeAdmin;
+use futures_util::future::join_all;
+use rondel_core::{
+    Cluster, message,
+    node::MemberState,
+    proto::{Message, Msg, id::Position},
+    request::Service,
+    ring::Partition,
+    vnode::{BoxError, Ctx, Handle, Refusal, Registry, Stateless, Vnode},
+};
+use rondel_proto::id::NodeId;
+use serde::de::DeserializeOwned;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// How often a node prepares what it tells.
+const PREPARE_EVERY: Duration = Duration::from_secs(2);
+/// A node that takes longer to answer is shown without its word.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// A node's status and history, serialized for its peers. Clones share the content.
+#[derive(Debug, Clone, Default)]
+pub struct StatusCache(Arc<Mutex<Texts>>);
+
+#[derive(Debug, Default)]
+struct Texts {
+    status: String,
+    past: String,
+}
+
+/// The stateless service that answers peers' status requests from a [`StatusCache`].
+#[derive(Debug)]
+pub struct StatusVnode(StatusCache);
+
+/// Asks a node for its part of `GET /v1/status`.
+#[message(id = 1, reply = String, released = none)]
+#[derive(Copy)]
+pub(crate) struct AskStatus {}
+
+/// Asks a node how it has fared for an hour.
+#[message(id = 2, reply = String, released = none)]
+#[derive(Copy)]
+pub(crate) struct AskPast {}
+
+impl Stateless for StatusVnode {}
+
+impl Vnode for StatusVnode {
+    const NAME: &'static str = "rondel-word";
+    type Config = StatusCache;
+
+    fn open(prepared: &StatusCache, _: Partition) -> Result<Self, BoxError> {
+        Ok(Self(prepared.clone()))
+    }
+
+    fn messages(on: &mut Registry<Self>) {
+        on.on::<AskStatus>().on::<AskPast>();
+    }
+
+    /// A key is a position: it names a partition, and so its owners.
+    fn position(key: &[u8]) -> Position {
+        Position(key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)))
+    }
+}
+
+impl Handle<AskStatus> for StatusVnode {
+    fn handle(&mut self, _: &Msg<AskStatus>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        Ok(self.0.lock().status.clone())
+    }
+}
+
+impl Handle<AskPast> for StatusVnode {
+    fn handle(&mut self, _: &Msg<AskPast>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        Ok(self.0.lock().past.clone())
+    }
+}
+
+impl StatusCache {
+    /// Keeps it up to date for as long as the node runs.
+    pub(crate) async fn keep(self, node: Arc<NodeAdmin>, cluster: Cluster) {
+        loop {
+            // What can't be written as JSON is left out, which the types exclude.
+            let status = serde_json::to_string(&node.told(&cluster).node).unwrap_or_default();
+            let past = serde_json::to_string(&node.past()).unwrap_or_default();
+            *self.lock() = Texts { status, past };
+            cluster.env().sleep(PREPARE_EVERY).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Texts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What the other members say that are up; those that do not answer in time, or run an older release, are missing.
+pub(super) async fn of_others<T, M>(cluster: &Cluster, ask: M) -> BTreeMap<NodeId, T>
+where
+    T: DeserializeOwned,
+    M: Message<Reply = String> + Copy + Send + 'static,
+    StatusVnode: Handle<M>,
+{
+    let (service, me) = (cluster.service::<StatusVnode>(), cluster.node());
+    let status = cluster.status();
+    let is_up = |node: &NodeId| {
+        status.members.iter().any(|member| member.node == *node && member.state != MemberState::Down)
+    };
+    let places = places(cluster).into_iter().filter(|(node, _)| *node != me && is_up(node));
+    let answers = join_all(places.map(|(node, place)| word_of(&service, node, place, ask))).await;
+    let read = |(node, text): (NodeId, String)| Some((node, serde_json::from_str(&text).ok()?));
+    answers.into_iter().flatten().filter_map(read).collect()
+}
+
+/// A slot of each owner, the first in its partition if it has one: a key, and how many slots to ask.
+fn places(cluster: &Cluster) -> BTreeMap<NodeId, (Position, u8)> {
+    let partitions = cluster.ring().map(|ring| ring.partitions).unwrap_or_default();
+    let width_bits = u64::BITS - partitions.len().trailing_zeros();
+    let mut places = BTreeMap::new();
+    for (partition, slots) in (0_u64..).zip(&partitions) {
+        let position = Position(partition.checked_shl(width_bits).unwrap_or(0));
+        for (before, slot) in (0..).zip(slots) {
+            let place = places.entry(slot.owner).or_insert((position, before + 1));
+            if before + 1 < place.1 {
+                *place = (position, before + 1);
+            }
+        }
+    }
+    places
+}
+
+async fn word_of<M>(
+    service: &Service<StatusVnode>,
+    node: NodeId,
+    (position, slots): (Position, u8),
+    ask: M,
+) -> Option<(NodeId, String)>
+where
+    M: Message<Reply = String> + Send + 'static,
+    StatusVnode: Handle<M>,
+{
+    let asked = service.all(position.0.to_be_bytes(), ask).n(slots).strict().deadline(ANSWERED_WITHIN);
+    let answers = asked.await.ok()?;
+    let own = answers.into_iter().find(|answer| answer.node == node)?;
+    Some((node, own.reply.ok()?.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_core::testing::schemas_of;
+
+    /// Nodes of other releases ask and are asked: what changes gets a new number.
+    #[test]
+    fn released_messages_stay_what_they_are() {
+        let known = schemas_of::<StatusVnode>(StatusCache::default());
+        for released in
+            ["1 AskStatus 515b110d8828eb47 515b110d8828eb47", "2 AskPast 515b110d8828eb47 515b110d8828eb47"]
+        {
+            assert!(known.contains(&format!("rondel-word {released}\n")), "{known}");
+        }
+    }
+}
