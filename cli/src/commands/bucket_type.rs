@@ -8,7 +8,7 @@ use crate::{
     targets::{AdminHosts, ByName},
 };
 use clap::{Args, Subcommand};
-use rondel_admin::api::bucket_types::{BucketType, BucketTypes, Named, WithProps};
+use rondel_admin::api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::io::{self, Write};
@@ -80,19 +80,19 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                         output.report(&Done { name, done: "is active already, with these properties" })?
                     );
                 }
-                send(&hosts, "create", &WithProps { name: name.clone(), props }).await?;
+                send(&hosts, "create", &TypeChange { name: name.clone(), props }).await?;
                 if !activate {
                     return Ok(output.report(&Done { name, done: CREATED })?);
                 }
-                send(&hosts, "activate", &Named { name: name.clone() }).await?;
+                send(&hosts, "activate", &TypeName { name: name.clone() }).await?;
                 Ok(output.report(&Done { name, done: "created and activated" })?)
             }
             Command::Activate(ByName { name, hosts }) => {
-                send(&hosts, "activate", &Named { name: name.clone() }).await?;
+                send(&hosts, "activate", &TypeName { name: name.clone() }).await?;
                 Ok(output.report(&Done { name, done: "activated" })?)
             }
             Command::Update(Properties { name, properties, hosts }) => {
-                send(&hosts, "update", &WithProps { name: name.clone(), props: read(&properties)? }).await?;
+                send(&hosts, "update", &TypeChange { name: name.clone(), props: read(&properties)? }).await?;
                 Ok(output.report(&Done { name, done: "updated" })?)
             }
             Command::List(hosts) => Ok(output.report(&all(&hosts).await?)?),
@@ -153,7 +153,8 @@ mod tests {
     #[test]
     fn a_type_that_is_as_it_is_wanted_needs_not_be_created() {
         let props = json!({ "datatype": "counter", "n_val": 3, "allow_mult": true });
-        let kind = BucketType { name: "c".into(), active: true, props: props.as_object().unwrap().clone() };
+        let kind = json!({ "name": "c", "active": true, "props": props });
+        let mut kind: BucketType = serde_json::from_value(kind).unwrap();
         let is = |kind: &BucketType, name, words: &[&str]| {
             kind.is(name, given(words).unwrap().as_object().unwrap())
         };
@@ -162,7 +163,8 @@ mod tests {
         for (name, word) in [("c", "n_val=2"), ("c", "r=3"), ("c", "nval=3"), ("d", "n_val=3")] {
             assert!(!is(&kind, name, &[word]), "{word}");
         }
-        assert!(!is(&BucketType { active: false, ..kind }, "c", &[]));
+        kind.active = false;
+        assert!(!is(&kind, "c", &[]));
     }
 
     fn given(words: &[&str]) -> anyhow::Result<Value> {

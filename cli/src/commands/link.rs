@@ -12,7 +12,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use rondel_admin::{
     api::cluster::Token,
-    api::links::{self as api, Direction, Links, Named, Removed},
+    api::links::{self as api, Direction, LinkName, Links, Removed},
 };
 use rondel_kv::DEFAULT_TYPE;
 use rondel_server::links::part_name;
@@ -181,12 +181,13 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&Linked { linked: name })?)
             }
             Some(Change::Pause(Which { name, hosts })) => {
-                cluster::change::<Value>(&hosts, "/v1/links/pause", &Named { name: name.clone() }).await?;
+                cluster::change::<Value>(&hosts, "/v1/links/pause", &LinkName { name: name.clone() }).await?;
                 let what = "nothing travels over it; `rondel link resume` goes on".to_owned();
                 Ok(output.report(&Changed { link: name, what })?)
             }
             Some(Change::Resume(Which { name, hosts })) => {
-                cluster::change::<Value>(&hosts, "/v1/links/resume", &Named { name: name.clone() }).await?;
+                cluster::change::<Value>(&hosts, "/v1/links/resume", &LinkName { name: name.clone() })
+                    .await?;
                 Ok(output.report(&Changed { link: name, what: "the link goes on".to_owned() })?)
             }
             Some(Change::Limit(Limit { name, limit: Mib(mib), hosts })) => {
@@ -198,8 +199,9 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                 };
                 Ok(output.report(&Changed { link: name, what })?)
             }
-            Some(Change::Remove(Which { name, hosts })) => Ok(output
-                .report(&cluster::change::<Removed>(&hosts, "/v1/links/remove", &Named { name }).await?)?),
+            Some(Change::Remove(Which { name, hosts })) => Ok(output.report(
+                &cluster::change::<Removed>(&hosts, "/v1/links/remove", &LinkName { name }).await?,
+            )?),
         }
     })
 }

@@ -4,7 +4,7 @@ use super::cluster::{change, get};
 use crate::{config::value::parse_bytes, failure::Advise, output::Output, rt, targets::AdminHosts};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
-use rondel_admin::api::quotas::{For, Quota, Quotas};
+use rondel_admin::api::quotas::{Quota, QuotaScope, Quotas};
 use serde_json::Value;
 
 const PATH: &str = "/v1/quotas";
@@ -53,7 +53,7 @@ pub(crate) struct Remove {
     hosts: AdminHosts,
 }
 
-impl From<Of> for For {
+impl From<Of> for QuotaScope {
     fn from(Of { user, kind, bucket }: Of) -> Self {
         let kind = kind.or_else(|| bucket.as_ref().map(|_| "default".to_owned()));
         Self { user, r#type: kind, bucket }
@@ -80,7 +80,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     })
 }
 
-fn read(of: For, limits: &[String]) -> anyhow::Result<Quota> {
+fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
     let mut quota = Quota { of, ..Quota::default() };
     for limit in limits {
         let (name, value) = limit.split_once('=').with_context(|| format!("`{limit}` is no NAME=NUMBER"))?;
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn limits_are_read_with_their_units_and_odd_ones_are_named() {
         let read = |limits: &[&str]| {
-            read(For::default(), &limits.iter().map(ToString::to_string).collect::<Vec<_>>())
+            read(QuotaScope::default(), &limits.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
         let quota = read(&["bytes=2GiB", "objects=7"]).unwrap();
         assert_eq!((quota.bytes, quota.objects, quota.requests), (Some(2 << 30), Some(7), None));

@@ -3,7 +3,7 @@
 use super::cluster;
 use crate::{output::Output, rt, targets::AdminHosts};
 use clap::{Args, Subcommand};
-use rondel_admin::api::repair::{AsideFate, Now, Repairs, SetAside};
+use rondel_admin::api::repair::{AsideFate, RepairScope, Repairs, SetAside};
 use std::time::{Duration, Instant};
 
 /// How often a comparison that is waited for is looked at.
@@ -78,7 +78,8 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 
 async fn now(start: &Start, output: Output) -> anyhow::Result<()> {
     let (began, partition) = (rt::now(), start.partition);
-    let mut repairs: Repairs = cluster::change(&start.hosts, "/v1/repair/now", &Now { partition }).await?;
+    let mut repairs: Repairs =
+        cluster::change(&start.hosts, "/v1/repair/now", &RepairScope { partition }).await?;
     let mut told = false;
     while !start.no_wait && !repairs.are_alike_since(millis_since(began), partition) {
         if !told && !repairs.silent.is_empty() {

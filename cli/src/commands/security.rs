@@ -14,7 +14,7 @@ use anyhow::Context;
 use clap::{ArgAction, Args, Subcommand};
 use rondel_access::Permission;
 use rondel_admin::api::security::{
-    Certificate, CertificateFor, ChangeRole, Do, Grant, Roles, Security, Source, Switch,
+    Certificate, CertificateRequest, ChangeRole, Grant, RoleAction, Roles, Security, Source, Switch,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -193,11 +193,11 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 switch(&hosts, "off", false).await?;
                 done(output, "security is off: everybody may do everything")
             }
-            Command::AddUser(change) => role(change, Do::Add, false, output).await,
-            Command::AlterUser(change) => role(change, Do::Alter, false, output).await,
+            Command::AddUser(change) => role(change, RoleAction::Add, false, output).await,
+            Command::AlterUser(change) => role(change, RoleAction::Alter, false, output).await,
             Command::DelUser(name) => remove(name, false, output).await,
-            Command::AddGroup(change) => role(change, Do::Add, true, output).await,
-            Command::AlterGroup(change) => role(change, Do::Alter, true, output).await,
+            Command::AddGroup(change) => role(change, RoleAction::Add, true, output).await,
+            Command::AlterGroup(change) => role(change, RoleAction::Alter, true, output).await,
             Command::DelGroup(name) => remove(name, true, output).await,
             Command::Grant(Words { words, hosts }) => grant(&hosts, &words, false, output).await,
             Command::Revoke(Words { words, hosts }) => grant(&hosts, &words, true, output).await,
@@ -218,7 +218,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&change::<Certificate>(&hosts, "/v1/security/ca", &json!({})).await?)?)
             }
             Command::Certificate(ByName { name: user, hosts }) => {
-                let wanted = CertificateFor { user };
+                let wanted = CertificateRequest { user };
                 Ok(output
                     .report(&change::<Certificate>(&hosts, "/v1/security/certificate", &wanted).await?)?)
             }
@@ -286,7 +286,7 @@ async fn close(hosts: &AdminHosts, anyway: bool, output: Output) -> anyhow::Resu
     done(output, "security is closed: what has not been granted is refused")
 }
 
-async fn role(wanted: Change, r#do: Do, is_group: bool, output: Output) -> anyhow::Result<()> {
+async fn role(wanted: Change, r#do: RoleAction, is_group: bool, output: Output) -> anyhow::Result<()> {
     let Change { name, options, password_stdin, hosts } = wanted;
     let mut said =
         ChangeRole { r#do, name, is_group, password: None, groups: None, options: BTreeMap::new() };
@@ -310,13 +310,13 @@ async fn role(wanted: Change, r#do: Do, is_group: bool, output: Output) -> anyho
         said.password = Some(password.to_owned());
     }
     change::<Value>(&hosts, "/v1/security/role", &said).await?;
-    let what = if r#do == Do::Add { "added" } else { "changed" };
+    let what = if r#do == RoleAction::Add { "added" } else { "changed" };
     done(output, format!("{} {what}", said.name))
 }
 
 async fn remove(ByName { name, hosts }: ByName, is_group: bool, output: Output) -> anyhow::Result<()> {
     let (password, groups, options) = (None, None, BTreeMap::new());
-    let said = ChangeRole { r#do: Do::Remove, name, is_group, password, groups, options };
+    let said = ChangeRole { r#do: RoleAction::Remove, name, is_group, password, groups, options };
     change::<Value>(&hosts, "/v1/security/role", &said).await?;
     done(output, format!("{} removed", said.name))
 }

@@ -221,15 +221,11 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<End>
     cluster.reach_for_links(config.advertise_links);
     let access = Access::new(&cluster, config.security_required);
     let guard = Guard::new(&env, access.clone(), tls.clone(), audit, &config.plain_from);
-    admin.attach(StartedNode {
-        cluster: cluster.clone(),
-        client: client.clone(),
-        guard: guard.clone(),
-        status,
-        configured: config.said_of_cluster.clone(),
-        dir: config.dir.clone(),
-        link_lag_max_s: config.link_lag_max_s,
-    });
+    let mut started =
+        StartedNode::new(cluster.clone(), client.clone(), guard.clone(), status, config.dir.clone());
+    started.configured.clone_from(&config.said_of_cluster);
+    started.link_lag_max_s = config.link_lag_max_s;
+    admin.attach(started);
     env.spawn("certificates", tls.keep(access));
     if let Some(token) = cluster.join_token() {
         leave_token(&config.dir, &token)?;

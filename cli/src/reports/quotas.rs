@@ -2,10 +2,10 @@
 
 use crate::output::{Report, Table, visible};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_admin::api::quotas::{BucketUsage, For, Line, Month, Quotas, Usage, Used};
+use rondel_admin::api::quotas::{BucketUsage, Line, Month, QuotaScope, QuotaUsage, Quotas, Usage};
 use std::io::{self, Write};
 
-fn scope_name(scope: &For) -> String {
+fn scope_name(scope: &QuotaScope) -> String {
     match (&scope.user, &scope.r#type, &scope.bucket) {
         (Some(user), ..) => format!("user {}", visible(user.as_bytes())),
         (None, Some(kind), Some(bucket)) => {
@@ -21,7 +21,7 @@ impl Report for Quotas {
             return writeln!(out, "there are no quotas");
         }
         let mut table = Table::new(["OF", "BYTES", "OBJECTS", "REQUESTS/S", "BYTES/S"]);
-        for Used { quota, used, .. } in &self.quotas {
+        for QuotaUsage { quota, used, .. } in &self.quotas {
             let of = |used: Option<String>, limit: Option<String>| match (used, limit) {
                 (Some(used), Some(limit)) => format!("{used} of {limit}"),
                 (None, Some(limit)) => format!("? of {limit}"),

@@ -2,7 +2,7 @@
 
 use crate::output::{Report, Table, visible};
 use indicatif::HumanDuration;
-use rondel_admin::api::security::{Certificate, Roles, Security, WouldRefuse};
+use rondel_admin::api::security::{Certificate, Roles, Security, UngrantedAccess};
 use serde::Serialize;
 use std::{
     io::{self, Write},
@@ -25,7 +25,7 @@ impl Report for Security {
 /// What closing would refuse, as `rondel security preview` shows it.
 #[derive(Serialize)]
 pub(crate) struct Preview {
-    pub(crate) would_refuse: Vec<WouldRefuse>,
+    pub(crate) would_refuse: Vec<UngrantedAccess>,
     /// Members that have not been asked.
     pub(crate) not_asked: Vec<String>,
 }

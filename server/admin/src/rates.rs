@@ -1,4 +1,4 @@
-//! Rates and latencies between two looks at a node's metrics, for `rondel top` and for what a node says of itself.
+//! Request rates and latency percentiles between two samples of a node's metrics.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -14,7 +14,7 @@ struct Histogram {
     within: BTreeMap<u64, u64>,
 }
 
-/// A look at a node.
+/// A node's request counters at one instant.
 #[derive(Debug, Clone)]
 pub struct Sample {
     at: Instant,
@@ -24,17 +24,20 @@ pub struct Sample {
     writes: Histogram,
 }
 
-/// What happened between two looks.
+/// The requests of one kind between two samples. A percentile is the upper bound of a histogram bucket: none without
+/// successful requests, or beyond the last bound.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Rate {
-    /// Successes.
+    /// Successful requests per second.
     pub per_s: f64,
-    /// Failures, all together.
+    /// The number of failed requests.
     pub failed: u64,
-    /// Half of the successes took at most so many microseconds; none if there were none, or they took longer than is
-    /// measured.
+    /// The median latency of successful requests.
     pub p50_us: Option<u64>,
+    /// The p99 latency of successful requests.
     pub p99_us: Option<u64>,
+    /// The p99.9 latency of successful requests.
     pub p999_us: Option<u64>,
 }
 
@@ -75,7 +78,7 @@ impl Sample {
         self.at.saturating_duration_since(before.at).as_secs_f64()
     }
 
-    /// Reads and writes since an earlier look; none if the node was started again.
+    /// Returns the rates of reads and of writes since an earlier sample; none if the node has restarted in between.
     pub fn since(&self, before: &Self) -> Option<[Rate; 2]> {
         let seconds = self.seconds_since(before);
         let is_same = self.run == before.run && seconds > 0.0;

@@ -1,69 +1,73 @@
-//! What the admin listener says of backups, in its version 1. Fields are only ever added.
+//! Backup and restore: `/v1/backup/…`.
 
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, ops::AddAssign};
 
-/// What was written, or has come, since: `GET /v1/backup/rows` and `GET /v1/backup/belated`.
+/// The query of `GET /v1/backup/rows` and `GET /v1/backup/belated`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Since {
-    /// Milliseconds since 1970; 0 for everything.
+    /// The earliest time of interest, in milliseconds since 1970; 0 for everything.
     #[serde(default)]
     pub since_ms: u64,
 }
 
-/// What has come since, long after it was written: `GET /v1/backup/belated`.
+/// Rows that arrived long after they were written: `GET /v1/backup/belated`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Belated {
-    /// When the oldest of that was written, in milliseconds since 1970; none if there was none.
+    /// The write time of the oldest such row, in milliseconds since 1970; none if there is no such row.
     pub written_ms: Option<u64>,
 }
 
-/// For how long members must have been there: `GET /v1/backup/members`.
+/// The query of `GET /v1/backup/members`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Within {
+    /// How far back to look for absences.
     #[serde(default)]
     pub within_ms: u64,
 }
 
-/// The ids of the members: `GET /v1/backup/members`.
+/// The members and their recent absences: `GET /v1/backup/members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
+    /// The IDs of all members.
     pub members: BTreeSet<String>,
-    /// Who was not there all that time, and may have written alone. A former member may be among them.
+    /// The IDs of nodes that were unreachable in the period and may have taken writes alone, former members included.
     pub away: BTreeSet<String>,
 }
 
-/// How to bring rows back: `POST /v1/backup/rows`.
+/// The query of `POST /v1/backup/rows`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
-    /// Also where there is a value.
+    /// Whether to overwrite keys that have a value.
     #[serde(default)]
     pub replace: bool,
-    /// Change nothing, and say what would become of them.
+    /// Whether to only report what would happen.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// What became of them.
+/// Counts of restored rows, by outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Tally {
-    /// They are there again.
+    /// Rows that were written.
     pub restored: u64,
-    /// There was a value, which stays.
+    /// Rows that were skipped because the key has a value.
     pub stayed: u64,
-    /// They were deleted then, or have expired since.
+    /// Rows that were tombstones in the backup, or have expired since.
     pub deleted: u64,
 }
 
-/// What a node has done with the rows of a request: the answer to `POST /v1/backup/rows`.
+/// The response to `POST /v1/backup/rows`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Taken {
+    /// The rows that were processed.
     #[serde(flatten)]
     pub tally: Tally,
-    /// These could not be brought back now, by their places in the request, and why one of them could not.
+    /// The indexes, in the request, of rows that failed and may be retried.
     pub left: BTreeSet<usize>,
+    /// The error of one row in `left`.
     pub why: Option<String>,
-    /// These can't be brought back at all: their names and why.
+    /// Rows that can never be restored, each with its name and the reason.
     pub refused: Vec<String>,
 }
 
@@ -75,8 +79,9 @@ impl AddAssign for Tally {
     }
 }
 
-/// What the cluster did not have: `POST /v1/backup/settings`.
+/// The response to `POST /v1/backup/settings`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Adopted {
+    /// The settings that the cluster did not have before.
     pub new: Vec<String>,
 }

@@ -1,44 +1,48 @@
-//! What the admin listener says of bucket types, in its version 1.
-//!
-//! Fields are only ever added; a reader ignores those that it does not know.
+//! Bucket types and their properties: `/v1/bucket-types/…`.
 
 use rondel_kv::PropsChange;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// All bucket types, by name: `GET /v1/bucket-types`.
+/// All bucket types: `GET /v1/bucket-types`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct BucketTypes {
+    /// The types, sorted by name.
     pub bucket_types: Vec<BucketType>,
 }
 
 /// A bucket type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct BucketType {
-    /// Its name.
+    /// The type's name.
     pub name: String,
-    /// Whether it can be used.
+    /// Whether the type has been activated.
     pub active: bool,
-    /// What holds for its buckets.
+    /// The properties of the type's buckets.
     pub props: Map<String, Value>,
 }
 
-/// A type and its properties: `POST /v1/bucket-types/create` and `/v1/bucket-types/update`.
+/// The body of `POST /v1/bucket-types/create` and `/v1/bucket-types/update`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WithProps {
+pub struct TypeChange {
+    /// The type's name.
     pub name: String,
+    /// The properties to set.
     #[serde(default)]
     pub props: Map<String, Value>,
 }
 
-/// A type: `POST /v1/bucket-types/activate`.
+/// The body of `POST /v1/bucket-types/activate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Named {
+pub struct TypeName {
+    /// The type's name.
     pub name: String,
 }
 
 impl BucketType {
-    /// Whether it is this type, in use, with all of these properties.
+    /// Returns whether the type is active, is called `name`, and has all of `props`.
     pub fn is(&self, name: &str, props: &Map<String, Value>) -> bool {
         let wanted = PropsChange::from_json(&Value::Object(props.clone())).map(|change| change.to_json());
         let has = |wanted: Value| {

@@ -1,6 +1,4 @@
-//! What the admin listener says of changes of the cluster, in its version 1: members, wishes, plans, transfers.
-//!
-//! Fields are only ever added; a reader ignores those that it does not know.
+//! Membership changes, the ring and ownership handoff: `/v1/cluster/…`, `/v1/ring` and `/v1/transfers`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -8,105 +6,127 @@ use std::fmt;
 /// The greatest capacity that a member may have.
 pub const CAPACITY_MAX: u32 = 1_000_000;
 
-/// What an operator wants of a member: `POST /v1/cluster/stage`. Members are given by name.
+/// A membership change to stage: `POST /v1/cluster/stage`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum Wish {
-    /// It hands over what it owns, and leaves.
+    /// A member hands off its slots and leaves.
     Leave {
+        /// The member's name.
         node: String,
-        /// It is gone for good.
+        /// Whether the departing member is lost for good, and hands off nothing.
         #[serde(default)]
         forced: bool,
     },
-    /// Another takes its place.
+    /// A new member takes over the slots of another.
     Replace {
+        /// The name of the departing member.
         old: String,
+        /// The name of the member that replaces it.
         new: String,
+        /// Whether the departing member is lost for good, and hands off nothing.
         #[serde(default)]
         forced: bool,
     },
-    /// It takes another share.
-    Capacity { node: String, capacity: u32 },
-    /// It stands elsewhere.
-    Zone { node: String, zone: String },
+    /// A member's share of the data changes.
+    Capacity {
+        /// The member's name.
+        node: String,
+        /// The new capacity, from 1 to [`CAPACITY_MAX`].
+        capacity: u32,
+    },
+    /// A member moves to another failure zone.
+    Zone {
+        /// The member's name.
+        node: String,
+        /// The new zone.
+        zone: String,
+    },
     /// The cluster keeps more replicas.
-    Replicas { replicas: u8 },
+    Replicas {
+        /// The new number of replicas of each partition.
+        replicas: u8,
+    },
 }
 
-/// The decided members, and what is to change: `GET /v1/cluster`.
+/// The members and staged changes: `GET /v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Members {
-    /// Entries decided, as far as the node knows.
+    /// The length of the consensus log, as far as the node knows.
     pub epoch: u64,
-    /// By name.
+    /// The members, sorted by name.
     pub members: Vec<Member>,
-    /// What waits for a plan.
+    /// Changes that await a plan.
     pub staged: Vec<Wish>,
-    /// Nodes that were taken out by force, and may still bring what only they have.
+    /// Forcibly removed nodes, which may still return data that only they hold.
     #[serde(default)]
     pub removed: Vec<String>,
-    /// Why nobody can change anything, if that is so: most of the members that decide are down.
+    /// Why the cluster can't be changed, if a majority of its voters is down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
 
-/// A removed node that is gone for good: `POST /v1/cluster/forget`.
+/// Declares a removed node lost for good: `POST /v1/cluster/forget`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forget {
-    /// Its name, or its identity.
+    /// The node's name or ID.
     pub node: String,
 }
 
-/// A member, as decided.
+/// A member, as agreed by consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Member {
-    /// Its identity.
+    /// The member's permanent ID.
     pub id: String,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// joining, valid, leaving, exiting.
+    /// `joining`, `valid`, `leaving` or `exiting`.
     pub status: String,
-    /// Its zone.
+    /// The member's failure zone.
     pub zone: String,
-    /// How much it takes, in relation to the others.
+    /// The member's share of the data, relative to the other capacities.
     pub capacity: u32,
-    /// Where others reach it.
+    /// The address at which peers reach the member.
     pub address: String,
-    /// Slots that it is to get and does not have yet.
+    /// Slots that the member has yet to receive.
     pub arriving: u64,
-    /// Slots that it is to give away and still has.
+    /// Slots that the member has yet to hand off.
     pub leaving: u64,
-    /// Whether it is one of those whose majority decides changes of the cluster.
+    /// Whether the member is a voter in consensus.
     #[serde(default)]
     pub votes: bool,
 }
 
-/// Who goes on after most voters were lost: `POST /v1/cluster/recover`.
+/// The outcome of recovery from the loss of most voters: `POST /v1/cluster/recover`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Recovered {
     /// The lineage that the cluster follows from now on.
     pub lineage: String,
-    /// The members that follow it.
+    /// The members that follow the new lineage.
     pub survivors: Vec<String>,
-    /// The members that do not.
+    /// The members that were left behind.
     pub lost: Vec<String>,
 }
 
-/// What would come of a plan: `POST /v1/cluster/plan`.
+/// The effect of committing the staged changes: `POST /v1/cluster/plan`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Plan {
-    /// Names it.
+    /// The plan's ID.
     pub plan: String,
-    /// What it was made of, besides the nodes that have joined.
+    /// The staged changes that the plan includes, besides nodes that have joined.
     pub staged: Vec<Wish>,
-    /// By name.
+    /// The members, sorted by name.
     pub members: Vec<PlannedMember>,
-    /// Slots that change hands.
+    /// Slots that change owner.
     pub moves: u64,
-    /// About how many bytes that is.
+    /// The estimated size of the transfers.
     pub bytes: u64,
-    /// About how long it takes.
+    /// The estimated duration of the transfers.
     pub seconds: u64,
     /// Copies of each partition afterwards.
     pub replicas: u8,
@@ -116,103 +136,112 @@ pub struct Plan {
     pub sharing_zones: u64,
 }
 
-/// What comes of a plan for one member.
+/// The effect of a plan on one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PlannedMember {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// What becomes of it: joins, stays, leaves.
+    /// `joins`, `stays` or `leaves`.
     pub becomes: String,
-    /// Its zone afterwards.
+    /// The member's zone afterwards.
     pub zone: String,
-    /// The slots that it has, once what was committed before has moved.
+    /// The member's slots once earlier plans have completed.
     pub slots_before: u64,
-    /// The slots that it will have.
+    /// The member's slots once this plan has completed.
     pub slots_after: u64,
 }
 
-/// Names the plan to commit; without a name the one that was made last: `POST /v1/cluster/commit`.
+/// The body of `POST /v1/cluster/commit`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Commit {
+    /// The plan's ID; none for the latest plan.
     #[serde(default)]
     pub plan: Option<String>,
 }
 
-/// A new join token: `POST /v1/cluster/token`.
+/// A new join token (`POST /v1/cluster/token`) or link token (`POST /v1/links/offer`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Token {
-    /// Whoever has it may join.
+    /// The secret text.
     pub token: String,
 }
 
-/// What is on its way: `GET /v1/transfers`.
+/// The progress of ownership handoff: `GET /v1/transfers`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Transfers {
     /// Slots that are being fetched now.
     pub running: Vec<Transfer>,
-    /// By member, what is still to come.
+    /// The outstanding slots of each member.
     pub waiting: Vec<Waiting>,
-    /// Members that did not say what they fetch.
+    /// Members that did not answer.
     pub silent: Vec<String>,
 }
 
-/// A slot on its way.
+/// The handoff of one slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Transfer {
-    /// Its partition.
+    /// The slot's partition.
     pub partition: u16,
-    /// Its number there.
+    /// The slot's index in its partition.
     pub slot: u8,
-    /// Who gives it; none if its store is gone, and the other replicas fill the slot.
+    /// The sending member; none if its store is lost and the other replicas fill the slot.
     pub from: Option<String>,
-    /// Who gets it.
+    /// The receiving member.
     pub to: String,
-    /// Rows that have come.
+    /// Rows received so far.
     pub rows: u64,
-    /// Their bytes.
+    /// Bytes received so far.
     pub bytes: u64,
     /// How much of the partition has been compared, in thousandths.
     pub done: u16,
-    /// For how long it has been under way.
+    /// The time since the transfer began.
     pub running_ms: u64,
 }
 
-/// What a member waits for.
+/// The outstanding handoffs of one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Waiting {
-    /// The member.
+    /// The member's name.
     pub node: String,
-    /// Slots that it is to get and does not have yet.
+    /// Slots that the member has yet to receive.
     pub arriving: u64,
-    /// Slots that it is to give away and still has.
+    /// Slots that the member has yet to hand off.
     pub leaving: u64,
 }
 
-/// Who owns what: `GET /v1/ring`.
+/// The owners of all slots: `GET /v1/ring`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Ring {
-    /// Entries decided, as far as the node knows. The ring changes only with it.
+    /// The length of the consensus log, as far as the node knows. The ring changes only with it.
     pub epoch: u64,
     /// The slots of each partition, both in order.
     pub partitions: Vec<Vec<Slot>>,
 }
 
-/// A slot.
+/// One replica's place in a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Slot {
-    /// Who has it.
+    /// The current owner.
     pub owner: String,
-    /// Who is to have it, if it moves.
+    /// The next owner, during handoff.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// How far the move is: planned, dual, switch, back, fill.
+    /// The phase of handoff: `planned`, `dual`, `switch`, `back` or `fill`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
 }
 
-/// How much a node takes of others in a second: `POST /v1/transfers/limit`.
+/// The body of `POST /v1/transfers/limit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
+    /// The rate limit on a node's incoming transfers.
     pub bytes_per_s: u64,
 }
 

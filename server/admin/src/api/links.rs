@@ -1,55 +1,56 @@
-//! What the admin listener says of links to other clusters, in its version 1.
-//!
-//! Fields are only ever added; a reader ignores those that it does not know.
+//! Cross-cluster replication: `/v1/links/…`.
 
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
 /// All links: `GET /v1/links`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Links {
+    /// The links.
     pub links: Vec<Link>,
 }
 
-/// A link to another cluster.
+/// Replication with one other cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Link {
-    /// What this cluster calls it.
+    /// The link's name in this cluster.
     pub name: String,
-    /// What the other cluster is called by its own people; none while nobody has taken the offer up.
+    /// The other cluster's name; none until the offer is accepted.
     pub cluster: Option<String>,
-    /// Which way data goes.
+    /// The direction of replication.
     pub direction: Direction,
-    /// The bucket types and buckets that it carries, as `TYPE` and `TYPE/BUCKET` with what a URL would escape; everything
-    /// if there are none.
+    /// The replicated bucket types and buckets, as percent-encoded `TYPE` or `TYPE/BUCKET`; empty for all.
     #[serde(default)]
     pub only: Vec<String>,
-    /// How things are.
+    /// The link's state.
     pub state: State,
-    /// How old the news is that may be missing here; none as long as not everything has been compared.
+    /// The replication lag; none until everything has been compared once.
     pub lag_ms: Option<u64>,
-    /// What each node takes in a second at most, in bytes; none for no bound but the one for all transfers.
+    /// The link's rate limit on each node; none if only the limit on all transfers applies.
     #[serde(default)]
     pub limit_bytes_per_s: Option<u64>,
-    /// Rows that were copied from there since the nodes were started.
+    /// Rows received over the link since the nodes started.
     pub copied_rows: u64,
-    /// Their bytes.
+    /// Bytes received over the link since the nodes started.
     pub copied_bytes: u64,
-    /// Deleted keys and expired values that stay because that cluster can't be asked, or still has something older.
+    /// Tombstones and expired values that are kept because the other cluster is unreachable or has older versions.
     #[serde(default)]
     pub kept_deletes: u64,
-    /// By node, what keeps it from comparing.
+    /// The error that stops each node from comparing, by node name.
     pub errors: BTreeMap<String, String>,
-    /// What differs in the settings of the two clusters and should not.
+    /// Settings that differ between the two clusters and should not.
     #[serde(default)]
     pub remarks: Vec<String>,
-    /// Nodes that do not answer. Others take over what they compare.
+    /// Nodes that do not answer. Other nodes take over their comparisons.
     pub silent: Vec<String>,
 }
 
-/// Which way data goes.
+/// The direction of replication, as seen from this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Direction {
     /// Each cluster gets what the other one has.
     #[default]
@@ -70,64 +71,73 @@ impl fmt::Display for Direction {
     }
 }
 
-/// How a link is.
+/// The state of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum State {
-    /// Nobody has taken the offer up.
+    /// The other cluster has not accepted the offer yet.
     Offered,
     /// The clusters are being compared for the first time.
     Comparing,
-    /// Something is being copied.
+    /// Rows are being copied.
     Copying,
     /// The last comparison has found nothing to copy.
     Equal,
-    /// Not everything can be compared: the errors say why.
+    /// Some comparisons fail: see [`Link::errors`].
     HeldUp,
-    /// This cluster takes nothing. The other one says how far its copy is.
+    /// This cluster only sends. The other cluster reports the progress.
     Giving,
-    /// Nothing travels until somebody resumes it.
+    /// An operator has paused replication.
     Paused,
 }
 
-/// What another cluster is offered: `POST /v1/links/offer`.
+/// The body of `POST /v1/links/offer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
+    /// The link's name in this cluster.
     pub name: String,
+    /// The direction of replication.
     #[serde(default)]
     pub direction: Direction,
-    /// As in [`Link`].
+    /// The bucket types and buckets to replicate, as in [`Link::only`].
     #[serde(default)]
     pub only: Vec<String>,
 }
 
-/// How much each node takes over a link in a second at most: `POST /v1/links/limit`.
+/// The body of `POST /v1/links/limit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
+    /// The link's name.
     pub name: String,
+    /// The link's rate limit on each node; none removes it.
     pub bytes_per_s: Option<u64>,
 }
 
-/// A link by name: `POST /v1/links/remove`, `/v1/links/pause` and `/v1/links/resume`.
+/// The body of `POST /v1/links/remove`, `/v1/links/pause` and `/v1/links/resume`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Named {
+pub struct LinkName {
+    /// The link's name.
     pub name: String,
 }
 
-/// An offer that is taken up: `POST /v1/links/accept`.
+/// The body of `POST /v1/links/accept`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accept {
+    /// The link's name in this cluster.
     pub name: String,
+    /// The token of the other cluster's offer.
     pub token: String,
-    /// Though a link between the two has ended: what one has deleted since may come back.
+    /// Whether to accept although an earlier link between the clusters has ended. Keys deleted since may reappear.
     #[serde(default)]
     pub again: bool,
 }
 
-/// What became of a link that was to end.
+/// The response to `POST /v1/links/remove`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Removed {
-    /// Whether the other cluster has heard of it.
+    /// Whether the other cluster has removed the link too.
     pub told: bool,
 }
 

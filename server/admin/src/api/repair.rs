@@ -1,80 +1,80 @@
-//! What the admin listener says of how alike the replicas are, in its version 1.
-//!
-//! Fields are only ever added; a reader ignores those that it does not know.
+//! Anti-entropy and tombstone garbage collection: `/v1/repair/…`.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How alike the replicas are: `GET /v1/repair`.
+/// The anti-entropy status of all members: `GET /v1/repair`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Repairs {
-    /// By name.
+    /// The members, sorted by name.
     pub members: Vec<Member>,
     /// Members that did not answer.
     pub silent: Vec<String>,
 }
 
-/// How alike a member's replicas are to those of the others.
+/// The anti-entropy status of one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Member {
-    /// Its name.
+    /// The member's name.
     pub node: String,
-    /// The partitions that it owns with others.
+    /// The partitions that the member shares with other owners.
     pub partitions: Vec<Partition>,
-    /// Members that it has not been able to compare itself with lately.
+    /// Peers with which recent comparisons have failed.
     pub waits_for: Vec<String>,
-    /// Items that it lacked and has fetched since its start.
+    /// Items that anti-entropy has fetched since the member started.
     pub fetched_items: u64,
-    /// Their bytes.
+    /// Bytes that anti-entropy has fetched since the member started.
     pub fetched_bytes: u64,
-    /// Tombstones and expired items that it has had removed for good since its start, and items that were freed of old
-    /// history.
+    /// Tombstones and expired items collected, and version vectors pruned, since the member started.
     pub removed_items: u64,
-    /// Such items that could go, and wait.
+    /// Items that are due for garbage collection.
     pub removable_items: u64,
-    /// Members that are down: without them nothing is removed.
+    /// Members that are down, and so block garbage collection.
     pub held_up_by: Vec<String>,
 }
 
-/// How alike a member's replica of a partition is to the others.
+/// The anti-entropy status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Partition {
-    /// Its number.
+    /// The partition's number.
     pub partition: u16,
-    /// How long ago it was last found to hold the same as every other owner; none if that has not been yet.
+    /// The time since the replica was last found equal to all others; none if it has not been yet.
     pub alike_ms: Option<u64>,
-    /// Cells (65,536ths of the ring) that differed when they were last compared.
+    /// Hash tree leaves (65,536ths of the ring) that differed in the last comparison.
     pub differing: u32,
 }
 
-/// What is to be compared now: `POST /v1/repair/now`.
+/// The body of `POST /v1/repair/now`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Now {
-    /// One partition; without it all of them.
+pub struct RepairScope {
+    /// The partition to compare; none for all.
     #[serde(default)]
     pub partition: Option<u16>,
 }
 
-/// What becomes of items that were set aside: `POST /v1/repair/set-aside`.
+/// The body of `POST /v1/repair/set-aside`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AsideFate {
-    /// They come back; otherwise they are forgotten.
+    /// Whether to restore the items that were set aside. Otherwise they are discarded.
     pub restore: bool,
 }
 
-/// Items that were set aside, as a member's data directory was older than what had been deleted for good:
-/// `GET /v1/repair/set-aside`.
+/// Items that were set aside because a data directory predates garbage collection: `GET /v1/repair/set-aside`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SetAside {
-    /// By member; those that do not answer are missing.
+    /// The number of items by member. Members that do not answer are missing.
     pub members: BTreeMap<String, u64>,
-    /// Whether they have come back, or were forgotten, by this request.
+    /// Whether this request has restored or discarded the items.
     #[serde(default)]
     pub settled: bool,
 }
 
 impl Repairs {
-    /// Whether everything, or one partition, was found to be alike within so many milliseconds, by every member.
+    /// Returns whether every member has found its replicas equal within `within_ms`: all of them, or `only` one partition.
     pub fn are_alike_since(&self, within_ms: u64, only: Option<u16>) -> bool {
         let partitions = self.members.iter().flat_map(|member| &member.partitions);
         let mut meant = partitions.filter(|of| only.is_none_or(|only| of.partition == only));

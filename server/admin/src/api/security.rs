@@ -1,4 +1,4 @@
-//! What the admin listener says of users and grants, in its version 1. Fields are only ever added.
+//! Users, groups, grants and certificates: `/v1/security/…`.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -7,93 +7,121 @@ use std::{
     net::IpAddr,
 };
 
-/// Whether requests are checked, as one node sees it: `GET /v1/security`.
+/// The state of access control, as one node sees it: `GET /v1/security`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Security {
     /// `off`, `open` or `closed`.
     pub security: String,
-    /// Who says so.
+    /// The name of the node that answered.
     pub node: String,
-    /// All members.
+    /// The names of all members.
     pub members: BTreeSet<String>,
     /// What this node has served lately, and would refuse if security were closed.
-    pub would_refuse: Vec<WouldRefuse>,
+    pub would_refuse: Vec<UngrantedAccess>,
 }
 
-/// A kind of requests that closing would refuse.
+/// A kind of request that was served without a grant, and that closed security would refuse.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WouldRefuse {
+#[non_exhaustive]
+pub struct UngrantedAccess {
+    /// The client's address.
     pub from: Option<String>,
+    /// The user's name; none for a guest.
     pub user: Option<String>,
+    /// The missing permission.
     pub permission: String,
+    /// What the permission is needed for.
     pub on: String,
-    /// How long ago the last one came.
+    /// The time since the last such request.
     pub last_ms: u64,
 }
 
-/// Users and groups by name: `GET /v1/security/roles`.
+/// All users and groups: `GET /v1/security/roles`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Roles {
+    /// The users and groups, by name.
     pub roles: BTreeMap<String, Role>,
 }
 
 /// A user or a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Role {
+    /// Whether the role is a group.
     pub is_group: bool,
+    /// Whether the role has a password.
     pub has_password: bool,
+    /// The groups that the role belongs to.
     pub groups: Vec<String>,
-    /// What it may do, by what that is about: `any`, a bucket type, or `type/bucket`.
+    /// The role's permissions, by target: `any`, a bucket type, or `type/bucket`.
     pub grants: BTreeMap<String, BTreeSet<String>>,
-    /// How it logs in, by network.
+    /// The role's authentication method, by network.
     pub sources: BTreeMap<String, String>,
+    /// Free-form attributes.
     pub options: BTreeMap<String, String>,
 }
 
-/// What to do with a user or a group.
+/// The kind of a [`ChangeRole`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Do {
+#[non_exhaustive]
+pub enum RoleAction {
+    /// Creates the role.
     Add,
+    /// Changes an existing role.
     Alter,
+    /// Deletes the role.
     Remove,
 }
 
-/// A change of a user or a group: `POST /v1/security/role`. What is not said stays.
+/// The body of `POST /v1/security/role`. Absent fields keep their values.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRole {
-    pub r#do: Do,
+    /// The kind of change.
+    pub r#do: RoleAction,
+    /// The role's name.
     pub name: String,
+    /// Whether the role is a group.
     #[serde(default)]
     pub is_group: bool,
+    /// The new password.
     #[serde(default)]
     pub password: Option<String>,
+    /// The groups that the role belongs to from now on.
     #[serde(default)]
     pub groups: Option<Vec<String>>,
+    /// Free-form attributes to set.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
 }
 
-/// Something is allowed, or no longer: `POST /v1/security/grant`.
+/// Grants or revokes permissions: `POST /v1/security/grant`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
+    /// The names of the permissions.
     pub permissions: Vec<String>,
     /// `any`, or a bucket type.
     pub r#type: String,
+    /// The bucket within the type; none for all buckets.
     #[serde(default)]
     pub bucket: Option<String>,
-    /// Users and groups, `all` for everybody who has logged in, `guest` for everybody.
+    /// Users and groups; `all` for every authenticated user, `guest` for every client.
     pub whose: Vec<String>,
+    /// Whether to revoke the permissions.
     #[serde(default)]
     pub revoke: bool,
 }
 
-/// How users log in from a network: `POST /v1/security/source`.
+/// Sets the authentication method for a network: `POST /v1/security/source`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
+    /// Users and groups.
     pub whose: Vec<String>,
+    /// The network, such as `10.0.0.0/8`.
     pub network: String,
-    /// `trust`, `password` or `certificate`; none for as if nothing had been said.
+    /// `trust`, `password` or `certificate`; none removes the rule.
     #[serde(default)]
     pub proof: Option<String>,
 }
@@ -103,21 +131,25 @@ pub struct Source {
 pub struct Switch {
     /// `off`, `open` or `closed`.
     pub to: String,
-    /// Close it whoever would be refused.
+    /// Whether to close security even if recent requests would be refused.
     #[serde(default)]
     pub anyway: bool,
 }
 
-/// Whom a certificate is for: `POST /v1/security/certificate`.
+/// The body of `POST /v1/security/certificate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CertificateFor {
+pub struct CertificateRequest {
+    /// The user whom the certificate identifies.
     pub user: String,
 }
 
-/// A certificate, in PEM: that of the cluster's authority (`POST /v1/security/ca`), or that of a user with its key.
+/// The certificate of the cluster's authority (`POST /v1/security/ca`) or of a user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Certificate {
+    /// The certificate, in PEM.
     pub certificate: String,
+    /// The private key of a user's certificate, in PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
 }

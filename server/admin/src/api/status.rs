@@ -1,6 +1,4 @@
-//! What the admin listener says, in its version 1: the types that the server writes and `rondel status` reads.
-//!
-//! Fields are only ever added; a reader ignores those that it does not know.
+//! The status and health of a node and its cluster: `GET /v1/status` and `GET /health`.
 
 use super::vitals::Vitals;
 use crate::rules::{self, Finding};
@@ -10,75 +8,79 @@ use std::time::Duration;
 
 /// The cluster as one node sees it: `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Status {
-    /// Who says so.
+    /// The node that answered.
     pub node: NodeStatus,
     /// The cluster as a whole.
     pub cluster: ClusterStatus,
-    /// Its members, by name.
+    /// The members, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// What the others say of themselves, where somebody has asked them: `GET /v1/status?of=all`, or `rondel status`.
+    /// The other nodes' reports on themselves. Only `GET /v1/status?of=all` and `rondel status` collect them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<NodeStatus>,
-    /// What came of asking the nodes that have not answered.
+    /// The error for each admin listener that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unanswered: Vec<String>,
-    /// What is wrong, the worst first, where all have been asked.
+    /// The findings, most severe first. Empty unless all nodes were asked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
 }
 
-/// The node that was asked.
+/// A node's report on itself.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct NodeStatus {
-    /// Its identity, for ever.
+    /// The node's permanent ID.
     pub id: String,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its release.
+    /// The version of Rondel that the node runs.
     pub release: String,
-    /// Its process.
+    /// The node's process ID.
     pub pid: u32,
-    /// Whether it serves.
+    /// Whether the node serves clients.
     pub serving: bool,
-    /// Why not, if it does not.
+    /// Why the node does not serve.
     pub reason: Option<String>,
-    /// Its store.
+    /// The node's store.
     pub store: StoreStatus,
-    /// The hints that it keeps, by the member that they wait for.
+    /// The hints that the node holds, by target member.
     pub hints: Vec<HintsFor>,
-    /// Its connections to the other members.
+    /// The node's connections to the other members.
     pub connections: Vec<Connection>,
-    /// What its configuration says, and the cluster has decided otherwise.
+    /// Configured settings that the cluster has decided differently, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overruled: Vec<String>,
-    /// How it fares; none from a node of an older release, and for a moment after a start.
+    /// Load and resources. Absent just after a start, and from older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<Vitals>,
 }
 
-/// Hints that wait for a member.
+/// The backlog of hinted handoff for one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct HintsFor {
-    /// Its name, or its identity if it is no member any more.
+    /// The target's name, or its ID if it is no longer a member.
     pub member: String,
-    /// How many.
+    /// The number of hints.
     pub hints: u64,
-    /// How many of them are handed over in a second, as seen over the last ten.
+    /// Hints delivered per second, over the last ten seconds.
     #[serde(default)]
     pub per_s: u64,
 }
 
 /// A connection to another member.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Connection {
-    /// Its name, or its identity if it is no member any more.
+    /// The peer's name, or its ID if it is no longer a member.
     pub member: String,
     /// Whether requests can be sent.
     pub connected: bool,
     /// The smoothed round-trip time.
     pub rtt_us: Option<u64>,
-    /// Requests without an answer yet.
+    /// Requests that await a reply.
     pub in_flight: u64,
     /// Bytes sent since the node's start.
     pub sent_bytes: u64,
@@ -86,102 +88,105 @@ pub struct Connection {
     pub received_bytes: u64,
     /// Connections that were lost or could not be made.
     pub failures: u64,
-    /// Whether somebody else answers at its address, or it follows another cluster.
+    /// Whether another node answers at the peer's address, or the peer follows another cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub estranged: bool,
-    /// Its address for bulk transfers, if connections to it fail again and again.
+    /// The peer's address for bulk transfers, if connections to it keep failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_transfers_at: Option<String>,
 }
 
-/// A store.
+/// The state of a node's store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StoreStatus {
-    /// ok, slow (the disk does not keep up), full (of waiting writes), disk-full, failed.
+    /// `ok`, `slow` (the disk lags), `full` (too many pending writes), `disk-full` or `failed`.
     pub state: String,
-    /// What its files occupy.
+    /// The size of the store's files.
     pub file_bytes: u64,
-    /// What waits for the disk.
+    /// Bytes that wait to be flushed.
     pub backlog_bytes: u64,
-    /// Rows in memory for reading.
+    /// The size of the row cache.
     pub cache_bytes: u64,
-    /// Rows that the scrubber has found damaged on disk, as of its last round.
+    /// Corrupt rows that the scrubber found in its last round.
     #[serde(default)]
     pub damaged_rows: u64,
-    /// The share of all positions at which rows were lost with a file and have not come back yet, in millionths.
+    /// The share of the ring, in millionths, that was lost with a file and is not refilled yet.
     #[serde(default)]
     pub lacking_ppm: u64,
-    /// Files that could not be read any more and lie beside the store's.
+    /// Corrupt files that were moved out of the store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_aside: Vec<String>,
 }
 
-/// The decided state.
+/// The cluster's state, as agreed by consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ClusterStatus {
-    /// What people call it; none until it is formed.
+    /// The cluster's name; none until it is formed.
     pub name: Option<String>,
-    /// The name of its history; none until it is formed.
+    /// The ID of the cluster's consensus history; none until it is formed.
     pub lineage: Option<String>,
-    /// Entries decided, as far as the node knows.
+    /// The length of the consensus log, as far as the node knows.
     pub epoch: Option<u64>,
     /// Members that have joined.
     pub present: u64,
-    /// Members that it is formed of; none once it is formed.
+    /// Members needed to form the cluster; none once it is formed.
     pub needed: Option<u64>,
-    /// Partitions of its ring.
+    /// The number of partitions in the ring.
     pub partitions: u64,
-    /// Slots of each.
+    /// Replicas of each partition.
     pub replicas: u64,
-    /// Partitions with fewer distinct owners than slots.
+    /// Partitions with fewer distinct owners than replicas.
     pub partitions_under_replicated: u64,
-    /// Hints that wait on any member, as far as they have said.
+    /// Hints on all members, as last reported.
     pub hints_outstanding: u64,
-    /// Why nobody can change the cluster, if that is so: most of the members that decide are down.
+    /// Why the cluster can't be changed, if a majority of its voters is down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
     /// Changes that are staged and not planned yet.
     #[serde(default)]
     pub staged: u64,
-    /// Items that came with an old data directory, and of which nobody can tell whether they were deleted.
+    /// Items from a stale data directory that may have been deleted since, and await an operator's decision.
     #[serde(default)]
     pub set_aside_items: u64,
 }
 
-/// A member.
+/// A member, as the answering node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberStatus {
-    /// Its identity.
+    /// The member's permanent ID.
     pub id: String,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where others reach it.
+    /// The address at which peers reach the member.
     pub address: String,
-    /// Its zone.
+    /// The member's failure zone.
     pub zone: String,
-    /// up, suspect, [`DOWN`].
+    /// `up`, `suspect` or [`DOWN`].
     pub state: String,
-    /// For how long it has been down, as far as the node has seen that.
+    /// How long the answering node has seen the member down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down_ms: Option<u64>,
-    /// Whether it answers slowly.
+    /// Whether the member answers slowly.
     pub slow: bool,
-    /// Whether it may still lack what it missed while it was down.
+    /// Whether the member may still lack writes from while it was down.
     pub behind: bool,
-    /// Whether it leaves coordinating updates to others: it was started often lately, or its clock is off.
+    /// Whether the member avoids coordinating updates, after frequent restarts or with a skewed clock.
     #[serde(default)]
     pub reluctant: bool,
-    /// The share of all positions at which it has lost rows that have not come back yet, in millionths.
+    /// The share of the ring, in millionths, that the member has lost and not refilled yet.
     #[serde(default)]
     pub lacking_ppm: u64,
-    /// Whether it has joined, and nothing was planned for it yet.
+    /// Whether the member has joined and no plan has given it slots yet.
     #[serde(default)]
     pub idle: bool,
-    /// Slots that it owns.
+    /// Slots that the member owns.
     pub slots: u64,
-    /// Hints that it keeps for others, as it has said last.
+    /// Hints that the member holds for others, as last reported.
     pub hints_kept: u64,
-    /// Why somebody must act before it serves again, if that is so.
+    /// Why the member needs an operator before it serves again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
@@ -189,27 +194,28 @@ pub struct MemberStatus {
 /// The state of a member that does not answer, or does not serve.
 pub const DOWN: &str = "down";
 
-/// Whether the node serves: `GET /health`, with status 200 or 503.
+/// A node's health: `GET /health`, with status 200 or 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Health {
-    /// Whether it does.
+    /// Whether the node serves clients.
     pub serving: bool,
-    /// Why not.
+    /// Why the node does not serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Whether it has withdrawn for good: somebody must act before it serves again.
+    /// Whether the node has withdrawn from service until an operator acts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
-    /// Whether it has no cluster yet that could have data: it waits to be let in, or for founders.
+    /// Whether the node waits to join a cluster, or for the other founders.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forming: bool,
-    /// What does not keep it from serving, and should be looked at.
+    /// Problems that need attention but do not stop the node from serving.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
 impl Status {
-    /// Takes in what another node of the same cluster says of itself: it knows best.
+    /// Merges another node's view. Its report on itself overrides gossip. A node of another cluster is ignored.
     pub fn take_in(&mut self, other: &Self) {
         if other.cluster.lineage != self.cluster.lineage {
             return;
@@ -224,7 +230,7 @@ impl Status {
         self.hear(other.node.clone());
     }
 
-    /// Takes in what another member says of itself, unless it has spoken already.
+    /// Adds another member's report on itself, unless there is one already.
     pub fn hear(&mut self, node: NodeStatus) {
         if self.speaking().any(|other| other.id == node.id) {
             return;
@@ -237,17 +243,17 @@ impl Status {
         self.others.sort_by(|a, b| a.name.cmp(&b.name));
     }
 
-    /// Those that speak for themselves.
+    /// Returns the reports of all nodes that have answered.
     pub fn speaking(&self) -> impl Iterator<Item = &NodeStatus> {
         std::iter::once(&self.node).chain(&self.others)
     }
 
-    /// Says what is wrong, from all that has been heard.
+    /// Evaluates the rules and replaces [`findings`](Self::findings).
     pub fn judge(&mut self) {
         self.findings = rules::findings(self);
     }
 
-    /// Takes in that a member's process does not run, which the others may find out later.
+    /// Marks a member as down, for a caller that knows it before the failure detector does.
     pub fn does_not_run(&mut self, name: &str) {
         if let Some(member) = self.members.iter_mut().find(|member| member.name == name) {
             DOWN.clone_into(&mut member.state);
@@ -256,7 +262,7 @@ impl Status {
 }
 
 impl HintsFor {
-    /// How fast they are handed over, and how long that will take, as the end of a sentence; nothing while they wait.
+    /// Returns the delivery rate and remaining time as the end of a sentence; empty while no hints are delivered.
     pub fn pace(&self) -> String {
         match self.hints.checked_div(self.per_s) {
             Some(left_s) => {

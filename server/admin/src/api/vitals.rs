@@ -1,89 +1,92 @@
-//! How a node fares, as it says itself in `GET /v1/status`, and how it has fared for an hour. Fields are only ever added; a
-//! reader ignores those that it does not know, and an older node leaves all of them out.
+//! A node's load and resources: current in `GET /v1/status`, and for the last hour in `GET /v1/history`.
 
 use crate::rates::Rate;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a node does now, and what it has left. A number that is not known is 0.
+/// A node's current load and resources. An unknown number is 0.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct Vitals {
-    /// For how long its process has run.
+    /// The uptime of the process.
     pub running_s: u64,
-    /// It was started more than three times within an hour, and not longer than an hour ago.
+    /// Whether the node started within the last hour, and more than three times in an hour.
     pub started_often: bool,
-    /// Reads that it coordinated in the last seconds; none until it has looked twice.
+    /// Reads coordinated in the last seconds; none until there are two samples.
     pub reads: Option<Rate>,
-    /// Writes, deletes included.
+    /// Writes and deletes coordinated in the last seconds; none until there are two samples.
     pub writes: Option<Rate>,
-    /// Processors that it may use.
+    /// Processors available to the node.
     pub processors: u64,
-    /// How many of them it keeps busy.
+    /// The node's CPU usage, in processors.
     pub processors_busy: f64,
-    /// What its process has in memory.
+    /// The resident memory of the process.
     pub memory_bytes: u64,
-    /// What its machine has.
+    /// The memory of the machine or container.
     pub machine_memory_bytes: u64,
-    /// The size of the file system that its data is on.
+    /// The size of the file system with the data directory.
     pub disk_bytes: u64,
-    /// What is free there.
+    /// Free space on the file system with the data directory.
     pub disk_free_bytes: u64,
-    /// How many files it may have open.
+    /// The limit on open files.
     pub files_max: u64,
-    /// By how much its clock is behind those of the others; less than 0 if it is ahead.
+    /// The wall clock's skew against the peers: positive if it is behind.
     pub clock_behind_ms: i64,
-    /// For how long the certificate that clients see is still valid, 0 once it has ended; none if there is none.
+    /// The remaining validity of the certificate for clients: 0 if it has expired, none without one.
     pub certificate_ends_s: Option<u64>,
-    /// For how long it may have lacked something that a linked cluster has.
+    /// The replication lag behind linked clusters.
     pub link_lag_s: u64,
     /// The node's `doctor.link_lag_s`: a greater replication lag is a finding. Older releases do not report it.
     ///
     /// It travels with the vitals because rules run on every node and in the CLI, which lack this node's configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_lag_max_s: Option<u64>,
-    /// What has happened there lately.
-    pub lately: Lately,
+    /// Recent errors and anomalies.
+    pub lately: RecentEvents,
 }
 
-/// What has happened on a node in the last minutes.
+/// Recent errors and anomalies on a node.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Lately {
-    /// Requests of clients in the last five minutes.
+#[non_exhaustive]
+pub struct RecentEvents {
+    /// Client requests in the last five minutes.
     pub requests: u64,
-    /// Those of them that failed.
+    /// Client requests that failed in the last five minutes.
     pub failed: u64,
-    /// Those that failed in the last minute; an older node does not tell.
+    /// Client requests that failed in the last minute; none from older releases.
     pub failed_now: Option<u64>,
-    /// For more than half of the last ten minutes, one request of a hundred took longer than a tenth of a second.
+    /// Whether p99 latency exceeded 100 ms for most of the last ten minutes.
     pub is_slow: bool,
-    /// Connections that were closed at once in the last five minutes, as there were too many.
+    /// Connections refused at the connection limit in the last five minutes.
     pub turned_away: u64,
-    /// Those of the last minute; an older node does not tell.
+    /// Connections refused at the connection limit in the last minute; none from older releases.
     pub turned_away_now: Option<u64>,
-    /// Copies that came within an hour with writes in the node's name that it does not know.
+    /// Copies received in the last hour with writes that bear this node's ID but are unknown to it.
     pub unknown_writes: u64,
-    /// It has lacked items of other owners again and again for an hour.
+    /// Whether anti-entropy has kept finding missing items for an hour.
     pub lacks_items: bool,
-    /// It has compared nothing with other owners for an hour, and did before.
+    /// Whether anti-entropy ran earlier but has compared nothing for an hour.
     pub compares_nothing: bool,
 }
 
-/// How the nodes have fared: `GET /v1/history`.
+/// The recent load of all nodes: `GET /v1/history`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct History {
-    /// By the names of the nodes; those that do not answer are missing.
-    pub nodes: BTreeMap<String, Past>,
+    /// Each node's history, by name. Nodes that do not answer are missing.
+    pub nodes: BTreeMap<String, NodeHistory>,
 }
 
-/// How a node has fared, the last hour at most.
+/// Time series of one node, for at most the last hour.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Past {
-    /// When the last figures were taken: milliseconds since 1970.
+#[non_exhaustive]
+pub struct NodeHistory {
+    /// The time of the last point, in milliseconds since 1970.
     pub until_ms: u64,
-    /// What lies between two figures.
+    /// The interval between two points.
     pub every_ms: u64,
-    /// By name, in order: a figure is none where there was nothing to measure.
+    /// The series by name, oldest point first. A point is none if there was nothing to measure.
     pub series: BTreeMap<String, Vec<Option<f64>>>,
 }

@@ -1,5 +1,6 @@
-//! What is wrong with a cluster, why that matters, and what mends it. `rondel doctor`, `rondel status` and the page of
-//! the admin listener all say what stands here. `docs/operations.md` has a section on each.
+//! The doctor's rules: each detects a problem in a cluster's status, and gives its consequence and remedy.
+//!
+//! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operations.md` lists every rule.
 
 mod cluster;
 mod member;
@@ -11,16 +12,19 @@ use std::fmt;
 
 /// The rule that finds that nobody can change the cluster.
 pub(crate) const MAJORITY_DOWN: &str = "majority-down";
+/// The replication lag threshold for nodes that report none, as older releases do.
+pub(crate) const LINK_LAG_MAX_S_DEFAULT: u64 = 60;
 
-/// How bad it is; the worst comes first.
+/// The urgency of a [`Finding`]. More severe sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Severity {
     /// Clients get errors or soon will, or data is in danger.
     Critical,
-    /// The cluster copes, and has less in reserve.
+    /// The cluster works, with less in reserve.
     Warning,
-    /// It passes by itself, or can wait.
+    /// The problem resolves itself, or can wait.
     #[serde(other)]
     Note,
 }
@@ -35,18 +39,22 @@ impl fmt::Display for Severity {
     }
 }
 
-/// Something that is wrong.
+/// A problem that a rule has detected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Finding {
+    /// The urgency.
     pub severity: Severity,
+    /// The problem, in one line.
     pub what: String,
+    /// The consequence or cause.
     pub why: String,
-    /// Commands stand between backticks.
+    /// What the operator should do. Commands stand between backticks.
     pub remedy: String,
-    /// Names the rule, for programs.
+    /// The rule's stable name.
     #[serde(default)]
     pub rule: String,
-    /// The member that it is about, if it is about one.
+    /// The member that the finding is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
@@ -66,7 +74,7 @@ impl Finding {
         Self { node: Some(node.to_owned()), ..self }
     }
 
-    /// Nobody answers who could tell more.
+    /// Returns the finding for a cluster in which no admin listener answers.
     pub fn nobody_answers(why: String) -> Self {
         let remedy = "start the nodes, or name their admin listeners with --admin; if all have lost their data: \
                       `rondel backup restore` brings a copy into a new cluster";

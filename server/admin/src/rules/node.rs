@@ -1,7 +1,7 @@
 //! What is wrong with a node that only the node itself knows.
 
 use super::{
-    Finding,
+    Finding, LINK_LAG_MAX_S_DEFAULT,
     Severity::{self, Critical, Note, Warning},
     sentence,
 };
@@ -18,8 +18,6 @@ const HINTS_MIN: u64 = 1_000;
 const FILES_MIN: u64 = 10_000;
 /// A certificate that ends sooner should have been renewed. Nodes renew their own ones by themselves, long before.
 const CERTIFICATE_ENDS_S: u64 = 14 * 24 * 3600;
-/// The replication lag threshold for nodes of older releases, which report none.
-const LINK_LAG_MAX_S_DEFAULT: u64 = 60;
 /// Less than so much of a disk is little: the store needs room for what it has overwritten.
 const DISK_FREE_PERCENT: u64 = 3;
 /// A process that has so much of its machine's memory may soon be killed.

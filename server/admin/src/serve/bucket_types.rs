@@ -5,7 +5,7 @@ use super::{
     gate::{Gate, Resources},
     node::NodeAdmin,
 };
-use crate::api::bucket_types::{BucketType, BucketTypes, Named, WithProps};
+use crate::api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName};
 use axum::{
     Json, Router,
     extract::{State, rejection::JsonRejection},
@@ -65,27 +65,27 @@ async fn types(State(node): State<Arc<NodeAdmin>>) -> Answer<BucketTypes> {
 
 async fn create(
     State(node): State<Arc<NodeAdmin>>,
-    wanted: Result<Json<WithProps>, JsonRejection>,
+    wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
-    let (client, Json(WithProps { name, props })) = (client(&node)?, wanted?);
+    let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
     client.create_type(name.as_bytes(), &meant(props)?).await?;
     Ok(Json(json!({})))
 }
 
 async fn activate(
     State(node): State<Arc<NodeAdmin>>,
-    wanted: Result<Json<Named>, JsonRejection>,
+    wanted: Result<Json<TypeName>, JsonRejection>,
 ) -> Answer<Value> {
-    let (client, Json(Named { name })) = (client(&node)?, wanted?);
+    let (client, Json(TypeName { name })) = (client(&node)?, wanted?);
     client.activate_type(name.as_bytes()).await?;
     Ok(Json(json!({})))
 }
 
 async fn update(
     State(node): State<Arc<NodeAdmin>>,
-    wanted: Result<Json<WithProps>, JsonRejection>,
+    wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
-    let (client, Json(WithProps { name, props })) = (client(&node)?, wanted?);
+    let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
     client.set_type_props(name.as_bytes(), &meant(props)?).await?;
     Ok(Json(json!({})))
 }

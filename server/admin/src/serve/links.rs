@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     api::cluster::Token,
-    api::links::{Accept, Direction, Limit, Link, Links, Named, Offer, Removed, State as How},
+    api::links::{Accept, Direction, Limit, Link, LinkName, Links, Offer, Removed, State as How},
 };
 use axum::{
     Json, Router,
@@ -150,9 +150,9 @@ async fn accept(
 
 async fn remove(
     State(node): State<Arc<NodeAdmin>>,
-    link: Result<Json<Named>, JsonRejection>,
+    link: Result<Json<LinkName>, JsonRejection>,
 ) -> Answer<Removed> {
-    let Json(Named { name }) = link?;
+    let Json(LinkName { name }) = link?;
     Ok(Json(Removed { told: running(&node)?.remove_link(&name).await? }))
 }
 
@@ -163,14 +163,14 @@ async fn change(node: &NodeAdmin, name: &str, change: LinkChange) -> Answer<Valu
 
 async fn pause(
     State(node): State<Arc<NodeAdmin>>,
-    link: Result<Json<Named>, JsonRejection>,
+    link: Result<Json<LinkName>, JsonRejection>,
 ) -> Answer<Value> {
     change(&node, &link?.name, LinkChange::Pause).await
 }
 
 async fn resume(
     State(node): State<Arc<NodeAdmin>>,
-    link: Result<Json<Named>, JsonRejection>,
+    link: Result<Json<LinkName>, JsonRejection>,
 ) -> Answer<Value> {
     change(&node, &link?.name, LinkChange::Resume).await
 }

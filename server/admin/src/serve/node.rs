@@ -13,7 +13,7 @@ use crate::{
     api::status::{
         ClusterStatus, Connection, DOWN, Health, HintsFor, MemberStatus, NodeStatus, Status, StoreStatus,
     },
-    api::vitals::{History, Past},
+    api::vitals::{History, NodeHistory},
 };
 use metrics_exporter_prometheus::{PrometheusHandle, PrometheusRecorder};
 use nix::time::{ClockId, clock_gettime};
@@ -170,14 +170,14 @@ impl NodeAdmin {
     }
 
     /// How this node has fared.
-    pub(super) fn past(&self) -> Past {
+    pub(super) fn past(&self) -> NodeHistory {
         self.watch.past()
     }
 
     /// How all nodes have fared that answer.
     pub(super) async fn history(&self, cluster: &Cluster) -> History {
         let names = Names::of_members(cluster);
-        let others = word::of_others::<Past, _>(cluster, AskPast {}).await;
+        let others = word::of_others::<NodeHistory, _>(cluster, AskPast {}).await;
         let others = others.into_iter().map(|(node, past)| (names.of(node), past));
         History { nodes: others.chain([(names.of(cluster.node()), self.past())]).collect() }
     }

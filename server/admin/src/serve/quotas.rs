@@ -6,7 +6,7 @@ use super::{
     node::NodeAdmin,
     security::{Node, bad},
 };
-use crate::api::quotas::{BucketUsage, For, Kept, Line, Month, Quota, Quotas, Usage, Used};
+use crate::api::quotas::{BucketUsage, Line, Month, Quota, QuotaScope, QuotaUsage, Quotas, Totals, Usage};
 use axum::{
     Extension, Json, Router,
     extract::{Path, Query, State, rejection::JsonRejection},
@@ -46,8 +46,8 @@ fn unable(why: impl ToString) -> Refused {
     Refused { status: StatusCode::SERVICE_UNAVAILABLE, message: why.to_string(), advice }
 }
 
-fn kept(total: Total) -> Kept {
-    Kept { objects: total.items, bytes: total.bytes }
+fn kept(total: Total) -> Totals {
+    Totals { objects: total.items, bytes: total.bytes }
 }
 
 /// Quotas name users and buckets: those that somebody may not know are left out.
@@ -67,7 +67,7 @@ async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Ans
     };
     let told = |(of, quota): (&Limited, &rondel_access::Quota)| {
         let rondel_access::Quota { bytes, objects, requests, bandwidth } = *quota;
-        Used { quota: Quota { of: told_of(of), bytes, objects, requests, bandwidth }, used: used(of) }
+        QuotaUsage { quota: Quota { of: told_of(of), bytes, objects, requests, bandwidth }, used: used(of) }
     };
     Ok(Json(Quotas { quotas: all.iter().filter(|(of, _)| is_shown(of)).map(told).collect() }))
 }
@@ -79,14 +79,14 @@ fn target(of: &Limited) -> Option<&Target> {
     }
 }
 
-fn told_of(of: &Limited) -> For {
+fn told_of(of: &Limited) -> QuotaScope {
     let text = |name: &[u8]| Some(String::from_utf8_lossy(name).into_owned());
     match of {
-        Limited::User(name) => For { user: Some(name.clone()), ..For::default() },
-        Limited::On(Target::Any) => For { r#type: Some("any".to_owned()), ..For::default() },
-        Limited::On(Target::Type(kind)) => For { r#type: text(kind), ..For::default() },
+        Limited::User(name) => QuotaScope { user: Some(name.clone()), ..QuotaScope::default() },
+        Limited::On(Target::Any) => QuotaScope { r#type: Some("any".to_owned()), ..QuotaScope::default() },
+        Limited::On(Target::Type(kind)) => QuotaScope { r#type: text(kind), ..QuotaScope::default() },
         Limited::On(Target::Bucket(it)) => {
-            For { r#type: text(it.kind()), bucket: text(it.name()), user: None }
+            QuotaScope { r#type: text(it.kind()), bucket: text(it.name()), user: None }
         }
     }
 }
@@ -95,8 +95,8 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
     let Json(Quota { of, bytes, objects, requests, bandwidth }) = wanted?;
     let is_of_user = of.user.is_some();
     let of = match of {
-        For { user: Some(user), r#type: None, bucket: None } => Limited::User(user),
-        For { user: None, r#type: Some(kind), bucket } => {
+        QuotaScope { user: Some(user), r#type: None, bucket: None } => Limited::User(user),
+        QuotaScope { user: None, r#type: Some(kind), bucket } => {
             let target = Target::of(&kind, bucket.as_deref());
             Limited::On(target.map_err(|error| bad(error, "name a bucket type, and a bucket of it"))?)
         }

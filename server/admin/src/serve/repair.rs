@@ -5,7 +5,7 @@ use super::{
     gate::{Gate, Resources},
     node::NodeAdmin,
 };
-use crate::api::repair::{AsideFate, Member, Now, Partition, Repairs, SetAside};
+use crate::api::repair::{AsideFate, Member, Partition, RepairScope, Repairs, SetAside};
 use axum::{
     Json,
     extract::{State, rejection::JsonRejection},
@@ -32,8 +32,11 @@ async fn status(State(node): State<Arc<NodeAdmin>>) -> Answer<Repairs> {
     Ok(Json(shown(&names, &cluster.repairs().await)))
 }
 
-async fn now(State(node): State<Arc<NodeAdmin>>, now: Result<Json<Now>, JsonRejection>) -> Answer<Repairs> {
-    let (cluster, Json(Now { partition })) = (running(&node)?, now?);
+async fn now(
+    State(node): State<Arc<NodeAdmin>>,
+    now: Result<Json<RepairScope>, JsonRejection>,
+) -> Answer<Repairs> {
+    let (cluster, Json(RepairScope { partition })) = (running(&node)?, now?);
     let partitions = cluster.status().partitions;
     if let Some(partition) = partition.filter(|partition| usize::from(*partition) >= partitions) {
         return Err(Refused {

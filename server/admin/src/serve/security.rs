@@ -6,7 +6,8 @@ use super::{
     node::NodeAdmin,
 };
 use crate::api::security::{
-    Certificate, CertificateFor, ChangeRole, Do, Grant, Role, Roles, Security, Source, Switch, WouldRefuse,
+    Certificate, CertificateRequest, ChangeRole, Grant, Role, RoleAction, Roles, Security, Source, Switch,
+    UngrantedAccess,
 };
 use axum::{
     Json, Router,
@@ -88,7 +89,7 @@ type Said<T> = Result<Json<T>, JsonRejection>;
 
 async fn status(State(node): State<Node>) -> Answer<Security> {
     let (access, cluster) = (node.access()?, running(&node.node)?);
-    let told = |request: rondel_access::WouldRefuse| WouldRefuse {
+    let told = |request: rondel_access::WouldRefuse| UngrantedAccess {
         from: request.from.map(|from| from.to_string()),
         user: request.user,
         permission: request.permission.to_string(),
@@ -138,9 +139,9 @@ async fn role(State(node): State<Node>, wanted: Said<ChangeRole>) -> Answer<Valu
     let ChangeRole { r#do, name, is_group, password, groups, options } = wanted;
     let change = Change { password, groups, options };
     match r#do {
-        Do::Add => access.add(&name, is_group, &change).await?,
-        Do::Alter => access.alter(&name, is_group, &change).await?,
-        Do::Remove => access.remove(&name, is_group).await?,
+        RoleAction::Add => access.add(&name, is_group, &change).await?,
+        RoleAction::Alter => access.alter(&name, is_group, &change).await?,
+        RoleAction::Remove => access.remove(&name, is_group).await?,
     }
     Ok(Json(json!({})))
 }
@@ -193,8 +194,8 @@ async fn ca(State(node): State<Node>) -> Answer<Certificate> {
     Ok(Json(Certificate { certificate: authority(&node).await?.certificate, key: None }))
 }
 
-async fn certificate(State(node): State<Node>, wanted: Said<CertificateFor>) -> Answer<Certificate> {
-    let Json(CertificateFor { user }) = wanted?;
+async fn certificate(State(node): State<Node>, wanted: Said<CertificateRequest>) -> Answer<Certificate> {
+    let Json(CertificateRequest { user }) = wanted?;
     let is_user = |role: &rondel_access::Role| !role.is_group;
     if !node.access()?.roles().get(&user).is_some_and(is_user) {
         return Err(AccessError::Unknown("user", user).into());

@@ -13,6 +13,7 @@ use super::{
     quotas, security,
     word::StatusCache,
 };
+use crate::rules::LINK_LAG_MAX_S_DEFAULT;
 use axum::{Router, extract::connect_info::Connected, serve::IncomingStream};
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
@@ -34,6 +35,7 @@ pub struct AdminServer {
 }
 
 /// The parts of a started node that the admin listener works with.
+#[non_exhaustive]
 pub struct StartedNode {
     /// The node.
     pub cluster: Cluster,
@@ -49,6 +51,21 @@ pub struct StartedNode {
     pub dir: PathBuf,
     /// The replication lag, in seconds, above which the rules warn about this node.
     pub link_lag_max_s: u64,
+}
+
+impl StartedNode {
+    /// Returns the parts of a node without configured keys, and with the default lag threshold.
+    pub fn new(cluster: Cluster, client: Client, guard: Guard, status: StatusCache, dir: PathBuf) -> Self {
+        Self {
+            cluster,
+            client,
+            guard,
+            status,
+            configured: Vec::new(),
+            dir,
+            link_lag_max_s: LINK_LAG_MAX_S_DEFAULT,
+        }
+    }
 }
 
 impl AdminServer {

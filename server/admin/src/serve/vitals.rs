@@ -1,7 +1,7 @@
 //! A node watches itself: it reads its own metrics every few seconds, and remembers an hour.
 
 use crate::{
-    api::vitals::{Lately, Past, Vitals},
+    api::vitals::{NodeHistory, RecentEvents, Vitals},
     rates::{Rate, Sample, number},
 };
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -92,14 +92,14 @@ impl Watch {
     }
 
     /// The last hour, series by series.
-    pub(super) fn past(&self) -> Past {
+    pub(super) fn past(&self) -> NodeHistory {
         let seen = self.lock();
         let figures = SERIES.iter().map(|(name, of)| {
             let figures: Vec<Option<f64>> = seen.points.iter().map(of).collect();
             ((*name).to_owned(), figures)
         });
         let every = LOOK_EVERY * u32::try_from(LOOKS_PER_POINT).unwrap_or(1);
-        Past {
+        NodeHistory {
             until_ms: seen.until_ms,
             every_ms: u64::try_from(every.as_millis()).unwrap_or(u64::MAX),
             series: figures.collect(),
@@ -228,7 +228,7 @@ impl Seen {
     }
 }
 
-fn lately(points: &VecDeque<Point>) -> Lately {
+fn lately(points: &VecDeque<Point>) -> RecentEvents {
     let last = |minutes: usize| points.range(points.len().saturating_sub(minutes * POINTS_PER_MINUTE)..);
     // What was counted before the first point is older than that, unless the process is.
     let grown = |of: fn(&Point) -> u64, minutes: usize| {
@@ -247,7 +247,7 @@ fn lately(points: &VecDeque<Point>) -> Lately {
     let lacked = |point: &Point| point.lacked_items;
     let mut tens = points.iter().step_by(10 * POINTS_PER_MINUTE).map(lacked).chain(points.back().map(lacked));
     let first = tens.next().unwrap_or(0);
-    Lately {
+    RecentEvents {
         requests: last(5).map(|point| done(point) + failed(point)).sum(),
         failed: last(5).map(failed).sum(),
         failed_now: Some(last(1).map(failed).sum()),
