@@ -1,9 +1,8 @@
 //! Structured logs on standard error, as text or JSON lines.
 
-use crate::output::Format;
-use anyhow::{Context, ensure};
+use rondel_node::config::{LogFormat, check_filter};
 use std::io::{self, IsTerminal};
-use tracing_subscriber::{EnvFilter, filter::LevelFilter};
+use tracing_subscriber::EnvFilter;
 
 /// Parts of modules that are crates of their own: a filter for the module holds for the crate, too.
 const CRATES: &[(&str, &str)] = &[
@@ -19,12 +18,12 @@ const CRATES: &[(&str, &str)] = &[
 ///
 /// # Errors
 /// The filter does not parse, or logging was set up before.
-pub(crate) fn start(format: Format, filter: &str) -> anyhow::Result<()> {
+pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<()> {
     let filter = parse_filter(filter)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
     let started = match format {
-        Format::Text => builder.with_ansi(io::stderr().is_terminal()).with_target(false).try_init(),
-        Format::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        _ => builder.with_ansi(io::stderr().is_terminal()).with_target(false).try_init(),
     };
     started.map_err(|error| anyhow::anyhow!("cannot start logging: {error}"))
 }
@@ -34,16 +33,8 @@ pub(crate) fn start(format: Format, filter: &str) -> anyhow::Result<()> {
 /// # Errors
 /// It does not parse.
 pub(crate) fn parse_filter(filter: &str) -> anyhow::Result<EnvFilter> {
-    let wrong = || {
-        format!(
-            "`{filter}` is not a log level (error, warn, info, debug, trace) or a list such as `info,rondel_core=debug`"
-        )
-    };
-    // A misspelt level would be taken for the name of a module, and nothing would be logged.
-    let is_level = |part: &str| !part.is_empty() && part.parse::<LevelFilter>().is_ok();
-    let is_told = |part: &str| part.contains(['=', '[']) || is_level(part.trim());
-    ensure!(filter.split(',').all(is_told), wrong());
-    EnvFilter::builder().parse(with_crates(filter)).with_context(wrong)
+    check_filter(filter)?;
+    Ok(EnvFilter::builder().parse(with_crates(filter))?)
 }
 
 /// A filter with what it says of modules said of their [`CRATES`], where it does not say otherwise itself.

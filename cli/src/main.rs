@@ -13,7 +13,6 @@ mod config;
 mod credentials;
 mod examples;
 mod failure;
-mod files;
 mod logging;
 mod memory;
 mod output;
@@ -27,6 +26,7 @@ use args::format_of;
 use failure::{Kind, kind};
 use output::Output;
 use rondel_admin::api::backup as backup_api;
+use rondel_node::files;
 use std::{env, io, process::ExitCode};
 
 fn main() -> ExitCode {

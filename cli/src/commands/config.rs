@@ -1,11 +1,12 @@
 //! `rondel config`: check a configuration, show what it amounts to, describe the keys.
 
 use crate::{
-    config::{self, Config, ConfigPlace, Flags, KEYS, Key, Kind, Layers},
+    config::{self, Flags},
     failure::{Advise, failure},
     output::{Output, Report, Table},
 };
 use clap::{Args, Subcommand};
+use rondel_node::config::{Config, ConfigPlace, KEYS, Key, Kind, Layers};
 use serde::Serialize;
 use std::io::{self, Write};
 

@@ -1,10 +1,11 @@
 //! `rondel quota`: how much a bucket or a type may hold, and how often a user may ask.
 
 use super::cluster::{change, get};
-use crate::{config::value::parse_bytes, failure::Advise, output::Output, rt, targets::AdminHosts};
+use crate::{failure::Advise, output::Output, rt, targets::AdminHosts};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use rondel_admin::api::quotas::{Quota, QuotaScope, Quotas};
+use rondel_node::config::parse_bytes;
 use serde_json::Value;
 
 const PATH: &str = "/v1/quotas";

@@ -1,1 +1,38 @@
-//! Configuration and assembly of a Rondel node.
+//! Configuration and assembly of a Rondel node: core, its services, the client interfaces and the admin listener.
+//!
+//! Nothing here prints, reads the environment or handles signals: the program that runs the node does that.
+//!
+//! ```no_run
+//! use rondel_core::env::Env;
+//! use rondel_node::{StartingNode, config::{Config, Layers}};
+//!
+//! # async fn run(shutdown: impl Future<Output = ()>) -> Result<(), Box<dyn std::error::Error>> {
+//! let mut layers = Layers::defaults();
+//! layers.assignment("node.dir=/var/lib/rondel");
+//! let config = Config::from_layers(layers)?;
+//! let starting = StartingNode::new(&Env::production(), config, |path| std::fs::read_to_string(path))?;
+//! let node = starting.start().await?;
+//! let reason = node.run_until(shutdown).await;
+//! node.stop(reason).await;
+//! # Ok(())
+//! # }
+//! ```
+
+#![forbid(unsafe_code)]
+
+pub mod config;
+mod error;
+pub mod files;
+mod listeners;
+mod origin;
+mod probe;
+mod recorder;
+mod running;
+mod services;
+mod settings;
+mod shortage;
+mod starting;
+
+pub use error::NodeError;
+pub use running::{Node, StopReason};
+pub use starting::{StartingNode, TOKEN_FILE};

@@ -6,11 +6,11 @@
 
 use crate::{
     cluster_file::{ClusterFile, cluster_file},
-    commands::start::TOKEN_FILE,
     failure::{Advise, failure},
     files::replace,
 };
 use anyhow::Context;
+use rondel_node::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,

@@ -7,7 +7,6 @@ use super::layout::{Layout, NodeHome};
 use crate::{
     admin_client,
     cluster_file::{ClusterFile, ClusterFileNode},
-    commands::start::TOKEN_FILE,
     failure::{Kind, failure, failure_of},
     files::write_private,
     output::{Output, message},
@@ -20,6 +19,7 @@ use nix::{
 };
 use rondel_admin::{api::cluster::Token, api::status::Health};
 use rondel_core::env::Env;
+use rondel_node::TOKEN_FILE;
 use std::{
     env, fs, io,
     net::SocketAddr,
@@ -373,7 +373,7 @@ impl Supervisor {
             ("cluster.founders", founders.to_string()),
         ];
         // All nodes share this machine's cores.
-        let share = (crate::config::cores() / nodes.len().max(1)).max(1);
+        let share = (rondel_node::config::cores() / nodes.len().max(1)).max(1);
         let shares = ["node.workers", "node.lanes"].map(|key| format!("{key}={share}"));
         let settings = settings.map(|(key, value)| format!("{key}={value}"));
         let mut arguments = vec!["start".to_owned(), "--until-stdin-closes".to_owned()];

@@ -14,7 +14,8 @@ use toml::{
 
 /// Where a value, or a problem, comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ConfigPlace {
+#[non_exhaustive]
+pub enum ConfigPlace {
     /// Nothing set the key.
     Default,
     /// A line of the file.
@@ -53,13 +54,14 @@ impl Serialize for ConfigPlace {
     }
 }
 
-/// One thing that is wrong.
+/// One error in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Problem {
-    /// Where.
-    pub(crate) place: ConfigPlace,
-    /// What, and what to do.
-    pub(crate) text: String,
+#[non_exhaustive]
+pub struct Problem {
+    /// Where the wrong value was set.
+    pub place: ConfigPlace,
+    /// What is wrong, and how to correct it.
+    pub text: String,
 }
 
 impl fmt::Display for Problem {
@@ -68,16 +70,16 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The value of every key that has one, and where it comes from.
+/// The values of all keys, each with its source. A later layer overrides an earlier one.
 #[derive(Debug)]
-pub(crate) struct Layers {
+pub struct Layers {
     values: BTreeMap<&'static str, (Value, ConfigPlace)>,
     problems: Vec<Problem>,
 }
 
 impl Layers {
-    /// The defaults alone.
-    pub(crate) fn defaults() -> Self {
+    /// Returns the bottom layer: the defaults.
+    pub fn defaults() -> Self {
         let mut layers = Self { values: BTreeMap::new(), problems: Vec::new() };
         for key in KEYS.iter().filter(|key| !key.default.is_empty()) {
             layers.set(key, key.default, ConfigPlace::Default);
@@ -85,8 +87,8 @@ impl Layers {
         layers
     }
 
-    /// Adds the file's text.
-    pub(crate) fn file(&mut self, path: &Path, text: &str) {
+    /// Adds the TOML `text` of a file. `path` names the file in problems.
+    pub fn file(&mut self, path: &Path, text: &str) {
         let path = path.display().to_string();
         let place = |offset: usize| ConfigPlace::File { path: path.clone(), line: line_at(text, offset) };
         match DeTable::parse(text) {
@@ -102,8 +104,8 @@ impl Layers {
         }
     }
 
-    /// Adds the environment variables that name a key.
-    pub(crate) fn environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
+    /// Adds the variables that name a key. `variable` looks one up by name.
+    pub fn environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for key in KEYS {
             let name = key.variable();
             if let Some(text) = variable(&name) {
@@ -112,8 +114,8 @@ impl Layers {
         }
     }
 
-    /// Adds a flag that sets one key.
-    pub(crate) fn flag(&mut self, flag: &str, name: &str, text: &str) {
+    /// Adds the command-line flag `flag`, which sets the key `name` to `text`.
+    pub fn flag(&mut self, flag: &str, name: &str, text: &str) {
         let place = ConfigPlace::Flag(flag.into());
         match find(name) {
             Some(key) => self.set(key, text, place),
@@ -122,7 +124,7 @@ impl Layers {
     }
 
     /// Adds `KEY=VALUE` from the command line.
-    pub(crate) fn assignment(&mut self, assignment: &str) {
+    pub fn assignment(&mut self, assignment: &str) {
         match assignment.split_once('=') {
             Some((name, text)) => self.flag("--set", name.trim(), text.trim()),
             None => {
@@ -132,13 +134,13 @@ impl Layers {
         }
     }
 
-    /// The value of a key and where it comes from; none if it has no default and nothing set it.
-    pub(crate) fn get(&self, name: &str) -> Option<&(Value, ConfigPlace)> {
+    /// Returns the value of a key and its source; none if the key is unset and has no default.
+    pub fn get(&self, name: &str) -> Option<&(Value, ConfigPlace)> {
         self.values.get(name)
     }
 
-    /// What is wrong so far.
-    pub(crate) fn problems(&self) -> &[Problem] {
+    /// Returns the problems of all layers so far.
+    pub fn problems(&self) -> &[Problem] {
         &self.problems
     }
 

@@ -1,6 +1,6 @@
 //! The kinds of configuration values, and how each is read from text.
 
-use crate::logging::parse_filter;
+use super::check_filter;
 use rondel_admin::api::security::networks;
 use rondel_kv::PropsChange;
 use std::{
@@ -11,14 +11,15 @@ use std::{
 
 /// What a key's value may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+#[non_exhaustive]
+pub enum Kind {
     /// A short name without spaces.
     Name,
     /// A path; relative to the working directory.
     Path,
     /// An IP address and a port.
     Address,
-    /// The same, or the word `none`.
+    /// An IP address and a port, or the word `none`.
     AddressOrNone,
     /// An IP address.
     Host,
@@ -26,21 +27,21 @@ pub(crate) enum Kind {
     Secret,
     /// A whole number.
     Count {
-        /// The smallest.
+        /// The minimum.
         min: u64,
-        /// The greatest.
+        /// The maximum.
         max: u64,
     },
     /// A whole number that is a power of two.
     PowerOfTwo {
-        /// The smallest.
+        /// The minimum.
         min: u64,
-        /// The greatest.
+        /// The maximum.
         max: u64,
     },
     /// An amount of memory or disk, such as `64MiB`.
     Bytes {
-        /// The smallest.
+        /// The minimum.
         min: u64,
     },
     /// Networks, such as `10.0.0.0/8`, with commas between them; or the word `none`.
@@ -49,7 +50,7 @@ pub(crate) enum Kind {
     Hosts,
     /// One of these words.
     Choice(&'static [&'static str]),
-    /// What to log.
+    /// A log filter.
     Filter,
     /// The bucket property of this name.
     Property(&'static str),
@@ -57,16 +58,17 @@ pub(crate) enum Kind {
 
 /// A value that fits its key's kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Value {
-    /// Of a name, secret, choice or filter.
+#[non_exhaustive]
+pub enum Value {
+    /// A name, secret, choice, list or filter.
     Text(String),
-    /// Of a path.
+    /// A path.
     Path(PathBuf),
-    /// Of an address.
+    /// An IP address and a port.
     Address(SocketAddr),
-    /// Of a host.
+    /// An IP address.
     Host(IpAddr),
-    /// Of a number; of an amount, in bytes.
+    /// A number, or an amount in bytes.
     Number(u64),
 }
 
@@ -125,9 +127,9 @@ impl Kind {
                 Ok(()) => Ok(Value::Text(text.into())),
                 Err(wrong) => Err(wrong.why),
             },
-            Self::Filter => match parse_filter(text) {
-                Ok(_) => Ok(Value::Text(text.into())),
-                Err(error) => Err(format!("is wrong: {error:#}")),
+            Self::Filter => match check_filter(text) {
+                Ok(()) => Ok(Value::Text(text.into())),
+                Err(error) => Err(format!("is wrong: {error}")),
             },
         }
     }
@@ -208,8 +210,11 @@ fn parse_number(text: &str, min: u64, max: u64) -> Result<Value, String> {
     }
 }
 
-/// An amount with its unit: by powers of 1024 or of 1000, in letters of either case.
-pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
+/// Parses an amount such as `64MiB` or `1 gb` into bytes.
+///
+/// # Errors
+/// What is wrong, as the end of a sentence that begins with the setting's name.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic() || letter == ' ');
     let unit = text[digits.len()..].trim();
     let unit_bytes: u64 = match &*unit.to_ascii_lowercase() {

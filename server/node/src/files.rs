@@ -7,13 +7,19 @@ use std::{
     path::Path,
 };
 
-/// Replaces a file by a rename, so that no reader sees half of it.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Replaces a file atomically, by a rename, so that no reader sees half of it.
+///
+/// # Errors
+/// The file can't be written. Its old content stays.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write(path, bytes, 0o666)
 }
 
-/// As [`replace`]; only this user can read it, from its first byte on.
-pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// As [`replace`], for a secret: only the owner can ever read the file.
+///
+/// # Errors
+/// As [`replace`].
+pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write(path, bytes, 0o600)
 }
 

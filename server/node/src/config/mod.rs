@@ -1,43 +1,32 @@
-//! The configuration of a node: one TOML file, environment variables and flags, checked as a whole.
+//! The configuration of a node: its [`KEYS`], the [`Layers`] that set them, and the validated [`Config`].
 //!
-//! [`Config::from_layers`] either gives a configuration that fits together, or every problem at once, each with its place.
+//! [`Config::from_layers`] returns either a valid configuration or every problem at once, each with its place.
 
+mod filter;
 mod keys;
 mod layers;
-pub(crate) mod value;
+mod value;
 
-pub(crate) use keys::{KEYS, Key};
-pub(crate) use layers::{ConfigPlace, Layers, Problem};
+pub use filter::{FilterError, check_filter};
+pub use keys::{KEYS, Key};
+pub use layers::{ConfigPlace, Layers, Problem};
 use value::hosts;
-pub(crate) use value::{Kind, Value};
+pub use value::{Kind, Value, parse_bytes};
 
-use crate::output::Format;
-use clap::Args;
 use ipnet::IpNet;
 use rondel_admin::api::security::networks;
 use rondel_core::store::Backend;
 use rondel_kv::{PropsChange, SyncOnWrite};
 use rondel_server::{INTERFACES, interfaces::Interface, tls::TlsFiles};
 use std::{
-    env, fmt, io,
+    fmt, io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
 
-/// The flags that every command with a configuration takes.
-#[derive(Args, Debug, Clone, Default)]
-pub(crate) struct Flags {
-    /// The configuration file (TOML); `rondel config describe` lists its keys
-    #[arg(long, value_name = "FILE", env = "RONDEL_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
-    /// Set any key of the configuration; may be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) set: Vec<String>,
-}
-
-/// A configuration that fits together.
+/// A validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Config {
+pub struct Config {
     /// What people call the node.
     pub(crate) name: String,
     /// The data directory.
@@ -48,8 +37,8 @@ pub(crate) struct Config {
     pub(crate) capacity: u32,
     /// How many threads run its partitions.
     pub(crate) lanes: usize,
-    /// Threads that serve the network.
-    pub(crate) workers: usize,
+    /// The number of threads that the async runtime should have.
+    pub workers: usize,
     /// Where clients connect, by each interface.
     pub(crate) clients: Vec<ClientListener>,
     /// Where administrators and Prometheus connect.
@@ -113,11 +102,24 @@ pub(crate) struct Config {
     pub(crate) audit_file: Option<PathBuf>,
     /// The replication lag, in seconds, above which the doctor warns about this node.
     pub(crate) link_lag_max_s: u64,
-    /// What to log.
-    pub(crate) log_filter: String,
-    /// How to log.
-    pub(crate) log_format: Format,
+    /// The log filter, such as `info,rondel_core=debug`.
+    pub log_filter: String,
+    /// The format of log lines.
+    pub log_format: LogFormat,
 }
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LogFormat {
+    /// Plain text, for people.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// Reads a text file. The caller decides which encodings it accepts.
+pub type ReadText = fn(&Path) -> io::Result<String>;
 
 /// Where the token of the cluster to join is. It is read only when it is needed.
 #[derive(Clone, PartialEq, Eq)]
@@ -142,64 +144,32 @@ impl Join {
     ///
     /// # Errors
     /// The file can't be read.
-    pub(crate) fn token(&self) -> io::Result<String> {
+    pub(crate) fn token(&self, read_text: ReadText) -> io::Result<String> {
         match self {
             Self::Token(token) => Ok(token.clone()),
-            Self::File(path) => Ok(crate::text::read(path)?.trim().into()),
+            Self::File(path) => Ok(read_text(path)?.trim().into()),
         }
     }
 }
 
-/// A configuration was refused.
+/// A configuration is invalid. The message lists every problem with its place.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
-    /// The file can't be read.
-    #[error("cannot read the configuration file {path}")]
-    Unreadable {
-        /// Which.
-        path: String,
-        /// Why.
-        source: io::Error,
-    },
-    /// Something in it, or in the environment or flags, is wrong.
-    #[error("the configuration is wrong:{}", list(.0))]
-    Wrong(Vec<Problem>),
-}
+#[error("the configuration is wrong:{}", list(.0))]
+pub struct ConfigError(Vec<Problem>);
 
 fn list(problems: &[Problem]) -> String {
     problems.iter().map(|problem| format!("\n  {problem}")).collect()
 }
 
-/// Reads file, environment and `--set`, without judging them.
-///
-/// # Errors
-/// The file can't be read.
-pub(crate) fn read(flags: &Flags) -> Result<Layers, ConfigError> {
-    let mut layers = Layers::defaults();
-    if let Some(path) = &flags.config {
-        layers.file(path, &read_file(path)?);
-    }
-    layers.environment(|name| env::var(name).ok());
-    for assignment in &flags.set {
-        layers.assignment(assignment);
-    }
-    Ok(layers)
-}
-
-fn read_file(path: &Path) -> Result<String, ConfigError> {
-    crate::text::read(path)
-        .map_err(|source| ConfigError::Unreadable { path: path.display().to_string(), source })
-}
-
 impl Config {
-    /// The configuration that these layers amount to.
+    /// Validates the layers as a whole, and returns the resulting configuration.
     ///
     /// # Errors
-    /// [`ConfigError::Wrong`] with every problem.
-    pub(crate) fn from_layers(mut layers: Layers) -> Result<Self, ConfigError> {
+    /// [`ConfigError`] with every problem.
+    pub fn from_layers(mut layers: Layers) -> Result<Self, ConfigError> {
         check_together(&mut layers);
         if !layers.problems().is_empty() {
-            return Err(ConfigError::Wrong(layers.problems().to_vec()));
+            return Err(ConfigError(layers.problems().to_vec()));
         }
         let cluster = address(&layers, "listen.cluster");
         Ok(Self {
@@ -260,8 +230,8 @@ impl Config {
             link_lag_max_s: number(&layers, "doctor.link_lag_s"),
             log_filter: text(&layers, "log.level").unwrap_or_default(),
             log_format: match text(&layers, "log.format").as_deref() {
-                Some("json") => Format::Json,
-                _ => Format::Text,
+                Some("json") => LogFormat::Json,
+                _ => LogFormat::Text,
             },
         })
     }
@@ -433,8 +403,8 @@ fn maybe_number<N: TryFrom<u64>>(layers: &Layers, name: &str) -> Option<N> {
 /// More lanes or workers than this compete with each other and win nothing.
 const THREADS_DEFAULT_MAX: usize = 8;
 
-/// The cores of this machine, as far as one node makes use of them.
-pub(crate) fn cores() -> usize {
+/// Returns the default number of lanes and workers: the machine's cores, at most 8.
+pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_DEFAULT_MAX))
 }
 
@@ -509,26 +479,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_be_saved_as_windows_saves_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rondel.toml");
-        let text = "\u{feff}[node]\r\nname = \"alpha\"\r\n";
-        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
-            fs::write(&path, bytes).unwrap();
-            assert_eq!(config(&read_file(&path).unwrap()).unwrap().name, "alpha");
-        }
-        fs::write(&path, b"[node]\nzone = \"z\xfcrich\"\n").unwrap();
-        let error = anyhow::Error::from(read_file(&path).unwrap_err());
-        assert!(format!("{error:#}").contains("save it as UTF-8"), "{error:#}");
-    }
-
-    #[test]
     fn a_token_may_be_in_a_file_and_is_never_shown() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("token");
         fs::write(&path, "secret\n").unwrap();
         let join = config(&format!("[cluster]\njoin = \"@{}\"\n", path.display())).unwrap().join.unwrap();
-        assert_eq!(join.token().unwrap(), "secret");
+        assert_eq!(join.token(|path| fs::read_to_string(path)).unwrap(), "secret");
         let shown = format!("{:?}", config("[cluster]\njoin = \"secret\"\n").unwrap());
         assert!(!shown.contains("secret"), "{shown}");
     }

@@ -1,10 +1,11 @@
-//! Whether others look for a node at an address where there is none any more.
+//! Probes, before a node founds a cluster by default, whether an existing cluster expects a member at its address.
 //!
 //! On a loopback address a node with an empty directory starts a cluster of its own without being told to. If the
 //! directory was lost, that cluster would answer clients as if nothing had ever been written, and take writes that the
 //! others never see. But these keep knocking at the address of a member that is down.
 
-use crate::{config::Config, failure::failure, rt};
+use crate::{NodeError, config::Config};
+use rondel_core::env::Env;
 use std::{net::SocketAddr, time::Duration};
 use tokio::net::UdpSocket;
 
@@ -14,18 +15,12 @@ const LISTEN_FOR: Duration = Duration::from_secs(4);
 const INITIAL_BYTES_MIN: usize = 1200;
 
 /// Refuses to start a cluster at the address of another one's member.
-pub(super) async fn refuse(config: &Config) -> anyhow::Result<()> {
+pub(crate) async fn refuse(env: &Env, config: &Config) -> Result<(), NodeError> {
     tracing::info!(at = %config.cluster, "this node is to start a cluster; first it listens whether others look for a member here");
-    match rt::timeout(LISTEN_FOR, knock(config.cluster)).await {
-        Ok(Some(from)) => Err(failure(
-            format!(
-                "there is no node in {}, and others look for one: {from} tries to reach a member of its cluster at {}",
-                config.dir.display(),
-                config.cluster
-            ),
-            "if there should be a node, mount its disk; if its data is gone, start it with a new join token (`rondel cluster \
-             token`); to start another cluster here all the same, set cluster.founders (--founders 1)",
-        )),
+    match env.timeout(LISTEN_FOR, knock(config.cluster)).await {
+        Ok(Some(peer)) => {
+            Err(NodeError::MemberExpected { dir: config.dir.clone(), peer, address: config.cluster })
+        }
         // Who can't listen there is told so when the node tries to.
         Ok(None) | Err(_) => Ok(()),
     }
@@ -55,7 +50,7 @@ mod tests {
     #[test]
     fn only_who_begins_a_connection_looks_for_a_node() {
         let initial = [&[0xc3, 0, 0, 0, 1][..], &[0; INITIAL_BYTES_MIN]].concat();
-        rt::single_threaded().unwrap().block_on(async {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let at = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
             let visitor = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let visits = async {

@@ -4,28 +4,29 @@
 use super::value::Kind;
 use rondel_admin::api::cluster::CAPACITY_MAX;
 
-/// One key.
+/// A configuration key.
 #[derive(Debug)]
-pub(crate) struct Key {
-    /// Its dotted name: section and key in the file.
-    pub(crate) name: &'static str,
-    /// What its value may be.
-    pub(crate) kind: Kind,
-    /// Its value if nothing sets it, as it would be given on the command line; empty for none.
-    pub(crate) default: &'static str,
-    /// What it is for.
-    pub(crate) about: &'static str,
+#[non_exhaustive]
+pub struct Key {
+    /// The dotted name: section and key in the file.
+    pub name: &'static str,
+    /// The values that the key accepts.
+    pub kind: Kind,
+    /// The default, as it would be given on the command line; empty for none.
+    pub default: &'static str,
+    /// The help text.
+    pub about: &'static str,
 }
 
 impl Key {
-    /// The environment variable that sets it.
-    pub(crate) fn variable(&self) -> String {
+    /// Returns the name of the environment variable that sets the key.
+    pub fn variable(&self) -> String {
         format!("RONDEL_{}", self.name.replace('.', "_").to_uppercase())
     }
 }
 
-/// The keys, in the order of the documentation.
-pub(crate) const KEYS: &[Key] = &[
+/// All keys, in the order of the documentation.
+pub const KEYS: &[Key] = &[
     Key {
         name: "node.name",
         kind: Kind::Name,

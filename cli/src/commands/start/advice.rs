@@ -1,0 +1,72 @@
+//! What the user can do when a node does not start.
+
+use crate::failure::with_advice;
+use rondel_core::{node::StartError, store::OpenError};
+use rondel_node::{NodeError, TOKEN_FILE};
+
+/// Converts a node's error, and adds advice in terms of flags and configuration keys.
+pub(super) fn explain(error: NodeError) -> anyhow::Error {
+    let advice: String = match error {
+        NodeError::Listen { key, .. } => {
+            format!("stop what uses that address, or choose another with --set {key}=ADDRESS:PORT")
+        }
+        NodeError::Tls(_) => "correct tls.cert, tls.key, tls.client_ca and tls.client_crl, or leave them out".into(),
+        NodeError::Audit(_) => "name a file that this user can write".into(),
+        NodeError::DefaultType(_) => "correct these properties, or raise cluster.replicas".into(),
+        NodeError::TokenUnreadable { .. } => {
+            format!("the node that started the cluster leaves it in its data directory, as {TOKEN_FILE}")
+        }
+        NodeError::TokenInvalid { .. } => "copy the whole token, in one line".into(),
+        NodeError::LoopbackOnly { cluster_port, bulk_port, .. } => format!(
+            "give it an address of this machine that they reach: --cluster ADDRESS:{cluster_port} --bulk \
+             ADDRESS:{bulk_port} (listen.cluster and listen.bulk)"
+        ),
+        NodeError::NoOrigin { .. } => {
+            "if there should be a node, mount its disk; to join a cluster, set cluster.join (--join TOKEN); to start one, set \
+             cluster.founders (--founders 1 for a single node)"
+                .into()
+        }
+        NodeError::MemberExpected { .. } => {
+            "if there should be a node, mount its disk; if its data is gone, start it with a new join token (`rondel cluster \
+             token`); to start another cluster here all the same, set cluster.founders (--founders 1)"
+                .into()
+        }
+        NodeError::Start { ref source, .. } => match **source {
+            StartError::Transport(_) => "stop what uses that address, or choose another for listen.cluster or listen.bulk".into(),
+            StartError::StoreFailed(_) | StartError::Store(OpenError::Io { .. }) => "make room on the disk, or mend it, and start the node again".into(),
+            // The other messages include their own advice.
+            _ => return error.into(),
+        },
+        _ => return error.into(),
+    };
+    with_advice(error.into(), advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::advice;
+    use std::io;
+
+    #[test]
+    fn advice_names_the_flags_that_correct_the_error() {
+        let address = "192.0.2.1:8099".parse().unwrap();
+        let own = "127.0.0.1".parse().unwrap();
+        for (error, flags) in [
+            (NodeError::NoOrigin { dir: "data".into() }, "--founders 1"),
+            (
+                NodeError::LoopbackOnly { member: address, own, cluster_port: 8099, bulk_port: 8100 },
+                "--cluster ADDRESS:8099 --bulk ADDRESS:8100",
+            ),
+            (
+                NodeError::Listen { key: "listen.pb", address, source: io::ErrorKind::AddrInUse.into() },
+                "--set listen.pb=ADDRESS:PORT",
+            ),
+        ] {
+            let text = error.to_string();
+            let explained = explain(error);
+            assert_eq!(explained.to_string(), text);
+            assert!(advice(&explained).unwrap().contains(flags), "{text}");
+        }
+    }
+}

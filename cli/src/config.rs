@@ -1,0 +1,63 @@
+//! Collects the layers of a node's configuration from the file, the environment and the flags.
+
+use anyhow::Context;
+use clap::Args;
+use rondel_node::config::Layers;
+use std::{
+    env,
+    path::{Path, PathBuf},
+};
+
+/// The flags that every command with a configuration takes.
+#[derive(Args, Debug, Clone, Default)]
+pub(crate) struct Flags {
+    /// The configuration file (TOML); `rondel config describe` lists its keys
+    #[arg(long, value_name = "FILE", env = "RONDEL_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+    /// Set any key of the configuration; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) set: Vec<String>,
+}
+
+/// Reads file, environment and `--set`, without judging them.
+///
+/// # Errors
+/// The file can't be read.
+pub(crate) fn read(flags: &Flags) -> anyhow::Result<Layers> {
+    let mut layers = Layers::defaults();
+    if let Some(path) = &flags.config {
+        layers.file(path, &read_file(path)?);
+    }
+    layers.environment(|name| env::var(name).ok());
+    for assignment in &flags.set {
+        layers.assignment(assignment);
+    }
+    Ok(layers)
+}
+
+fn read_file(path: &Path) -> anyhow::Result<String> {
+    crate::text::read(path).with_context(|| format!("cannot read the configuration file {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn a_file_may_be_saved_as_windows_saves_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("rondel.toml");
+        let text = "\u{feff}[node]\r\nname = \"alpha\"\r\n";
+        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            fs::write(&path, bytes).unwrap();
+            let mut layers = Layers::defaults();
+            layers.file(&path, &read_file(&path).unwrap());
+            assert_eq!(layers.problems(), []);
+            assert_eq!(layers.get("node.name").unwrap().0.to_string(), "alpha");
+        }
+        fs::write(&path, b"[node]\nzone = \"z\xfcrich\"\n").unwrap();
+        let error = read_file(&path).unwrap_err();
+        assert!(format!("{error:#}").contains("save it as UTF-8"), "{error:#}");
+    }
+}

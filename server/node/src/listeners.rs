@@ -1,0 +1,120 @@
+//! Opens a node's TCP listeners, and derives their connection limit and the names for their certificate.
+
+use crate::{
+    NodeError,
+    config::{ClientListener, Config},
+};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rondel_core::env::{Env, Listener};
+use rondel_server::{INTERFACES, interfaces::Interface, pbc::PbLimits};
+use std::{io, net::SocketAddr};
+
+/// The open listener of a client interface.
+pub(crate) struct BoundInterface {
+    pub(crate) interface: Interface,
+    pub(crate) listener: Listener,
+    /// The bound address, with the port that the system chose if the configuration says 0.
+    pub(crate) address: SocketAddr,
+}
+
+/// Opens the listeners of the configured client interfaces.
+///
+/// An optional interface that is on its default address is skipped if the port is taken, for example by another node.
+pub(crate) fn listen_for_clients(
+    env: &Env,
+    wanted: &[ClientListener],
+) -> Result<Vec<BoundInterface>, NodeError> {
+    let mut bound = Vec::new();
+    for interface in INTERFACES {
+        let Some(wanted) = wanted.iter().find(|wanted| wanted.key == interface.key) else { continue };
+        match listen(env, interface.key, wanted.address) {
+            Ok((listener, address)) => bound.push(BoundInterface { interface, listener, address }),
+            Err(ref error @ NodeError::Listen { ref source, .. }) if !wanted.is_meant => tracing::warn!(
+                error = format!("{error}: {source}"),
+                "this node does not serve these clients: choose another port with --set {}=ADDRESS:PORT, or none",
+                interface.key
+            ),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(bound)
+}
+
+/// Opens the listener of the configuration key `key`, and returns it with its bound address.
+pub(crate) fn listen(
+    env: &Env,
+    key: &'static str,
+    address: SocketAddr,
+) -> Result<(Listener, SocketAddr), NodeError> {
+    let open = || -> io::Result<_> {
+        let listener = env.listen(address)?;
+        let bound = listener.local_addr()?;
+        Ok((listener, bound))
+    };
+    open().map_err(|source| NodeError::Listen { key, address, source })
+}
+
+/// What clients call this node, for a certificate of its own.
+pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) -> Vec<String> {
+    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
+    let addresses =
+        interfaces.iter().map(|bound| bound.address.ip()).chain([config.advertise, config.admin.ip()]);
+    let addresses = addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+    let fixed = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let said = config.tls_names.iter().cloned();
+    let mut names: Vec<String> = host.into_iter().chain(said).chain(addresses).chain(fixed).collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
+/// Files that a node needs at the most, however many clients there are: its store, its other listeners, logs.
+const OWN_FILES_MAX: u64 = 512;
+
+/// How many clients may be connected to each of so many listeners, so that their sockets leave the store the files that it
+/// needs. First the process gets as many as it may have.
+pub(crate) fn connections_max(listeners: usize) -> usize {
+    let of_all = PbLimits::default().connections_max;
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return of_all };
+    let allowed = if setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() { hard } else { soft };
+    let left = usize::try_from(allowed.saturating_sub(OWN_FILES_MAX)).unwrap_or(usize::MAX);
+    let left = (left / listeners.max(1)).max(1);
+    if left < of_all {
+        tracing::warn!(
+            files = allowed,
+            connections = left,
+            "this process may open few files, and so takes few clients at a time: raise its limit (`ulimit -n`, \
+             LimitNOFILE)"
+        );
+    }
+    left.min(of_all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Layers;
+
+    #[test]
+    fn a_node_does_without_an_interface_only_if_nobody_has_asked_for_it() {
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let at = taken.local_addr().unwrap();
+        let listen = |is_meant| {
+            let wanted = [ClientListener { key: "listen.http", address: at, is_meant }];
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(async { listen_for_clients(&Env::production(), &wanted) })
+        };
+        assert!(listen(false).unwrap().is_empty());
+        assert!(listen(true).err().unwrap().to_string().contains("(listen.http)"));
+    }
+
+    #[test]
+    fn a_certificate_has_the_names_that_clients_use() {
+        let mut layers = Layers::defaults();
+        layers.assignment("tls.names=db.example.org, node-1.db");
+        let names = certificate_names(&Config::from_layers(layers).unwrap(), &[]);
+        for name in ["db.example.org", "node-1.db", "127.0.0.1"] {
+            assert!(names.iter().any(|known| known == name), "{name}: {names:?}");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! A running node and its graceful shutdown: clients are drained first, then core stops, and the admin listener last.
+
+use crate::{config::Config, shortage};
+use rondel_admin::serve::AdminServer;
+use rondel_core::node::{Cluster, NodeState};
+use rondel_server::Guard;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+
+/// How long requests in progress may take once the node stops.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stopping node may take to save its usage counters.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the cluster may take to remove a node that has handed off all its slots.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A started node. End it with [`stop`](Self::stop).
+pub struct Node {
+    pub(crate) config: Config,
+    pub(crate) cluster: Cluster,
+    pub(crate) guard: Guard,
+    pub(crate) admin: AdminServer,
+    pub(crate) stop_clients: watch::Sender<bool>,
+    pub(crate) clients_drained: oneshot::Receiver<()>,
+}
+
+/// Why a node is to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StopReason {
+    /// The caller has asked for it.
+    Requested,
+    /// The node has handed off all its slots, and leaves its cluster.
+    Left,
+    /// The node has withdrawn for lack of disk space or file descriptors, and the shortage is over: start it again.
+    Restart,
+}
+
+impl Node {
+    /// Returns the node's handle on its cluster.
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Waits until `requested` completes or the node has its own reason to stop. The node serves until it is stopped.
+    pub async fn run_until(&self, requested: impl Future<Output = ()>) -> StopReason {
+        tokio::select! {
+            biased;
+            () = requested => StopReason::Requested,
+            () = self.cluster.left() => StopReason::Left,
+            () = shortage::can_go_on(&self.cluster, &self.config) => StopReason::Restart,
+        }
+    }
+
+    /// Shuts the node down, after at most ten seconds for requests in progress.
+    ///
+    /// With [`StopReason::Left`], it also waits up to a minute for the cluster to remove the node.
+    pub async fn stop(self, reason: StopReason) {
+        let env = self.cluster.env();
+        self.stop_clients.send_replace(true);
+        if env.timeout(DRAIN_TIMEOUT, self.clients_drained).await.is_err() {
+            tracing::warn!("clients' requests are cut off: they took longer than {DRAIN_TIMEOUT:?}");
+        }
+        // Counters that are not saved in time are lost, as if the node had been killed.
+        let _ = env.timeout(SETTLE_TIMEOUT, self.guard.settle()).await;
+        if reason == StopReason::Left && env.timeout(REMOVAL_TIMEOUT, removed(&self.cluster)).await.is_ok() {
+            tracing::info!("this node has left its cluster; its data directory can be removed");
+        }
+        self.cluster.shutdown().await;
+        drop(self.admin);
+    }
+}
+
+/// Waits until core has stopped by itself, as it does once the cluster has removed the node.
+async fn removed(cluster: &Cluster) {
+    let mut state = cluster.state();
+    // The sender lives as long as `cluster`.
+    let _ = state.wait_for(|state| *state == NodeState::Stopped).await;
+}

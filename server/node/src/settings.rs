@@ -1,0 +1,91 @@
+//! Translates a [`Config`] into the settings of core and of the key-value service.
+
+use crate::{
+    NodeError,
+    config::{Config, ReadText},
+    origin::origin,
+};
+use rondel_core::{
+    node::NodeConfig,
+    store::{LogConfig, StoreConfig},
+};
+use rondel_kv::Props;
+use std::{net::SocketAddr, time::Duration};
+
+/// Returns the settings of core, with the cluster to found or join.
+pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeConfig, NodeError> {
+    let advertised = |listen: SocketAddr| SocketAddr::new(config.advertise, listen.port());
+    let any_port = |listen: SocketAddr| listen.port() == 0;
+    let dir = std::path::absolute(&config.dir).map_err(NodeError::WorkingDir)?;
+    let mut node = NodeConfig::new(dir, &config.name);
+    node.listen = config.cluster;
+    node.bulk_listen = config.bulk;
+    node.advertise = (!any_port(config.cluster)).then(|| advertised(config.cluster));
+    node.bulk_advertise = (!any_port(config.bulk)).then(|| advertised(config.bulk));
+    node.zone.clone_from(&config.zone);
+    node.capacity = config.capacity;
+    node.lanes = config.lanes;
+    node.origin = origin(config, read_text)?;
+    node.reap_after = Duration::from_secs(config.store_reap_after_s);
+    node.deadline_max = Duration::from_secs(config.deadline_max_s);
+    node.store = StoreConfig {
+        backend: config.store_backend,
+        cache_bytes: config.store_cache_bytes,
+        page_cache_bytes: config.store_page_cache_bytes,
+        filter_bytes: config.store_filter_bytes,
+        scrub_bytes_per_s: config.store_scrub_bytes_per_s,
+        backlog_bytes_max: config.store_backlog_bytes_max,
+        disk_reserve_bytes: config.store_disk_reserve_bytes,
+        refill_bytes_per_s: config.store_refill_bytes_per_s,
+        log: LogConfig { store_files: config.store_files, ..LogConfig::default() },
+        ..StoreConfig::default()
+    };
+    config.default_type.found_with(&mut node).map_err(NodeError::DefaultType)?;
+    Ok(node)
+}
+
+/// Returns the settings of the key-value client.
+pub(crate) fn kv_config(config: &Config) -> rondel_kv::Config {
+    let default_type = Props { sync_on_write: config.sync_on_write, ..Props::default() };
+    rondel_kv::Config { default_type, ..rondel_kv::Config::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Layers;
+    use rondel_kv::SyncOnWrite;
+
+    fn node_of(layers: Layers) -> NodeConfig {
+        node_config(&Config::from_layers(layers).unwrap(), |path| std::fs::read_to_string(path)).unwrap()
+    }
+
+    #[test]
+    fn what_is_said_of_memory_and_files_reaches_the_store() {
+        let mut layers = Layers::defaults();
+        let sizes =
+            ["cache_bytes=1MiB", "page_cache_bytes=2MiB", "filter_bytes=3MiB", "backlog_bytes_max=64MiB"];
+        sizes.iter().chain(&["files=4"]).for_each(|size| layers.assignment(&format!("store.{size}")));
+        let store = node_of(layers).store;
+        let memory = [store.cache_bytes, store.page_cache_bytes as u64, store.filter_bytes as u64];
+        assert_eq!(memory, [1 << 20, 2 << 20, 3 << 20]);
+        assert_eq!((store.backlog_bytes_max, store.log.store_files), (64 << 20, 4));
+    }
+
+    #[test]
+    fn what_is_said_of_buckets_reaches_the_store_of_objects() {
+        let mut layers = Layers::defaults();
+        layers.assignment("buckets.default.sync_on_write=one");
+        let config = Config::from_layers(layers).unwrap();
+        assert_eq!(kv_config(&config).default_type.sync_on_write, SyncOnWrite::One);
+    }
+
+    #[test]
+    fn the_longest_deadline_reaches_the_node() {
+        let deadline_max = |layers| node_of(layers).deadline_max;
+        assert_eq!(deadline_max(Layers::defaults()), NodeConfig::new("dir", "name").deadline_max);
+        let mut layers = Layers::defaults();
+        layers.assignment("cluster.deadline_max_s=5");
+        assert_eq!(deadline_max(layers), Duration::from_secs(5));
+    }
+}

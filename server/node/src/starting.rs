@@ -1,0 +1,175 @@
+//! Assembles and starts a node.
+//!
+//! The listeners are bound first, so that an occupied port is reported before anything is written. Then the admin
+//! listener answers, so that health checks show the progress of the start. Then core starts. Clients are served last.
+
+use crate::{
+    Node, NodeError,
+    config::{Config, ReadText},
+    files::write_private,
+    listeners::{BoundInterface, certificate_names, connections_max, listen, listen_for_clients},
+    origin::guesses,
+    probe,
+    recorder::recorder,
+    services,
+    settings::node_config,
+};
+use futures_util::future::join_all;
+use metrics_exporter_prometheus::PrometheusRecorder;
+use rondel_access::Access;
+use rondel_admin::serve::{AdminServer, StartedNode, StatusCache};
+use rondel_core::{
+    env::Env,
+    node::{Builder, Cluster, NodeState, StartPhase},
+};
+use rondel_server::{Guard, audit::Audit, interfaces, tls::Tls};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use tokio::sync::{oneshot, watch};
+
+/// The file in the data directory where a founding node saves the token with which the other founders join.
+pub const TOKEN_FILE: &str = "join-token";
+/// How long early clients wait for a starting node before it answers them with the reason why it does not serve.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node whose ports are bound and whose admin listener answers, but whose data directory is not open yet.
+pub struct StartingNode {
+    env: Env,
+    config: Config,
+    builder: Builder,
+    admin: AdminServer,
+    admin_address: SocketAddr,
+    status: StatusCache,
+    interfaces: Vec<BoundInterface>,
+    connections_max: usize,
+    recorder: Arc<PrometheusRecorder>,
+    tls: Tls,
+    audit: Audit,
+}
+
+impl StartingNode {
+    /// Binds the TCP listeners and starts the admin listener. `read_text` reads the join token, if that is in a file.
+    ///
+    /// Raises the process's limit on open files to its hard limit.
+    ///
+    /// # Errors
+    /// A port is taken, or a setting or a file that the configuration names can't be used.
+    pub fn new(env: &Env, config: Config, read_text: ReadText) -> Result<Self, NodeError> {
+        let (admin_listener, admin_address) = listen(env, "listen.admin", config.admin)?;
+        let interfaces = listen_for_clients(env, &config.clients)?;
+        let recorder = Arc::new(recorder());
+        let connections_max = connections_max(interfaces.len());
+        let tls = Tls::new(env, config.tls.clone(), certificate_names(&config, &interfaces), &*recorder);
+        tls.check().map_err(NodeError::Tls)?;
+        let status = StatusCache::default();
+        let builder =
+            Cluster::builder(env.clone(), node_config(&config, read_text)?).recorder(recorder.clone());
+        let builder = services::add_vnodes(builder, status.clone());
+        let audit = Audit::new(env, config.audit_file.clone(), &*recorder).map_err(NodeError::Audit)?;
+        let admin = AdminServer::start(
+            env,
+            admin_listener,
+            tls.clone(),
+            builder.phase(),
+            recorder.clone(),
+            config.security_required,
+        );
+        let env = env.clone();
+        Ok(Self {
+            env,
+            config,
+            builder,
+            admin,
+            admin_address,
+            status,
+            interfaces,
+            connections_max,
+            recorder,
+            tls,
+            audit,
+        })
+    }
+
+    /// Returns a receiver that follows the progress of [`start`](Self::start).
+    pub fn phase(&self) -> watch::Receiver<StartPhase> {
+        self.builder.phase()
+    }
+
+    /// Opens the data directory, founds or joins the cluster, and begins to serve clients.
+    ///
+    /// A joining node waits until its cluster answers. Drop the future to abandon the start.
+    ///
+    /// # Errors
+    /// The data directory or the addresses for peers can't be used, or the cluster refuses the node.
+    pub async fn start(self) -> Result<Node, NodeError> {
+        let Self { env, config, admin, tls, .. } = self;
+        if guesses(&config) && config.cluster.port() != 0 {
+            probe::refuse(&env, &config).await?;
+        }
+        let started = self.builder.start().await;
+        let cluster =
+            started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
+        let client = services::start(&cluster, &config);
+        let access = Access::new(&cluster, config.security_required);
+        let guard = Guard::new(&env, access.clone(), tls.clone(), self.audit, &config.plain_from);
+        let mut parts =
+            StartedNode::new(cluster.clone(), client.clone(), guard.clone(), self.status, config.dir.clone());
+        parts.configured.clone_from(&config.said_of_cluster);
+        parts.link_lag_max_s = config.link_lag_max_s;
+        admin.attach(parts);
+        env.spawn("certificates", tls.keep(access));
+        if let Some(token) = cluster.join_token() {
+            save_token(&config.dir, &token)?;
+        }
+        let address_of = |key| {
+            let bound = self.interfaces.iter().find(|bound| bound.interface.key == key);
+            bound.map_or_else(|| "none".to_owned(), |bound| bound.address.to_string())
+        };
+        let (pb, http) = (address_of("listen.pb"), address_of("listen.http"));
+        let node = interfaces::Node {
+            cluster: &cluster,
+            client: &client,
+            guard: &guard,
+            recorder: &*self.recorder,
+            read_metrics: admin.metrics_reader(),
+            connections_max: self.connections_max,
+        };
+        let (stop_clients, clients_stopping) = watch::channel(false);
+        let clients_drained = serve_clients(&node, self.interfaces, clients_stopping);
+        tracing::info!(
+            node = cluster.name(), %pb, %http, admin = %self.admin_address, cluster = %cluster.listen_addr(), "listening"
+        );
+        Ok(Node { config, cluster, guard, admin, stop_clients, clients_drained })
+    }
+}
+
+/// Serves all client interfaces until `stopping` turns true. The result fires once the last request is answered.
+fn serve_clients(
+    node: &interfaces::Node<'_>,
+    interfaces: Vec<BoundInterface>,
+    mut stopping: watch::Receiver<bool>,
+) -> oneshot::Receiver<()> {
+    let serve = |bound: BoundInterface| (bound.interface.open)(node)(bound.listener, stopping.clone());
+    let serving = join_all(interfaces.into_iter().map(serve).collect::<Vec<_>>());
+    let (drained, on_drained) = oneshot::channel();
+    let (env, mut state) = (node.cluster.env().clone(), node.cluster.state());
+    node.cluster.env().spawn("clients", async move {
+        // Clients of a restarting node wait a moment in the listen queue rather than get errors.
+        let is_soon = |state: &NodeState| matches!(state, NodeState::Starting | NodeState::Meeting { .. });
+        tokio::select! {
+            _ = env.timeout(READY_TIMEOUT, state.wait_for(|state| !is_soon(state))) => {}
+            _ = stopping.wait_for(|stops| *stops) => {}
+        }
+        serving.await;
+        // The receiver is gone if draining has timed out.
+        let _ = drained.send(());
+    });
+    on_drained
+}
+
+fn save_token(dir: &Path, token: &str) -> Result<(), NodeError> {
+    let path = dir.join(TOKEN_FILE);
+    write_private(&path, format!("{token}\n").as_bytes())
+        .map_err(|source| NodeError::TokenUnwritable { path: path.clone(), source })?;
+    tracing::info!(file = %path.display(), "other founders join with `rondel start --join @FILE`");
+    Ok(())
+}
