@@ -4,14 +4,37 @@ use rondel_node::config::{LogFormat, check_filter};
 use std::io::{self, IsTerminal};
 use tracing_subscriber::EnvFilter;
 
-/// Parts of modules that are crates of their own: a filter for the module holds for the crate, too.
-const CRATES: &[(&str, &str)] = &[
-    // module, crate
+/// Module paths that filters may name, each with a path at which all or part of that module's code logs. A directive for
+/// the first path, or for any prefix of it, also applies to the second.
+const ALIASES: &[(&str, &str)] = &[
     ("rondel_core::env", "rondel_env"),
     ("rondel_core::store", "rondel_store"),
+    ("rondel_core::handoff::exchange", "rondel_core::anti_entropy::exchange"),
+    ("rondel_core::handoff::compare", "rondel_core::anti_entropy::compare"),
+    ("rondel_core::handoff::settling", "rondel_core::gc::tombstones"),
+    ("rondel_core::handoff::forgetting", "rondel_core::gc::pruning"),
+    ("rondel_core::handoff::returning", "rondel_core::gc::stale_replica"),
+    ("rondel_core::handoff::links", "rondel_core::replication"),
+    ("rondel_core::handoff::waking", "rondel_core::maintenance::timers"),
+    ("rondel_core::handoff::indexing", "rondel_core::maintenance::reindex"),
+    ("rondel_core::handoff::renewing", "rondel_core::maintenance::migrate"),
+    ("rondel_core::handoff::hints", "rondel_core::handoff::hinted"),
+    ("rondel_core::handoff::moving", "rondel_core::handoff::ownership"),
     ("rondel_kv", "rondel_buckets"),
     ("rondel::serve", "rondel_server"),
     ("rondel::serve", "rondel_admin::serve"),
+    ("rondel::admin_client", "rondel_admin::client"),
+    ("rondel::rules", "rondel_admin::rules"),
+    ("rondel::rates", "rondel_admin::rates"),
+    ("rondel::config", "rondel_node::config"),
+    ("rondel::commands::start", "rondel_node"),
+    ("rondel::commands::start", "rondel_admin::serve::server"),
+    ("rondel::commands::start::again", "rondel_node::shortage"),
+    ("rondel::commands::start::sought", "rondel_node::probe"),
+    ("rondel::commands::backup", "rondel_backup"),
+    ("rondel::commands::backup::folder", "rondel_backup::directory"),
+    ("rondel::commands::kv::import", "rondel_import"),
+    ("rondel::commands::kv::record", "rondel_import::record"),
 ];
 
 /// Sends this process's logs to standard error.
@@ -34,20 +57,26 @@ pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<()> {
 /// It does not parse.
 pub(crate) fn parse_filter(filter: &str) -> anyhow::Result<EnvFilter> {
     check_filter(filter)?;
-    Ok(EnvFilter::builder().parse(with_crates(filter))?)
+    Ok(EnvFilter::builder().parse(with_aliases(filter))?)
 }
 
-/// A filter with what it says of modules said of their [`CRATES`], where it does not say otherwise itself.
-fn with_crates(filter: &str) -> String {
-    let mut parts = Vec::new();
+/// Returns the filter with the directives that its [`ALIASES`] imply. The filter's own directives take precedence.
+fn with_aliases(filter: &str) -> String {
     // The fields of a span may have commas between them.
-    for part in filter.split(',').map(str::trim).filter(|part| !part.contains(['{', '}'])) {
-        let (target, rest) = part.split_at(part.find(['=', '[']).unwrap_or(0));
-        for (module, its_crate) in CRATES.iter().filter(|_| !target.is_empty()) {
-            let inside = target.strip_prefix(module).filter(|path| path.is_empty() || path.starts_with("::"));
-            let is_around = module.starts_with(target) && !its_crate.starts_with(target);
+    let directives = filter.split(',').map(str::trim).filter(|part| !part.contains(['{', '}']));
+    let directives = directives.map(|part| part.split_at(part.find(['=', '[']).unwrap_or(0)));
+    let directives: Vec<_> = directives.filter(|(target, _)| !target.is_empty()).collect();
+    let mut parts = Vec::new();
+    for (alias, actual) in ALIASES {
+        // Without this, an implied directive would override a shorter one that the user wrote for the actual path.
+        let is_named = directives.iter().any(|(target, rest)| {
+            rest.starts_with('=') && actual.starts_with(target) && !alias.starts_with(target)
+        });
+        for (target, rest) in &directives {
+            let inside = target.strip_prefix(alias).filter(|path| path.is_empty() || path.starts_with("::"));
+            let is_around = alias.starts_with(target) && !actual.starts_with(target) && !is_named;
             if let Some(path) = inside.or(is_around.then_some("")) {
-                parts.push((target.len(), format!("{its_crate}{path}{rest}")));
+                parts.push((target.len(), format!("{actual}{path}{rest}")));
             }
         }
     }
@@ -102,5 +131,105 @@ mod tests {
         assert_eq!(shows("info,rondel::serve::pbc=debug"), [false, false, true]);
         assert_eq!(shows("rondel_kv::props=info,rondel_kv=debug"), [true, false, false]);
         assert_eq!(shows("rondel_buckets=info,rondel_kv=debug"), [true, false, false], "it says so itself");
+    }
+
+    /// Expands to whether `filter` shows debug events of each target. A target must be a constant.
+    macro_rules! shown {
+        ($filter:expr, [$($target:literal),+ $(,)?]) => {
+            with_default(registry().with(parse_filter($filter).unwrap()), || [$(enabled!(target: $target, Level::DEBUG)),+])
+        };
+    }
+
+    /// Asserts that a directive for each of the `paths` shows the target at the same index, and no other.
+    fn assert_each_selects_one<const N: usize>(paths: [&str; N], shown: impl Fn(&str) -> [bool; N]) {
+        for (index, path) in paths.iter().enumerate() {
+            assert_eq!(shown(&format!("info,{path}=debug")), std::array::from_fn(|at| at == index), "{path}");
+        }
+    }
+
+    #[test]
+    fn handoff_paths_select_the_mechanisms_in_their_own_modules() {
+        let shown = |filter: &str| {
+            shown!(
+                filter,
+                [
+                    "rondel_core::anti_entropy::exchange",
+                    "rondel_core::anti_entropy::compare",
+                    "rondel_core::gc::tombstones::answering",
+                    "rondel_core::gc::pruning",
+                    "rondel_core::gc::stale_replica",
+                    "rondel_core::replication::live",
+                    "rondel_core::maintenance::timers",
+                    "rondel_core::maintenance::reindex",
+                    "rondel_core::maintenance::migrate",
+                    "rondel_core::handoff::hinted",
+                    "rondel_core::handoff::ownership",
+                ]
+            )
+        };
+        let paths = [
+            "exchange",
+            "compare",
+            "settling",
+            "forgetting",
+            "returning",
+            "links",
+            "waking",
+            "indexing",
+            "renewing",
+            "hints",
+            "moving",
+        ]
+        .map(|module| format!("rondel_core::handoff::{module}"));
+        assert_each_selects_one(paths.each_ref().map(String::as_str), shown);
+        for all in ["rondel_core::handoff", "rondel_core::hand", "rondel_core"] {
+            assert_eq!(shown(&format!("info,{all}=debug")), [true; 11], "{all}");
+        }
+        assert_eq!(shown("debug,rondel_core::handoff=info"), [false; 11]);
+        assert_eq!(shown("rondel_core=debug,rondel_core::handoff=info"), [false; 11]);
+    }
+
+    #[test]
+    fn paths_in_the_binary_select_the_libraries() {
+        let shown = |filter: &str| {
+            shown!(
+                filter,
+                [
+                    "rondel_admin::serve::gate",
+                    "rondel_node::starting",
+                    "rondel_backup::create",
+                    "rondel_import::rows"
+                ]
+            )
+        };
+        assert_each_selects_one(
+            [
+                "rondel::serve",
+                "rondel::commands::start",
+                "rondel::commands::backup",
+                "rondel::commands::kv::import",
+            ],
+            shown,
+        );
+        assert_eq!(shown("info,rondel::commands=debug"), [false, true, true, true]);
+        assert_eq!(shown("info,rondel::serve::gate=debug"), [true, false, false, false]);
+        let shown = |filter: &str| {
+            shown!(filter, ["rondel_node::probe", "rondel_node::shortage", "rondel_admin::serve::server"])
+        };
+        assert_eq!(shown("info,rondel::commands::start=debug"), [true; 3]);
+        assert_eq!(shown("info,rondel::commands::start::sought=debug"), [true, false, false]);
+        assert_eq!(
+            shown("rondel::commands::start::again=info,rondel::commands::start=debug"),
+            [true, false, true]
+        );
+    }
+
+    #[test]
+    fn the_more_specific_directive_wins_whichever_path_it_names() {
+        let shown =
+            |filter: &str| shown!(filter, ["rondel_core::gc::tombstones", "rondel_core::replication::live"]);
+        assert_eq!(shown("rondel_core::handoff::links=info,rondel_core::handoff=debug"), [true, false]);
+        assert_eq!(shown("rondel_core::handoff=debug,rondel_core::gc=info"), [false, true]);
+        assert_eq!(shown("info,rondel_core::handoff::links::live=debug"), [false, true]);
     }
 }
