@@ -1,7 +1,10 @@
 //! `rondel backup`: copies of a cluster in a folder, taken while it serves, and bringing them back.
 
+#[path = "../../../../client/backup/src/create/mod.rs"]
 mod create;
+#[path = "../../../../client/backup/src/directory/mod.rs"]
 mod folder;
+#[path = "../../../../client/backup/src/restore/mod.rs"]
 mod restore;
 
 use crate::{
