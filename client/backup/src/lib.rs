@@ -1,1 +1,24 @@
 //! Backup directories of a Rondel cluster: create, verify, restore.
+//!
+//! A [`Directory`] holds full backups, and incremental backups that build on them. [`create()`] adds one through the admin
+//! API of a running [`Cluster`], and [`restore()`] writes one back. [`list()`] and [`verify()`] need only the directory.
+//!
+//! The async functions need a tokio runtime with timers, and do blocking file I/O: give them a thread of their own. They
+//! report progress to a callback.
+
+#![forbid(unsafe_code)]
+
+mod cluster;
+mod create;
+mod directory;
+mod list;
+mod restore;
+mod runtime;
+mod verify;
+
+pub use cluster::{Cluster, ClusterError, Endpoints};
+pub use create::{CreateError, CreateEvent, CreateOptions, CreateReport, create};
+pub use directory::{Directory, DirectoryError, name_at};
+pub use list::{Summary, list};
+pub use restore::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, restore};
+pub use verify::{VerifyReport, verify};

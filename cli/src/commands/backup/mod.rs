@@ -1,28 +1,27 @@
 //! `rondel backup`: copies of a cluster in a folder, taken while it serves, and bringing them back.
 
-#[path = "../../../../client/backup/src/create/mod.rs"]
 mod create;
-#[path = "../../../../client/backup/src/directory/mod.rs"]
-mod folder;
-#[path = "../../../../client/backup/src/restore/mod.rs"]
+mod errors;
 mod restore;
 
 use crate::{
+    admin_client,
     commands::times::{moment, seconds},
     failure::failure,
-    output::{Output, Report, Table},
+    output::{Output, Report, Table, message},
     rt,
     targets::AdminHosts,
 };
 use clap::{Args, Subcommand};
-use folder::{Copy, Folder, Part};
+use errors::{DiscoveryError, directory_failure};
 use indicatif::{HumanBytes, HumanCount};
+use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Summary};
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
     io::{self, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 /// What to do with copies.
@@ -93,14 +92,22 @@ pub(crate) struct Restore {
     hosts: AdminHosts,
 }
 
-/// Copies, or brings back.
+/// Runs a `rondel backup` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Create(options) => rt::single_threaded()?.block_on(create::run(&options, output)),
         Command::Restore(options) => rt::single_threaded()?.block_on(restore::run(&options, output)),
-        Command::List(Of { folder }) => Ok(output.report(&Copies::of(&Folder::open(&folder)?)?)?),
-        Command::Verify(Of { folder }) => verify(&Folder::open(&folder)?, output),
+        Command::List(Of { folder }) => Ok(output.report(&list(&folder).map_err(directory_failure)?)?),
+        Command::Verify(Of { folder }) => verify(&folder, output),
     }
+}
+
+/// The cluster that the flags name. Its addresses and the user's credentials are read again for each request.
+fn cluster(hosts: &AdminHosts) -> Cluster<'_> {
+    Cluster::new(move || {
+        let addresses = hosts.resolve().map_err(DiscoveryError)?;
+        Ok(Endpoints { client: admin_client::from_environment().map_err(DiscoveryError)?, addresses })
+    })
 }
 
 /// The copies in a folder, the oldest first.
@@ -109,7 +116,7 @@ struct Copies {
     copies: Vec<Listed>,
 }
 
-/// A copy.
+/// One backup in the output of `list` and `create`.
 #[derive(Serialize)]
 struct Listed {
     name: String,
@@ -124,33 +131,23 @@ struct Listed {
 }
 
 impl Listed {
-    fn new(name: &str, copy: &Copy) -> Self {
-        Self {
-            name: name.to_owned(),
-            cluster: copy.cluster.clone(),
-            after: copy.after.clone(),
-            rows: copy.rows(),
-            bytes: copy.bytes(),
-            damaged: None,
-        }
+    fn new(name: String, Summary { cluster, base, rows, bytes, .. }: Summary) -> Self {
+        Self { name, cluster, after: base, rows, bytes, damaged: None }
     }
 
-    fn damaged(name: &str, why: &anyhow::Error) -> Self {
-        let damaged = Some(crate::output::message(why));
-        Self { name: name.to_owned(), cluster: String::new(), after: None, rows: 0, bytes: 0, damaged }
+    fn damaged(name: String, error: DirectoryError) -> Self {
+        let damaged = Some(message(&error.into()));
+        Self { name, cluster: String::new(), after: None, rows: 0, bytes: 0, damaged }
     }
 }
 
-impl Copies {
-    fn of(folder: &Folder) -> anyhow::Result<Self> {
-        let listed = |name: &String| match folder.copy(name) {
-            Ok(copy) => Some(Listed::new(name, &copy)),
-            // It was removed meanwhile.
-            Err(_) if !folder.has(name) => None,
-            Err(error) => Some(Listed::damaged(name, &error)),
-        };
-        Ok(Self { copies: folder.names()?.iter().filter_map(listed).collect() })
-    }
+fn list(folder: &Path) -> Result<Copies, DirectoryError> {
+    let backups = rondel_backup::list(&Directory::open(folder)?)?;
+    let copies = backups.into_iter().map(|(name, summary)| match summary {
+        Ok(summary) => Listed::new(name, summary),
+        Err(error) => Listed::damaged(name, error),
+    });
+    Ok(Copies { copies: copies.collect() })
 }
 
 impl Report for Copies {
@@ -190,23 +187,11 @@ impl Report for Verified {
     }
 }
 
-fn verify(folder: &Folder, output: Output) -> anyhow::Result<()> {
-    let (mut names, mut damaged, mut known) = (folder.names()?, BTreeMap::new(), BTreeMap::new());
-    for name in &names {
-        let checked = folder.chain(name).and_then(|chain| {
-            chain.iter().try_for_each(|copy| {
-                folder.settings(copy)?;
-                copy.files.iter().try_for_each(|part| check(folder, part, &mut known))
-            })
-        });
-        if let Err(error) = checked {
-            damaged.insert(name.clone(), crate::output::message(&error));
-        }
-    }
-    // Where nobody can lock the folder, `create --keep` may remove copies meanwhile.
-    names.retain(|name| folder.has(name));
-    damaged.retain(|name, _| folder.has(name));
-    let verified = Verified { copies: names.len() as u64, damaged };
+fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
+    let report = Directory::open(folder).and_then(|directory| rondel_backup::verify(&directory));
+    let report = report.map_err(directory_failure)?;
+    let damaged = report.corrupt.into_iter().map(|(name, error)| (name, message(&error.into()))).collect();
+    let verified = Verified { copies: report.backups, damaged };
     output.report(&verified)?;
     if verified.damaged.is_empty() {
         return Ok(());
@@ -217,17 +202,13 @@ fn verify(folder: &Folder, output: Output) -> anyhow::Result<()> {
     ))
 }
 
-/// Reads a file once, however many copies build on it.
-fn check(folder: &Folder, part: &Part, known: &mut BTreeMap<String, Option<String>>) -> anyhow::Result<()> {
-    let found = known.entry(part.name.clone()).or_insert_with(|| {
-        let mut rows = match folder.rows(part) {
-            Ok(rows) => rows,
-            Err(error) => return Some(crate::output::message(&error)),
-        };
-        rows.find_map(Result::err).map(|error| crate::output::message(&error))
-    });
-    match found {
-        None => Ok(()),
-        Some(why) => Err(anyhow::Error::msg(why.clone())),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `--at` is compared with the names of backups as text.
+    #[test]
+    fn a_time_on_the_command_line_is_formatted_like_the_name_of_a_backup() {
+        assert_eq!(moment("2026-12-01 10:00").unwrap(), rondel_backup::name_at(1_796_119_200_999));
     }
 }

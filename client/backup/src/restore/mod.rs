@@ -1,324 +1,174 @@
-//! `rondel backup restore`: gives a cluster the rows of a copy, each as the newest part of the copy has it.
+//! Restores a backup into a running cluster: first its settings, then each row in its newest version within the chain.
+//!
+//! A restore is idempotent, so an interrupted one can be run again.
 
-use super::{
-    Restore,
-    folder::{Copy, Folder},
-};
+mod merge;
+mod select;
+mod settings;
+mod upload;
+
 use crate::{
-    admin_client,
-    backup_api::{Adopted, Taken, Tally},
-    commands::{cluster, kv::name, progress::Progress},
-    failure::{Kind, failure, failure_of, kind},
-    output::{Output, Report, message},
-    rt,
+    Cluster, ClusterError,
+    directory::{Directory, DirectoryError, Manifest},
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use indicatif::HumanCount;
-use rondel_server::backup::{Frame, Holds, Row, Setting, Settings};
-use rustc_hash::{FxHashMap, FxHashSet};
-use serde::Serialize;
-use std::{
-    collections::BTreeSet,
-    io::{self, Write},
-    time::Duration,
-};
+use merge::ChainMerge;
+use rondel_admin::api::backup::Tally;
+use rondel_server::backup::{Row, Setting};
+use std::pin::pin;
+use upload::Batches;
 
-/// Rows are sent in requests of about this.
-const REQUEST_BYTES: usize = 2 << 20;
-/// Requests under way.
-const AT_ONCE: usize = 4;
-/// How often a request is sent, over all servers.
-const ATTEMPTS: usize = 40;
-const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(1);
-/// Settings are sent in requests of so many.
-const SETTINGS_AT_ONCE: usize = 50;
+/// The number of uploads in flight.
+const CONCURRENCY: usize = 4;
 
-/// What was brought back.
-#[derive(Serialize)]
-struct Restored {
-    copy: String,
-    dry_run: bool,
-    /// Bucket types, properties and users that the cluster did not have.
-    settings: Vec<String>,
-    #[serde(flatten)]
-    tally: Tally,
+/// The options of [`restore`]. The default restores all of the newest backup, and keeps the values that the cluster has.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// Restores the newest backup whose name is not greater than this one. [`name_at`](crate::name_at) turns a time into a
+    /// name.
+    pub at: Option<String>,
+    /// Restores only the rows and settings of this bucket type.
+    pub bucket_type: Option<String>,
+    /// Restores only the rows of this bucket, and the settings of its type. The type is `default` unless one is named.
+    pub bucket: Option<Bytes>,
+    /// Overwrites values that the cluster has.
+    pub replace: bool,
+    /// Leaves out users, groups and grants.
+    pub skip_users: bool,
+    /// Changes nothing, and reports what a restore would do.
+    pub dry_run: bool,
 }
 
-impl Report for Restored {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let back = if self.dry_run { "would come back" } else { "came back" };
-        writeln!(out, "the copy {}", self.copy)?;
-        for name in &self.settings {
-            writeln!(out, "  {back}: {name}")?;
-        }
-        let Tally { restored, stayed, deleted } = self.tally;
-        writeln!(out, "  {back}: {}", HumanCount(restored))?;
-        if stayed > 0 {
-            writeln!(out, "  left as the cluster has them: {}; --replace changes that", HumanCount(stayed))?;
-        }
-        if deleted > 0 {
-            writeln!(out, "  were deleted by then, or have expired: {}", HumanCount(deleted))?;
-        }
-        Ok(())
-    }
+/// The progress of [`restore`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum RestoreEvent {
+    /// The settings are restored, and the upload of rows begins.
+    UploadStarted,
+    /// The cluster has processed this many rows so far. Sent after each batch.
+    Uploaded(u64),
+    /// The cluster refused a row, and the restore continues. The text has the row's name and the reason.
+    Refused(String),
 }
 
-/// Brings back what the user asks for.
-pub(super) async fn run(options: &Restore, output: Output) -> anyhow::Result<()> {
-    let (folder, bucket) = (Folder::open(&options.folder)?, options.bucket()?);
-    let name = &wanted(&folder, options.at.as_ref())?;
-    let chain = folder.chain(name)?;
-    let settings = adopt(options, folder.settings(&chain[0])?.sets).await?;
+/// The result of [`restore`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The name of the restored backup.
+    pub name: String,
+    /// The bucket types, properties and users that the cluster lacked.
+    pub settings: Vec<String>,
+    /// The outcomes of the rows that the cluster accepted.
+    pub tally: Tally,
+    /// The number of rows that the cluster refused. The restore is incomplete unless it is 0.
+    pub refused: usize,
+}
 
-    let progress = Progress::new("rows", None, output.is_json());
-    let (mut tally, mut sent, mut refused) = (Tally::default(), 0, 0);
-    let mut wanted = Wanted::default();
-    for (at, copy) in chain.iter().enumerate() {
-        (wanted.has_values, wanted.is_last) = (at > 0, at + 1 == chain.len());
-        for part in &copy.files {
-            let rows = folder.rows(part)?.filter_map(|row| match row {
-                Ok(row) if !options.has(&row, bucket.as_ref()) => None,
-                Ok(row) => wanted.take(row).map(Ok),
+/// A restore failed. The settings and rows that were restored before the error stay in the cluster.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// A file of the backup is unreadable or corrupt.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// A request failed. An upload has been retried already.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// The directory has no backup.
+    #[error("the folder has no copy yet")]
+    NoBackup,
+    /// All backups are newer than [`RestoreOptions::at`].
+    #[error("the oldest copy is {oldest}")]
+    NoBackupThatOld {
+        /// The name of the oldest backup.
+        oldest: String,
+    },
+    /// The directory has backups of several clusters, and [`RestoreOptions::at`] does not choose one.
+    #[error("{newest} is a copy of another cluster than {previous} and those before")]
+    AmbiguousCluster {
+        /// The name of the newest backup.
+        newest: String,
+        /// The name of the last backup of the previous cluster.
+        previous: String,
+    },
+    /// This many references to unchanged values have no target in the chain. All other rows were uploaded.
+    #[error("{0} values are not in the copies that they should be in")]
+    MissingValues(usize),
+}
+
+/// Restores a backup of `directory` into `cluster`.
+///
+/// # Errors
+/// [`RestoreError`]. A row that the cluster refuses is not an error: see [`RestoreReport::refused`].
+pub async fn restore(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    options: &RestoreOptions,
+    mut on_event: impl FnMut(RestoreEvent),
+) -> Result<RestoreReport, RestoreError> {
+    let name = select::backup(directory, options.at.as_deref())?;
+    let chain = directory.chain(&name)?;
+    let settings = settings::restore(cluster, options, directory.settings(&chain[0])?.sets).await?;
+    on_event(RestoreEvent::UploadStarted);
+    let (tally, refused) = restore_rows(directory, cluster, options, &chain, &mut on_event).await?;
+    Ok(RestoreReport { name, settings, tally, refused })
+}
+
+/// Uploads the rows of a chain, and returns the tally of the accepted rows and the number of refused ones.
+async fn restore_rows(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    options: &RestoreOptions,
+    chain: &[Manifest],
+    on_event: &mut impl FnMut(RestoreEvent),
+) -> Result<(Tally, usize), RestoreError> {
+    let (mut tally, mut refused) = (Tally::default(), 0);
+    let mut merge = ChainMerge::default();
+    for (index, manifest) in chain.iter().enumerate() {
+        merge.begin_backup(index, chain.len());
+        for file in &manifest.files {
+            let rows = directory.rows(file)?.filter_map(|row| match row {
+                Ok(row) if !options.includes_row(&row) => None,
+                Ok(row) => merge.filter(row).map(Ok),
                 Err(error) => Some(Err(error)),
             });
-            let sending = stream::iter(Requests { rows, ended: false })
-                .map(|request| async { send(options, request?).await })
-                .buffer_unordered(AT_ONCE);
-            let mut sending = std::pin::pin!(sending);
-            while let Some(done) = sending.try_next().await? {
-                tally += done.tally;
-                refused += done.refused.len();
-                done.refused.iter().for_each(|why| output.note(format!("not there again: {why}")));
-                sent += done.tally.restored + done.tally.stayed + done.tally.deleted;
-                progress.set(sent - sent % 64 + 1, sent);
+            let uploads = stream::iter(Batches::new(rows))
+                .map(|batch| async { Ok::<_, RestoreError>(upload::send(cluster, options, batch?).await?) })
+                .buffer_unordered(CONCURRENCY);
+            let mut uploads = pin!(uploads);
+            while let Some(taken) = uploads.try_next().await? {
+                tally += taken.tally;
+                refused += taken.refused.len();
+                taken.refused.into_iter().for_each(|reason| on_event(RestoreEvent::Refused(reason)));
+                on_event(RestoreEvent::Uploaded(tally.restored + tally.stayed + tally.deleted));
             }
         }
     }
-    progress.finish();
-    if !wanted.values.is_empty() {
-        return Err(failure(
-            format!("{} values are not in the copies that they should be in", wanted.values.len()),
-            "restore an older copy as well: `rondel backup list` has their names",
-        ));
+    match merge.unresolved_references() {
+        0 => Ok((tally, refused)),
+        missing => Err(RestoreError::MissingValues(missing)),
     }
-    output.report(&Restored { copy: name.clone(), dry_run: options.dry_run, settings, tally })?;
-    if refused > 0 {
-        let advice = "the lines above say why; mend that, and run the same again";
-        return Err(failure(format!("{refused} objects and values could not be brought back"), advice));
-    }
-    Ok(())
 }
 
-/// The newest copy that was begun by then. Where nothing is said, all copies must be of one cluster: the service that
-/// takes them also copies a new cluster, while that is still empty, and its copies are the newest.
-fn wanted(folder: &Folder, at: Option<&String>) -> anyhow::Result<String> {
-    let mut names = folder.names()?;
-    let Some(newest) = names.iter().rposition(|name| at.is_none_or(|at| name <= at)) else {
-        let why = names
-            .first()
-            .map_or("the folder has no copy yet".to_owned(), |first| format!("the oldest copy is {first}"));
-        return Err(failure(why, "see `rondel backup list`"));
-    };
-    let mut later: Option<Copy> = None;
-    for name in names[..=newest].iter().rev().filter(|_| at.is_none()) {
-        // What is damaged says so when it is needed.
-        let Ok(copy) = folder.copy(name) else { continue };
-        if later.is_some_and(|later| !copy.is_of_cluster_of(&later)) {
-            let newest = &names[newest];
-            return Err(failure(
-                format!("{newest} is a copy of another cluster than {name} and those before"),
-                format!(
-                    "say which cluster is to come back: the one before with --at {name}, the later one with --at {newest}"
-                ),
-            ));
+impl RestoreOptions {
+    fn selected_type(&self) -> Option<&[u8]> {
+        let implied = self.bucket.as_ref().map(|_| "default");
+        self.bucket_type.as_deref().or(implied).map(str::as_bytes)
+    }
+
+    fn includes_row(&self, row: &Row) -> bool {
+        let Some([bucket_type, bucket, _]) = row.names() else { return self.selected_type().is_none() };
+        self.selected_type().is_none_or(|selected| selected == bucket_type)
+            && self.bucket.as_ref().is_none_or(|selected| selected == bucket)
+    }
+
+    fn includes_setting(&self, setting: &Setting) -> bool {
+        match self.selected_type() {
+            Some(selected) => setting.bucket_type().is_some_and(|bucket_type| bucket_type == selected),
+            None => !(self.skip_users && setting.is_of_users()),
         }
-        later = Some(copy);
-    }
-    Ok(names.swap_remove(newest))
-}
-
-impl Restore {
-    /// The bucket type that is asked for, if only one is.
-    fn kind(&self) -> Option<&[u8]> {
-        let of_bucket = self.bucket.as_ref().map(|_| "default");
-        self.bucket_type.as_deref().or(of_bucket).map(str::as_bytes)
-    }
-
-    /// The bucket that is asked for, if only one is.
-    fn bucket(&self) -> anyhow::Result<Option<Bytes>> {
-        self.bucket.as_deref().map(|bucket| name(bucket, self.bucket_base64)).transpose()
-    }
-
-    fn has(&self, row: &Row, asked_bucket: Option<&Bytes>) -> bool {
-        let Some([kind, bucket, _]) = row.names() else { return self.kind().is_none() };
-        self.kind().is_none_or(|asked| asked == kind) && asked_bucket.is_none_or(|asked| asked == bucket)
-    }
-
-    fn has_setting(&self, setting: &Setting) -> bool {
-        match self.kind() {
-            Some(asked) => setting.bucket_type().is_some_and(|kind| kind == asked),
-            None => !(self.no_users && setting.is_of_users()),
-        }
-    }
-}
-
-/// Has the cluster decide what it lacks; gives the names of that.
-async fn adopt(options: &Restore, mut sets: Vec<Setting>) -> anyhow::Result<Vec<String>> {
-    const PATH: &str = "/v1/backup/settings";
-    sets.retain(|set| options.has_setting(set));
-    let now: Settings = cluster::get(&options.hosts, PATH).await?;
-    if options.dry_run {
-        let held: BTreeSet<_> = now.sets.iter().map(|set| (&set.service, &set.name)).collect();
-        let new = sets.iter().filter(|set| !held.contains(&(&set.service, &set.name)));
-        return Ok(new.map(|set| format!("{}/{}", set.service, set.name)).collect());
-    }
-    let mut new = Vec::new();
-    for some in sets.chunks(SETTINGS_AT_ONCE) {
-        let settings = Settings { sets: some.to_vec(), ..now.clone() };
-        new.extend(cluster::change::<Adopted>(&options.hosts, PATH, &settings).await?.new);
-    }
-    Ok(new)
-}
-
-/// Which rows of the older parts of a copy still count.
-#[derive(Default)]
-struct Wanted {
-    /// Nothing older comes: nothing has to be remembered.
-    is_last: bool,
-    /// Rows of objects that a newer part has.
-    objects: FxHashSet<[u8; 16]>,
-    /// Values that a newer part has left to older ones, with the marks of what they were.
-    values: FxHashMap<[u8; 16], [u8; 16]>,
-    /// Whether the newest part with values has been read.
-    has_values: bool,
-}
-
-impl Wanted {
-    fn take(&mut self, row: Row) -> Option<Row> {
-        let name = Row::mark_of(&row.row);
-        match row.holds {
-            Holds::Object if self.is_last => (!self.objects.contains(&name)).then_some(row),
-            Holds::Object => self.objects.insert(name).then_some(row),
-            Holds::AsBefore if self.has_values => None,
-            Holds::AsBefore => {
-                self.values.insert(name, *row.item.first_chunk()?);
-                None
-            }
-            Holds::Value if self.has_values => {
-                let is_it = self.values.get(&name).is_some_and(|mark| *mark == Row::mark_of(&row.item));
-                is_it.then(|| self.values.remove(&name)).map(|_| row)
-            }
-            Holds::Value => Some(row),
-        }
-    }
-}
-
-/// Rows in portions for requests.
-struct Requests<R> {
-    rows: R,
-    ended: bool,
-}
-
-impl<R: Iterator<Item = anyhow::Result<Row>>> Iterator for Requests<R> {
-    type Item = anyhow::Result<Vec<Row>>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let (mut some, mut bytes) = (Vec::new(), 0);
-        while !self.ended && bytes < REQUEST_BYTES {
-            match self.rows.next() {
-                Some(Ok(row)) => {
-                    bytes += row.row.len() + row.item.len();
-                    some.push(row);
-                }
-                Some(Err(error)) => {
-                    self.ended = true;
-                    return Some(Err(error));
-                }
-                None => self.ended = true,
-            }
-        }
-        (!some.is_empty()).then_some(Ok(some))
-    }
-}
-
-/// Sends rows until nodes have taken all of them, or refuse some for good. Those that were taken before an answer was
-/// lost change nothing when they come again.
-async fn send(options: &Restore, mut rows: Vec<Row>) -> anyhow::Result<Taken> {
-    let path = format!("/v1/backup/rows?replace={}&dry_run={}", options.replace, options.dry_run);
-    let (mut done, mut attempt, sent) = (Taken::default(), 0, rows.len());
-    loop {
-        let hosts = options.hosts.resolve()?;
-        let host = &hosts[attempt % hosts.len()];
-        attempt += 1;
-        let mut body = BytesMut::new();
-        rows.iter().for_each(|row| Frame::Row(row.clone()).put(&mut body));
-        let unavailable =
-            |why: String| failure_of(Kind::Unavailable, why, "see `rondel status`, and run the same again");
-        let error = match admin_client::post_bytes(host, &path, body.freeze()).await {
-            Ok(answer) if answer.status.is_success() => {
-                let taken: Taken = answer.json(host, &path)?;
-                done.tally += taken.tally;
-                done.refused.extend(taken.refused);
-                let left = rows.into_iter().enumerate().filter(|(at, _)| taken.left.contains(at));
-                rows = left.map(|(_, row)| row).collect();
-                match taken.why.filter(|_| !rows.is_empty()) {
-                    None => return Ok(done),
-                    // The cluster takes others: it is about these, such as one whose copies are all damaged.
-                    Some(why) if attempt >= ATTEMPTS && rows.len() < sent => {
-                        done.refused.extend(rows.iter().map(|row| format!("{}: {why}", row.told())));
-                        return Ok(done);
-                    }
-                    Some(why) => unavailable(why),
-                }
-            }
-            Ok(answer) => cluster::refused(host, &answer),
-            Err(error) => unavailable(message(&error)),
-        };
-        if attempt >= ATTEMPTS || kind(&error) != Kind::Unavailable {
-            return Err(error);
-        }
-        rt::sleep(BETWEEN_ATTEMPTS).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::failure::advice;
-
-    /// The first copies of a new cluster lack what is only being brought back to it.
-    #[test]
-    fn which_of_two_clusters_is_to_come_back_has_to_be_said() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open_or_make(dir.path()).unwrap();
-        let add = |began_ms: u64, lineage: &str, members: &[&str]| {
-            let copy = Copy {
-                format: 1,
-                cluster: "c".into(),
-                lineage: lineage.into(),
-                began_ms,
-                after: None,
-                members: members.iter().map(|id| (*id).to_owned()).collect(),
-                away: None,
-                settings: String::new(),
-                files: Vec::new(),
-            };
-            folder.add(&began_ms.to_string(), &copy).unwrap();
-        };
-        let wanted = |at: Option<&str>| wanted(&folder, at.map(str::to_owned).as_ref());
-        assert!(wanted(None).unwrap_err().to_string().contains("no copy yet"));
-        add(1, "lost", &[]);
-        add(2, "lost", &["a", "b"]);
-        add(3, "recovered", &["b"]);
-        assert_eq!(wanted(None).unwrap(), "3", "it is the same cluster");
-        add(4, "new", &["d"]);
-        add(5, "new", &["d"]);
-        let refused = wanted(None).unwrap_err();
-        let advice = advice(&refused).unwrap();
-        assert!(advice.contains("--at 3") && advice.contains("--at 5"), "{advice}");
-        assert_eq!(wanted(Some("3")).unwrap(), "3");
-        assert_eq!(wanted(Some("9")).unwrap(), "5");
-        assert!(wanted(Some("0")).unwrap_err().to_string().contains("oldest copy is 1"));
     }
 }

@@ -1,0 +1,96 @@
+//! `rondel backup create`: takes one backup, or one in each period, and shows its progress and result.
+
+use super::{
+    Create, Listed, cluster,
+    errors::{create_failure, directory_failure},
+};
+use crate::{
+    commands::progress::Progress,
+    output::{Output, Report, message},
+    rt,
+};
+use indicatif::{HumanBytes, HumanCount};
+use rondel_backup::{CreateEvent, CreateOptions, Directory};
+use serde::Serialize;
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+/// A copy was taken.
+#[derive(Serialize)]
+struct Created {
+    #[serde(flatten)]
+    copy: Listed,
+    /// So many older copies were removed.
+    removed: u64,
+    /// Why none could be removed, if so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_removed: Option<String>,
+}
+
+impl Report for Created {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Listed { name, after, rows, bytes, .. } = &self.copy;
+        let what =
+            after.as_ref().map_or("everything".to_owned(), |after| format!("what changed since {after}"));
+        writeln!(out, "{name}: {what}, {} rows in {}", HumanCount(*rows), HumanBytes(*bytes))?;
+        if let Some(why) = &self.not_removed {
+            return writeln!(out, "no old copy was removed: {why}");
+        }
+        match self.removed {
+            0 => Ok(()),
+            1 => writeln!(out, "removed an old copy"),
+            more => writeln!(out, "removed {more} old copies"),
+        }
+    }
+}
+
+/// Takes one copy, or one after the other until the user ends it.
+pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
+    let directory = Directory::open_or_create(&options.folder).map_err(directory_failure)?;
+    let Some(every) = options.every else {
+        return Ok(output.report(&create(&directory, options, output).await?)?);
+    };
+    let (every, mut ends) = (Duration::from_secs(every), rt::Ends::listen()?);
+    loop {
+        let begun = rt::now();
+        let taken = async {
+            match create(&directory, options, output).await {
+                Ok(created) => output.report(&created)?,
+                Err(error) => output.error(&error.context("no copy was taken")),
+            }
+            rt::sleep((begun + every).saturating_duration_since(rt::now())).await;
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            biased;
+            () = ends.next() => return Ok(()),
+            taken = taken => taken?,
+        }
+    }
+}
+
+async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow::Result<Created> {
+    let mut options = CreateOptions::default();
+    options.full = flags.full;
+    options.keep = flags.keep.map(Duration::from_secs);
+    let mut progress = None;
+    let show = move |event| match event {
+        CreateEvent::CorruptBase { name, error } => {
+            output.note(format!("copying everything, as {name} is damaged: {}", message(&error.into())));
+        }
+        CreateEvent::DownloadStarted => progress = Some(Progress::new("rows", None, output.is_json())),
+        CreateEvent::Downloaded(rows) => progress.iter().for_each(|progress| progress.set(rows, rows)),
+        CreateEvent::DownloadEnded => progress.iter().for_each(Progress::finish),
+        CreateEvent::Retrying(error) => output.note(format!("beginning anew: {}", message(&error.into()))),
+        _ => {}
+    };
+    let report = rondel_backup::create(directory, &cluster(&flags.hosts), &options, show).await;
+    let report = report.map_err(create_failure)?;
+    let (removed, not_removed) = match report.removed {
+        Ok(removed) => (removed, None),
+        Err(error) => (0, Some(message(&error.into()))),
+    };
+    Ok(Created { copy: Listed::new(report.name, report.summary), removed, not_removed })
+}

@@ -1,0 +1,120 @@
+//! Turns the errors of the backup library into the command's failures, with advice and an exit code.
+
+use crate::{
+    admin_client,
+    commands::cluster,
+    failure::{Kind, failure, failure_of, with_advice},
+    output::message,
+};
+use rondel_admin::client::Answer;
+use rondel_backup::{ClusterError, CreateError, DirectoryError, RestoreError};
+
+/// Carries a failure to find the nodes through the library, so that it keeps its advice and exit code.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) struct DiscoveryError(pub(super) anyhow::Error);
+
+pub(super) fn directory_failure(error: DirectoryError) -> anyhow::Error {
+    match directory_advice(&error) {
+        Some(advice) => with_advice(error.into(), advice.into()),
+        None => error.into(),
+    }
+}
+
+pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
+    match error {
+        CreateError::Directory(error) => directory_failure(error),
+        CreateError::Cluster(error) => cluster_failure(error, "see `rondel status`, and try again"),
+        CreateError::ClockBehind(_) => {
+            failure(error, "see that the clocks of the nodes are right, or name another folder")
+        }
+        _ => error.into(),
+    }
+}
+
+pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
+    match error {
+        RestoreError::Directory(error) => directory_failure(error),
+        RestoreError::Cluster(error) => cluster_failure(error, "see `rondel status`, and run the same again"),
+        RestoreError::NoBackup | RestoreError::NoBackupThatOld { .. } => {
+            failure(error, "see `rondel backup list`")
+        }
+        RestoreError::AmbiguousCluster { ref newest, ref previous } => failure(
+            &error,
+            format!(
+                "say which cluster is to come back: the one before with --at {previous}, the later one with --at {newest}"
+            ),
+        ),
+        RestoreError::MissingValues(_) => {
+            failure(error, "restore an older copy as well: `rondel backup list` has their names")
+        }
+        _ => error.into(),
+    }
+}
+
+fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
+    Some(match error {
+        DirectoryError::NotFound(_) => "name the folder that `rondel backup create` was given",
+        DirectoryError::NotEmpty(_) => "name a folder that is empty or not there yet",
+        DirectoryError::Locked(_) => "wait until the other `rondel backup` ends, or name another folder",
+        DirectoryError::NewerFormat { .. } => "use the release that has written it, or a later one",
+        DirectoryError::UnreadableFile { .. } | DirectoryError::CorruptFile(_) => {
+            "take another copy: `rondel backup verify` says which are whole"
+        }
+        DirectoryError::UnreadableBase { source, .. } => directory_advice(source)?,
+        _ => return None,
+    })
+}
+
+fn cluster_failure(error: ClusterError, retry_advice: &str) -> anyhow::Error {
+    match error {
+        ClusterError::Discovery(error) => match error.downcast::<DiscoveryError>() {
+            Ok(error) => error.0,
+            Err(other) => anyhow::Error::from_boxed(other),
+        },
+        ClusterError::Unreachable(errors) => {
+            let problems: Vec<_> = errors.into_iter().map(|error| message(&error.into())).collect();
+            failure_of(
+                Kind::Unavailable,
+                format!("no node answers: {}", problems.join("; ")),
+                "start one with `rondel start` or `rondel dev`, or name an admin listener with --admin",
+            )
+        }
+        ClusterError::Refused { address, status, body } => {
+            cluster::refused(&address, &Answer { status, body })
+        }
+        ClusterError::InvalidResponse(error) => admin_client::explain(error),
+        ClusterError::Transfer(_) | ClusterError::IncompleteDownload(_) | ClusterError::RowsDeferred(_) => {
+            failure_of(Kind::Unavailable, message(&error.into()), retry_advice)
+        }
+        _ => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::{advice, kind};
+
+    #[test]
+    fn backups_of_two_clusters_are_refused_with_the_flag_for_each() {
+        let error =
+            restore_failure(RestoreError::AmbiguousCluster { newest: "5".into(), previous: "3".into() });
+        let advice = advice(&error).unwrap();
+        assert!(advice.contains("--at 3") && advice.contains("--at 5"), "{advice}");
+    }
+
+    #[test]
+    fn a_discovery_failure_keeps_its_advice_and_exit_code() {
+        let cause = DiscoveryError(failure_of(Kind::Unavailable, "no node runs", "start one"));
+        let error = create_failure(ClusterError::Discovery(cause.into()).into());
+        assert_eq!(message(&error), "no node runs");
+        assert_eq!((advice(&error), kind(&error)), (Some("start one"), Kind::Unavailable));
+    }
+
+    #[test]
+    fn a_broken_transfer_exits_as_unavailable() {
+        let error = create_failure(ClusterError::IncompleteDownload("a:1".into()).into());
+        assert_eq!((&*message(&error), kind(&error)), ("a:1 has not sent all rows", Kind::Unavailable));
+    }
+}

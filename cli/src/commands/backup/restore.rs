@@ -1,0 +1,84 @@
+//! `rondel backup restore`: restores a backup, and shows its progress and result.
+
+use super::{
+    Restore, cluster,
+    errors::{directory_failure, restore_failure},
+};
+use crate::{
+    commands::{kv::name, progress::Progress},
+    failure::failure,
+    output::{Output, Report},
+};
+use indicatif::HumanCount;
+use rondel_admin::api::backup::Tally;
+use rondel_backup::{Directory, RestoreEvent, RestoreOptions, RestoreReport};
+use serde::Serialize;
+use std::io::{self, Write};
+
+/// What was brought back.
+#[derive(Serialize)]
+struct Restored {
+    copy: String,
+    dry_run: bool,
+    /// Bucket types, properties and users that the cluster did not have.
+    settings: Vec<String>,
+    #[serde(flatten)]
+    tally: Tally,
+}
+
+impl Report for Restored {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let back = if self.dry_run { "would come back" } else { "came back" };
+        writeln!(out, "the copy {}", self.copy)?;
+        for name in &self.settings {
+            writeln!(out, "  {back}: {name}")?;
+        }
+        let Tally { restored, stayed, deleted } = self.tally;
+        writeln!(out, "  {back}: {}", HumanCount(restored))?;
+        if stayed > 0 {
+            writeln!(out, "  left as the cluster has them: {}; --replace changes that", HumanCount(stayed))?;
+        }
+        if deleted > 0 {
+            writeln!(out, "  were deleted by then, or have expired: {}", HumanCount(deleted))?;
+        }
+        Ok(())
+    }
+}
+
+/// Restores the backup that the flags select. Fails after the report if the cluster refused any row.
+pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
+    let directory = Directory::open(&flags.folder).map_err(directory_failure)?;
+    let options = flags.options()?;
+    let mut progress = None;
+    let show = |event| match event {
+        RestoreEvent::UploadStarted => progress = Some(Progress::new("rows", None, output.is_json())),
+        // `Progress` redraws only at counts of 64 n + 1.
+        RestoreEvent::Uploaded(rows) => {
+            progress.iter().for_each(|progress| progress.set(rows - rows % 64 + 1, rows))
+        }
+        RestoreEvent::Refused(reason) => output.note(format!("not there again: {reason}")),
+        _ => {}
+    };
+    let report = rondel_backup::restore(&directory, &cluster(&flags.hosts), &options, show).await;
+    progress.iter().for_each(Progress::finish);
+    let RestoreReport { name, settings, tally, refused, .. } = report.map_err(restore_failure)?;
+    output.report(&Restored { copy: name, dry_run: flags.dry_run, settings, tally })?;
+    if refused > 0 {
+        let advice = "the lines above say why; mend that, and run the same again";
+        return Err(failure(format!("{refused} objects and values could not be brought back"), advice));
+    }
+    Ok(())
+}
+
+impl Restore {
+    fn options(&self) -> anyhow::Result<RestoreOptions> {
+        let mut options = RestoreOptions::default();
+        options.at = self.at.clone();
+        options.bucket_type = self.bucket_type.clone();
+        options.bucket = self.bucket.as_deref().map(|bucket| name(bucket, self.bucket_base64)).transpose()?;
+        options.replace = self.replace;
+        options.skip_users = self.no_users;
+        options.dry_run = self.dry_run;
+        Ok(options)
+    }
+}

@@ -1,0 +1,153 @@
+//! Requests to the admin API of a cluster, with failover between its nodes.
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use rondel_admin::client::{AdminClient, AdminError, Answer};
+use serde::{Serialize, de::DeserializeOwned};
+use std::error::Error;
+
+/// The route of the cluster's bucket types, properties and users.
+pub(crate) const SETTINGS_PATH: &str = "/v1/backup/settings";
+
+/// The cluster to back up, or to restore into.
+pub struct Cluster<'a> {
+    discover: Box<dyn Fn() -> Result<Endpoints, Box<dyn Error + Send + Sync>> + 'a>,
+}
+
+/// The admin listeners of a cluster at one time, and the client with which to call them.
+pub struct Endpoints {
+    /// The client, with the caller's credentials.
+    pub client: AdminClient,
+    /// The listeners as `host:port`, in order of preference.
+    pub addresses: Vec<String>,
+}
+
+impl<'a> Cluster<'a> {
+    /// Returns a cluster whose endpoints come from `discover`. It is called before every request and every retry, so that
+    /// a long backup or restore follows changes of addresses and certificates.
+    pub fn new(discover: impl Fn() -> Result<Endpoints, Box<dyn Error + Send + Sync>> + 'a) -> Self {
+        Self { discover: Box::new(discover) }
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClusterError> {
+        self.first_answer(path, async |client, address| client.get(address, path).await).await
+    }
+
+    pub(crate) async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, ClusterError> {
+        self.first_answer(path, async |client, address| client.post(address, path, body).await).await
+    }
+
+    /// The client and the address for an attempt, counted from 0. Attempts go round robin over the listeners.
+    pub(crate) fn endpoint(&self, attempt: usize) -> Result<(AdminClient, String), ClusterError> {
+        let Endpoints { client, mut addresses } = (self.discover)().map_err(ClusterError::Discovery)?;
+        let index = attempt.checked_rem(addresses.len()).ok_or(ClusterError::Unreachable(Vec::new()))?;
+        Ok((client, addresses.swap_remove(index)))
+    }
+
+    /// Tries the listeners in order, skipping those that are unreachable or answer 503, as a starting or isolated node does.
+    async fn first_answer<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        send: impl AsyncFn(&AdminClient, &str) -> Result<Answer, AdminError>,
+    ) -> Result<T, ClusterError> {
+        let Endpoints { client, addresses } = (self.discover)().map_err(ClusterError::Discovery)?;
+        let (mut unavailable, mut errors) = (None, Vec::new());
+        for address in addresses {
+            match send(&client, &address).await {
+                Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
+                    unavailable.get_or_insert(ClusterError::refused(address, answer));
+                }
+                Ok(answer) if answer.status.is_success() => {
+                    return answer.json(&address, path).map_err(ClusterError::InvalidResponse);
+                }
+                Ok(answer) => return Err(ClusterError::refused(address, answer)),
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(unavailable.unwrap_or(ClusterError::Unreachable(errors)))
+    }
+}
+
+/// A request to the cluster failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClusterError {
+    /// The callback of [`Cluster::new`] failed.
+    #[error(transparent)]
+    Discovery(Box<dyn Error + Send + Sync>),
+    /// No listener answered. The list has the error of each one.
+    #[error("no node answers")]
+    Unreachable(Vec<AdminError>),
+    /// A node answered with an error status.
+    #[error("{}", refusal(address, *status, body))]
+    Refused {
+        /// The node's admin listener.
+        address: String,
+        /// The HTTP status.
+        status: StatusCode,
+        /// The response body, which normally has the node's message and advice.
+        body: Bytes,
+    },
+    /// A successful response has an unexpected body.
+    #[error(transparent)]
+    InvalidResponse(AdminError),
+    /// A download or an upload of rows broke off.
+    #[error(transparent)]
+    Transfer(AdminError),
+    /// The named listener ended a download without the end marker.
+    #[error("{0} has not sent all rows")]
+    IncompleteDownload(String),
+    /// The cluster cannot store the uploaded rows at present, for the given reason.
+    #[error("{0}")]
+    RowsDeferred(String),
+}
+
+impl ClusterError {
+    pub(crate) fn refused(address: String, Answer { status, body }: Answer) -> Self {
+        Self::Refused { address, status, body }
+    }
+
+    /// Whether a transfer of rows that failed with this error should be retried.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Transfer(_) | Self::IncompleteDownload(_) | Self::RowsDeferred(_) => true,
+            Self::Refused { status, .. } => *status == StatusCode::SERVICE_UNAVAILABLE,
+            Self::Discovery(_) | Self::Unreachable(_) | Self::InvalidResponse(_) => false,
+        }
+    }
+}
+
+fn refusal(address: &str, status: StatusCode, body: &Bytes) -> String {
+    let message = Answer { status, body: body.clone() }.refusal();
+    message.unwrap_or_else(|| format!("{address} answers {status}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(addresses: &'static [&'static str]) -> Cluster<'static> {
+        Cluster::new(move || {
+            let addresses = addresses.iter().map(|address| (*address).to_owned()).collect();
+            Ok(Endpoints { client: AdminClient::default(), addresses })
+        })
+    }
+
+    #[test]
+    fn attempts_go_round_robin_over_the_listeners() {
+        let two = cluster(&["a:1", "b:1"]);
+        assert_eq!([0, 1, 2].map(|attempt| two.endpoint(attempt).unwrap().1), ["a:1", "b:1", "a:1"]);
+        assert!(matches!(cluster(&[]).endpoint(0), Err(ClusterError::Unreachable(_))));
+    }
+
+    #[test]
+    fn a_refusal_is_retried_only_if_the_node_is_unavailable() {
+        let refused = |status| ClusterError::refused("a:1".into(), Answer { status, body: Bytes::new() });
+        assert!(refused(StatusCode::SERVICE_UNAVAILABLE).is_transient());
+        assert!(!refused(StatusCode::FORBIDDEN).is_transient());
+    }
+}

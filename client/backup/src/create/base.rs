@@ -1,0 +1,217 @@
+//! Decides whether a backup can be incremental, and how far back it must reach.
+//!
+//! An incremental backup has the objects whose timestamps are newer than a cutoff. Writes can arrive with old timestamps,
+//! from a node that was unreachable or through cross-cluster replication, so the cutoff moves back to cover them. If the
+//! tombstones since the cutoff may have been collected, only a full backup shows those deletes.
+
+use super::{CreateError, CreateEvent, members};
+use crate::{
+    Cluster,
+    directory::{Directory, DirectoryError, Manifest},
+};
+use bytes::Bytes;
+use rondel_admin::api::backup::{Belated, Members};
+use rondel_server::backup::{Holds, Row, Settings};
+use rustc_hash::FxHashMap;
+use std::{collections::BTreeSet, time::Duration};
+
+/// The overlap with the base. The clocks of two nodes may differ by 10 minutes, and a write that arrives within one minute
+/// is not reported as late.
+const OVERLAP_MS: u64 = 11 * 60 * 1000;
+/// The age at which a chain ends and a full backup begins, so that old backups can be removed.
+const CHAIN_AGE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+
+/// For each value of a data type: the hash of its row name, and the hash of its content.
+type ValueHashes = FxHashMap<[u8; 16], [u8; 16]>;
+
+/// The backup on which an incremental backup builds.
+pub(super) struct Base {
+    pub(super) name: String,
+    /// The cutoff, in milliseconds since the Unix epoch.
+    pub(super) since_ms: u64,
+    /// The nodes that were unreachable when the cutoff was chosen. The cutoff does not cover their writes.
+    pub(super) away: BTreeSet<String>,
+    values: ValueHashes,
+}
+
+impl Base {
+    /// Replaces a value that is unchanged since the base with a reference to it.
+    pub(super) fn deduplicate(&self, row: Row) -> Row {
+        if row.holds != Holds::Value {
+            return row;
+        }
+        let hash = Row::mark_of(&row.item);
+        if self.values.get(&Row::mark_of(&row.row)) == Some(&hash) {
+            return Row { holds: Holds::AsBefore, item: Bytes::copy_from_slice(&hash), ..row };
+        }
+        row
+    }
+}
+
+/// Returns the newest backup as a base, or `None` if the new backup must be full.
+pub(super) async fn find(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    settings: &Settings,
+    on_event: &mut impl FnMut(CreateEvent),
+) -> Result<Option<Base>, CreateError> {
+    let Some(name) = directory.names()?.pop() else { return Ok(None) };
+    let (chain, values) = match load(directory, &name) {
+        Ok(loaded) => loaded,
+        Err(error) => {
+            on_event(CreateEvent::CorruptBase { name, error });
+            return Ok(None);
+        }
+    };
+    let Members { away, .. } = members(cluster, Duration::ZERO).await?;
+    let Some(covered_ms) = last_covered(directory, settings, &away)? else { return Ok(None) };
+    let path = format!("/v1/backup/belated?since_ms={}", covered_ms.saturating_sub(OVERLAP_MS));
+    let Belated { written_ms } = cluster.get(&path).await?;
+    let since_ms = cutoff(&chain, settings, covered_ms.min(written_ms.unwrap_or(u64::MAX)));
+    Ok(since_ms.map(|since_ms| Base { name, since_ms, away, values }))
+}
+
+/// Returns the start time of the newest backup that saw every node that is reachable now. A node that has returned since
+/// then may bring writes with old timestamps.
+fn last_covered(
+    directory: &Directory,
+    settings: &Settings,
+    away: &BTreeSet<String>,
+) -> Result<Option<u64>, DirectoryError> {
+    for name in directory.names()?.iter().rev() {
+        let Ok(manifest) = directory.manifest(name) else { continue };
+        if manifest.lineage != settings.lineage || !has_tombstones_since(settings, manifest.began_ms) {
+            break;
+        }
+        if manifest.away.is_some_and(|then| then.is_subset(away)) {
+            return Ok(Some(manifest.began_ms));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the cluster keeps all tombstones since then. Half of the retention period is a margin for the backup's duration.
+fn has_tombstones_since(settings: &Settings, since_ms: u64) -> bool {
+    settings.now_ms.saturating_sub(since_ms) < settings.remembers_ms / 2
+}
+
+/// Loads a backup's chain and the hashes of its values. The other files are checked only by size, and may be corrupt.
+fn load(directory: &Directory, name: &str) -> Result<(Vec<Manifest>, ValueHashes), DirectoryError> {
+    let chain = directory.chain(name)?;
+    chain.iter().try_for_each(|manifest| directory.check_sizes(manifest))?;
+    let values = value_hashes(directory, &chain[0])?;
+    Ok((chain, values))
+}
+
+/// Returns the cutoff of a backup that builds on `chain` (newest first), or `None` if it must be full. `late_ms` is the
+/// oldest timestamp among the writes that may have arrived late.
+fn cutoff(chain: &[Manifest], settings: &Settings, late_ms: u64) -> Option<u64> {
+    let (newest, full) = (chain.first()?, chain.last()?);
+    let since_ms = late_ms.min(newest.began_ms).saturating_sub(OVERLAP_MS);
+    let is_young = settings.now_ms.saturating_sub(full.began_ms) < CHAIN_AGE_MS_MAX;
+    (newest.lineage == settings.lineage && has_tombstones_since(settings, since_ms) && is_young)
+        .then_some(since_ms)
+}
+
+fn value_hashes(directory: &Directory, manifest: &Manifest) -> Result<ValueHashes, DirectoryError> {
+    let mut hashes = ValueHashes::default();
+    for file in manifest.files.iter().filter(|file| !file.has_objects) {
+        for row in directory.rows(file)? {
+            let Row { holds, row, item } = row?;
+            let hash = match holds {
+                Holds::AsBefore => item.first_chunk().copied().ok_or(DirectoryError::TruncatedReference)?,
+                _ => Row::mark_of(&item),
+            };
+            hashes.insert(Row::mark_of(&row), hash);
+        }
+    }
+    Ok(hashes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::RowWriter;
+
+    const HOUR_MS: u64 = 3600 * 1000;
+
+    fn copy(began_ms: u64) -> Manifest {
+        Manifest {
+            format: 1,
+            cluster: "c".to_owned(),
+            lineage: "l".to_owned(),
+            began_ms,
+            after: None,
+            members: BTreeSet::new(),
+            away: Some(BTreeSet::new()),
+            settings: String::new(),
+            files: Vec::new(),
+        }
+    }
+
+    fn settings(now_ms: u64) -> Settings {
+        Settings {
+            cluster: "c".to_owned(),
+            lineage: "l".to_owned(),
+            now_ms,
+            remembers_ms: 24 * HOUR_MS,
+            sets: Vec::new(),
+        }
+    }
+
+    /// The next one has everything, and does not fail each time.
+    #[test]
+    fn nothing_builds_on_a_damaged_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open_or_create(dir.path()).unwrap();
+        let mut writer = RowWriter::new(&directory);
+        writer.put(Row { holds: Holds::Value, row: Bytes::new(), item: Bytes::from_static(b"5") }).unwrap();
+        let files = writer.finish().unwrap();
+        let file = dir.path().join("files").join(&files[0].name);
+        directory.commit("1", &Manifest { files, ..copy(1) }).unwrap();
+        assert_eq!(load(&directory, "1").unwrap().1.len(), 1);
+        let mut bytes = std::fs::read(&file).unwrap();
+        bytes[9] ^= 1;
+        std::fs::write(&file, bytes).unwrap();
+        assert!(load(&directory, "1").unwrap_err().to_string().contains("damaged"));
+    }
+
+    /// What comes over a link keeps its time. Deletes that are so old may be forgotten before the next copy: then only one
+    /// that has everything shows that they were made.
+    #[test]
+    fn a_copy_goes_back_to_what_has_come_late() {
+        let now_ms = 1_000 * HOUR_MS;
+        let chain = [copy(now_ms - HOUR_MS), copy(now_ms - 2 * HOUR_MS)];
+        let since = |back_to_ms| cutoff(&chain, &settings(now_ms), back_to_ms);
+        assert_eq!(since(u64::MAX), Some(now_ms - HOUR_MS - OVERLAP_MS));
+        assert_eq!(since(now_ms - 5 * HOUR_MS), Some(now_ms - 5 * HOUR_MS - OVERLAP_MS));
+        assert_eq!(since(now_ms - 12 * HOUR_MS), None, "everything is copied");
+    }
+
+    /// A node that is cut off takes writes alone. When it is back, the others get them with their old times: a copy of
+    /// what was written since the one before would lack them.
+    #[test]
+    fn a_copy_goes_back_to_when_everybody_was_there_who_is_there_now() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open_or_create(dir.path()).unwrap();
+        let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect::<BTreeSet<_>>();
+        let now_ms = 1_000 * HOUR_MS;
+        let had = |away: &[&str]| last_covered(&directory, &settings(now_ms), &ids(away)).unwrap();
+        let add = |hours_ago: u64, away: Option<BTreeSet<String>>| {
+            let copy = Manifest { away, ..copy(now_ms - hours_ago * HOUR_MS) };
+            directory.commit(&format!("{}", 100 - hours_ago), &copy).unwrap();
+        };
+        add(20, Some(ids(&[])));
+        add(9, Some(ids(&["b"])));
+        assert_eq!(had(&[]), None, "deletes since then may be forgotten: everything is copied");
+        add(8, Some(ids(&[])));
+        add(7, Some(ids(&["c"])));
+        add(6, Some(ids(&["b", "c"])));
+        add(5, None);
+        assert_eq!(had(&["b", "c"]), Some(now_ms - 6 * HOUR_MS), "they are still away");
+        assert_eq!(had(&["c"]), Some(now_ms - 7 * HOUR_MS), "b is back");
+        assert_eq!(had(&[]), Some(now_ms - 8 * HOUR_MS), "all are back, or were taken out meanwhile");
+        add(4, Some(ids(&[])));
+        assert_eq!(had(&[]), Some(now_ms - 4 * HOUR_MS));
+    }
+}

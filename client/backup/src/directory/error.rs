@@ -1,0 +1,110 @@
+//! Errors of reading and writing a backup directory.
+
+use super::manifest::FORMAT;
+use rondel_server::backup::BadFrame;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+/// An operation on a backup directory failed. Backups that were complete before remain so.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DirectoryError {
+    /// The path is not a backup directory.
+    #[error("{} has no copies", .0.display())]
+    NotFound(PathBuf),
+    /// The path cannot become a backup directory, because it holds other files.
+    #[error("{} has something else than copies", .0.display())]
+    NotEmpty(PathBuf),
+    /// Another process holds the directory's write lock.
+    #[error("{} is being written by another process", .0.display())]
+    Locked(PathBuf),
+    /// A file cannot be created or synced.
+    #[error("cannot write {}", path.display())]
+    Write {
+        /// The directory that holds the file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// A manifest, or the size of a data file, cannot be read.
+    #[error("cannot read {}", path.display())]
+    Read {
+        /// The path of the file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// A manifest is not valid JSON, or lacks a field.
+    #[error("{} is damaged", path.display())]
+    CorruptManifest {
+        /// The path of the manifest.
+        path: PathBuf,
+        /// The parser's error.
+        source: serde_json::Error,
+    },
+    /// A later release wrote the manifest.
+    #[error("{} has format {format}, and this release reads up to {FORMAT}", path.display())]
+    NewerFormat {
+        /// The path of the manifest.
+        path: PathBuf,
+        /// The format version that the manifest declares.
+        format: u64,
+    },
+    /// The manifest of a backup on which an incremental backup builds cannot be read.
+    #[error("{name} builds on {base}")]
+    UnreadableBase {
+        /// The incremental backup.
+        name: String,
+        /// The backup whose manifest cannot be read.
+        base: String,
+        /// The error of reading that manifest.
+        source: Box<DirectoryError>,
+    },
+    /// The named backup is not older than a backup that builds on it, so the chain may be a cycle.
+    #[error("{0} is not older than what builds on it")]
+    BaseNotOlder(String),
+    /// A data file or settings file is missing, or its content cannot be read.
+    #[error("cannot read {}", path.display())]
+    UnreadableFile {
+        /// The path of the file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// A file's content does not match the hash that names it, or its size does not match the manifest.
+    #[error("{} is damaged", .0.display())]
+    CorruptFile(PathBuf),
+    /// A data file has more rows than the manifest states.
+    #[error("a file has more rows than its copy says")]
+    TooManyRows,
+    /// A data file has fewer rows than the manifest states, or ends inside a row.
+    #[error("a file has fewer rows than its copy says")]
+    TooFewRows,
+    /// A data file has a control frame, which is valid only on the wire.
+    #[error("a file ends before its end")]
+    ControlFrame,
+    /// A reference to an unchanged value is too short to hold the value's hash.
+    #[error("a value has no mark")]
+    TruncatedReference,
+    /// A data file has bytes that are not a frame.
+    #[error(transparent)]
+    Frame(#[from] BadFrame),
+    /// Settings or a manifest cannot be encoded, or settings cannot be decoded.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// Listing, removing, compressing or decompressing files failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl DirectoryError {
+    pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> Self {
+        |source| Self::Write { path: path.to_owned(), source }
+    }
+
+    pub(super) fn reading(path: &Path) -> impl Fn(io::Error) -> Self {
+        |source| Self::Read { path: path.to_owned(), source }
+    }
+}

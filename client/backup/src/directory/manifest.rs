@@ -1,0 +1,73 @@
+//! The manifest of a backup: the JSON file that names its data files and the backup on which it builds.
+//!
+//! The field names are the disk format. A new field needs a default, so that the manifests of earlier releases stay
+//! readable.
+
+use super::DirectoryError;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fs, path::Path};
+
+/// The format version that this release writes, and the newest that it reads.
+pub(crate) const FORMAT: u32 = 1;
+
+/// The description of one full or incremental backup.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) format: u32,
+    /// The cluster's name, which need not be unique.
+    pub(crate) cluster: String,
+    /// The cluster's unique id.
+    pub(crate) lineage: String,
+    /// The backup has every write that was acknowledged before this time, in milliseconds since the Unix epoch.
+    pub(crate) began_ms: u64,
+    /// The name of the backup on which this one builds, if this one is incremental.
+    pub(crate) after: Option<String>,
+    /// The ids of the cluster's members; empty if unknown.
+    #[serde(default)]
+    pub(crate) members: BTreeSet<String>,
+    /// The ids of the nodes that were unreachable at some time during the backup. Writes that only they hold are missing,
+    /// and reach the other nodes later with their old timestamps. `None` if unknown, as in backups of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) away: Option<BTreeSet<String>>,
+    /// The name of the file that holds the cluster's settings.
+    pub(crate) settings: String,
+    pub(crate) files: Vec<DataFile>,
+}
+
+/// A manifest's entry for one file of rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DataFile {
+    /// The BLAKE3 hash of the file, in hexadecimal.
+    pub(crate) name: String,
+    /// Whether the file holds objects; otherwise it holds values of data types.
+    pub(crate) has_objects: bool,
+    pub(crate) rows: u64,
+    /// The compressed size.
+    pub(crate) bytes: u64,
+}
+
+impl Manifest {
+    /// Reads a manifest. The format version is checked first, so that a newer format is not reported as corruption.
+    pub(super) fn read(path: &Path) -> Result<Self, DirectoryError> {
+        let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
+        let text = fs::read(path).map_err(DirectoryError::reading(path))?;
+        let json: serde_json::Value = serde_json::from_slice(&text).map_err(corrupt)?;
+        match json["format"].as_u64() {
+            Some(format) if format > u64::from(FORMAT) => {
+                Err(DirectoryError::NewerFormat { path: path.to_owned(), format })
+            }
+            _ => serde_json::from_value(json).map_err(corrupt),
+        }
+    }
+
+    /// The names of the data files and of the settings file.
+    pub(super) fn file_names(&self) -> impl Iterator<Item = &str> {
+        self.files.iter().map(|file| &*file.name).chain([&*self.settings])
+    }
+
+    /// Whether both backups come from one cluster. Unsafe recovery gives a cluster a new lineage but keeps some of its
+    /// members, so a shared member counts too.
+    pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
+        self.lineage == other.lineage || !self.members.is_disjoint(&other.members)
+    }
+}

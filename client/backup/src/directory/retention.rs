@@ -1,0 +1,71 @@
+//! Retention of old backups, and garbage collection of the files that no manifest names.
+//!
+//! Only the process that holds the write lock may call these methods, and only while it writes no backup. If a manifest is
+//! unreadable, the files that it needs are unknown: the methods then remove only drafts, and fail.
+
+use super::{DRAFT, Directory, DirectoryError, FILES, Manifest};
+use std::{collections::BTreeSet, fs, io};
+
+impl Directory {
+    /// Removes the files that belong to no backup, such as those of an aborted attempt.
+    pub(crate) fn collect_garbage(&self) -> Result<(), DirectoryError> {
+        self.remove_files(|name| name.starts_with(DRAFT))?;
+        let manifests = self.manifests()?;
+        let needed: BTreeSet<&str> =
+            manifests.iter().flat_map(|(_, manifest)| manifest.file_names()).collect();
+        Ok(self.remove_files(|name| !needed.contains(name))?)
+    }
+
+    /// Removes the backups that began before `unix_ms`, collects garbage, and returns how many backups it removed. It
+    /// removes none while another process reads the directory.
+    ///
+    /// These stay regardless of age: the newest backup, every base of a backup that stays, and the last backup of a
+    /// previous cluster until the first backup of its successor has expired too. An operator who has lost a cluster may
+    /// notice late that the new one lacks data.
+    pub(crate) fn remove_before(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
+        self.remove_files(|name| name.starts_with(DRAFT))?;
+        if self.readers_lock.as_ref().is_some_and(|lock| lock.try_lock().is_err()) {
+            return Ok(0);
+        }
+        let removed = self.remove_expired(unix_ms);
+        if let Some(lock) = &self.readers_lock {
+            lock.unlock()?;
+        }
+        removed
+    }
+
+    fn remove_expired(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
+        let mut removed = 0;
+        let mut bases = BTreeSet::new();
+        let manifests = self.manifests()?;
+        let mut next: Option<&Manifest> = None;
+        for (name, manifest) in manifests.iter().rev() {
+            let is_last =
+                next.is_none_or(|next| next.began_ms >= unix_ms && !manifest.is_of_same_cluster(next));
+            next = Some(manifest);
+            if manifest.began_ms < unix_ms && !is_last && !bases.contains(name) {
+                fs::remove_file(self.manifest_path(name))?;
+                removed += 1;
+                continue;
+            }
+            bases.extend(manifest.after.clone());
+        }
+        self.collect_garbage()?;
+        Ok(removed)
+    }
+
+    /// All manifests with their names, oldest first.
+    fn manifests(&self) -> Result<Vec<(String, Manifest)>, DirectoryError> {
+        self.names()?.into_iter().map(|name| self.manifest(&name).map(|manifest| (name, manifest))).collect()
+    }
+
+    fn remove_files(&self, is_garbage: impl Fn(&str) -> bool) -> io::Result<()> {
+        for entry in fs::read_dir(self.path.join(FILES))? {
+            let entry = entry?;
+            if is_garbage(&entry.file_name().to_string_lossy()) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+}

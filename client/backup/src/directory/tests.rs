@@ -1,0 +1,175 @@
+//! Tests of the backup directory with real files.
+
+use super::*;
+use bytes::Bytes;
+use rondel_server::backup::{Holds, Row, Settings};
+use std::collections::BTreeSet;
+
+fn row(holds: Holds, name: &str, bytes: usize) -> Row {
+    Row { holds, row: Bytes::copy_from_slice(name.as_bytes()), item: vec![7; bytes].into() }
+}
+
+fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, rows: Vec<Row>) -> String {
+    let mut writer = RowWriter::new(directory);
+    rows.into_iter().for_each(|row| writer.put(row).unwrap());
+    let settings = Settings {
+        cluster: "c".into(),
+        lineage: "l".into(),
+        now_ms: began_ms,
+        remembers_ms: 0,
+        sets: Vec::new(),
+    };
+    let copy = Manifest {
+        format: FORMAT,
+        cluster: "c".into(),
+        lineage: "l".into(),
+        began_ms,
+        after: after.map(|at| at.to_string()),
+        members: BTreeSet::new(),
+        away: None,
+        settings: directory.put_settings(&settings).unwrap(),
+        files: writer.finish().unwrap(),
+    };
+    directory.commit(&began_ms.to_string(), &copy).unwrap();
+    began_ms.to_string()
+}
+
+#[test]
+fn rows_come_back_and_damage_is_noticed() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(&dir.path().join("new")).unwrap();
+    assert!(Directory::open_or_create(&dir.path().join("new")).is_err(), "it is in use");
+    let rows = vec![row(Holds::Object, "a", 3 << 20), row(Holds::Object, "b", 0), row(Holds::Value, "c", 5)];
+    let name = copy(&directory, 1, None, rows.clone());
+    let kept = directory.manifest(&name).unwrap();
+    assert_eq!(kept.files.len(), 2, "values have files of their own");
+    let read = |part: &DataFile| directory.rows(part)?.collect::<Result<Vec<Row>, _>>();
+    let found: Vec<Row> = kept.files.iter().flat_map(|part| read(part).unwrap()).collect();
+    assert_eq!(found, rows);
+    assert_eq!(directory.settings(&kept).unwrap().now_ms, 1);
+
+    let path = directory.file_path(&kept.files[0].name);
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[9] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    assert!(read(&kept.files[0]).unwrap_err().to_string().contains("damaged"));
+    let fewer = DataFile { rows: 0, ..kept.files[1].clone() };
+    assert!(read(&fewer).is_err(), "a copy knows how many rows it has");
+}
+
+#[test]
+fn what_a_later_copy_builds_on_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let object = |name: &str| vec![row(Holds::Object, name, 9)];
+    copy(&directory, 1, None, object("a"));
+    copy(&directory, 2, Some(1), object("b"));
+    copy(&directory, 3, None, object("c"));
+    copy(&directory, 4, Some(3), object("d"));
+    copy(&directory, 5, Some(4), object("e"));
+    let files = || fs::read_dir(dir.path().join("files")).unwrap().count();
+    assert_eq!((directory.remove_before(0).unwrap(), files()), (0, 10));
+    assert_eq!((directory.remove_before(5).unwrap(), files()), (2, 6));
+    assert_eq!(directory.names().unwrap(), ["3", "4", "5"]);
+    assert_eq!(directory.chain("5").unwrap().len(), 3);
+    assert_eq!(directory.remove_before(99).unwrap(), 0, "the newest copy is the last that goes");
+}
+
+/// Attempts that break off leave whole files, and on a large cluster many.
+#[test]
+fn what_belongs_to_no_copy_can_be_cleared_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let name = copy(&directory, 1, None, vec![row(Holds::Object, "a", 9)]);
+    let mut broken_off = RowWriter::new(&directory);
+    broken_off.put(row(Holds::Object, "b", 9)).unwrap();
+    broken_off.finish().unwrap();
+    let files = || fs::read_dir(dir.path().join("files")).unwrap().count();
+    assert_eq!(files(), 3);
+    directory.collect_garbage().unwrap();
+    assert_eq!(files(), 2);
+    let kept = directory.manifest(&name).unwrap();
+    directory.settings(&kept).unwrap();
+    assert_eq!(directory.rows(&kept.files[0]).unwrap().count(), 1);
+}
+
+/// The service that takes copies goes on in a new cluster, which is still empty.
+#[test]
+fn the_last_copy_of_a_lost_cluster_outlasts_the_first_ones_of_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    for (began_ms, lineage) in [(1, "lost"), (2, "lost"), (8, "new"), (9, "new")] {
+        let name = copy(&directory, began_ms, None, vec![row(Holds::Object, lineage, 9)]);
+        let copy = Manifest { lineage: lineage.into(), ..directory.manifest(&name).unwrap() };
+        directory.commit(&name, &copy).unwrap();
+    }
+    assert_eq!(directory.remove_before(7).unwrap(), 1);
+    assert_eq!(directory.names().unwrap(), ["2", "8", "9"]);
+    assert_eq!(directory.remove_before(9).unwrap(), 2);
+    assert_eq!(directory.names().unwrap(), ["9"]);
+}
+
+#[test]
+fn nothing_is_removed_while_somebody_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    for began_ms in 1..4 {
+        copy(&directory, began_ms, None, vec![row(Holds::Object, "a", 9)]);
+    }
+    let readers = [Directory::open(dir.path()).unwrap(), Directory::open(dir.path()).unwrap()];
+    assert_eq!(directory.remove_before(99).unwrap(), 0);
+    drop(readers);
+    assert_eq!(directory.remove_before(99).unwrap(), 2);
+    Directory::open(dir.path()).unwrap();
+}
+
+#[test]
+fn a_damaged_copy_hides_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    for began_ms in 1..4 {
+        copy(&directory, began_ms, None, vec![row(Holds::Object, "a", 9)]);
+    }
+    fs::write(directory.manifest_path("2"), "{").unwrap();
+    let left = directory.file_path(&format!("{DRAFT}of-a-crashed-process"));
+    fs::write(&left, "half a file").unwrap();
+    let listed = crate::list(&directory).unwrap();
+    assert_eq!(listed.values().map(Result::is_err).collect::<Vec<_>>(), [false, true, false]);
+    assert!(directory.remove_before(99).is_err(), "nobody knows what it needs");
+    assert!(!left.exists(), "what was left behind is removed all the same");
+    assert_eq!(directory.names().unwrap().len(), 3);
+}
+
+#[test]
+fn a_file_that_is_cut_short_is_noticed_without_reading_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let name = copy(&directory, 1, None, vec![row(Holds::Object, "a", 9)]);
+    let copy = directory.manifest(&name).unwrap();
+    directory.check_sizes(&copy).unwrap();
+    fs::write(directory.file_path(&copy.files[0].name), "").unwrap();
+    directory.check_sizes(&copy).unwrap_err();
+}
+
+#[test]
+fn a_folder_with_something_else_is_left_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("thesis.txt"), "years of work").unwrap();
+    assert!(Directory::open_or_create(dir.path()).is_err());
+    assert!(Directory::open(dir.path()).is_err());
+}
+
+#[test]
+fn a_corrupt_file_fails_the_verification_of_every_backup_that_builds_on_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    for (began_ms, after, key) in [(1, None, "a"), (2, Some(1), "b"), (3, None, "c")] {
+        copy(&directory, began_ms, after, vec![row(Holds::Object, key, 9)]);
+    }
+    assert!(crate::verify(&directory).unwrap().corrupt.is_empty());
+    fs::write(directory.file_path(&directory.manifest("1").unwrap().files[0].name), "other").unwrap();
+    let report = crate::verify(&directory).unwrap();
+    assert_eq!(report.backups, 3);
+    assert_eq!(report.corrupt.keys().collect::<Vec<_>>(), ["1", "2"]);
+    assert!(matches!(*report.corrupt["2"], DirectoryError::CorruptFile(_)));
+}

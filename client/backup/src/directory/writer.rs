@@ -1,0 +1,124 @@
+//! Writes the data files and settings of a backup.
+//!
+//! A file is written under a temporary name, synced, and then renamed to its hash. It is garbage until a manifest names it.
+
+use super::{DRAFT, DataFile, Directory, DirectoryError, FILES};
+use bytes::BytesMut;
+use rondel_server::backup::{Frame, Holds, Row, Settings};
+use std::{
+    io::{self, Write},
+    mem,
+};
+use tempfile::NamedTempFile;
+use zstd::stream::write::Encoder;
+
+/// A data file is closed once its rows have this many bytes before compression.
+const FILE_BYTES: u64 = 256 << 20;
+/// Rows are passed to the compressor in batches of about this size.
+const BATCH_BYTES: usize = 1 << 20;
+
+impl Directory {
+    /// Writes the settings, and returns the name of their file.
+    pub(crate) fn put_settings(&self, settings: &Settings) -> Result<String, DirectoryError> {
+        let mut draft = Draft::new(self)?;
+        serde_json::to_writer(&mut draft.encoder, settings)?;
+        Ok(draft.finish(self)?.0)
+    }
+}
+
+/// Splits a stream of rows into data files. Objects and values of data types never share a file, so that an incremental
+/// backup can read the values of its base alone.
+pub(crate) struct RowWriter<'a> {
+    directory: &'a Directory,
+    /// The open file. Until it is closed, its entry has no name and counts uncompressed bytes.
+    current: Option<(Draft, DataFile)>,
+    batch: BytesMut,
+    closed: Vec<DataFile>,
+}
+
+impl<'a> RowWriter<'a> {
+    pub(crate) fn new(directory: &'a Directory) -> Self {
+        Self { directory, current: None, batch: BytesMut::new(), closed: Vec::new() }
+    }
+
+    pub(crate) fn put(&mut self, row: Row) -> Result<(), DirectoryError> {
+        let has_objects = row.holds == Holds::Object;
+        let must_close = |file: &DataFile| file.has_objects != has_objects || file.bytes >= FILE_BYTES;
+        if self.current.as_ref().is_some_and(|(_, file)| must_close(file)) {
+            self.close_file()?;
+        }
+        let (draft, file) = match &mut self.current {
+            Some(current) => current,
+            none => {
+                let file = DataFile { name: String::new(), has_objects, rows: 0, bytes: 0 };
+                none.insert((Draft::new(self.directory)?, file))
+            }
+        };
+        file.rows += 1;
+        file.bytes += (row.row.len() + row.item.len()) as u64;
+        Frame::Row(row).put(&mut self.batch);
+        if self.batch.len() >= BATCH_BYTES {
+            draft.encoder.write_all(&mem::take(&mut self.batch))?;
+        }
+        Ok(())
+    }
+
+    /// Closes and syncs the last file, and returns the manifest entries of all files.
+    pub(crate) fn finish(mut self) -> Result<Vec<DataFile>, DirectoryError> {
+        self.close_file()?;
+        Ok(self.closed)
+    }
+
+    fn close_file(&mut self) -> Result<(), DirectoryError> {
+        if let Some((mut draft, mut file)) = self.current.take() {
+            draft.encoder.write_all(&mem::take(&mut self.batch))?;
+            (file.name, file.bytes) = draft.finish(self.directory)?;
+            self.closed.push(file);
+        }
+        Ok(())
+    }
+}
+
+/// A compressed file under a temporary name. Dropping it removes the file.
+struct Draft {
+    encoder: Encoder<'static, HashingFile>,
+}
+
+impl Draft {
+    fn new(directory: &Directory) -> Result<Self, DirectoryError> {
+        let files = directory.path.join(FILES);
+        let file = tempfile::Builder::new().prefix(DRAFT).tempfile_in(&files);
+        let file = file.map_err(DirectoryError::writing(&files))?;
+        let file = HashingFile { file, hasher: blake3::Hasher::new(), bytes: 0 };
+        Ok(Self { encoder: Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)? })
+    }
+
+    /// Syncs the file, renames it to its hash, and returns that name and the file's size.
+    fn finish(self, directory: &Directory) -> io::Result<(String, u64)> {
+        let HashingFile { file, hasher, bytes } = self.encoder.finish()?;
+        file.as_file().sync_all()?;
+        let name = hasher.finalize().to_hex().to_string();
+        file.persist(directory.file_path(&name))
+            .map_err(|failed| io::Error::new(failed.error.kind(), failed))?;
+        Ok((name, bytes))
+    }
+}
+
+struct HashingFile {
+    file: NamedTempFile,
+    hasher: blake3::Hasher,
+    bytes: u64,
+}
+
+impl Write for HashingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.file.write(bytes)?;
+        self.hasher.update(&bytes[..count]);
+        self.bytes += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

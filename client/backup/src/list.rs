@@ -1,0 +1,44 @@
+//! Lists the backups of a directory from their manifests, without reading any data file.
+
+use crate::directory::{Directory, DirectoryError, Manifest};
+use std::collections::BTreeMap;
+
+/// What a manifest states about one backup, not counting the backups on which it builds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The backup on which this one builds; `None` for a full backup.
+    pub base: Option<String>,
+    /// The number of rows.
+    pub rows: u64,
+    /// The compressed size of the data files.
+    pub bytes: u64,
+}
+
+impl Summary {
+    pub(crate) fn of(manifest: &Manifest) -> Self {
+        Self {
+            cluster: manifest.cluster.clone(),
+            base: manifest.after.clone(),
+            rows: manifest.files.iter().map(|file| file.rows).sum(),
+            bytes: manifest.files.iter().map(|file| file.bytes).sum(),
+        }
+    }
+}
+
+/// Returns the backups by name, and so oldest first. A backup whose manifest is unreadable is listed with that error.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn list(
+    directory: &Directory,
+) -> Result<BTreeMap<String, Result<Summary, DirectoryError>>, DirectoryError> {
+    let entry = |name: String| match directory.manifest(&name) {
+        // Another process has removed it since the listing.
+        Err(_) if !directory.contains(&name) => None,
+        manifest => Some((name, manifest.map(|manifest| Summary::of(&manifest)))),
+    };
+    Ok(directory.names()?.into_iter().filter_map(entry).collect())
+}

@@ -1,0 +1,48 @@
+//! Checks that each backup of a directory can be restored: its chain of manifests, and the hash and row count of every file.
+
+use crate::directory::{DataFile, Directory, DirectoryError};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The result of [`verify`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct VerifyReport {
+    /// The number of backups, including the corrupt ones.
+    pub backups: u64,
+    /// The first defect of each backup that cannot be restored, by name. Backups that share a corrupt file share its error.
+    pub corrupt: BTreeMap<String, Arc<DirectoryError>>,
+}
+
+/// Reads all backups and reports those that cannot be restored. A data file is checked once, however many backups need it.
+///
+/// # Errors
+/// The directory cannot be listed. A corrupt backup is not an error: see [`VerifyReport::corrupt`].
+pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
+    let (mut names, mut corrupt) = (directory.names()?, BTreeMap::new());
+    let mut checked_files = BTreeMap::new();
+    for name in &names {
+        if let Err(error) = check_backup(directory, name, &mut checked_files) {
+            corrupt.insert(name.clone(), error);
+        }
+    }
+    // Without the readers' lock, another process may have removed expired backups meanwhile.
+    names.retain(|name| directory.contains(name));
+    corrupt.retain(|name, _| directory.contains(name));
+    Ok(VerifyReport { backups: names.len() as u64, corrupt })
+}
+
+type Verdict = Result<(), Arc<DirectoryError>>;
+
+fn check_backup(directory: &Directory, name: &str, checked_files: &mut BTreeMap<String, Verdict>) -> Verdict {
+    for manifest in directory.chain(name)? {
+        directory.settings(&manifest)?;
+        for file in &manifest.files {
+            checked_files.entry(file.name.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
+        }
+    }
+    Ok(())
+}
+
+fn check_file(directory: &Directory, file: &DataFile) -> Verdict {
+    Ok(directory.rows(file)?.try_for_each(|row| row.map(drop))?)
+}
