@@ -48,12 +48,15 @@
 //! The feature `riak`, which is on by default, adds the messages of Riak's clients to [`proto`]. Programs that don't need
 //! them compile faster without.
 
+mod anti_entropy;
 pub mod causal;
 mod dispatch;
+mod gc;
 mod handoff;
 // What is hidden here works, and stays: earlier programs name it. Whatever a builder needs of it stands in the others, too.
 #[doc(hidden)]
 pub mod liveness;
+mod maintenance;
 #[doc(hidden)]
 pub mod membership;
 pub mod merge;
@@ -65,6 +68,7 @@ pub mod node;
 pub mod prelude;
 #[doc(hidden)]
 pub mod quorum;
+mod replication;
 #[doc(hidden)]
 pub mod reply;
 pub mod request;

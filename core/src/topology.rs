@@ -137,7 +137,7 @@ impl Topology {
         self.layouts.get(service).copied()
     }
 
-    /// The property sets of all links to other clusters, and of offers. See `handoff::links::record`.
+    /// The property sets of all links to other clusters, and of offers. See `replication::record`.
     pub(crate) fn links(&self) -> &[PropertySet] {
         &self.links
     }

@@ -13,13 +13,13 @@
 pub(crate) mod slice;
 
 use crate::{
+    anti_entropy::compare::{Part, Source},
     dispatch::Shared,
     handoff::{
-        compare::{Part, Source},
-        hints::look_again,
-        indexing,
+        hinted::look_again,
         transfer::{Transfer, Why},
     },
+    maintenance::reindex,
     reply::{Failure, FailureCode, ReplyTo},
     request::missed::{self, AllKept},
     ring::{Occupant, Partition},
@@ -132,7 +132,7 @@ impl Refill {
             return;
         }
         // First: once the gap is closed, this node answers queries there.
-        filled.iter().for_each(|gap| indexing::doubt(&self.shared, gap.first, gap.last));
+        filled.iter().for_each(|gap| reindex::doubt(&self.shared, gap.first, gap.last));
         // A store that ends says so elsewhere; whatever it has not noted is filled again.
         let _ = self.shared.durable.fill(filled.clone()).await;
         self.walked.retain(|(gap, _, _)| !filled.contains(gap));
@@ -198,7 +198,7 @@ impl Refill {
         }
         if is_whole {
             self.shared.durable.note_repaired();
-            indexing::doubt(&self.shared, at.position, at.position);
+            reindex::doubt(&self.shared, at.position, at.position);
         }
         Ok(is_whole)
     }

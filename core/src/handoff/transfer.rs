@@ -2,12 +2,14 @@
 //! slice by slice, and merged into what is here.
 
 use super::{
-    compare::{self, Difference, Part, RowPlace, Source},
-    refill,
-    refill::slice::{self, Copy, Slice, Wanted},
+    refill::{
+        self,
+        slice::{self, Copy, Slice, Wanted},
+    },
     turn,
 };
 use crate::{
+    anti_entropy::compare::{self, Difference, Part, RowPlace, Source},
     dispatch::{Outgoing, Shared},
     mutant::MoveMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
@@ -42,7 +44,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why rows are fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Why {
+pub(crate) enum Why {
     /// This node's store has lost rows. It asks for all, as memory may have what its disks have not; and takes what
     /// there is from a store that has lost some, too.
     Refill,
@@ -58,21 +60,21 @@ pub(super) enum Why {
 }
 
 /// A walk over the rows that a node holds of a part, from one position to another.
-pub(super) struct Transfer<'a> {
-    pub(super) shared: &'a Arc<Shared>,
-    pub(super) topology: &'a Topology,
-    pub(super) from: Source,
-    pub(super) part: Part,
-    pub(super) first: Position,
-    pub(super) last: Position,
+pub(crate) struct Transfer<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) topology: &'a Topology,
+    pub(crate) from: Source,
+    pub(crate) part: Part,
+    pub(crate) first: Position,
+    pub(crate) last: Position,
     /// As the owner of which slots this node takes the rows.
-    pub(super) own_slots: u16,
-    pub(super) why: Why,
+    pub(crate) own_slots: u16,
+    pub(crate) why: Why,
 }
 
 impl Transfer<'_> {
     /// One slice travels while the one before it is written. Gives how many rows have come.
-    pub(super) async fn run(&self) -> Result<u64, Failure> {
+    pub(crate) async fn run(&self) -> Result<u64, Failure> {
         let env = &self.shared.env;
         let before = self.first.0.checked_sub(1).filter(|_| self.first != self.part.partition.first());
         let (mut begun, mut rows) = (env.now(), 0);
@@ -204,7 +206,7 @@ fn bytes_of(copies: &[Copy]) -> u64 {
 }
 
 /// Merges a copy into what is here; done when it is durable, or if `why` has [`flags::LAZY`] when it is in memory.
-pub(super) async fn absorb(
+pub(crate) async fn absorb(
     shared: &Arc<Shared>,
     topology: &Topology,
     part: Part,

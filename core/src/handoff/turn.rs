@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Ready when it is the turn of a step of the node's own work.
-pub(super) async fn comes(env: &Env, store: &dyn Store) {
+pub(crate) async fn comes(env: &Env, store: &dyn Store) {
     let began = env.now();
     while !has_come(store.admission(), env.now() - began) {
         env.sleep(LOOK_EVERY).await;

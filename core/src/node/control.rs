@@ -17,12 +17,12 @@ use super::{
     returning::{AskAside, AskReaped},
 };
 use crate::{
-    handoff::links::message::{LinkAgree, LinkAsk},
     liveness::{self, Ack, AckFor, Ping, PingFor},
     membership::{
         forming::JoinRequest,
         gossip::{Delta, Digest},
     },
+    replication::message::{LinkAgree, LinkAsk},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     sequence::{Accept, Decided, Prepare, Request, StatePull},
     transport::PeerInfo,

@@ -6,14 +6,11 @@ use super::{
     proposing::{Propose, strikes_off},
 };
 use crate::{
-    handoff::{
-        compare, exchange,
-        hints::batch,
-        links::message::{LinkAgree, LinkAsk},
-        refill::slice,
-        settling,
-    },
+    anti_entropy::{compare, exchange},
+    gc::tombstones,
+    handoff::{hinted::batch, refill::slice},
     membership::forming::JoinRequest,
+    replication::message::{LinkAgree, LinkAsk},
     reply::{Failure, FailureCode, ReplyTo},
     request::{edge, late, missed, query, scan, totals, watch::listen},
     ring::Partition,
@@ -237,7 +234,7 @@ impl Node {
         } else if head.message == core_message::SETTLE {
             env.spawn("settle-serve", async move {
                 let RowRequest { head, body, reply, .. } = request;
-                reply.send(settling::serve(&shared, &topology, service, &head, body).await);
+                reply.send(tombstones::serve(&shared, &topology, service, &head, body).await);
             });
         } else if head.message == core_message::RANGE {
             env.spawn("range-serve", async move {

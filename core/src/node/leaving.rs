@@ -5,7 +5,7 @@ use super::{
     proposing::{Propose, Proposed},
 };
 use crate::{
-    handoff::hints,
+    handoff::hinted,
     reply::FailureCode,
     sequence::{Change, ChangeId, DecidedState, MemberStatus},
     store::{RangeQuery, StoreError, TableId},
@@ -65,7 +65,7 @@ impl Node {
     pub(super) async fn hand_over(self: &Arc<Self>) {
         let me = self.shared.me;
         if !self.life.works() {
-            self.keep(self.shared.env.spawn("hints", hints::run(self.shared.clone())));
+            self.keep(self.shared.env.spawn("hints", hinted::run(self.shared.clone())));
         }
         loop {
             let state = self.sequence.state().await;

@@ -6,7 +6,10 @@
 
 use super::{Node, NodeState, look_back::LookBack};
 use crate::{
-    handoff::{exchange, hints, indexing, moving, refill, settling, waking},
+    anti_entropy::exchange,
+    gc::tombstones,
+    handoff::{hinted, ownership, refill},
+    maintenance::{reindex, timers},
     sequence::DecidedState,
     topology::Topology,
 };
@@ -248,7 +251,7 @@ impl Node {
 
     /// Counts the hints that are kept here before anybody relies on the count, and looks how old the data is.
     async fn prepare(self: &Arc<Self>, past: &mut LookBack, topology: &Arc<Topology>) {
-        hints::count(&self.shared, topology).await;
+        hinted::count(&self.shared, topology).await;
         self.look_back(past, topology).await;
         self.pass_gate(topology).await;
     }
@@ -257,13 +260,13 @@ impl Node {
     fn begin_work(self: &Arc<Self>) {
         let (env, shared) = (&self.shared.env, &self.shared);
         self.life.works.store(true, Ordering::Relaxed);
-        self.keep(env.spawn("hints", hints::run(shared.clone())));
+        self.keep(env.spawn("hints", hinted::run(shared.clone())));
         self.keep(env.spawn("refill", refill::run(shared.clone())));
-        self.keep(env.spawn("moving", moving::run(shared.clone())));
+        self.keep(env.spawn("moving", ownership::run(shared.clone())));
         self.keep(env.spawn("exchange", exchange::run(shared.clone())));
-        self.keep(env.spawn("settling", settling::run(shared.clone(), self.links.neighbours.clone())));
-        self.keep(env.spawn("indexing", indexing::run(shared.clone())));
-        self.keep(env.spawn("waking", waking::run(shared.clone())));
+        self.keep(env.spawn("settling", tombstones::run(shared.clone(), self.links.neighbours.clone())));
+        self.keep(env.spawn("indexing", reindex::run(shared.clone())));
+        self.keep(env.spawn("waking", timers::run(shared.clone())));
         self.keep(env.spawn("renewing", self.clone().run_renewing()));
     }
 

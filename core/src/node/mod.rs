@@ -36,7 +36,7 @@ mod uptime;
 
 pub use crate::{
     dispatch::NodeState,
-    handoff::links::{Carries, Travels},
+    replication::{Carries, Travels},
 };
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
 pub use events::{MemberEvent, MemberEvents};

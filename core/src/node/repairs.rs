@@ -1,7 +1,7 @@
 //! How alike the replicas are, for operators: what every member says of its comparisons with the others.
 
 use super::{Cluster, Node};
-use crate::handoff::exchange;
+use crate::anti_entropy::exchange;
 use rondel_proto::{id::NodeId, message, wire};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

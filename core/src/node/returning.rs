@@ -1,12 +1,12 @@
 //! Recognising a data directory that is older than what the others have removed for good since: see
-//! [`handoff::returning`](crate::handoff::returning).
+//! [`gc::stale_replica`](crate::gc::stale_replica).
 
 use super::{Cluster, Node, look_back::AskPast, status::STORE_STOPPED};
 use crate::{
     dispatch::Counts,
-    handoff::{
-        returning::{self, Aside},
-        settling,
+    gc::{
+        stale_replica::{self, Aside},
+        tombstones,
     },
     mutant::HealMutant,
     reply::{Failure, FailureCode, Outcome},
@@ -113,7 +113,7 @@ impl Node {
     fn learn_removals(&self, topology: &Topology, heard: &Counts) {
         let is_member = |store| topology.members.values().any(|member| member.occupant.store == store);
         if let Err(error) =
-            settling::count(&self.shared, topology.me().store, |counts| counts.learn(heard, is_member))
+            tombstones::count(&self.shared, topology.me().store, |counts| counts.learn(heard, is_member))
         {
             self.fail(&format!("{STORE_STOPPED}: {error}"));
         }
@@ -128,7 +128,7 @@ impl Node {
         self.take_for_a_gap(topology).await;
         self.shared.reaping.set_at_gate(true);
         let Either::Left((aside, _)) =
-            select(pin!(returning::sift(&self.shared)), pin!(self.look_who_else_is_at_the_gate())).await;
+            select(pin!(stale_replica::sift(&self.shared)), pin!(self.look_who_else_is_at_the_gate())).await;
         self.shared.reaping.set_at_gate(false);
         if aside > 0 {
             tracing::error!(
@@ -214,7 +214,7 @@ impl Node {
             (false, true) => Aside::Discard,
             (false, false) => Aside::Keep,
         };
-        Ok(SetAside { items: returning::deal_with_aside(&self.shared, what).await? })
+        Ok(SetAside { items: stale_replica::deal_with_aside(&self.shared, what).await? })
     }
 
     pub(super) async fn on_aside(&self, ask: AskAside) -> Outcome {

@@ -1,23 +1,13 @@
 //! Starting a node: from a directory and an application to a node that serves.
 
 use super::{
-    Cluster, Node, NodeConfig, Origin, StartPhase,
-    control::{self},
-    health::Health,
-    inbound::Door,
-    joining, layouts,
-    life::Life,
-    links::Links,
-    look_back,
-    reluctance::Reluctance,
-    sequence::Sequence,
-    upgrades::UPGRADE_AFTER,
+    Cluster, Node, NodeConfig, Origin, StartPhase, control, health::Health, inbound::Door, joining, layouts,
+    life::Life, links::Links, look_back, reluctance::Reluctance, sequence::Sequence, upgrades::UPGRADE_AFTER,
     uptime,
 };
 use crate::{
     dispatch::{Parts, Shared},
     env::{Env, Pace, WorkLost},
-    handoff::links::message::{LinkAgree, LinkAsk},
     liveness::Liveness,
     membership::{
         DataDir, DataDirError,
@@ -27,6 +17,7 @@ use crate::{
     },
     metrics::{Metrics, SharedRecorder},
     mutant::Mutant,
+    replication::message::{LinkAgree, LinkAsk},
     request::{DEADLINE_MAX, missed},
     ring::Occupant,
     sequence::{DecidedFile, DecidedState, PropertySet, Record, Replica},

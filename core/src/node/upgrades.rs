@@ -6,7 +6,7 @@
 
 use super::{ChangeError, Cluster, Node, layouts};
 use crate::{
-    handoff::renewing,
+    maintenance::migrate,
     mutant::UpgradeMutant,
     sequence::{AnyDelta, Change, ChangeId, FORMAT_OF_LAYOUTS, UseLayout},
     topology::Topology,
@@ -188,7 +188,7 @@ impl Node {
                     continue;
                 }
                 let is_whole = shared.renewed.is_whole(&shared.host.services, service);
-                match if is_whole { Ok(0) } else { renewing::pass(shared, service).await } {
+                match if is_whole { Ok(0) } else { migrate::pass(shared, service).await } {
                     Ok(0) => shared.renewed.note(&shared.host.services, service),
                     Ok(rows) => {
                         tracing::info!(

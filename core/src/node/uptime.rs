@@ -5,7 +5,7 @@ use super::{control::control_code, look_back};
 use crate::{
     dispatch::{Counts, Shared},
     env::Env,
-    handoff::settling,
+    gc::tombstones,
     membership::DataDir,
     mutant::HealMutant,
     store::{Lsn, RowKey, Store, StoreError, Write},
@@ -31,7 +31,7 @@ pub(super) async fn open(
 /// Takes up what it knows of removals. Every store has rows for that: where all are missing together with others, they were
 /// lost, and say nothing of the age of the rest.
 pub(super) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), StoreError> {
-    let kept = shared.durable.read(settling::counts_places(shared)).await?;
+    let kept = shared.durable.read(tombstones::counts_places(shared)).await?;
     let is_everywhere = kept.iter().all(Option::is_some);
     let known = kept.iter().flatten().map(|kept| Counts::from_bytes(kept)).reduce(|mut all, more| {
         all.learn(&more, |_| true);
@@ -45,13 +45,13 @@ pub(super) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), 
             shared.reaping.is_durable(known.of(me));
             let keep = |counts: &Counts| match is_everywhere {
                 true => Ok(Lsn::default()),
-                false => settling::keep_counts(shared, me, counts),
+                false => tombstones::keep_counts(shared, me, counts),
             };
             shared.reaping.count(|counts| *counts = known, keep)?;
         }
         // Earlier releases had them only there.
         None if shared.durable.lacks(Position(0)) => shared.reaping.note_lost(),
-        None => drop(settling::count(shared, me, |counts| counts.raise(me, 0))?),
+        None => drop(tombstones::count(shared, me, |counts| counts.raise(me, 0))?),
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! there: while an owner is up, it is waited for until it answers or is seen to be down.
 
 mod consult;
+mod repair;
 
 use super::{
     loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
@@ -16,15 +17,10 @@ use crate::{
     mutant::Mutant,
     quorum::{Absence, Achieved, Answer, Ask, AskId, Quorum, ReadRule, ReadTally, ReadVerdict, Unmet},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
-    ring::{ActiveList, Serving, Use},
+    ring::{ActiveList, Use},
     store::RowKey,
     topology::Topology,
-    vnode::{
-        Digest, Lack,
-        fence::newer_ver,
-        fetch, former,
-        host::{absorb_body, core_message},
-    },
+    vnode::{Digest, Lack, fence::newer_ver, fetch, former, host::core_message},
 };
 use bytes::{Buf, Bytes};
 use consult::{Consulted, Trust};
@@ -32,18 +28,10 @@ use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, Ver},
 };
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 use tokio::sync::mpsc;
 
-/// One read in so many completes the picture with digests of the owners that it did not need.
-const COMPLETE_ONE_IN: u64 = 32;
 const OWNER_LOST: Unmet = Unmet::Owners { need: 1, have: 0 };
-/// How long the rest of a read may take after the client has its answer.
-const REPAIR_WAIT: Duration = Duration::from_secs(5);
 
 /// A read, before anybody has been asked.
 #[derive(Clone)]
@@ -439,6 +427,12 @@ impl Reading {
         self.uncounted().any(|(index, _)| !self.asked[index].hedged)
     }
 
+    /// Asks an owner that the tally does not wait for.
+    fn ask_besides(&mut self, node: NodeId, owned: u16) {
+        self.asked.push(Asked::new(None, node, owned, self.shared.env.now()));
+        self.fetch(self.asked.len() - 1, false);
+    }
+
     fn ask_item(&mut self, index: usize) {
         self.asked[index].item_due = true;
         self.asked[index].at = self.shared.env.now();
@@ -531,92 +525,6 @@ impl Reading {
             if let Some(ask) = self.tally.choose_one(rank) {
                 self.ask(ask);
             }
-        }
-    }
-
-    /// Brings the owners that are behind what was found up to it, once the client has its answer.
-    fn repair_in_background(mut self) {
-        let complete = self.shared.random_below(COMPLETE_ONE_IN) == 0;
-        let waiting = self.asked.iter().any(|asked| asked.state == ReplicaState::Waiting);
-        let disagree = self.stale_owners().next().is_some();
-        let anything_to_do = complete || disagree || (waiting && self.merged.is_some());
-        if !anything_to_do {
-            return;
-        }
-        let env = self.shared.env.clone();
-        env.clone().spawn("read-repair", async move {
-            if complete || disagree {
-                self.ask_all_owners();
-            }
-            let until = env.now() + REPAIR_WAIT;
-            while self.asked.iter().any(Asked::is_due) {
-                match env.timeout_at(until, self.answers.recv()).await {
-                    Ok(Some(Incoming::Answer(index, outcome))) => self.take_late(index, outcome),
-                    Ok(Some(Incoming::Consulted(..))) => {}
-                    Ok(None) | Err(_) => break,
-                }
-                if let Some(wanted) = self.unknown_holder() {
-                    self.ask_item(wanted);
-                }
-            }
-            self.repair();
-        });
-    }
-
-    fn ask_all_owners(&mut self) {
-        let entries: Vec<Serving> = self.list.entries().to_vec();
-        for Serving { node, owned, .. } in entries {
-            if owned != 0 && !self.asked.iter().any(|asked| asked.node == node) {
-                self.ask_besides(node, owned);
-            }
-        }
-    }
-
-    /// Asks an owner that the tally does not wait for.
-    fn ask_besides(&mut self, node: NodeId, owned: u16) {
-        self.asked.push(Asked::new(None, node, owned, self.shared.env.now()));
-        self.fetch(self.asked.len() - 1, false);
-    }
-
-    fn take_late(&mut self, index: usize, outcome: Outcome) {
-        let said = self.understand(outcome).unwrap_or_else(|_| Said::failed(ReplicaState::Failed));
-        self.asked[index].state = said.state;
-        self.asked[index].item_due &= !said.was_due;
-    }
-
-    fn unknown_holder(&self) -> Option<usize> {
-        self.asked.iter().position(|asked| match asked.state {
-            ReplicaState::Holds(digest) => !self.known.contains(&digest) && !asked.item_due,
-            _ => false,
-        })
-    }
-
-    fn stale_owners(&self) -> impl Iterator<Item = (NodeId, u16)> {
-        let newest = self.merged.as_ref().map(|(_, digest)| *digest);
-        let stale = move |asked: &&Asked| match (asked.state, newest) {
-            (_, None) | (ReplicaState::Waiting, _) => false,
-            (ReplicaState::Holds(digest), Some(newest)) => digest != newest,
-            (ReplicaState::Absent | ReplicaState::Failed | ReplicaState::Lost, Some(_)) => true,
-        };
-        let owners = self.asked.iter().filter(|asked| asked.owned != 0);
-        owners.filter(stale).map(|asked| (asked.node, asked.owned))
-    }
-
-    fn repair(&self) {
-        let Some((item, _)) = &self.merged else { return };
-        let body = absorb_body(self.spec.quorum.n, item, None);
-        for (node, slots) in self.stale_owners() {
-            let head = Head {
-                flags: flags::REPAIR,
-                slots,
-                ver: self.list.ver(),
-                position: self.spec.at.position,
-                ..self.shared.head(self.spec.service, core_message::ABSORB)
-            };
-            let deadline = self.shared.env.now() + REPAIR_WAIT;
-            let message = Outgoing { head, key: self.spec.at.key.clone(), body: body.clone(), deadline };
-            self.shared.metrics.read_repairs.increment(1);
-            self.shared.send(node, self.spec.service, message, ReplyTo::new(drop));
         }
     }
 }

@@ -48,21 +48,21 @@ pub(crate) mod core_message {
     pub(crate) const SCAN: u16 = 0xFF02;
     /// A slice of the items that an owner holds. See `handoff::refill::slice`.
     pub(crate) const RANGE: u16 = 0xFF03;
-    /// What two nodes hold differently. See `handoff::compare`.
+    /// What two nodes hold differently. See `anti_entropy::compare`.
     pub(crate) const COMPARE: u16 = 0xFF04;
 
     /// A page of what is found under terms of a field. See `request::query`.
     pub(crate) const QUERY: u16 = 0xFF05;
-    /// Whether two owners hold the same. See `handoff::exchange`.
+    /// Whether two owners hold the same. See `anti_entropy::exchange`.
     pub(crate) const EXCHANGE: u16 = 0xFF06;
-    /// Which items everybody has settled on. See `handoff::settling`.
+    /// Which items everybody has settled on. See `gc::tombstones`.
     pub(crate) const SETTLE: u16 = 0xFF07;
     /// Which owners lack what has been acknowledged. See `request::late`.
     pub(crate) const LATE: u16 = 0xFF08;
 
     /// What a member keeps for others. See `request::missed`.
     pub(crate) const KEPT: u16 = 0xFF09;
-    /// Many items at once, for slots of the receiver. See `handoff::hints::batch`.
+    /// Many items at once, for slots of the receiver. See `handoff::hinted::batch`.
     pub(crate) const HAND_OVER: u16 = 0xFF0A;
     /// Fewer slots hold an item than before. See `request::fewer`.
     pub(crate) const LOWER: u16 = 0xFF0B;

@@ -54,7 +54,7 @@ pub(crate) fn facts_table(code: u32) -> TableId {
     TableId(code | 4)
 }
 
-/// Items that were set aside: see [`crate::handoff::returning`]. A value is the n_val class, then the item.
+/// Items that were set aside: see [`crate::gc::stale_replica`]. A value is the n_val class, then the item.
 pub(crate) fn aside_table(code: u32) -> TableId {
     TableId(code | 5)
 }

@@ -3,13 +3,13 @@
 //! A request names a range of positions within a partition, where to go on in it, and the lowest slot of whoever asks:
 //! that one holds the items with a greater n_val, and gets no others.
 //!
-//! A refill asks with a message of its own, beside that of [`compare`](crate::handoff::compare): a node that has lost
+//! A refill asks with a message of its own, beside that of [`compare`](crate::anti_entropy::compare): a node that has lost
 //! rows can't name digests to compare with that it could trust, a source that has lost some itself answers this one, too,
 //! and nodes of earlier releases ask it.
 
 use crate::{
+    anti_entropy::compare::Source,
     dispatch::{Outgoing, Shared},
-    handoff::compare::Source,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::Partition,
     store::{
@@ -38,31 +38,31 @@ const HEAD_BYTES: usize = 1 + 8 + 8 + 8 + 1;
 
 /// A part of a partition, as one slot's owner needs it.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::handoff) struct Wanted {
-    pub(in crate::handoff) service: usize,
-    pub(in crate::handoff) partition: Partition,
-    pub(in crate::handoff) first: Position,
-    pub(in crate::handoff) last: Position,
+pub(crate) struct Wanted {
+    pub(crate) service: usize,
+    pub(crate) partition: Partition,
+    pub(crate) first: Position,
+    pub(crate) last: Position,
     /// The lowest slot of whoever asks.
-    pub(in crate::handoff) slot: u8,
+    pub(crate) slot: u8,
 }
 
 /// One item.
-pub(in crate::handoff) struct Copy {
-    pub(in crate::handoff) position: Position,
-    pub(in crate::handoff) key: Bytes,
-    pub(in crate::handoff) n: u8,
-    pub(in crate::handoff) item: Bytes,
+pub(crate) struct Copy {
+    pub(crate) position: Position,
+    pub(crate) key: Bytes,
+    pub(crate) n: u8,
+    pub(crate) item: Bytes,
 }
 
-pub(in crate::handoff) struct Slice {
-    pub(in crate::handoff) copies: Vec<Copy>,
+pub(crate) struct Slice {
+    pub(crate) copies: Vec<Copy>,
     /// Where to go on; none at the end.
-    pub(in crate::handoff) next: Option<(Position, Bytes)>,
+    pub(crate) next: Option<(Position, Bytes)>,
 }
 
 /// Asks an owner for a slice.
-pub(in crate::handoff) async fn ask(
+pub(crate) async fn ask(
     shared: &Arc<Shared>,
     topology: &Topology,
     of: Source,
@@ -135,14 +135,14 @@ pub(crate) async fn serve(
     Ok(out.freeze())
 }
 
-pub(in crate::handoff) fn put_copy(out: &mut BytesMut, at: &RowKey, n_val: u8, item: &[u8]) {
+pub(crate) fn put_copy(out: &mut BytesMut, at: &RowKey, n_val: u8, item: &[u8]) {
     put_place(out, at.position, &at.key);
     out.put_u8(n_val);
     out.put_u32_le(u32::try_from(item.len()).expect("items are bounded where they enter"));
     out.put_slice(item);
 }
 
-pub(in crate::handoff) fn put_place(out: &mut BytesMut, position: Position, key: &[u8]) {
+pub(crate) fn put_place(out: &mut BytesMut, position: Position, key: &[u8]) {
     out.put_u64_le(position.0);
     out.put_u16_le(u16::try_from(key.len()).expect("keys are bounded where they enter"));
     out.put_slice(key);
@@ -159,7 +159,7 @@ fn parse(mut body: Bytes) -> Result<Slice, Failure> {
     Ok(Slice { copies, next: (!end).then_some(reached) })
 }
 
-pub(in crate::handoff) fn take_place(body: &mut Bytes) -> Option<(Position, Bytes)> {
+pub(crate) fn take_place(body: &mut Bytes) -> Option<(Position, Bytes)> {
     let position = Position(body.try_get_u64_le().ok()?);
     let key_len = usize::from(body.try_get_u16_le().ok()?);
     let key = (body.len() >= key_len).then(|| body.split_to(key_len))?;
@@ -167,7 +167,7 @@ pub(in crate::handoff) fn take_place(body: &mut Bytes) -> Option<(Position, Byte
     Some((position, Bytes::copy_from_slice(&key)))
 }
 
-pub(in crate::handoff) fn take_copy(body: &mut Bytes) -> Option<Copy> {
+pub(crate) fn take_copy(body: &mut Bytes) -> Option<Copy> {
     let (position, key) = take_place(body)?;
     let n = body.try_get_u8().ok()?;
     let item_len = usize::try_from(body.try_get_u32_le().ok()?).ok()?;

@@ -2,14 +2,14 @@
 
 use super::OFFERED_FOR;
 use crate::{
-    handoff::links::{
+    membership::token::JoinSecret,
+    node::{ChangeError, Node},
+    replication::{
         agreeing, giving, live,
         message::{LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkDoor, LinkQuestion, hash_of},
         record::{LinkRecord, LinkedCluster},
         scope::Scope,
     },
-    membership::token::JoinSecret,
-    node::{ChangeError, Node},
     reply::{Failure, FailureCode, Outcome},
     sequence::PropertySet,
     transport::PeerInfo,

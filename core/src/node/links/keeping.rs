@@ -2,7 +2,8 @@
 
 use super::{LinkStatus, LinkWay};
 use crate::{
-    handoff::links::{
+    node::{ChangeError, Cluster, Node},
+    replication::{
         giving::first_up,
         live,
         message::{LinkAnswer, LinkDoor, LinkMap, LinkQuestion, hash_of},
@@ -10,7 +11,6 @@ use crate::{
         scope::Scope,
         taking::{Other, Taker, Tally, is_ring, odd},
     },
-    node::{ChangeError, Cluster, Node},
     reply::{Failure, FailureCode},
     sequence::PropertySet,
     topology::{LINK_TERMS, Topology},

@@ -10,16 +10,16 @@ pub(super) use keeping::{AskLinkNotes, AskLinks};
 
 use super::{ChangeError, Cluster, Node, Properties};
 use crate::{
-    handoff::links::{
+    membership::{
+        JoinToken,
+        token::{DOORS_MAX, Door, JoinSecret, TokenError},
+    },
+    replication::{
         Carried, Carries,
         agreeing::Neighbours,
         message::{LinkAnswer, LinkDoor, LinkQuestion},
         record::{LinkRecord, LinkedCluster, Terms, doors_of},
         taking::{Other, Tally},
-    },
-    membership::{
-        JoinToken,
-        token::{DOORS_MAX, Door, JoinSecret, TokenError},
     },
     reply::{Failure, FailureCode},
     sequence::PropertySet,

@@ -7,13 +7,13 @@
 //!
 //! Other nodes at the gate are not asked: they do not know what was deleted since either, and would wait for this one.
 
-use super::{
-    compare::{self, Part, RowPlace, Source},
-    refill::slice::{self, Copy, Wanted},
-    transfer,
-};
 use crate::{
+    anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Shared,
+    handoff::{
+        refill::slice::{self, Copy, Wanted},
+        transfer,
+    },
     mutant::HealMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Occupant, Partition},

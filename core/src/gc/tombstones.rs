@@ -17,14 +17,12 @@ mod answering;
 
 pub(crate) use answering::serve;
 
-use super::{
-    forgetting::Forgetting,
-    links::agreeing::{Family, Neighbours},
-};
+use super::pruning::Forgetting;
 use crate::{
     dispatch::{Counts, Outgoing, Shared},
     membership::DataDir,
     mutant::HealMutant,
+    replication::agreeing::{Family, Neighbours},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Partition, REPLICAS_MAX},
     store::{
@@ -76,8 +74,8 @@ const PARTITIONS_AT_ONCE: usize = 8;
 const REFUSED_MAX: usize = 16_384;
 
 /// What is asked for.
-pub(super) const ASK: u8 = 0;
-pub(super) const LET_GO: u8 = 1;
+pub(crate) const ASK: u8 = 0;
+pub(crate) const LET_GO: u8 = 1;
 /// Added to these where clusters are linked: those that are asked follow.
 const LINKED: u8 = 0x80;
 const LINEAGE_BYTES: usize = 16;
@@ -86,19 +84,19 @@ const COUNT_BYTES: usize = 8;
 
 /// An item that may go.
 #[derive(Debug, Clone)]
-pub(super) struct Due {
-    pub(super) at: RowKey,
+pub(crate) struct Due {
+    pub(crate) at: RowKey,
     /// How many slots hold it; 0 if another cluster asks, which can't know.
-    pub(super) n: u8,
+    pub(crate) n: u8,
     /// [`ANY_TOMBSTONE`] if another cluster asks that has one.
-    pub(super) digest: Digest,
+    pub(crate) digest: Digest,
     /// Nothing is found of it: it is a tombstone.
-    pub(super) is_gone: bool,
+    pub(crate) is_gone: bool,
 }
 
 /// Tombstones of linked clusters need not be the same: where data goes one way, they never become so. Nothing in them could
 /// come back.
-pub(super) const ANY_TOMBSTONE: Digest = Digest(0);
+pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 
 /// Looks for what may go for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
@@ -466,7 +464,7 @@ impl<'a> Pass<'a> {
 
 /// Says for another cluster of each item whether it may go as far as this one is concerned and those that it is to ask;
 /// or lets go of it.
-pub(super) async fn answer(
+pub(crate) async fn answer(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     family: Family,

@@ -6,9 +6,9 @@
 //! members whether they remember exactly this; again, twice, once every message of that time has long arrived, with the
 //! same pause in between as for tombstones; then it tells the owners.
 //!
-//! It takes part in the passes of [`super::settling`], and asks by the same message: so the two know each other.
+//! It takes part in the passes of [`super::tombstones`], and asks by the same message: so the two know each other.
 
-use super::settling::{DEADLINE, Pass, lacks_rows, millis, pause, put_bytes, take_bytes};
+use super::tombstones::{DEADLINE, Pass, lacks_rows, millis, pause, put_bytes, take_bytes};
 use crate::{
     dispatch::Shared,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
@@ -36,7 +36,7 @@ const KNOWN_MAX: usize = 16_384;
 /// Items of one partition that are asked about at once: their values are read.
 const ASKED_AT_ONCE: usize = 16;
 
-/// What is asked for, beside what [`super::settling`] asks.
+/// What is asked for, beside what [`super::tombstones`] asks.
 pub(super) const ASK: u8 = 2;
 pub(super) const FORGET: u8 = 3;
 

@@ -5,13 +5,11 @@
 //! everything; of those that it gives away it says when it has let go. The evidence is about one `ver` of the partition:
 //! whatever changes there, it compares again, which costs little.
 
-use super::{
-    compare::{Part, Source},
-    indexing,
-    transfer::{Transfer, Why},
-};
+use super::transfer::{Transfer, Why};
 use crate::{
+    anti_entropy::compare::{Part, Source},
     dispatch::Shared,
+    maintenance::reindex,
     mutant::MoveMutant,
     reply::{Failure, FailureCode},
     request::missed,
@@ -96,7 +94,7 @@ impl Moving {
                 self.whole.insert(at, ver);
                 if let Some(topology) = self.shared.topology() {
                     let arrived = topology.placement().bits.partitions().nth(usize::from(at.0));
-                    arrived.iter().for_each(|of| indexing::doubt(&self.shared, of.first(), of.last()));
+                    arrived.iter().for_each(|of| reindex::doubt(&self.shared, of.first(), of.last()));
                 }
             }
             Err(failure) => {

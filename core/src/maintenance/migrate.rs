@@ -1,9 +1,9 @@
 //! Rows of earlier layouts are written once more, in the one that is in use. Then the program need not know the others any
 //! more, and the digests that are noted beside the rows are again of one form on all owners.
 
-use super::turn;
 use crate::{
     dispatch::Shared,
+    handoff::turn,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     store::{
         RangeQuery, RowKey, TableId, Write,

@@ -6,8 +6,8 @@ use super::{
     scope::Scope,
 };
 use crate::{
+    anti_entropy::{compare::digest_of, exchange::comparable},
     dispatch::Shared,
-    handoff::{compare::digest_of, exchange::comparable},
     reply::{Failure, FailureCode},
     ring::{Partition, REPLICAS_MAX},
     store::{

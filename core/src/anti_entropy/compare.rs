@@ -4,9 +4,9 @@
 //! ([`missing_here`]), or says which of them it does not have itself ([`missing_there`]). So an empty store gets
 //! everything and one that was away gets the rest, and nobody has to remember how far it had got.
 
-use super::refill::slice::{Copy, put_copy, put_place, take_copy, take_place};
 use crate::{
     dispatch::{Outgoing, Shared},
+    handoff::refill::slice::{Copy, put_copy, put_place, take_copy, take_place},
     mutant::MoveMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Occupant, Partition, REPLICAS_MAX},
@@ -31,45 +31,45 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 /// Rows that one slice looks at, and the bytes of them after which it ends.
-pub(super) const ROWS_MAX: usize = 4_096;
-pub(super) const BYTES_MAX: usize = 1 << 20;
+pub(crate) const ROWS_MAX: usize = 4_096;
+pub(crate) const BYTES_MAX: usize = 1 << 20;
 /// Rows that are looked at in one go: requests do not wait for a whole slice.
-pub(super) const ROWS_PER_TURN: usize = 32;
+pub(crate) const ROWS_PER_TURN: usize = 32;
 /// How long a slice may take: its first waits for what the other side has under way.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A place between two rows.
-pub(super) type RowPlace = (Position, Bytes);
+pub(crate) type RowPlace = (Position, Bytes);
 
 /// Whom to ask, for the slots that it answers for; none for whatever it keeps for others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Source {
-    pub(super) node: NodeId,
-    pub(super) slots: u16,
+pub(crate) struct Source {
+    pub(crate) node: NodeId,
+    pub(crate) slots: u16,
 }
 
 impl Source {
     /// An owner of a partition, for all its slots there.
-    pub(super) fn owner(topology: &Topology, partition: Partition, owner: Occupant) -> Self {
+    pub(crate) fn owner(topology: &Topology, partition: Partition, owner: Occupant) -> Self {
         Self { node: owner.node, slots: topology.slots(partition).written_slots(owner, REPLICAS_MAX) }
     }
 }
 
 /// What is compared: the items of a service in a partition that the slot of whoever asks holds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Part {
-    pub(super) service: usize,
-    pub(super) partition: Partition,
-    pub(super) slot: u8,
+pub(crate) struct Part {
+    pub(crate) service: usize,
+    pub(crate) partition: Partition,
+    pub(crate) slot: u8,
 }
 
 /// What a slice has brought.
-pub(super) struct Difference {
-    pub(super) copies: Vec<Copy>,
+pub(crate) struct Difference {
+    pub(crate) copies: Vec<Copy>,
     /// Rows that are there and can't be read.
-    pub(super) damaged: Vec<Position>,
+    pub(crate) damaged: Vec<Position>,
     /// Where to go on; none at the end.
-    pub(super) next: Option<RowPlace>,
+    pub(crate) next: Option<RowPlace>,
 }
 
 /// What is asked for.
@@ -77,7 +77,7 @@ const ROWS: u8 = 0;
 const MISSING: u8 = 1;
 
 /// The next rows that a source has up to a position, and this node has not, or not alike.
-pub(super) async fn missing_here(
+pub(crate) async fn missing_here(
     shared: &Arc<Shared>,
     topology: &Topology,
     of: Source,
@@ -97,7 +97,7 @@ pub(super) async fn missing_here(
 
 /// Which of these digests of rows a node does not hold durably: their places in the list. The rows are those of the
 /// asker's between two places.
-pub(super) async fn missing_there(
+pub(crate) async fn missing_there(
     shared: &Arc<Shared>,
     topology: &Topology,
     of: Source,
@@ -200,7 +200,7 @@ async fn digests_of(shared: &Shared, part: Part, rows: &[(RowKey, Bytes)]) -> Ve
     digests
 }
 
-pub(super) fn digest_of(service: &ErasedService, at: &RowKey, bytes: &Bytes) -> Option<Digest> {
+pub(crate) fn digest_of(service: &ErasedService, at: &RowKey, bytes: &Bytes) -> Option<Digest> {
     match service.row(at, bytes, false) {
         Ok(Row { body: Body::Item(item), .. }) => (service.digest)(&at.key, &item).ok(),
         _ => None,

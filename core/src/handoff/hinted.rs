@@ -10,11 +10,9 @@ mod strays;
 
 pub(super) use strays::look_again;
 
-use super::{
-    compare::Source,
-    refill::slice::{self, Wanted},
-};
+use super::refill::slice::{self, Wanted};
 use crate::{
+    anti_entropy::compare::Source,
     dispatch::{Outgoing, Reach, Shared},
     quorum::{Quorum, ReadRule},
     reply::{Outcome, ReplyTo},

@@ -8,12 +8,10 @@
 //!
 //! A node whose rows lack their digests, as the first releases wrote them, puts these in before it compares.
 
-use super::{
-    compare::{Part, Source},
-    transfer::{Transfer, Why},
-};
+use super::compare::{Part, Source};
 use crate::{
     dispatch::{Outgoing, Shared},
+    handoff::transfer::{Transfer, Why},
     mutant::HealMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Arcs, Occupant, Partition, PartitionSlots, REPLICAS_MAX},
@@ -406,7 +404,7 @@ fn sums_of(shared: &Shared, service: usize, partition: Partition, above: u8) -> 
 }
 
 /// A partition, if this node can say now what it holds of it.
-pub(super) fn comparable(
+pub(crate) fn comparable(
     shared: &Shared,
     topology: &Topology,
     service: usize,

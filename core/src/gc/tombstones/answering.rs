@@ -6,8 +6,9 @@ use super::{
 };
 use crate::{
     dispatch::{Counts, Shared},
-    handoff::{forgetting, links::record::linked},
+    gc::pruning,
     mutant::HealMutant,
+    replication::record::linked,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::Partition,
     store::{
@@ -66,10 +67,10 @@ pub(crate) async fn serve(
     let is_member = |store| topology.members.values().any(|member| member.occupant.store == store);
     count(shared, me, |counts| counts.learn(&heard, is_member)).map_err(failed)?;
     let mut answer = BytesMut::new();
-    if let forgetting::ASK | forgetting::FORGET = kind {
-        let said = forgetting::serve(shared, topology, (service, partition), head, kind, body).await?;
+    if let pruning::ASK | pruning::FORGET = kind {
+        let said = pruning::serve(shared, topology, (service, partition), head, kind, body).await?;
         let told = match kind {
-            forgetting::ASK => take_part(shared, me).await.map_err(failed)?,
+            pruning::ASK => take_part(shared, me).await.map_err(failed)?,
             _ => shared.reaping.counts_to_tell(me).of(me),
         };
         answer.put_u64_le(told);

@@ -11,8 +11,8 @@
 
 use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk};
 use crate::{
+    anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Reach,
-    handoff::compare::{self, Part, RowPlace, Source},
     mutant::Mutant,
     ring::{Occupant, Partition, SlotEntry},
     store::{RowKey, StoreError, Write, row::Row},

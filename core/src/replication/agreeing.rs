@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     dispatch::Shared,
-    handoff::settling::{self, ANY_TOMBSTONE, ASK, Due, LET_GO},
+    gc::tombstones::{self, ANY_TOMBSTONE, ASK, Due, LET_GO},
     membership::token::JoinSecret,
     mutant::HealMutant,
     reply::{Failure, FailureCode},
@@ -133,12 +133,7 @@ impl Family {
     }
 
     /// Those of these items that need not stay because somebody does not answer.
-    pub(in crate::handoff) fn without_kept(
-        &self,
-        shared: &Shared,
-        service: usize,
-        mut due: Vec<Due>,
-    ) -> Vec<Due> {
+    pub(crate) fn without_kept(&self, shared: &Shared, service: usize, mut due: Vec<Due>) -> Vec<Due> {
         let silent: Vec<&Neighbour> = self.others.iter().filter(|other| other.is_silent()).collect();
         due.retain(|due| {
             let mut stays = false;
@@ -157,7 +152,7 @@ impl Family {
     }
 
     /// Those of these items to which all other clusters say yes.
-    pub(in crate::handoff) async fn agreed(
+    pub(crate) async fn agreed(
         &self,
         shared: &Arc<Shared>,
         service: usize,
@@ -311,7 +306,7 @@ pub(crate) async fn serve(
     });
     let kind = if let_go { LET_GO } else { ASK };
     let family = neighbours.to_ask(shared, topology, &asked);
-    let said = settling::answer(shared, topology, family, service, kind, due.collect()).await?;
+    let said = tombstones::answer(shared, topology, family, service, kind, due.collect()).await?;
     let mut said = said.into_iter();
     Ok(have_a_say.into_iter().map(|has| !has || said.next() == Some(true)).collect())
 }

@@ -14,9 +14,10 @@ use super::{
     window::Window,
 };
 use crate::{
+    anti_entropy::compare::digest_of,
     dispatch::{Outgoing, Shared},
     env::Pace,
-    handoff::{compare::digest_of, turn},
+    handoff::turn,
     membership::token::JoinSecret,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     request::is_of_a_lost_node,
@@ -64,7 +65,7 @@ const WRITTEN_AT_ONCE: usize = 64;
 /// How long this node waits for its own store to take more.
 const ROOM_WITHIN: Duration = Duration::from_secs(10);
 /// What has not been written so long after it was asked for is left out, and found again: it may be gone everywhere by then
-/// (`settling`).
+/// (`gc::tombstones`).
 pub(super) const BROUGHT_WITHIN: Duration = Duration::from_secs(130);
 /// Ranges that one question names: a stranger's question has 64 KiB at most.
 const RANGES_MAX: usize = 4_096;

@@ -1,0 +1,9 @@
+//! Background maintenance of the rows that this node holds.
+//!
+//! * [`migrate`] rewrites rows of earlier schema versions (layouts).
+//! * [`reindex`] builds and verifies secondary index entries.
+//! * [`timers`] sends a key an update when its timer is due.
+
+pub(crate) mod migrate;
+pub(crate) mod reindex;
+pub(crate) mod timers;
