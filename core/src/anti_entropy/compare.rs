@@ -1,6 +1,6 @@
-//! Comparing what two nodes hold of a partition, slice by slice, in the order of the rows.
+//! Row-level anti-entropy: compares two nodes' rows of a partition, slice by slice, in row order.
 //!
-//! Whoever asks names the digests of its own rows; the other side answers with the rows that are not among them
+//! The requester names the digests of its own rows; the other side answers with the rows that are not among them
 //! ([`missing_here`]), or says which of them it does not have itself ([`missing_there`]). So an empty store gets
 //! everything and one that was away gets the rest, and nobody has to remember how far it had got.
 

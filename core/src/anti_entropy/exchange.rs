@@ -1,5 +1,7 @@
-//! Exchange: the owners of a partition compare what they hold, all the time, and each fetches what it lacks
-//! (docs/protocols.md §9). [Dynamo §4.7]
+//! Anti-entropy exchange between the owners of a partition (docs/protocols.md §9) [Dynamo §4.7].
+//!
+//! Owners continuously compare a two-level hash tree, and each pulls the rows that it lacks. A sum is a hash in that tree,
+//! and a cell is a leaf.
 //!
 //! One message compares the sums of all partitions that two nodes share. Where they differ, the sums of the cells are
 //! compared, and once more a little later: writes that were on their way have arrived by then. Only of cells that differ

@@ -1,5 +1,5 @@
-//! Forgetting: an item that is written all the time never settles, so what it remembers of writes that are long gone
-//! goes by itself (docs/protocols.md §1).
+//! Version vector pruning ("forgetting"): removes old causal history from items that are written too often for tombstone
+//! garbage collection ever to reach them (docs/protocols.md §1).
 //!
 //! Each restart of a coordinator leaves an entry in the version vectors of the keys that it wrote before. Such an
 //! entry may go when nobody has an older copy any more, which would need it. The owner of the first slot asks all

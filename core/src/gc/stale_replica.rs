@@ -1,5 +1,5 @@
-//! The gate of returning stores: a data directory that is older than what has been removed for good since may hold items
-//! that were deleted, and nobody has the tombstones any more (docs/protocols.md §6).
+//! Stale replica check ("the gate"): a data directory that predates a garbage collection may hold deleted items whose
+//! tombstones no node has any more (docs/protocols.md §6).
 //!
 //! Before such a node serves, each of its rows is looked for at the other owners. One that another has exactly so may stay.
 //! One that another's copy has replaced goes. Any other was deleted since, or written here alone: it is set aside, and an

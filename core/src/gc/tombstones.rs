@@ -1,4 +1,5 @@
-//! Settling: tombstones and expired items go, once nothing can bring back what they stand for (docs/protocols.md §6).
+//! Tombstone garbage collection ("settling"): removes tombstones and expired items once nothing can resurrect the data that
+//! they replaced (docs/protocols.md §6).
 //!
 //! An item may go when every owner has held exactly this for a day, and when no member has an older copy or a
 //! hint of it. The owner of its first slot asks all members, twice: what was handed from one to another in the

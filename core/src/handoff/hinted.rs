@@ -1,4 +1,4 @@
-//! Hinted handoff: a hint names a slot; its item goes to whoever occupies that slot now (docs/protocols.md §5).
+//! Hinted handoff: a hint names a slot, and its item goes to the slot's current occupant (docs/protocols.md §5).
 //!
 //! A hint row is removed by comparison, after the item is durable on the slot's whole write set: only if the row
 //! still has the value that was read before the item was. The copy of the item is another matter: see [`strays`]. Walks

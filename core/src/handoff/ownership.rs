@@ -1,6 +1,7 @@
-//! Moves: slots that change hands, as the nodes on both sides see them (docs/protocols.md §4).
+//! Ownership handoff ("moves"): transfers slots to their new owners, as the old and the new owner see it
+//! (docs/protocols.md §4).
 //!
-//! Nobody drives the others. This node looks at the decided state, and proposes the next step of each slot for which it
+//! There is no coordinator. This node looks at the decided state, and proposes the next step of each slot for which it
 //! has the evidence: it opens the slots that it is to take over, fetches what it lacks of them, and says when it has
 //! everything; of those that it gives away it says when it has let go. The evidence is about one `ver` of the partition:
 //! whatever changes there, it compares again, which costs little.

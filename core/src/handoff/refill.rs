@@ -1,4 +1,4 @@
-//! Refill: what this node's store has lost with a file comes back from the other owners.
+//! Replica recovery ("refill"): fetches rows that this node's store lost with a file from the other owners.
 //!
 //! For each gap ([`Gap`]) every other owner of every slot that this node shares is walked once, begun after the loss was
 //! known and while nobody keeps hints for that owner there, and what it holds is absorbed here, durably. What was acknowledged

@@ -1,5 +1,5 @@
-//! The one way in which rows come here from another node, whatever the reason: what it has and this node lacks is asked for
-//! slice by slice, and merged into what is here.
+//! Row transfer, the one way in which a node pulls rows from another: it requests the rows that it lacks, slice by slice, and
+//! merges them into its own.
 
 use super::{
     refill::{

@@ -1,5 +1,5 @@
-//! Whose turn it is on a busy store: clients' writes go first, but not for ever. Under a load that lasts, what the node does of
-//! its own accord still takes a step now and then.
+//! Priority of background work on a busy store: client writes go first, but under sustained load background work still takes
+//! a step now and then.
 
 use crate::{
     env::Env,

@@ -1,5 +1,7 @@
-//! Rows of earlier layouts are written once more, in the one that is in use. Then the program need not know the others any
-//! more, and the digests that are noted beside the rows are again of one form on all owners.
+//! Schema migration: rewrites rows of earlier schema versions (layouts) in the current one.
+//!
+//! Afterwards the program no longer needs the earlier versions, and the digests stored beside the rows have the same form on
+//! all owners again.
 
 use crate::{
     dispatch::Shared,

@@ -1,4 +1,4 @@
-//! Gives rows that an earlier program has written the entries that this one finds them by.
+//! Reindexing: builds the secondary index entries of rows that an earlier version of the program wrote.
 //!
 //! For each shard of the ring the store notes of which version its entries are. One without that note is gone through once,
 //! row by row, each on its lane; what is written meanwhile brings its entries itself. A new store has no rows, so this is

@@ -1,7 +1,7 @@
-//! Agreement: an item that is over goes when no cluster of the family has anything older, and then it goes everywhere
-//! (docs/protocols.md §12).
+//! Tombstone garbage collection across clusters: a deleted or expired item is removed when no linked cluster (the family)
+//! has an older copy, and then it is removed in all of them (docs/protocols.md §12).
 //!
-//! Whoever asks its own members whether an item may go asks the linked clusters as well. Each answers for its members
+//! A node that asks its own members whether an item may go asks the linked clusters too. Each answers for its members
 //! and for those of its own links that nobody else asks. So the question reaches the whole family, along chains and
 //! around rings, and one cluster that can't be asked keeps everything.
 

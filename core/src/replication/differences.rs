@@ -1,5 +1,5 @@
-//! What a node remembers of the cells in which two clusters differ, from one round to the next: which are to be looked
-//! through, row by row, and which are left alone.
+//! Differing hash tree leaves (cells) of two clusters, remembered between replication rounds: which to compare row by row,
+//! and which to leave alone.
 
 use super::{message::CellRange, taking::Brought};
 use rustc_hash::{FxHashMap, FxHashSet};

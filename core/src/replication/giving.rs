@@ -1,4 +1,4 @@
-//! The giving side of a link: what this node holds of the ring, as the other cluster asks for it. It only reads.
+//! The source of cross-cluster replication: serves this node's part of the ring to the other cluster. It only reads.
 
 use super::{
     message::{CellRange, LinkMap, LinkRow, LinkRows},

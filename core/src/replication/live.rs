@@ -1,5 +1,5 @@
-//! The short cut of a link: each node of the other cluster is asked all the time for what it has just written, and
-//! answers as soon as there is something.
+//! Real-time cross-cluster replication: long-polls each node of the other cluster for its recent writes. A node answers as
+//! soon as it has any.
 
 use super::{
     message::{LinkAnswer, LinkDoor, LinkQuestion, LinkRow, LiveRows},

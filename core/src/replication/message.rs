@@ -1,5 +1,5 @@
-//! What two linked clusters say to each other. Whoever asks is no member here, and proves with each question that it
-//! knows the secret of the link.
+//! Messages of cross-cluster replication. The requester is not a member of this cluster, so each request proves that it knows
+//! the link's secret.
 
 use crate::{membership::token::JoinSecret, sequence::PropertySet};
 use rondel_proto::{

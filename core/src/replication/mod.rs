@@ -1,7 +1,8 @@
-//! Links: two clusters compare what they hold, all the time, and each fetches what it lacks (docs/protocols.md §12).
+//! Cross-cluster replication ("links"): two clusters continuously compare their data, and each pulls what it lacks
+//! (docs/protocols.md §12).
 //!
 //! A copy means the same in every cluster: positions, cells and digests depend neither on the number of partitions nor
-//! on that of copies. So a link is an exchange with somebody else's owners. The first owner of each partition that is
+//! on that of copies. So a link is anti-entropy with another cluster's owners. The first owner of each partition that is
 //! up asks the one of the other cluster ([`taking`], [`giving`]), first for the sums of whole partitions, then for
 //! those of cells, then for rows. What is just being written takes a short cut ([`live`]). Nothing of its progress is
 //! stored: what was missed for whatever reason differs, and is found again. What is over goes in all clusters together

@@ -1,4 +1,4 @@
-//! What a cluster has decided of its links.
+//! Replication links as the cluster's consensus log records them.
 
 use super::message::LinkDoor;
 use crate::{

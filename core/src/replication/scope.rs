@@ -1,5 +1,5 @@
-//! What of the data a link carries: all of it, or the parts that were named when it was made; and of that what the program
-//! lets travel.
+//! The replication filter of a link: all data, or the parts that were named when the link was created; and of that, only what
+//! the application allows to be replicated.
 
 use super::Carries;
 use std::sync::Arc;

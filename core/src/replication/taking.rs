@@ -1,7 +1,7 @@
-//! The taking side of a link: this node compares the partitions that it answers for with the other cluster's owners, and
-//! brings all owners here what is missing.
+//! The sink of cross-cluster replication: compares the partitions that this node answers for with the other cluster's
+//! owners, and writes the missing rows to all owners in this cluster.
 //!
-//! Whoever else lacks a copy gets it by the exchange between owners. If this node is lost on the way, the next owner finds
+//! An owner that misses such a write gets it by anti-entropy. If this node is lost on the way, the next owner finds
 //! the same difference. So no write needs to be remembered.
 
 use super::{

@@ -1,5 +1,5 @@
-//! How many questions for rows a node has under way on one link: as many as are answered in time. On a slow line few answers
-//! arrive whole, and many none.
+//! Flow control for cross-cluster replication: limits a node's row requests in flight on one link to as many as are answered
+//! in time. On a slow line a few concurrent requests complete, whereas many would all time out.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;

@@ -1,4 +1,4 @@
-//! What a node says when it is asked whether items may go, and how it lets go of them.
+//! The replica's side of tombstone garbage collection: reports whether items may be removed, and removes them.
 
 use super::{
     ANY_TOMBSTONE, ASK, DEADLINE, Due, LET_GO, LINEAGE_BYTES, LINKED, count, lacks_rows, millis, slots_since,

@@ -1,5 +1,5 @@
-//! Many hints at once: what a node is to have travels to it in messages of up to a megabyte, in the order of positions,
-//! several under way. It answers when all that it took is durable.
+//! Batched hinted handoff: sends a node its items in messages of up to a megabyte, in position order, with several in flight.
+//! The receiver answers when all that it accepted is durable.
 //!
 //! Each node is served by itself, so a slow one holds up nobody else. Hints that this is no way for go one by one: those of
 //! a slot that is moving, which two nodes must have, and those whose item can't be read here.
