@@ -1,7 +1,14 @@
 //! The way back to whoever asked: one answer per request, always.
 
+use crate::env::Env;
 use bytes::Bytes;
-use std::fmt;
+use std::{
+    fmt,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Instant,
+};
+use tokio::sync::oneshot;
 
 /// What a request came to: the reply's archive, or why there is none.
 pub type Outcome = Result<Bytes, Failure>;
@@ -149,6 +156,13 @@ impl ReplyTo {
         Self { answer: Some(Box::new(answer)), accepted: None }
     }
 
+    /// Returns a responder to pass along with a request, and the future of its answer.
+    pub(crate) fn channel() -> (Self, PendingReply) {
+        let (sender, receiver) = oneshot::channel();
+        // The send fails if the requester has stopped waiting.
+        (Self::new(|outcome| drop(sender.send(outcome))), PendingReply(receiver))
+    }
+
     /// Lets whoever asks hear, before the answer, that its write is in memory.
     pub(crate) fn or_accepted(mut self, accepted: Option<Accepted>) -> Self {
         self.accepted = accepted;
@@ -194,9 +208,62 @@ impl fmt::Debug for ReplyTo {
     }
 }
 
+/// The future answer to one request, from [`ReplyTo::channel`]. Dropping it does not cancel the request.
+#[derive(Debug)]
+#[must_use = "the answer is lost unless it is awaited"]
+pub(crate) struct PendingReply(oneshot::Receiver<Outcome>);
+
+impl PendingReply {
+    /// Returns the answer, or [`FailureCode::Expired`] if none has arrived by `deadline`.
+    pub(crate) async fn until(self, env: &Env, deadline: Instant) -> Outcome {
+        env.timeout_at(deadline, self).await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Expired)))
+    }
+
+    /// Returns whether a vnode answered a conditional operation with "done", the byte 1. A failure counts as not done.
+    pub(crate) async fn was_done(self) -> bool {
+        self.await.is_ok_and(|body| body.first() == Some(&1))
+    }
+}
+
+impl Future for PendingReply {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        let received = Pin::new(&mut self.0).poll(context);
+        received.map(|outcome| outcome.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped))))
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, Failure, FailureCode};
+    use super::{Bytes, Failure, FailureCode, ReplyTo};
+    use crate::testing::Sim;
+    use futures_util::FutureExt;
+    use std::time::Duration;
+
+    #[test]
+    fn a_dropped_responder_fails_the_pending_reply() {
+        let (reply, mut answer) = ReplyTo::channel();
+        assert_eq!((&mut answer).now_or_never(), None);
+        drop(reply);
+        assert_eq!(answer.now_or_never(), Some(Err(Failure::new(FailureCode::Dropped))));
+    }
+
+    #[test]
+    fn a_pending_reply_expires_only_if_no_answer_has_arrived_by_the_deadline() {
+        let sim = Sim::new(1);
+        let env = sim.node_env(0);
+        sim.run_until(async {
+            let deadline = env.now() + Duration::from_secs(1);
+            let (_unanswered, answer) = ReplyTo::channel();
+            assert_eq!(answer.until(&env, deadline).await, Err(Failure::new(FailureCode::Expired)));
+            assert!(env.now() >= deadline);
+
+            let (reply, answer) = ReplyTo::channel();
+            reply.send(Ok(Bytes::from_static(b"answer")));
+            assert_eq!(answer.until(&env, deadline).await, Ok(Bytes::from_static(b"answer")));
+        });
+    }
 
     #[test]
     fn a_detail_reads_as_it_was_written_and_bytes_can_be_told_apart() {

@@ -8,7 +8,7 @@ use crate::{
     dispatch::{Outgoing, Shared},
     handoff::refill::slice::{Copy, put_copy, put_place, take_copy, take_place},
     mutant::MoveMutant,
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, FailureCode, Outcome},
     ring::{Occupant, Partition, REPLICAS_MAX},
     store::{
         Gap, RangeQuery, RowKey,
@@ -28,7 +28,6 @@ use rondel_proto::{
 };
 use rustc_hash::FxHashSet;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 /// Rows that one slice looks at, and the bytes of them after which it ends.
 pub(crate) const ROWS_MAX: usize = 4_096;
@@ -143,14 +142,8 @@ async fn ask(
         ..shared.head(part.service, core_message::COMPARE)
     };
     let deadline = shared.env.now() + DEADLINE;
-    let (sender, answer) = oneshot::channel();
-    let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
     let outgoing = Outgoing { head, key: Bytes::new(), body: body.freeze(), deadline };
-    shared.send_bulk(of.node, part.service, outgoing, reply);
-    match shared.env.timeout_at(deadline, answer).await {
-        Ok(Ok(outcome)) => outcome,
-        _ => Err(Failure::new(FailureCode::Expired)),
-    }
+    shared.ask_bulk(of.node, part.service, outgoing).await
 }
 
 /// The digests of this node's next rows, and the last of these rows if there are more.

@@ -29,7 +29,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::oneshot;
 
 /// How often a node that was away is compared with the other owners, until it has been with all of them.
 const AFTER_ABSENCE: Duration = Duration::from_secs(2);
@@ -230,13 +229,7 @@ impl Exchange {
     async fn ask(&self, to: NodeId, service: usize, body: Bytes) -> Outcome {
         let head = self.shared.head(service, core_message::EXCHANGE);
         let deadline = self.shared.env.now() + DEADLINE;
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
-        self.shared.send_bulk(to, service, Outgoing { head, key: Bytes::new(), body, deadline }, reply);
-        match self.shared.env.timeout_at(deadline, answer).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => Err(Failure::new(FailureCode::Expired)),
-        }
+        self.shared.ask_bulk(to, service, Outgoing { head, key: Bytes::new(), body, deadline }).await
     }
 
     /// Fetches what another owner has in these cells and this node has not.
@@ -352,8 +345,7 @@ impl Exchange {
     }
 
     async fn digest_row(&self, topology: &Arc<Topology>, service: usize, at: RowKey) {
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         let (partition, deadline) = (topology.partition(at.position), self.shared.env.now() + DEADLINE);
         self.shared.host.sum(service, partition, at, deadline, reply);
         // What was not done is found again.

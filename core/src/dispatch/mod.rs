@@ -369,6 +369,30 @@ impl Shared {
         self.send_to_peer(to, message, once_more, reply);
     }
 
+    /// Sends a request with [`Shared::send`] and waits for the answer until the request's deadline.
+    pub(crate) fn ask(
+        self: &Arc<Self>,
+        to: NodeId,
+        service: usize,
+        message: Outgoing,
+    ) -> impl Future<Output = Outcome> {
+        let ((reply, answer), deadline) = (ReplyTo::channel(), message.deadline);
+        self.send(to, service, message, reply);
+        answer.until(&self.env, deadline)
+    }
+
+    /// Sends a request with [`Shared::send_bulk`] and waits for the answer until the request's deadline.
+    pub(crate) fn ask_bulk(
+        &self,
+        to: NodeId,
+        service: usize,
+        message: Outgoing,
+    ) -> impl Future<Output = Outcome> {
+        let ((reply, answer), deadline) = (ReplyTo::channel(), message.deadline);
+        self.send_bulk(to, service, message, reply);
+        answer.until(&self.env, deadline)
+    }
+
     /// Core's own messages do no harm twice. One that a lost connection took along is sent once more: the peer may have
     /// been restarted, and be there again. One that never left fails at once, and goes to another.
     fn send_to_peer(self: &Arc<Self>, to: NodeId, message: Outgoing, once_more: bool, mut reply: ReplyTo) {

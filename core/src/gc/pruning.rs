@@ -11,7 +11,7 @@
 use super::tombstones::{DEADLINE, Pass, lacks_rows, millis, pause, put_bytes, take_bytes};
 use crate::{
     dispatch::Shared,
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, FailureCode, ReplyTo},
     ring::Partition,
     store::{
         RowKey, StoreError,
@@ -29,7 +29,6 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
 };
-use tokio::sync::oneshot;
 
 /// Items with long histories that this node looks after at once.
 const KNOWN_MAX: usize = 16_384;
@@ -225,11 +224,10 @@ pub(super) async fn serve(
     if kind == FORGET {
         for Remembered { at, history, .. } in items {
             let dots = history.len();
-            let (sender, answer) = oneshot::channel();
-            let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
+            let (reply, answer) = ReplyTo::channel();
             let deadline = shared.env.now() + DEADLINE;
             shared.host.forget((service, partition, Fence::of(head)), at, history, deadline, reply);
-            let forgets = matches!(answer.await, Ok(Ok(body)) if body.first() == Some(&1));
+            let forgets = answer.was_done().await;
             said.extend(std::iter::repeat_n(u8::from(forgets), dots));
         }
         return Ok(said);

@@ -15,7 +15,7 @@ use crate::{
         transfer,
     },
     mutant::HealMutant,
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, FailureCode, ReplyTo},
     ring::{Occupant, Partition},
     store::{
         RangeQuery, RowKey, StoreError, TableId, Write,
@@ -30,7 +30,6 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::id::Position;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 const ROWS_AT_ONCE: usize = 1_024;
 const BYTES_AT_ONCE: usize = 1 << 20;
@@ -125,10 +124,9 @@ async fn sift_slice(
         if is_known && shared.mutants.has_heal(HealMutant::KeepBesideNewer) {
             continue;
         }
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         shared.host.set_aside(service, partition, at, !is_replaced, shared.env.now() + ROW_DEADLINE, reply);
-        answer.await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped)))?;
+        answer.await?;
         aside += u64::from(!is_replaced);
     }
     Ok((aside, next))

@@ -50,7 +50,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::oneshot;
 
 /// How often it is looked for what may go: so many times within the time that it must have been over.
 const LOOKS: u32 = 8;
@@ -453,13 +452,7 @@ impl<'a> Pass<'a> {
             return serve(self.shared, self.topology, service, &head, body).await;
         }
         let deadline = self.shared.env.now() + DEADLINE;
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
-        self.shared.send_bulk(to, service, Outgoing { head, key: Bytes::new(), body, deadline }, reply);
-        match self.shared.env.timeout_at(deadline, answer).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => Err(Failure::new(FailureCode::Expired)),
-        }
+        self.shared.ask_bulk(to, service, Outgoing { head, key: Bytes::new(), body, deadline }).await
     }
 }
 

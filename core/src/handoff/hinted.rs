@@ -15,7 +15,7 @@ use crate::{
     anti_entropy::compare::Source,
     dispatch::{Outgoing, Reach, Shared},
     quorum::{Quorum, ReadRule},
-    reply::{Outcome, ReplyTo},
+    reply::ReplyTo,
     request::read::{self, ReadSpec},
     ring::{Occupant, Partition},
     store::{
@@ -35,7 +35,6 @@ use rondel_proto::{
     id::Position,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 /// Between walks, while hints or stray copies are left.
 const WALK_PERIOD: Duration = Duration::from_secs(5);
@@ -196,7 +195,7 @@ impl HintWalk {
     }
 
     async fn remove_hint(&self, partition: Partition, hint: Hint) -> bool {
-        let (reply, answer) = self.answer();
+        let (reply, answer) = ReplyTo::channel();
         self.shared.host.remove_hint(HintRemoval {
             service: self.service,
             partition,
@@ -205,7 +204,7 @@ impl HintWalk {
             deadline: self.shared.env.now() + DELIVERY_DEADLINE,
             reply,
         });
-        let removed = matches!(answer.await, Ok(Ok(body)) if body.first() == Some(&1));
+        let removed = answer.was_done().await;
         if removed {
             self.shared.metrics.hints_delivered.increment(1);
         }
@@ -224,10 +223,8 @@ impl HintWalk {
             ..self.shared.head(self.service, core_message::ABSORB)
         };
         let deadline = self.shared.env.now() + DELIVERY_DEADLINE;
-        let (reply, answer) = self.answer();
         let outgoing = Outgoing { head, key: at.key.clone(), body, deadline };
-        self.shared.send_bulk(to.node, self.service, outgoing, reply);
-        let answer = self.shared.env.timeout_at(deadline, answer).await.ok()?.ok()?.ok()?;
+        let answer = self.shared.ask_bulk(to.node, self.service, outgoing).await.ok()?;
         let digest = answer.first_chunk()?;
         Some(Digest(u64::from_le_bytes(*digest)))
     }
@@ -312,11 +309,6 @@ impl HintWalk {
 
     fn store(&self) -> &Arc<dyn Store> {
         self.shared.store(self.shared.host.services[self.service].storage)
-    }
-
-    fn answer(&self) -> (ReplyTo, oneshot::Receiver<Outcome>) {
-        let (sender, answer) = oneshot::channel();
-        (ReplyTo::new(|outcome| drop(sender.send(outcome))), answer)
     }
 
     fn reach(&self) -> Reach {

@@ -355,7 +355,7 @@ mod tests {
 
     /// The power goes as soon as the slot has been fetched, and nobody is there to ask again.
     async fn the_power_goes(cluster: TestCluster) {
-        write_to_owner(cluster.node(0).await.shared()).await.unwrap().unwrap();
+        write_to_owner(cluster.node(0).await.shared()).await.unwrap();
         fetch(&cluster).await;
         cluster.crash(1, CrashMode::LoseAll);
         cluster.kill(0);

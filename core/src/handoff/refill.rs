@@ -37,7 +37,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::oneshot;
 
 /// How often it is looked for gaps, and whether an owner that was missing is there.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -207,8 +206,7 @@ impl Refill {
     /// becomes whole by it once all other owners have been asked.
     async fn rewrite(&self, topology: &Arc<Topology>, at: &RowKey, asked_all: bool) -> bool {
         let Some(service) = self.service_of(at) else { return self.is_sound(at).await };
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         let deadline = self.shared.env.now() + ABSORB_DEADLINE;
         self.shared.host.rewrite(
             service,
@@ -218,7 +216,7 @@ impl Refill {
             deadline,
             reply,
         );
-        matches!(answer.await, Ok(Ok(written)) if written.first() == Some(&1))
+        answer.was_done().await
     }
 
     /// Whose item stands there. Other tables hold no items; what this node keeps for others is filled as it is handed

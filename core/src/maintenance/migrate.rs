@@ -6,7 +6,7 @@
 use crate::{
     dispatch::Shared,
     handoff::turn,
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, FailureCode, ReplyTo},
     store::{
         RangeQuery, RowKey, TableId, Write,
         row::{Body, Row},
@@ -17,7 +17,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rondel_proto::id::Position;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 const SLICE_ROWS_MAX: usize = 1024;
 const SLICE_BYTES_MAX: usize = 1 << 20;
@@ -59,8 +58,7 @@ pub(crate) async fn pass(shared: &Arc<Shared>, service: usize) -> Result<u64, Fa
 
 async fn renew(shared: &Arc<Shared>, service: usize, at: RowKey) {
     let Some(topology) = shared.topology() else { return };
-    let (sender, answer) = oneshot::channel();
-    let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
+    let (reply, answer) = ReplyTo::channel();
     let deadline = shared.env.now() + ROW_DEADLINE;
     shared.host.sum(service, topology.partition(at.position), at, deadline, reply);
     // What was not done is found again.

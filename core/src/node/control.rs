@@ -31,7 +31,6 @@ use crate::{
 use bytes::{Buf, Bytes};
 use rondel_proto::{Message, Msg, Wire, frame::Head, id::NodeId};
 use std::{sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 /// How long the answer to a control message is of use.
 const CONTROL_DEADLINE: Duration = Duration::from_secs(2);
@@ -251,10 +250,9 @@ impl Node {
         message: &M,
         deadline: Duration,
     ) -> Result<M::Reply, Failure> {
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         self.shared.transport.control(to, head::<M>(deadline), &[], message.encode(), reply);
-        let body = answer.await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped)))?;
+        let body = answer.await?;
         owned::<M::Reply>(body)
     }
 

@@ -49,7 +49,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::oneshot;
 
 /// How long an answer may take.
 const DEADLINE: Duration = Duration::from_secs(15);
@@ -552,8 +551,7 @@ async fn bring(
             position,
             ..shared.head(service, core_message::ABSORB)
         };
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         shared.send_bulk(
             owner.node,
             service,
@@ -561,7 +559,7 @@ async fn bring(
             reply,
         );
         async move {
-            let outcome = answer.await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped)));
+            let outcome = answer.await;
             (owner.node == shared.me, outcome.map(|mut digest| digest.try_get_u64_le().unwrap_or_default()))
         }
     });

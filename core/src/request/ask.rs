@@ -2,12 +2,11 @@
 
 use crate::{
     dispatch::{Outgoing, Shared},
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::Outcome,
 };
 use bytes::Bytes;
 use rondel_proto::id::NodeId;
 use std::{sync::Arc, time::Instant};
-use tokio::sync::oneshot;
 
 /// Sends one of core's own messages to another member and waits for its answer.
 pub(super) async fn ask(
@@ -19,11 +18,5 @@ pub(super) async fn ask(
     until: Instant,
 ) -> Outcome {
     let head = shared.head(service, message);
-    let (sender, answer) = oneshot::channel();
-    let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
-    shared.send(node, service, Outgoing { head, key: Bytes::new(), body, deadline: until }, reply);
-    match shared.env.timeout_at(until, answer).await {
-        Ok(Ok(outcome)) => outcome,
-        _ => Err(Failure::new(FailureCode::Expired)),
-    }
+    shared.ask(node, service, Outgoing { head, key: Bytes::new(), body, deadline: until }).await
 }

@@ -22,7 +22,6 @@ use rondel_proto::{
     id::NodeId,
 };
 use std::{sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 /// How long a remote coordinator may be silent before another is asked as well.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
@@ -182,13 +181,12 @@ async fn ask(
         false => spec.deadline,
     };
     loop {
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         shared.send(node, spec.service, outgoing.clone(), reply);
         let failure = match shared.env.timeout_at(until, answer).await {
-            Ok(Ok(Ok(body))) => return parse_written(body),
-            Ok(Ok(Err(failure))) => failure,
-            Ok(Err(_)) | Err(_) => return Err(RequestError::Unknown),
+            Ok(Ok(body)) => return parse_written(body),
+            Ok(Err(failure)) => failure,
+            Err(_) => return Err(RequestError::Unknown),
         };
         let is_retry = outgoing.head.flags & flags::RETRY != 0;
         let lost = failure.code == FailureCode::Disconnected

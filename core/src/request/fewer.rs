@@ -6,7 +6,7 @@
 use super::Plan;
 use crate::{
     dispatch::{Outgoing, Shared},
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::Outcome,
     ring::{Occupant, REPLICAS_MAX},
     vnode::{
         Digest, Lack,
@@ -18,7 +18,6 @@ use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 use rondel_proto::frame::{Head, flags};
 use std::sync::Arc;
-use tokio::sync::oneshot;
 
 /// Says whether it is done; if not, some owner can't say now what it has, or has something else.
 pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> bool {
@@ -88,13 +87,7 @@ impl Asker<'_> {
             position: plan.at.position,
             ..shared.head(*service, message)
         };
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
         let outgoing = Outgoing { head, key: plan.at.key.clone(), body, deadline: plan.deadline };
-        shared.send(owner.node, *service, outgoing, reply);
-        match shared.env.timeout_at(plan.deadline, answer).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => Err(Failure::new(FailureCode::Expired)),
-        }
+        shared.ask(owner.node, *service, outgoing).await
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     dispatch::{Outgoing, Shared},
     mutant::Mutant,
     quorum::{Quorum, ReadRule},
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, FailureCode, Outcome},
     ring::Partition,
     store::{
         Gap, RangeQuery, Store,
@@ -37,7 +37,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// Rows that one page looks at, and the bytes after which it ends.
 const PAGE_ROWS_MAX: usize = 1_024;
@@ -326,19 +326,12 @@ impl Scan {
             return parse(serve(&self.shared, &topology, self.service, &head, key, body.freeze()).await?);
         }
         let deadline = self.shared.env.now() + patience;
-        let (sender, answer) = oneshot::channel();
         let outgoing = Outgoing { head, key, body: body.freeze(), deadline };
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
-        self.shared.send(node, self.service, outgoing, reply);
-        match self.shared.env.timeout_at(deadline, answer).await {
-            Ok(Ok(outcome)) => {
-                if outcome.as_ref().err().and_then(newer_ver).is_some() {
-                    *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) = Some(node);
-                }
-                parse(outcome?)
-            }
-            _ => Err(Failure::new(FailureCode::Expired)),
+        let outcome = self.shared.ask(node, self.service, outgoing).await;
+        if outcome.as_ref().err().and_then(newer_ver).is_some() {
+            *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) = Some(node);
         }
+        parse(outcome?)
     }
 }
 

@@ -5,7 +5,7 @@ use super::{
     link::{self, Class, Link, Target},
     shared::Shared,
 };
-use crate::reply::{Failure, FailureCode, Outcome, ReplyTo};
+use crate::reply::{Outcome, ReplyTo};
 use bytes::Bytes;
 use rondel_proto::frame::Head;
 use std::sync::Arc;
@@ -36,11 +36,9 @@ impl Visit {
 
     /// Sends a request, and waits for its answer.
     pub(crate) async fn ask(&self, head: Head, key: &[u8], body: Bytes) -> Outcome {
-        let (sender, outcome) = tokio::sync::oneshot::channel();
-        // Nobody listens if the caller has given up.
-        let reply = ReplyTo::new(move |outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         self.shared.ask_link(&self.link, Class::Request, head, key, body, reply);
-        outcome.await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped)))
+        answer.await
     }
 }
 

@@ -85,7 +85,7 @@ mod tests {
             let known = if late == Late::OnItsLane { &topology } else { &newer };
             let answer = write(&shared, known, earlier, 0, 7);
             shared.set_topology(newer.clone());
-            answer.await.unwrap().map(drop).map_err(|failure| failure.code)
+            answer.await.map(drop).map_err(|failure| failure.code)
         })
     }
 

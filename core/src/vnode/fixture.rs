@@ -10,7 +10,7 @@ use crate::{
     mutant::Mutants,
     node::{Builder, NodeConfig},
     proto::Wire,
-    reply::{Outcome, ReplyTo},
+    reply::{PendingReply, ReplyTo},
     ring::Partition,
     store::RowKey,
     table::{Entry, Keyed},
@@ -20,7 +20,6 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{frame::Head, wire};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// The highest number that anybody has seen.
 #[wire(crate = rondel_proto)]
@@ -64,23 +63,23 @@ pub(crate) fn write(
     Fence { ver, slots }: Fence,
     stand_in: u16,
     number: u32,
-) -> oneshot::Receiver<Outcome> {
+) -> PendingReply {
     let row = row_of_key(shared);
     let head = Head { slots, stand_in, ver, position: row.position, ..shared.head(0, core_message::ABSORB) };
-    let (sender, answer) = oneshot::channel();
+    let (reply, answer) = ReplyTo::channel();
     let request = RowRequest {
         head,
         key: row.key,
         body: absorb_body(N, &Highest(number).encode(), None),
         deadline: shared.env.now() + Duration::from_secs(10),
-        reply: ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome))),
+        reply,
     };
     shared.host.request(topology, 0, request);
     answer
 }
 
 /// As [`write`], to a node as the owner that it is.
-pub(crate) fn write_to_owner(shared: &Shared) -> oneshot::Receiver<Outcome> {
+pub(crate) fn write_to_owner(shared: &Shared) -> PendingReply {
     let topology = shared.topology().expect("the cluster is formed");
     let partition = partition_of_key(shared);
     let as_owner = Fence { ver: topology.ver(partition), slots: topology.my_slots(partition) };

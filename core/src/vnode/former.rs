@@ -258,7 +258,6 @@ mod tests {
     };
     use rondel_proto::{Msg, Wire, frame::Head, message, wire};
     use std::time::Duration;
-    use tokio::sync::oneshot;
 
     #[wire(crate = rondel_proto)]
     struct Unnamed {
@@ -362,16 +361,16 @@ mod tests {
             let wire = shared.host.services[shared.host.services[0].former.unwrap()].wire;
             assert_eq!(wire, shared.host.services[0].code, "as the program before knows it");
             let head = Head { position, ..Head::of(wire, core_message::FETCH) };
-            let (sender, answer) = oneshot::channel();
+            let (reply, answer) = ReplyTo::channel();
             let request = RowRequest {
                 head,
                 key,
                 body: Bytes::new(),
                 deadline: shared.env.now() + Duration::from_secs(10),
-                reply: ReplyTo::new(|outcome| drop(sender.send(outcome))),
+                reply,
             };
             shared.host.request(&topology, shared.host.service_of(&head).unwrap(), request);
-            answer.await.unwrap().map_err(|failure| failure.code)
+            answer.await.map_err(|failure| failure.code)
         })
     }
 

@@ -33,7 +33,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// Jobs that wait in one lane's mailbox; more are refused as `Overloaded`.
 const MAILBOX_JOBS_MAX: usize = 8_192;
@@ -328,7 +328,7 @@ impl Host {
         let passed: Vec<_> = (0..self.services.len())
             .filter(|service| !self.services[*service].is_former())
             .map(|service| {
-                let (sender, answer) = oneshot::channel();
+                let (reply, answer) = ReplyTo::channel();
                 self.submit(Job {
                     service,
                     partition,
@@ -338,13 +338,13 @@ impl Host {
                     request_id: Default::default(),
                     n: 0,
                     deadline,
-                    reply: ReplyTo::new(|outcome| drop(sender.send(outcome))),
+                    reply,
                 });
                 answer
             })
             .collect();
         for answer in passed {
-            answer.await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped)))?;
+            answer.await?;
         }
         Ok(())
     }

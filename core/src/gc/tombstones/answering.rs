@@ -32,7 +32,6 @@ use rondel_proto::{
     id::{Lineage, Position, StoreId},
 };
 use std::sync::Arc;
-use tokio::sync::oneshot;
 
 /// Items that are being removed at once.
 const REMOVED_AT_ONCE: usize = 64;
@@ -178,7 +177,6 @@ fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> 
 /// Lets go of an item; whether there is less of it here than there was, or nothing.
 async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head: &Head, due: Due) -> bool {
     let of = &shared.host.services[service];
-    let (sender, answer) = oneshot::channel();
     let held_ms = shared.uptime.now_ms().saturating_sub(slots_since(
         shared,
         topology,
@@ -194,6 +192,7 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
         _ => None,
     };
     let Some(digest) = digest else { return false };
+    let (reply, answer) = ReplyTo::channel();
     shared.host.settle(Settling {
         service,
         partition: topology.partition(due.at.position),
@@ -203,9 +202,9 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
         fence: Fence::of(head),
         replicas: topology.replicas(),
         deadline: shared.env.now() + DEADLINE,
-        reply: ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome))),
+        reply,
     });
-    let gone = matches!(answer.await, Ok(Ok(body)) if body.first() == Some(&1));
+    let gone = answer.was_done().await;
     if !gone {
         tracing::debug!(service = of.name, "an item stays: it has changed");
     }

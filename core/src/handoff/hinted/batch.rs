@@ -235,11 +235,8 @@ impl Delivery {
             ..self.shared.head(walk.service, core_message::HAND_OVER)
         };
         let deadline = self.shared.env.now() + DELIVERY_DEADLINE;
-        let (reply, answer) = walk.answer();
         let outgoing = Outgoing { head, key: Bytes::new(), body, deadline };
-        self.shared.send_bulk(to.node, walk.service, outgoing, reply);
-        let answer = self.shared.env.timeout_at(deadline, answer).await;
-        answer.ok().and_then(Result::ok).unwrap_or_else(|| Err(Failure::new(FailureCode::Expired)))
+        self.shared.ask_bulk(to.node, walk.service, outgoing).await
     }
 }
 
@@ -295,14 +292,13 @@ pub(crate) async fn serve(
         if topology.partition(position) != partition {
             return Err(bad());
         }
-        let (sender, answer) = tokio::sync::oneshot::channel();
+        let (reply, answer) = ReplyTo::channel();
         let flags = flags::REPAIR | flags::KNOWN;
         let head = Head { message: core_message::ABSORB, flags, position, ..*head };
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
         shared.host.request(topology, service, RowRequest { head, key, body, deadline, reply });
         answers.push(answer);
     }
-    let taken = join_all(answers).await.into_iter().map(|answer| u8::from(matches!(answer, Ok(Ok(_)))));
+    let taken = join_all(answers).await.into_iter().map(|answer| u8::from(answer.is_ok()));
     Ok(taken.collect())
 }
 

@@ -14,6 +14,7 @@ use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Reach,
     mutant::Mutant,
+    reply::ReplyTo,
     ring::{Occupant, Partition, SlotEntry},
     store::{RowKey, StoreError, Write, row::Row},
     vnode::{
@@ -232,7 +233,7 @@ impl HintWalk {
                 return false;
             }
         }
-        let (reply, answer) = self.answer();
+        let (reply, answer) = ReplyTo::channel();
         self.shared.host.remove_stray(StrayRemoval {
             service: self.service,
             partition,
@@ -245,7 +246,7 @@ impl HintWalk {
             deadline: self.shared.env.now() + DELIVERY_DEADLINE,
             reply,
         });
-        let removed = matches!(answer.await, Ok(Ok(body)) if body.first() == Some(&1));
+        let removed = answer.was_done().await;
         if removed {
             self.shared.metrics.strays_removed.increment(1);
         }

@@ -30,7 +30,7 @@ impl StandIn {
     async fn take(&self, number: u32) {
         let HintWalk { shared, topology, .. } = &self.walk;
         let as_nobody = Fence { ver: topology.ver(topology.partition(self.item.position)), slots: 0 };
-        write(shared, topology, as_nobody, 1 << SLOT, number).await.unwrap().unwrap();
+        write(shared, topology, as_nobody, 1 << SLOT, number).await.unwrap();
     }
 
     /// The hint as a walk reads it.
@@ -80,7 +80,7 @@ async fn with_a_slot_to_spare(cluster: &TestCluster) -> u32 {
     cluster.form().await;
     let owners = cluster.owners_of(row_of_key(cluster.node(0).await.shared()).position);
     for owner in &owners[..usize::from(N)] {
-        write_to_owner(cluster.node(*owner).await.shared()).await.unwrap().unwrap();
+        write_to_owner(cluster.node(*owner).await.shared()).await.unwrap();
     }
     owners[usize::from(N)]
 }
@@ -124,7 +124,7 @@ fn a_copy_of_which_nothing_tells_any_more_is_found_after_a_loss() {
         node.serving().await.unwrap();
         let (shared, topology) = (node.shared(), node.shared().topology().unwrap());
         let as_nobody = Fence { ver: topology.ver(topology.partition(item.position)), slots: 0 };
-        write(shared, &topology, as_nobody, 0, 7).await.unwrap().unwrap();
+        write(shared, &topology, as_nobody, 0, 7).await.unwrap();
         assert!(shared.durable.has_gaps());
         cluster.settle().await.unwrap();
         assert_eq!(cluster.rows(spare).await.unwrap().len(), 0);

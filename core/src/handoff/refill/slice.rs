@@ -10,7 +10,7 @@
 use crate::{
     anti_entropy::compare::Source,
     dispatch::{Outgoing, Shared},
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, FailureCode, Outcome},
     ring::Partition,
     store::{
         RangeQuery, RowKey,
@@ -26,7 +26,6 @@ use crate::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{frame::Head, id::Position};
 use std::{sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 /// Rows of one slice, and the bytes of them after which it ends.
 const ROWS_MAX: usize = 256;
@@ -83,13 +82,8 @@ pub(crate) async fn ask(
     };
     let key = after.map_or_else(Bytes::new, |(_, key)| key.clone());
     let deadline = shared.env.now() + DEADLINE;
-    let (sender, answer) = oneshot::channel();
-    let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
-    shared.send_bulk(of.node, wanted.service, Outgoing { head, key, body: body.freeze(), deadline }, reply);
-    match shared.env.timeout_at(deadline, answer).await {
-        Ok(Ok(outcome)) => parse(outcome?),
-        _ => Err(Failure::new(FailureCode::Expired)),
-    }
+    let outgoing = Outgoing { head, key, body: body.freeze(), deadline };
+    parse(shared.ask_bulk(of.node, wanted.service, outgoing).await?)
 }
 
 /// Answers a slice from this node's rows.

@@ -18,7 +18,6 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire, id::NodeId, wire};
 use std::{pin::pin, sync::Arc, time::Duration};
-use tokio::sync::oneshot;
 
 /// How long a request waits for news.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -96,11 +95,10 @@ async fn ask(shared: Arc<Shared>, (node, service): Teller, listen: Listen) -> Re
     } else {
         // The other connections are not closed before their last answer. And how long this takes says nothing of the node.
         let head = shared.head(service, core_message::LISTEN);
-        let (sender, answer) = oneshot::channel();
-        let reply = ReplyTo::new(|outcome: Outcome| drop(sender.send(outcome)));
+        let (reply, answer) = ReplyTo::channel();
         let message = Outgoing { head, key: Bytes::new(), body, deadline: until };
         shared.send_bulk(node, service, message, reply);
-        answer.await.unwrap_or_else(|_| Err(Failure::new(FailureCode::Dropped)))
+        answer.await
     };
     let news = Msg::<News>::from_bytes(outcome?);
     Ok(news.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned().0)

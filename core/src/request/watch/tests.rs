@@ -22,7 +22,7 @@ fn what_nobody_watches_any_more_is_forgotten_here_and_where_it_was_told_of() {
         let before = reads();
         sim.sleep(Duration::from_secs(1)).await;
         for written in nodes.each_ref().map(|node| write_to_owner(node.shared())) {
-            written.await.unwrap().unwrap();
+            written.await.unwrap();
         }
         let seven = Some(Some(Msg::new(&Highest(7))));
         assert_eq!((first.next().await, second.next().await), (seven.clone(), seven));

@@ -8,7 +8,7 @@ mod trust;
 use super::*;
 use crate::{
     membership::{Certificate, fingerprint},
-    reply::{Failure, FailureCode},
+    reply::{Failure, FailureCode, PendingReply},
 };
 use rondel_proto::{
     hello::Known,
@@ -115,8 +115,8 @@ impl Node {
         Self { env, transport, at, identity, seen, held, clashes }
     }
 
-    fn send(&self, to: NodeId, head: Head, body: impl Into<Bytes>) -> oneshot::Receiver<Outcome> {
-        let (reply, outcome) = asked();
+    fn send(&self, to: NodeId, head: Head, body: impl Into<Bytes>) -> PendingReply {
+        let (reply, outcome) = ReplyTo::channel();
         self.transport.request(to, head, b"key", body.into(), reply);
         outcome
     }
@@ -127,7 +127,7 @@ impl Node {
     }
 
     async fn ask(&self, to: NodeId, head: Head, body: impl Into<Bytes>) -> Outcome {
-        self.send(to, head, body).await.unwrap()
+        self.send(to, head, body).await
     }
 }
 
@@ -135,11 +135,6 @@ impl Node {
 async fn awaited<T>(env: &Env, next: impl Future<Output = Option<T>>) -> T {
     let come = env.timeout(Duration::from_micros(LONG.into()), next).await;
     come.expect("it has come in time").unwrap()
-}
-
-fn asked() -> (ReplyTo, oneshot::Receiver<Outcome>) {
-    let (sender, outcome) = oneshot::channel();
-    (ReplyTo::new(move |outcome| drop(sender.send(outcome))), outcome)
 }
 
 fn head(message: u16) -> Head {

@@ -30,7 +30,7 @@ async fn many_requests_share_a_connection_and_each_gets_its_own_answer() {
         .map(|number| one.send(two.at.node, head(ECHO), number.to_le_bytes().to_vec()))
         .collect();
     for (number, outcome) in asked.into_iter().enumerate() {
-        assert_eq!(outcome.await.unwrap().unwrap()[..], u32::try_from(number).unwrap().to_le_bytes());
+        assert_eq!(outcome.await.unwrap()[..], u32::try_from(number).unwrap().to_le_bytes());
     }
     assert_eq!(lock(&two.transport.0.shared.callers).len(), 1);
 }
@@ -59,7 +59,7 @@ async fn that_a_write_is_in_memory_is_heard_before_its_answer_and_only_by_who_as
     for body in [10, 100_000] {
         for asks in [false, true] {
             let (told, mut hears) = oneshot::channel();
-            let (reply, outcome) = asked();
+            let (reply, outcome) = ReplyTo::channel();
             let reply = reply.or_accepted(Some(Box::new(move || told.send(()).unwrap())));
             let flags = if asks { flags::ACCEPT } else { 0 };
             let head = Head { flags, ..head(HOLD) };
@@ -71,7 +71,7 @@ async fn that_a_write_is_in_memory_is_heard_before_its_answer_and_only_by_who_as
             }
             held.accept();
             held.send(Ok(Bytes::from_static(b"durable")));
-            assert_eq!(outcome.await.unwrap().unwrap(), "durable");
+            assert_eq!(outcome.await.unwrap(), "durable");
             assert!(hears.try_recv().is_err(), "it was told once, or not at all");
         }
     }
@@ -81,11 +81,11 @@ async fn that_a_write_is_in_memory_is_heard_before_its_answer_and_only_by_who_as
 async fn control_is_answered_while_requests_are_not() {
     let (one, mut two) = pair();
     let held = one.send(two.at.node, head(HOLD), "");
-    let (reply, outcome) = asked();
+    let (reply, outcome) = ReplyTo::channel();
     one.transport.control(two.at.node, head(ECHO), b"", Bytes::from_static(b"alive"), reply);
-    assert_eq!(outcome.await.unwrap().unwrap(), "alive");
+    assert_eq!(outcome.await.unwrap(), "alive");
     two.held().await.fail(FailureCode::NotReady);
-    assert_eq!(code(held.await.unwrap()), FailureCode::NotReady);
+    assert_eq!(code(held.await), FailureCode::NotReady);
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn a_failure_keeps_its_code_and_detail_and_a_dropped_reply_says_so() {
     let failure = Failure { code: FailureCode::Stale, detail: Bytes::from_static(&[1, 0, 0, 0]) };
     first.send(Err(failure.clone()));
     drop(second);
-    let mut outcomes = [stale.await.unwrap().unwrap_err(), dropped.await.unwrap().unwrap_err()];
+    let mut outcomes = [stale.await.unwrap_err(), dropped.await.unwrap_err()];
     outcomes.sort_by_key(|failure| failure.code.number());
     assert_eq!(outcomes, [failure, Failure::new(FailureCode::Dropped)]);
 }
@@ -133,7 +133,7 @@ async fn a_closed_peer_answers_what_it_has_and_its_asker_knows_at_once() {
     while one.ask(two.at.node, head(ECHO), "").await.is_ok() {}
     assert_eq!(code(one.ask(two.at.node, head(ECHO), "").await), FailureCode::NotServing);
     waiting.send(Ok(Bytes::from_static(b"last words")));
-    assert_eq!(answered.await.unwrap().unwrap(), "last words");
+    assert_eq!(answered.await.unwrap(), "last words");
     closed.await.unwrap();
     assert_eq!(code(one.ask(two.at.node, head(ECHO), "").await), FailureCode::Unreachable);
 }
@@ -158,7 +158,7 @@ fn a_restarted_peer_is_known_at_once() {
         let again = Node::with(Env::production(), bind, identity, hello());
         again.transport.set_peers(&[one.at, at]);
         again.ask(one.at.node, head(ECHO), "").await.unwrap();
-        assert_eq!(code(held.await.unwrap()), FailureCode::Disconnected);
+        assert_eq!(code(held.await), FailureCode::Disconnected);
         assert_eq!(one.ask(at.node, head(ECHO), "again").await.unwrap(), "again");
     });
 }
@@ -176,12 +176,12 @@ async fn a_full_table_and_a_full_queue_refuse_at_once() {
     assert_eq!(code(one.ask(two.at.node, head(ECHO), "").await), FailureCode::Overloaded);
     for outcome in held {
         two.held().await.send(Ok(Bytes::new()));
-        outcome.await.unwrap().unwrap();
+        outcome.await.unwrap();
     }
     // What is in the queue counts until it is written; nothing can be before this task waits.
     let first = one.send(two.at.node, head(ECHO), vec![0; 700]);
     assert_eq!(code(one.ask(two.at.node, head(ECHO), vec![0; 700]).await), FailureCode::Overloaded);
-    first.await.unwrap().unwrap();
+    first.await.unwrap();
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ fn storm(seed: u64) -> ([u8; 32], [usize; 2]) {
         }
         let mut counts = [0, 0];
         for (body, outcome) in asked {
-            match outcome.await.unwrap() {
+            match outcome.await {
                 Ok(reply) => {
                     assert_eq!(reply, body);
                     counts[0] += 1;
@@ -93,7 +93,7 @@ fn a_killed_peer_is_given_up_after_the_idle_timeout_and_not_at_the_deadline() {
         sim.sleep(Duration::from_millis(100)).await;
         sim.kill(1);
         let killed = sim.now();
-        assert_eq!(code(held.await.unwrap()), FailureCode::Disconnected);
+        assert_eq!(code(held.await), FailureCode::Disconnected);
         assert!(sim.now() - killed < Duration::from_secs(7));
         // The next one waits for a connection that can't be made; the one after that does not even wait.
         let asked = sim.now();
@@ -128,7 +128,7 @@ fn a_restarted_peer_that_says_nothing_is_found_out_by_the_next_sign_of_life() {
     again.transport.set_peers(&[nodes[0].at, at]);
     sim.run_until(async {
         let restarted = sim.now();
-        assert_eq!(code(kept.0.await.unwrap()), FailureCode::Disconnected);
+        assert_eq!(code(kept.0.await), FailureCode::Disconnected);
         // Far before the idle timeout: the new process answers the old connection's ping with a reset.
         assert!(sim.now() - restarted < Duration::from_secs(2));
         sim.sleep(Duration::from_millis(60)).await;
@@ -190,13 +190,13 @@ fn control_overtakes_requests_on_a_slow_link() {
         let to = nodes[1].at.node;
         let many: Vec<_> = (0..100).map(|_| nodes[0].send(to, head(ECHO), vec![0; 30_000])).collect();
         sim.sleep(Duration::from_millis(100)).await;
-        let (reply, outcome) = asked();
+        let (reply, outcome) = ReplyTo::channel();
         let at = sim.now();
         nodes[0].transport.control(to, head(ECHO), b"", Bytes::new(), reply);
-        outcome.await.unwrap().unwrap();
+        outcome.await.unwrap();
         let took = sim.now() - at;
         for outcome in many {
-            outcome.await.unwrap().unwrap();
+            outcome.await.unwrap();
         }
         let all = sim.now() - at;
         assert!(all > Duration::from_secs(3), "{all:?}");
@@ -214,7 +214,7 @@ fn large_bodies_arrive_over_a_bad_link() {
         let to = nodes[1].at.node;
         let asked: Vec<_> = bodies.iter().map(|body| nodes[0].send(to, head(ECHO), body.clone())).collect();
         for (body, outcome) in bodies.iter().zip(asked) {
-            assert_eq!(outcome.await.unwrap().unwrap(), body);
+            assert_eq!(outcome.await.unwrap(), body);
         }
     });
 }
@@ -234,7 +234,7 @@ fn answered_within(seed: u64, loss: f64, pause: Duration) -> Duration {
             let (began, outcome) = (env.now(), nodes[0].send(to, head(ECHO), vec![0; 1100]));
             let clock = env.clone();
             asked.push(async move {
-                outcome.await.unwrap().unwrap();
+                outcome.await.unwrap();
                 clock.now() - began
             });
             let next = began + pause;
@@ -285,7 +285,7 @@ fn a_slow_link_carries_as_much_as_it_can() {
         let (time, mut answered) = (Duration::from_secs(3), 0);
         let until = env.now() + time;
         while let Ok(Some(outcome)) = env.timeout_at(until, asked.next()).await {
-            answered += u64::from(outcome.unwrap().is_ok());
+            answered += u64::from(outcome.is_ok());
             asked.push(send());
         }
         let percent = 100 * answered * BODY.len() as u64 / (BYTES_PER_S * time.as_secs());

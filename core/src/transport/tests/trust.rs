@@ -11,7 +11,7 @@ async fn nobody_is_asked_who_is_no_member() {
     assert_eq!(code(one.ask(two.at.node, head(ECHO), "").await), FailureCode::NotAllowed);
     assert!(two.seen.try_recv().is_err());
     let held = one.send(two.at.node, head(HOLD), "");
-    assert_eq!(code(held.await.unwrap()), FailureCode::NotAllowed);
+    assert_eq!(code(held.await), FailureCode::NotAllowed);
 }
 
 #[tokio::test]
@@ -58,9 +58,9 @@ async fn a_removed_peer_is_cut_off_on_both_sides() {
     two.held().await;
     let held_again = one.send(two.at.node, head(HOLD), "");
     let kept = two.held().await;
-    assert_eq!(code(held.await.unwrap()), FailureCode::Dropped);
+    assert_eq!(code(held.await), FailureCode::Dropped);
     two.transport.set_peers(&[]);
-    assert_eq!(code(held_again.await.unwrap()), FailureCode::Disconnected);
+    assert_eq!(code(held_again.await), FailureCode::Disconnected);
     kept.send(Ok(Bytes::new()));
     one.transport.set_peers(&[]);
     assert_eq!(code(one.ask(two.at.node, head(ECHO), "").await), FailureCode::Unreachable);
@@ -72,7 +72,7 @@ async fn removing_a_peer_answers_what_it_has_not() {
     let held = one.send(two.at.node, head(HOLD), "");
     let _kept = two.held().await;
     one.transport.set_peers(&[one.at]);
-    assert_eq!(code(held.await.unwrap()), FailureCode::Disconnected);
+    assert_eq!(code(held.await), FailureCode::Disconnected);
 }
 
 #[tokio::test]
@@ -102,7 +102,7 @@ async fn a_cluster_that_has_just_been_formed_keeps_its_connections() {
         node.transport.set_peers(&[one.at, two.at]);
     }
     kept.send(Ok(Bytes::from_static(b"done")));
-    assert_eq!(held.await.unwrap().unwrap(), "done");
+    assert_eq!(held.await.unwrap(), "done");
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn a_node_changes_its_certificate_without_a_restart() {
     let renewed = Peer { fingerprint: fingerprint(&fresh.certificate_der), ..one.at };
     two.transport.set_peers(&[renewed, two.at]);
     // What was made with the old certificate ends; both sides connect anew with the new one.
-    assert_eq!(code(held.await.unwrap()), FailureCode::Disconnected);
+    assert_eq!(code(held.await), FailureCode::Disconnected);
     two.ask(one.at.node, head(ECHO), "new").await.unwrap();
     one.ask(two.at.node, head(ECHO), "new").await.unwrap();
     assert_eq!(two.seen.try_iter().last().unwrap().0.fingerprint, renewed.fingerprint);
