@@ -4,28 +4,15 @@
 //! machines; this file carries them, and nothing else.
 
 use super::{
-    Node, NodeState,
-    belated::AskBelated,
+    Node, NodeState, handlers,
     health::{GOSSIP_PERIOD, Wanted},
     life::MEETING_STEP,
-    links::{AskLinkNotes, AskLinks},
-    look_back::AskPast,
-    proposing::Propose,
-    recovering::Adopt,
-    repairs::AskRepair,
-    report::AskReport,
-    returning::{AskAside, AskReaped},
 };
 use crate::{
-    liveness::{self, Ack, AckFor, Ping, PingFor},
-    membership::{
-        forming::JoinRequest,
-        gossip::{Delta, Digest},
-    },
-    replication::message::{LinkAgree, LinkAsk},
+    liveness,
+    membership::gossip::Digest,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
-    sequence::{Accept, Decided, Prepare, Request, StatePull},
-    transport::PeerInfo,
+    sequence::{Accept, Decided, Prepare, Request},
     vnode::{CONTROL, Listed, service_code},
 };
 use bytes::{Buf, Bytes};
@@ -42,31 +29,7 @@ pub(super) fn control_code() -> u32 {
 
 /// The control messages of this release.
 pub(crate) fn messages() -> Vec<Listed> {
-    vec![
-        Listed::of::<Ping>(),
-        Listed::of::<Ack>(),
-        Listed::of::<PingFor>(),
-        Listed::of::<AckFor>(),
-        Listed::of::<Digest>(),
-        Listed::of::<Delta>(),
-        Listed::of::<Prepare>(),
-        Listed::of::<Accept>(),
-        Listed::of::<Decided>(),
-        Listed::of::<StatePull>(),
-        Listed::of::<JoinRequest>(),
-        Listed::of::<Propose>(),
-        Listed::of::<Adopt>(),
-        Listed::of::<AskReport>(),
-        Listed::of::<AskRepair>(),
-        Listed::of::<AskReaped>(),
-        Listed::of::<AskAside>(),
-        Listed::of::<AskPast>(),
-        Listed::of::<AskLinks>(),
-        Listed::of::<AskLinkNotes>(),
-        Listed::of::<AskBelated>(),
-        Listed::of::<LinkAsk>(),
-        Listed::of::<LinkAgree>(),
-    ]
+    handlers::CONTROL.listed().to_vec()
 }
 
 pub(super) fn head<M: Message>(deadline: Duration) -> Head {
@@ -77,85 +40,7 @@ pub(super) fn head<M: Message>(deadline: Duration) -> Head {
 }
 
 impl Node {
-    /// Takes a control message of a member.
-    pub(super) fn on_control(self: &Arc<Self>, from: &PeerInfo, message: u16, body: Bytes, reply: ReplyTo) {
-        let outcome = match message {
-            Ping::ID => self.on_liveness::<Ping>(from.node, body, liveness::Message::Ping),
-            Ack::ID => self.on_liveness::<Ack>(from.node, body, liveness::Message::Ack),
-            PingFor::ID => self.on_liveness::<PingFor>(from.node, body, liveness::Message::PingFor),
-            AckFor::ID => self.on_liveness::<AckFor>(from.node, body, liveness::Message::AckFor),
-            Digest::ID => owned::<Digest>(body).map(|digest| {
-                let (answer, wanted) = self.health.on_digest(&self.shared, from.node, &digest);
-                self.carry_out(wanted);
-                answer.encode()
-            }),
-            Delta::ID => owned::<Delta>(body).map(|delta| {
-                self.carry_out(self.health.on_delta(&self.shared, delta));
-                Bytes::new()
-            }),
-            AskReport::ID => Ok(self.report().encode()),
-            AskRepair::ID => owned::<AskRepair>(body).map(|ask| self.repair_report(&ask).encode()),
-            AskReaped::ID => Ok(self.reaped().encode()),
-            AskPast::ID => Ok(self.past().encode()),
-            AskLinks::ID => Ok(self.link_reports().encode()),
-            AskLinkNotes::ID => Ok(self.link_notes().encode()),
-            AskAside::ID => {
-                let node = self.clone();
-                self.shared.env.spawn("aside-serve", async move {
-                    let outcome = match owned::<AskAside>(body) {
-                        Ok(ask) => node.on_aside(ask).await,
-                        Err(failure) => Err(failure),
-                    };
-                    reply.send(outcome);
-                });
-                return;
-            }
-            AskBelated::ID => {
-                let node = self.clone();
-                self.shared.env.spawn("belated-serve", async move {
-                    let outcome = match owned::<AskBelated>(body) {
-                        Ok(ask) => node.belated(&ask).await.map(|answer| answer.encode()),
-                        Err(failure) => Err(failure),
-                    };
-                    reply.send(outcome);
-                });
-                return;
-            }
-            Propose::ID => {
-                let node = self.clone();
-                self.shared.env.spawn("propose-serve", async move {
-                    let outcome = match owned::<Propose>(body) {
-                        Ok(propose) => node.on_propose(propose).await,
-                        Err(failure) => Err(failure),
-                    };
-                    reply.send(outcome);
-                });
-                return;
-            }
-            Adopt::ID => {
-                let (node, from) = (self.clone(), from.node);
-                self.shared.env.spawn("adopt-serve", async move {
-                    let outcome = match owned::<Adopt>(body) {
-                        Ok(adopt) => node.on_adopt(from, adopt).await,
-                        Err(failure) => Err(failure),
-                    };
-                    reply.send(outcome);
-                });
-                return;
-            }
-            Prepare::ID | Accept::ID | Decided::ID | StatePull::ID => {
-                let (node, from) = (self.clone(), from.node);
-                self.shared.env.spawn("sequence-serve", async move {
-                    reply.send(node.on_sequence(from, message, body).await);
-                });
-                return;
-            }
-            _ => Err(Failure::new(FailureCode::Unsupported)),
-        };
-        reply.send(outcome);
-    }
-
-    fn on_liveness<M: Message>(
+    pub(super) fn on_liveness<M: Message>(
         self: &Arc<Self>,
         from: NodeId,
         body: Bytes,
@@ -166,7 +51,7 @@ impl Node {
         Ok(().encode())
     }
 
-    async fn on_sequence(self: &Arc<Self>, from: NodeId, message: u16, body: Bytes) -> Outcome {
+    pub(super) async fn on_sequence(self: &Arc<Self>, from: NodeId, message: u16, body: Bytes) -> Outcome {
         tracing::trace!(%from, message, "a message of the decided sequence");
         match message {
             Prepare::ID => self.sequence.serve(self, Request::Prepare(owned(body)?)).await,
@@ -311,7 +196,7 @@ const CLOCK_READ_MAX: Duration = Duration::from_millis(500);
 /// How long the failure detector may sleep at most.
 const LIVENESS_STEP: Duration = Duration::from_millis(50);
 
-fn owned<T: Wire>(body: Bytes) -> Result<T, Failure> {
+pub(super) fn owned<T: Wire>(body: Bytes) -> Result<T, Failure> {
     let msg = Msg::<T>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
     Ok(msg.to_owned())
 }

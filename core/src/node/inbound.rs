@@ -1,18 +1,16 @@
 //! Where requests of other nodes enter: told apart by service, refused here when they can't be served.
+//!
+//! An admitted request goes to a coordinator, to its handler in [`handlers`], or to a vnode.
 
 use super::{
     Node,
     control::control_code,
+    handlers::{self, ServiceRequest},
     proposing::{Propose, strikes_off},
 };
 use crate::{
-    anti_entropy::{compare, exchange},
-    gc::tombstones,
-    handoff::{hinted::batch, refill::slice},
-    membership::forming::JoinRequest,
-    replication::message::{LinkAgree, LinkAsk},
     reply::{Failure, FailureCode, ReplyTo},
-    request::{edge, late, missed, query, scan, totals, watch::listen},
+    request::edge,
     ring::Partition,
     sequence::StatePull,
     transport::{Clash, Inbound, PeerInfo, Standing},
@@ -131,19 +129,13 @@ impl Node {
     }
 
     fn request_of_control(self: Arc<Self>, from: PeerInfo, head: &Head, body: Bytes, reply: ReplyTo) {
-        if head.message == JoinRequest::ID {
-            let env = self.shared.env.clone();
-            env.spawn("join-serve", async move { reply.send(self.on_join(&from, body).await) });
-        } else if head.message == LinkAsk::ID {
-            let env = self.shared.env.clone();
-            env.spawn("link-serve", async move { reply.send(self.on_link(&from, body).await) });
-        } else if head.message == LinkAgree::ID {
-            let env = self.shared.env.clone();
-            env.spawn("link-agree", async move { reply.send(self.on_agree(&from, body).await) });
-        } else if from.standing == Standing::Member {
-            self.on_control(&from, head.message, body, reply);
-        } else {
-            reply.fail(FailureCode::NotAllowed);
+        let is_member = from.standing == Standing::Member;
+        match handlers::CONTROL.get(head.message) {
+            Some(handler) if is_member || handler.admits_strangers => {
+                (handler.serve)(self, from, body, reply);
+            }
+            None if is_member => reply.fail(FailureCode::Unsupported),
+            _ => reply.fail(FailureCode::NotAllowed),
         }
     }
 
@@ -185,62 +177,12 @@ impl Node {
             request.reply.send(Err(Failure::new(code)));
             return;
         }
-        let shared = self.shared.clone();
-        let env = self.shared.env.clone();
         if coordinate {
-            env.spawn("coordinate", edge::serve(shared, topology, service, request));
-        } else if head.message == core_message::SCAN {
-            env.spawn("scan-serve", async move {
-                let RowRequest { head, key, body, reply, .. } = request;
-                reply.send(scan::serve(&shared, &topology, service, &head, key, body).await);
-            });
-        } else if head.message == core_message::QUERY {
-            env.spawn("query-serve", async move {
-                let RowRequest { body, reply, .. } = request;
-                reply.send(query::serve(&shared, service, body).await);
-            });
-        } else if head.message == core_message::QUERY_SINCE {
-            env.spawn("query-serve", async move {
-                let RowRequest { body, reply, .. } = request;
-                reply.send(query::serve_since(&shared, service, body).await);
-            });
-        } else if head.message == core_message::TOTALS {
-            env.spawn("totals-serve", async move {
-                let RowRequest { body, reply, .. } = request;
-                reply.send(totals::serve(&shared, service, body).await);
-            });
-        } else if head.message == core_message::LISTEN {
-            env.spawn("listen-serve", async move {
-                let RowRequest { body, reply, .. } = request;
-                reply.send(listen::serve(&shared, service, from, body).await);
-            });
-        } else if head.message == core_message::COMPARE {
-            env.spawn("compare-serve", async move {
-                let RowRequest { head, body, reply, .. } = request;
-                reply.send(compare::serve(&shared, &topology, service, &head, body).await);
-            });
-        } else if head.message == core_message::EXCHANGE {
-            // Sums are in memory.
-            request.reply.send(exchange::serve(&shared, &topology, service, request.body));
-        } else if head.message == core_message::LATE {
-            request.reply.send(late::serve(&shared, &topology, request.body));
-        } else if head.message == core_message::HAND_OVER {
-            env.spawn("hand-over-serve", async move {
-                let RowRequest { head, body, deadline, reply, .. } = request;
-                reply.send(batch::serve(&shared, &topology, service, &head, body, deadline).await);
-            });
-        } else if head.message == core_message::KEPT {
-            request.reply.send(missed::serve(&shared, &topology, from));
-        } else if head.message == core_message::SETTLE {
-            env.spawn("settle-serve", async move {
-                let RowRequest { head, body, reply, .. } = request;
-                reply.send(tombstones::serve(&shared, &topology, service, &head, body).await);
-            });
-        } else if head.message == core_message::RANGE {
-            env.spawn("range-serve", async move {
-                let RowRequest { head, key, body, reply, .. } = request;
-                reply.send(slice::serve(&shared, &topology, service, &head, key, body).await);
-            });
+            self.shared.env.spawn("coordinate", edge::serve(self.shared.clone(), topology, service, request));
+        } else if let Some(serve) = handlers::SERVICE.get(head.message) {
+            let RowRequest { head, key, body, deadline, reply } = request;
+            let shared = self.shared.clone();
+            serve(ServiceRequest { shared, topology, service, from, head, key, body, deadline }, reply);
         } else {
             self.shared.host.request(&topology, service, request);
         }

@@ -11,6 +11,7 @@ mod belated;
 mod config;
 pub(crate) mod control;
 mod events;
+mod handlers;
 mod health;
 mod inbound;
 mod joining;

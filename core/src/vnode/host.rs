@@ -39,6 +39,8 @@ use tokio::sync::mpsc;
 const MAILBOX_JOBS_MAX: usize = 8_192;
 
 /// Messages of core, the same for every service. They carry items as they are stored.
+///
+/// A message that is not for a vnode has its handler in `node/handlers.rs`.
 pub(crate) mod core_message {
     /// Merge an item in: body = n_val class u8, then the item's archive. Reply = the row's digest, u64.
     pub(crate) const ABSORB: u16 = 0xFF00;
