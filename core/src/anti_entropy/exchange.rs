@@ -77,16 +77,20 @@ impl Pair {
 /// Compares for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut exchange = Exchange { shared: shared.clone(), idle: BTreeMap::new() };
-    let every = shared.exchange_every.min(EVERY_MAX);
+    let every = shared.anti_entropy.interval.min(EVERY_MAX);
     loop {
-        let every = if shared.missed.to_compare().is_some() { every.min(AFTER_ABSENCE) } else { every };
-        let _ = shared.env.timeout(every, shared.comparisons.asked.notified()).await;
+        let every = if shared.handoff.missed_writes.to_compare().is_some() {
+            every.min(AFTER_ABSENCE)
+        } else {
+            every
+        };
+        let _ = shared.env.timeout(every, shared.anti_entropy.comparisons.asked.notified()).await;
         if let Some(topology) = shared.topology() {
-            let absence = shared.missed.to_compare();
-            let only = shared.comparisons.take_asked();
+            let absence = shared.handoff.missed_writes.to_compare();
+            let only = shared.anti_entropy.comparisons.take_asked();
             let compared = exchange.round(&topology, only).await;
             if let Some(absence) = absence {
-                shared.missed.compared(absence, uncompared(&shared, &topology, &compared));
+                shared.handoff.missed_writes.compared(absence, uncompared(&shared, &topology, &compared));
             }
         }
     }
@@ -117,7 +121,7 @@ impl Exchange {
     async fn round(&mut self, topology: &Arc<Topology>, only: Option<u16>) -> BTreeSet<Pair> {
         let mut pairs = pairs(topology, &self.shared.host.in_use(topology));
         let known: BTreeSet<_> = pairs.iter().map(Pair::key).collect();
-        self.shared.comparisons.expect(&known);
+        self.shared.anti_entropy.comparisons.expect(&known);
         pairs.retain(|pair| only.is_none_or(|only| pair.partition == only));
         self.idle.retain(|pair, _| known.contains(&pair.key()));
         let (mut suspects, mut compared) = (Vec::new(), BTreeSet::new());
@@ -146,7 +150,7 @@ impl Exchange {
                 let Ok(now) = self.compare_cells(topology, &pair).await else { continue };
                 cells.extend(now.into_iter().filter(|cell| before.contains(cell)));
             }
-            self.shared.comparisons.note(pair.key(), self.shared.env.now(), cells.len());
+            self.shared.anti_entropy.comparisons.note(pair.key(), self.shared.env.now(), cells.len());
             if cells.is_empty() {
                 self.idle.remove(&pair);
                 compared.insert(pair);
@@ -194,7 +198,7 @@ impl Exchange {
         let (mut same, mut different) = (Vec::new(), Vec::new());
         for (pair, likeness) in asked.into_iter().zip(answer) {
             if likeness == Likeness::Same as u8 {
-                self.shared.comparisons.note(pair.key(), now, 0);
+                self.shared.anti_entropy.comparisons.note(pair.key(), now, 0);
                 same.push(pair);
             } else if likeness == Likeness::Different as u8
                 && !self.shared.mutants.has_heal(HealMutant::BlindExchange)
@@ -330,7 +334,7 @@ impl Exchange {
             let Ok(slice) = self.store(service).range(query).await else { return };
             after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone())).filter(|_| !slice.end);
             let bytes: usize = slice.rows.iter().map(|(_, row)| row.len()).sum();
-            self.shared.pace.take(&self.shared.env, bytes as u64).await;
+            self.shared.handoff.transfer_limit.take(&self.shared.env, bytes as u64).await;
             let wanted = slice
                 .rows
                 .into_iter()
@@ -409,7 +413,7 @@ pub(crate) fn comparable(
     let is_durable = shared.host.services[service].storage == Storage::Durable;
     let lacks = || is_durable && shared.durable.has_gaps() && shared.durable.gaps().iter().any(overlaps);
     let is_owned = topology.my_slots(partition) != 0 && topology.slots(partition).is_stable();
-    let is_renewed = shared.renewed.is_whole(&shared.host.services, service);
+    let is_renewed = shared.maintenance.migrated.is_whole(&shared.host.services, service);
     (is_owned && is_renewed && !lacks()).then_some(partition)
 }
 

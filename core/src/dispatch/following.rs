@@ -15,7 +15,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(300);
 impl Shared {
     /// The topology, and every change of it.
     pub(crate) fn topologies(&self) -> watch::Receiver<Option<Arc<Topology>>> {
-        self.topology.subscribe()
+        self.routing.topology.subscribe()
     }
 
     /// The topology as soon as its partition is at this `ver`. Another node has shown to know it, and is asked. None if it
@@ -39,7 +39,7 @@ impl Shared {
             }
             if ahead != self.me {
                 // Without a node to ask, the topology comes as it comes to everybody.
-                let _ = self.ahead.send(ahead);
+                let _ = self.routing.peers_ahead.send(ahead);
             }
             let _ = self.env.timeout_at(until.min(now + ASK_AGAIN), topologies.changed()).await;
         }
@@ -48,6 +48,6 @@ impl Shared {
     /// Wants these steps decided. They are proposed again by whoever has the evidence, as long as it holds.
     pub(crate) fn propose_steps(&self, steps: Vec<Step>) {
         // The node has ended otherwise.
-        let _ = self.steps.send(steps);
+        let _ = self.routing.proposed_steps.send(steps);
     }
 }

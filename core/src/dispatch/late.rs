@@ -47,7 +47,7 @@ pub(crate) struct Late {
 impl Late {
     pub(crate) fn new(shared: &Arc<Shared>, position: Position, owners: Vec<NodeId>) -> Self {
         for owner in &owners {
-            *shared.late_writes.0.entry((*owner, arc_of(position))).or_default() += 1;
+            *shared.requests.late_writes.0.entry((*owner, arc_of(position))).or_default() += 1;
         }
         Self { shared: shared.clone(), at: arc_of(position), owners }
     }
@@ -59,7 +59,7 @@ impl Late {
     /// Only these are left.
     pub(crate) fn retain(&mut self, is_left: impl Fn(NodeId) -> bool) {
         let reached = self.owners.extract_if(.., |owner| !is_left(*owner));
-        reached.for_each(|owner| self.shared.late_writes.arrived((owner, self.at)));
+        reached.for_each(|owner| self.shared.requests.late_writes.arrived((owner, self.at)));
     }
 }
 

@@ -17,6 +17,7 @@ mod renewed;
 mod score;
 mod stands_in;
 mod state;
+mod subsystems;
 mod watches;
 
 pub(crate) use arrivals::Arrivals;
@@ -31,39 +32,37 @@ pub(crate) use reaping::{Counts, Reaping};
 pub(crate) use renewed::Renewed;
 pub(crate) use stands_in::{StandsIn, Without};
 pub use state::NodeState;
+pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Shown, Teller, Watches, What};
 
 use crate::{
-    env::{Env, Pace, Rng},
+    env::{Env, Rng},
     metrics::Metrics,
-    mutant::{HealMutant, Mutants},
+    mutant::Mutants,
     reply::{FailureCode, Outcome, ReplyTo},
-    sequence::Step,
     store::{Admission, Store},
     topology::Topology,
     transport::Transport,
     vnode::{
-        HintLedger, Missed, Storage, Uptime, former,
+        Storage, former,
         host::{Host, RowRequest, core_message},
     },
 };
 use bytes::Bytes;
-use dashmap::DashMap;
 use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, RequestId},
 };
-use rustc_hash::FxBuildHasher;
-use score::{HedgeBudget, Score};
+use score::Score;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
-use tokio::sync::{mpsc, watch};
+use subsystems::{LifecycleState, MaintenanceState, PeerState, ReplicationState};
 
 /// What a node does of its own accord rests so many times as long as it has worked, while clients wait.
 const REST_PER_WORK: u32 = 2;
@@ -74,82 +73,37 @@ pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Shards of the maps that many threads look into. Fixed: a simulation runs alike on every machine.
 pub(crate) const MAP_SHARDS: usize = 16;
 
+/// The state that all tasks of a running node share.
 pub(crate) struct Shared {
     pub(crate) env: Env,
+    /// This node's id.
     pub(crate) me: NodeId,
+    /// The vnode master, which runs the vnodes of all services.
     pub(crate) host: Host,
+    /// The store of services with [`Storage::Durable`].
     pub(crate) durable: Arc<dyn Store>,
+    /// The store of services with [`Storage::Memory`].
     pub(crate) memory: Arc<dyn Store>,
+    /// Connections for client requests and control messages.
     pub(crate) transport: Transport,
+    /// Separate connections for bulk transfers.
     pub(crate) bulk: Transport,
     pub(crate) metrics: Metrics,
     pub(crate) mutants: Mutants,
-    /// For what is fetched from other owners because the store has lost it.
-    pub(crate) refill_pace: Pace,
-    pub(crate) hints: Arc<HintLedger>,
-    /// What this node may lack.
-    pub(crate) missed: Arc<Missed>,
-    pub(crate) late_writes: LateWrites,
-    /// Keys of which it has read the newest.
-    pub(crate) current: Current,
-    pub(crate) stands_in: StandsIn,
-    /// What was just written, for linked clusters.
-    pub(crate) live: Live,
-    /// The keys that programs on this node watch.
-    pub(crate) watches: Watches,
-    pub(crate) hedges: HedgeBudget,
-    /// Woken when a peer came up: its hints may go.
-    pub(crate) peer_up: tokio::sync::Notify,
-    /// Told when a peer has gone down, has come up, or was away.
-    pub(crate) peers_changed: watch::Sender<()>,
-    /// Woken when this node has news for the others.
-    pub(crate) news: tokio::sync::Notify,
-    /// Whether another owner should rather coordinate updates.
-    pub(crate) reluctant: AtomicBool,
-    /// It has given everything away: clients go elsewhere.
-    pub(crate) left: watch::Sender<bool>,
-    /// It takes no requests of clients any more.
-    pub(crate) is_closed: AtomicBool,
-    /// There is a reason to withdraw from service.
-    has_withdrawn: AtomicBool,
-    /// It was taken out by force, and brings the others what it has.
-    pub(crate) hands_over: AtomicBool,
-    /// What state the node is in.
-    pub(crate) state: watch::Sender<NodeState>,
-    pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
-    /// Steps of moves that this node wants decided.
-    pub(crate) steps: mpsc::UnboundedSender<Vec<Step>>,
-    /// Who has shown to know more of the decided sequence than this node.
-    pub(crate) ahead: mpsc::UnboundedSender<NodeId>,
-    /// How much this node takes of others in a second.
-    pub(crate) pace: Pace,
-    /// The slots that are on their way here.
-    pub(crate) arrivals: Arrivals,
-    /// How alike the replicas of its partitions were when it last compared them.
-    pub(crate) comparisons: Comparisons,
-    /// How often it does.
-    pub(crate) exchange_every: Duration,
-    /// The clock that says for how long a row has been what it is.
-    pub(crate) uptime: Arc<Uptime>,
-    /// How long every owner must have held exactly the same before an item may go.
-    pub(crate) reap_after: Duration,
-    /// The longest deadline of a request.
-    pub(crate) deadline_max: Duration,
-    /// What waits for that.
-    pub(crate) reaping: Reaping,
-    /// Where its indexes are whole.
-    pub(crate) indexed: Indexed,
-    /// Which layouts its rows have.
-    pub(crate) renewed: Renewed,
-    /// Some member says that it keeps hints for this node.
-    owed: AtomicBool,
-    peers: RwLock<Arc<BTreeMap<NodeId, PeerStatus>>>,
-    scores: DashMap<NodeId, Score, FxBuildHasher>,
+    pub(crate) handoff: HandoffState,
+    pub(crate) replication: ReplicationState,
+    pub(crate) requests: RequestState,
+    pub(crate) peers: PeerState,
+    pub(crate) lifecycle: LifecycleState,
+    pub(crate) routing: RoutingState,
+    pub(crate) anti_entropy: AntiEntropyState,
+    pub(crate) gc: GcState,
+    pub(crate) maintenance: MaintenanceState,
     rng: Mutex<Rng>,
     request_ids: RequestIds,
 }
 
-/// The parts that a node is wired from.
+/// The fields of [`Shared`] that depend on the node's configuration or on what it opened at startup.
 pub(crate) struct Parts {
     pub(crate) env: Env,
     pub(crate) me: NodeId,
@@ -160,17 +114,11 @@ pub(crate) struct Parts {
     pub(crate) bulk: Transport,
     pub(crate) metrics: Metrics,
     pub(crate) mutants: Mutants,
-    pub(crate) refill_pace: Pace,
-    pub(crate) hints: Arc<HintLedger>,
-    pub(crate) missed: Arc<Missed>,
-    pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
-    pub(crate) steps: mpsc::UnboundedSender<Vec<Step>>,
-    pub(crate) ahead: mpsc::UnboundedSender<NodeId>,
-    pub(crate) pace: Pace,
-    pub(crate) exchange_every: Duration,
-    pub(crate) reap_after: Duration,
-    pub(crate) deadline_max: Duration,
-    pub(crate) uptime: Arc<Uptime>,
+    pub(crate) handoff: HandoffState,
+    pub(crate) requests: RequestState,
+    pub(crate) routing: RoutingState,
+    pub(crate) anti_entropy: AntiEntropyState,
+    pub(crate) gc: GcState,
 }
 
 impl Shared {
@@ -185,12 +133,11 @@ impl Shared {
 
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts { env, me, host, durable, memory, transport, bulk, metrics, .. } = parts;
-        let Parts { mutants, refill_pace, hints, missed, topology, steps, ahead, .. } = parts;
-        let Parts { pace, exchange_every, reap_after, deadline_max, uptime, .. } = parts;
+        let Parts { mutants, handoff, requests, routing, anti_entropy, gc, .. } = parts;
         let rng = Mutex::new(env.rng());
         let request_ids = RequestIds::from(env.random_u128());
         let indexed = Indexed::new(&host.services, &*durable, &*memory);
-        let renewed = Renewed::new(&host.services);
+        let migrated = Renewed::new(&host.services);
         Self {
             env,
             me,
@@ -201,40 +148,15 @@ impl Shared {
             bulk,
             metrics,
             mutants,
-            refill_pace,
-            hints,
-            missed,
-            late_writes: LateWrites::default(),
-            current: Current::default(),
-            stands_in: StandsIn::default(),
-            live: Live::default(),
-            watches: Watches::default(),
-            hedges: HedgeBudget::default(),
-            peer_up: tokio::sync::Notify::new(),
-            peers_changed: watch::Sender::new(()),
-            news: tokio::sync::Notify::new(),
-            reluctant: AtomicBool::new(false),
-            left: watch::Sender::new(false),
-            is_closed: AtomicBool::new(false),
-            has_withdrawn: AtomicBool::new(false),
-            hands_over: AtomicBool::new(false),
-            state: watch::Sender::new(NodeState::Starting),
-            topology,
-            steps,
-            ahead,
-            pace,
-            arrivals: Arrivals::default(),
-            comparisons: Comparisons::default(),
-            exchange_every,
-            uptime,
-            reap_after: if mutants.has_heal(HealMutant::RemoveYoung) { Duration::ZERO } else { reap_after },
-            deadline_max,
-            reaping: Reaping::default(),
-            indexed,
-            renewed,
-            owed: AtomicBool::new(false),
-            peers: RwLock::default(),
-            scores: DashMap::with_capacity_and_hasher_and_shard_amount(64, FxBuildHasher, MAP_SHARDS),
+            handoff,
+            replication: ReplicationState::default(),
+            requests,
+            peers: PeerState::default(),
+            lifecycle: LifecycleState::default(),
+            routing,
+            anti_entropy,
+            gc,
+            maintenance: MaintenanceState { indexed, migrated },
             rng,
             request_ids,
         }
@@ -242,7 +164,7 @@ impl Shared {
 
     /// Whether the node serves, as of now.
     pub(crate) fn state(&self) -> NodeState {
-        self.state.borrow().clone()
+        self.lifecycle.state.borrow().clone()
     }
 
     /// Why the node has withdrawn from service, if it has.
@@ -256,16 +178,16 @@ impl Shared {
     /// From now on nothing that is under way here is answered as done or found: the others may go on without this node
     /// (docs/protocols.md §2).
     pub(crate) fn withdraw(&self) {
-        self.has_withdrawn.store(true, Ordering::Relaxed);
+        self.lifecycle.has_withdrawn.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn has_withdrawn(&self) -> bool {
-        self.has_withdrawn.load(Ordering::Relaxed)
+        self.lifecycle.has_withdrawn.load(Ordering::Relaxed)
     }
 
     /// The decided topology; none until the cluster is formed.
     pub(crate) fn topology(&self) -> Option<Arc<Topology>> {
-        self.topology.borrow().clone()
+        self.routing.topology.borrow().clone()
     }
 
     /// The topology, for a request that begins here.
@@ -276,7 +198,7 @@ impl Shared {
         if let Some(reason) = self.state().reason() {
             return Err(reason);
         }
-        if self.is_closed.load(Ordering::Relaxed) {
+        if self.lifecycle.is_closed.load(Ordering::Relaxed) {
             return Err("it has left its cluster: ask another node".into());
         }
         self.topology().ok_or_else(|| "it has no topology".into())
@@ -284,36 +206,36 @@ impl Shared {
 
     pub(crate) fn set_topology(&self, topology: Arc<Topology>) {
         let slots_changed = self.topology().is_some_and(|before| before.has_other_slots(&topology));
-        self.topology.send_replace(Some(topology));
+        self.routing.topology.send_replace(Some(topology));
         if slots_changed {
             // What this node held for slots that it has no more can go as soon as their owners have it.
-            self.peer_up.notify_one();
+            self.handoff.hints_due.notify_one();
         }
     }
 
     pub(crate) fn peers(&self) -> Arc<BTreeMap<NodeId, PeerStatus>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.peers.statuses.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces what is known of the peers; wakes the hint scheduler when one came up, or is another run of itself.
     pub(crate) fn set_peers(&self, peers: BTreeMap<NodeId, PeerStatus>) {
         let is_owed = peers.values().any(|peer| peer.keeps_for().any(|node| node == self.me));
-        self.owed.store(is_owed, Ordering::Relaxed);
+        self.handoff.has_hints_on_peers.store(is_owed, Ordering::Relaxed);
         let before = std::mem::replace(
-            &mut *self.peers.write().unwrap_or_else(PoisonError::into_inner),
+            &mut *self.peers.statuses.write().unwrap_or_else(PoisonError::into_inner),
             Arc::new(peers),
         );
         let was_since =
             |node: &NodeId| before.get(node).filter(|peer| peer.up).and_then(|peer| peer.up_since);
         let peers = self.peers();
         if peers.iter().any(|(node, peer)| peer.up && peer.up_since != was_since(node)) {
-            self.peer_up.notify_one();
+            self.handoff.hints_due.notify_one();
         }
         let is_like = |(one, other): ((&NodeId, &PeerStatus), (&NodeId, &PeerStatus))| {
             (one.0, one.1.up, one.1.presence()) == (other.0, other.1.up, other.1.presence())
         };
         if peers.len() != before.len() || !peers.iter().zip(before.iter()).all(is_like) {
-            self.peers_changed.send_replace(());
+            self.peers.changed.send_replace(());
         }
     }
 
@@ -354,7 +276,7 @@ impl Shared {
     }
 
     pub(crate) fn score(&self, node: NodeId) -> Score {
-        self.scores.get(&node).map(|score| *score).unwrap_or_default()
+        self.peers.scores.get(&node).map(|score| *score).unwrap_or_default()
     }
 
     /// Sends a request for a row to a node, this one included. Exactly one answer comes, by `reply`.
@@ -362,7 +284,7 @@ impl Shared {
         if to == self.me {
             return self.send_to_self(service, message, reply);
         }
-        if self.reaping.is_in_doubt() {
+        if self.gc.progress.is_in_doubt() {
             return reply.fail(FailureCode::NotServing);
         }
         let once_more = core_message::ALL.iter().any(|(harmless, _)| *harmless == message.head.message);
@@ -400,14 +322,14 @@ impl Shared {
         let sent = self.env.now();
         let head = Head { deadline_us: micros_until(message.deadline, sent), ..message.head };
         let (key, body) = (message.key.clone(), message.body.clone());
-        self.scores.entry(to).or_default().sent();
+        self.peers.scores.entry(to).or_default().sent();
         let (shared, is_write) = (self.clone(), message.head.message == core_message::ABSORB);
         let reply = ReplyTo::new(move |outcome: Outcome| {
             // A lazy write is durable when others are: that says nothing of how fast the peer is.
             let timed = outcome.is_ok() && message.head.flags & flags::LAZY == 0;
             let after = timed.then(|| shared.env.now().saturating_duration_since(sent));
             {
-                let mut score = shared.scores.entry(to).or_default();
+                let mut score = shared.peers.scores.entry(to).or_default();
                 score.answered(after);
                 after.filter(|_| is_write).into_iter().for_each(|after| score.wrote(after));
             }
@@ -430,7 +352,7 @@ impl Shared {
         if to == self.me {
             return self.send_to_self(service, message, reply);
         }
-        if self.reaping.is_in_doubt() {
+        if self.gc.progress.is_in_doubt() {
             return reply.fail(FailureCode::NotServing);
         }
         let Outgoing { head, key, body, deadline } = message;
@@ -457,7 +379,7 @@ impl Shared {
             Admission::Slow => Ok(Admitted::Later),
             Admission::Full => Err(FailureCode::Overloaded),
             Admission::DiskFull => {
-                self.current.was_full();
+                self.requests.fresh_keys.was_full();
                 Err(FailureCode::NoRoom)
             }
         }

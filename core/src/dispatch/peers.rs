@@ -102,22 +102,27 @@ impl PeerStatus {
 impl Shared {
     /// Whom a request for a service can go to, as of now.
     pub(crate) fn reach(&self, service: u32) -> Reach {
-        let (reluctant, lacking) = (self.reluctant.load(Ordering::Relaxed), self.durable.has_gaps());
-        let (alone, withdrawn) = (self.reaping.is_in_doubt(), self.has_withdrawn());
-        let behind = self.owed.load(Ordering::Relaxed) || self.missed.is_behind();
+        let (reluctant, lacking) =
+            (self.routing.is_reluctant.load(Ordering::Relaxed), self.durable.has_gaps());
+        let (alone, withdrawn) = (self.gc.progress.is_in_doubt(), self.has_withdrawn());
+        let behind =
+            self.handoff.has_hints_on_peers.load(Ordering::Relaxed) || self.handoff.missed_writes.is_behind();
         Reach { peers: self.peers(), me: self.me, reluctant, lacking, behind, alone, withdrawn, service }
     }
 
     /// The same for what this node keeps for others: it may bring that also when it was taken out by force.
     pub(crate) fn reach_to_hand_over(&self, service: u32) -> Reach {
         let reach = self.reach(service);
-        Reach { withdrawn: reach.withdrawn && !self.hands_over.load(Ordering::Relaxed), ..reach }
+        Reach {
+            withdrawn: reach.withdrawn && !self.lifecycle.is_handing_over.load(Ordering::Relaxed),
+            ..reach
+        }
     }
 
     /// Which peers have come up lately and have hints for this node, or it for them: these bring whatever either has
     /// missed.
     pub(crate) fn exchanging_hints(&self, topology: &Topology) -> BTreeSet<NodeId> {
-        let (now, own, peers) = (self.env.now(), self.hints.by_node(topology), self.peers());
+        let (now, own, peers) = (self.env.now(), self.handoff.hints.by_node(topology), self.peers());
         let is_any = |hints: Option<&u64>| hints.is_some_and(|hints| *hints > 0);
         let lately = |peer: &PeerStatus| peer.up_since.is_some_and(|since| now < since + HINTS_FIRST);
         let theirs = peers.iter().filter(|(node, peer)| {

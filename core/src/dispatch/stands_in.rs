@@ -38,7 +38,7 @@ impl Without {
     /// It goes on without these, too.
     pub(crate) fn add(&mut self, mut owners: Vec<NodeId>) {
         for owner in &owners {
-            *self.shared.stands_in.0.entry(*owner).or_default() += 1;
+            *self.shared.requests.fallback_writes.0.entry(*owner).or_default() += 1;
         }
         self.owners.append(&mut owners);
     }
@@ -47,7 +47,7 @@ impl Without {
 impl Drop for Without {
     fn drop(&mut self) {
         for owner in &self.owners {
-            self.shared.stands_in.0.remove_if_mut(owner, |_, count| {
+            self.shared.requests.fallback_writes.0.remove_if_mut(owner, |_, count| {
                 *count -= 1;
                 *count == 0
             });

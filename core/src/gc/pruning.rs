@@ -94,8 +94,8 @@ impl Forgetting {
         partition: Partition,
         items: &[RowKey],
     ) -> Result<(), StoreError> {
-        let (ver, now_ms) = (pass.topology.ver(partition), pass.shared.uptime.now_ms());
-        let reap_after_ms = millis(pass.shared.reap_after);
+        let (ver, now_ms) = (pass.topology.ver(partition), pass.shared.gc.uptime.now_ms());
+        let reap_after_ms = millis(pass.shared.gc.grace_period);
         let pause_ms = millis(pause(pass.shared));
         let (mut new, mut again, mut due) = (Vec::new(), Vec::new(), Vec::new());
         for (at, remembered) in items.iter().zip(remembered(pass.shared, service, items).await?) {

@@ -82,7 +82,7 @@ async fn sift_slice(
         return Ok((0, None));
     }
     let mut owners = other_owners(&topology, partition);
-    let at_gate = shared.reaping.others_at_gate();
+    let at_gate = shared.gc.progress.others_at_gate();
     if !owners.is_empty() && owners.iter().all(|owner| at_gate.contains(&owner.node)) {
         // All copies are old ones, as after a cluster was restored: nobody knows of anything newer.
         return Ok((0, None));

@@ -101,7 +101,7 @@ pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 /// Looks for what may go for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
     let mut forgetting = Forgetting::default();
-    let every = (shared.reap_after / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
+    let every = (shared.gc.grace_period / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
     take_up_slots(&shared).await;
     loop {
         shared.env.sleep(every).await;
@@ -115,7 +115,7 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
             tracing::debug!(%error, "long histories can't be read now; trying again");
         }
         pass.tell();
-        shared.reaping.set_kept(pass.family.kept());
+        shared.gc.progress.set_kept(pass.family.kept());
         if pass.found > 0 {
             let pause = pause(&shared);
             let pause = if is_linked && !pause.is_zero() { pause.max(LINKED_PAUSE) } else { pause };
@@ -132,7 +132,7 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
 pub(super) fn pause(shared: &Shared) -> Duration {
     match shared.mutants.has_heal(HealMutant::AskTwiceAtOnce) {
         true => Duration::ZERO,
-        false => shared.deadline_max.max(DELIVERY_DEADLINE) * 2,
+        false => shared.requests.deadline_max.max(DELIVERY_DEADLINE) * 2,
     }
 }
 
@@ -180,7 +180,7 @@ impl<'a> Pass<'a> {
             family,
             waiting: 0,
             held_up_by: BTreeSet::new(),
-            began: Began { unix_ms: shared.env.unix_ms(), uptime_ms: shared.uptime.now_ms() },
+            began: Began { unix_ms: shared.env.unix_ms(), uptime_ms: shared.gc.uptime.now_ms() },
             first: None,
             found: 0,
             refused: BTreeSet::new(),
@@ -203,15 +203,16 @@ impl<'a> Pass<'a> {
     fn tell(&mut self) {
         self.shared.metrics.settling_items.set(self.waiting as f64);
         self.shared
-            .reaping
+            .gc
+            .progress
             .pass_ends(self.waiting, std::mem::take(&mut self.held_up_by).into_iter().collect());
     }
 
     async fn service(&mut self, service: usize) -> Result<(), StoreError> {
         let of = &self.shared.host.services[service];
-        let shards = self.shared.indexed.shards(service);
+        let shards = self.shared.maintenance.indexed.shards(service);
         let began = self.first.as_ref().map_or(self.began, |first| first.began);
-        let (from, upto) = due_until(began.unix_ms.saturating_sub(millis(self.shared.reap_after)));
+        let (from, upto) = due_until(began.unix_ms.saturating_sub(millis(self.shared.gc.grace_period)));
         for shard in 0..shards.count() {
             let first = shards.range(shard).0;
             let mut after = Some((first, from.clone()));
@@ -292,7 +293,7 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) fn count_removed(&self, items: u64) {
-        self.shared.reaping.removed(items);
+        self.shared.gc.progress.removed(items);
         self.shared.metrics.settled_items.increment(items);
     }
 
@@ -329,16 +330,16 @@ impl<'a> Pass<'a> {
             key: row.key.clone(),
         };
         let found = self.shared.store(of.storage).read(rows.iter().map(at).collect()).await?;
-        let now_ms = self.shared.uptime.now_ms();
+        let now_ms = self.shared.gc.uptime.now_ms();
         let slots_ms = slots_since(self.shared, self.topology, partition);
         // What is to go in the second round was the same, and old enough, when the first one began.
         let until_ms = self.first.as_ref().map_or(now_ms, |first| first.began.uptime_ms);
-        let reap_after = self.shared.reap_after;
+        let reap_after = self.shared.gc.grace_period;
         let age = reap_after + reap_after / PART_OF_TURN * self.family.turn(self.topology.lineage);
         let mut due = Vec::new();
         for (row, found) in rows.iter().zip(found) {
             let notes = found.as_deref().map(Notes::of).unwrap_or_default();
-            let since_ms = notes.held_since_ms().filter(|since| self.shared.uptime.has_seen(*since));
+            let since_ms = notes.held_since_ms().filter(|since| self.shared.gc.uptime.has_seen(*since));
             if let (Some(digest), Some(since_ms)) = (notes.digest, since_ms) {
                 let held_ms = until_ms.saturating_sub(since_ms.max(slots_ms));
                 let is_due = held_ms >= millis(age);
@@ -412,14 +413,14 @@ impl<'a> Pass<'a> {
         let mut body = BytesMut::with_capacity(questions.len() + 64);
         let asked = self.family.asked();
         body.put_u8(if asked.is_empty() { kind } else { kind | LINKED });
-        put_bytes(&mut body, &self.shared.reaping.counts_to_tell(self.topology.me().store).to_bytes());
+        put_bytes(&mut body, &self.shared.gc.progress.counts_to_tell(self.topology.me().store).to_bytes());
         if !asked.is_empty() {
             let asked = asked.iter().flat_map(|lineage| lineage.0.to_le_bytes());
             put_bytes(&mut body, &asked.collect::<Vec<u8>>());
         }
         body.put_slice(questions);
         let body = body.freeze();
-        self.shared.pace.take(&self.shared.env, (body.len() * nodes.len()) as u64).await;
+        self.shared.handoff.transfer_limit.take(&self.shared.env, (body.len() * nodes.len()) as u64).await;
         let answers =
             join_all(nodes.iter().map(|node| self.ask(*node, service, partition, body.clone()))).await;
         let heard = nodes.iter().zip(&answers).filter_map(|(node, answer)| {
@@ -481,8 +482,8 @@ pub(crate) async fn answer(
 /// Since when a partition's slots have been whose they are, on the clock that runs only while the node does. An
 /// owner that was there before may still bring an old copy, so nothing has been held for longer than that.
 fn slots_since(shared: &Shared, topology: &Topology, partition: Partition) -> u64 {
-    let (ver, now_ms) = (topology.ver(partition), shared.uptime.now_ms());
-    let (since_ms, is_news) = shared.reaping.slots_since(partition, ver, now_ms);
+    let (ver, now_ms) = (topology.ver(partition), shared.gc.uptime.now_ms());
+    let (since_ms, is_news) = shared.gc.progress.slots_since(partition, ver, now_ms);
     if is_news {
         let value = [&ver.0.to_le_bytes()[..], &since_ms.to_le_bytes()].concat();
         // A store that has stopped says so elsewhere.
@@ -505,9 +506,9 @@ async fn take_up_slots(shared: &Shared) {
     for (partition, kept) in partitions.iter().zip(kept) {
         let Some(mut kept) = kept else { continue };
         if let (Ok(ver), Ok(since_ms)) = (kept.try_get_u32_le(), kept.try_get_u64_le())
-            && shared.uptime.has_seen(since_ms)
+            && shared.gc.uptime.has_seen(since_ms)
         {
-            shared.reaping.slots_since(*partition, Ver(ver), since_ms);
+            shared.gc.progress.slots_since(*partition, Ver(ver), since_ms);
         }
     }
     for partition in partitions {
@@ -535,7 +536,7 @@ pub(crate) fn count(
     me: StoreId,
     change: impl FnOnce(&mut Counts),
 ) -> Result<Option<Lsn>, StoreError> {
-    shared.reaping.count(change, |counts| keep_counts(shared, me, counts))
+    shared.gc.progress.count(change, |counts| keep_counts(shared, me, counts))
 }
 
 pub(super) fn put_bytes(body: &mut BytesMut, bytes: &[u8]) {

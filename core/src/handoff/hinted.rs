@@ -63,8 +63,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 async fn rest(shared: &Arc<Shared>, left: bool) {
     let idle_until = shared.env.now() + if left { WALK_PERIOD } else { IDLE_WALK_PERIOD };
     loop {
-        let woken = shared.env.timeout(WALK_PERIOD, shared.peer_up.notified()).await.is_ok();
-        if woken || !shared.hints.is_empty() || shared.env.now() >= idle_until {
+        let woken = shared.env.timeout(WALK_PERIOD, shared.handoff.hints_due.notified()).await.is_ok();
+        if woken || !shared.handoff.hints.is_empty() || shared.env.now() >= idle_until {
             return;
         }
     }
@@ -81,7 +81,7 @@ pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
         }
         if counted {
             // What is written from now on counts on top, once more where it was met already.
-            left.into_iter().for_each(|(slot, left)| shared.hints.found(slot, left));
+            left.into_iter().for_each(|(slot, left)| shared.handoff.hints.found(slot, left));
             return;
         }
         shared.env.sleep(WALK_PERIOD).await;
@@ -104,7 +104,7 @@ pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool
         }
         return true;
     }
-    !shared.hints.is_empty()
+    !shared.handoff.hints.is_empty()
 }
 
 struct HintWalk {

@@ -89,7 +89,7 @@ struct Fetched {
 impl Moving {
     fn take(&mut self, Fetched { at, ver, outcome }: Fetched) {
         self.under_way.remove(&at);
-        self.shared.arrivals.end(at);
+        self.shared.handoff.incoming_slots.end(at);
         match outcome {
             Ok(()) => {
                 self.whole.insert(at, ver);
@@ -243,7 +243,7 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
     let partition = partition.ok_or_else(|| Failure::new(FailureCode::BadRequest))?;
     let entry = topology.slots(partition).slots[usize::from(at.1)];
     let filling = entry.phase == Phase::Fill;
-    shared.arrivals.begin(at, (!filling).then_some(entry.owner.node), shared.env.now());
+    shared.handoff.incoming_slots.begin(at, (!filling).then_some(entry.owner.node), shared.env.now());
     let mut sources = sources(shared, topology, partition, at.1).await?;
     if shared.mutants.has_move(MoveMutant::FillFromOne) {
         let anybody = topology.members.keys().copied().find(|node| *node != shared.me);

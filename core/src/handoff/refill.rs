@@ -136,7 +136,7 @@ impl Refill {
         let _ = self.shared.durable.fill(filled.clone()).await;
         self.walked.retain(|(gap, _, _)| !filled.contains(gap));
         filled.clear();
-        self.shared.news.notify_one();
+        self.shared.peers.gossip_due.notify_one();
     }
 
     /// Whether nothing is missing in a gap any more.

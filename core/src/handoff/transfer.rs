@@ -134,9 +134,9 @@ impl Transfer<'_> {
             compare::missing_here(shared, topology, self.from, self.part, (after, self.last)).await?
         };
         let bytes = bytes_of(&slice.copies);
-        shared.pace.take(&shared.env, bytes).await;
+        shared.handoff.transfer_limit.take(&shared.env, bytes).await;
         if self.why == Why::Refill {
-            shared.refill_pace.take(&shared.env, bytes).await;
+            shared.handoff.refill_limit.take(&shared.env, bytes).await;
         }
         Ok(slice)
     }
@@ -150,7 +150,7 @@ impl Transfer<'_> {
             }
             Why::Exchange => {
                 metrics.exchanged_bytes.increment(bytes);
-                self.shared.comparisons.fetched(rows, bytes);
+                self.shared.anti_entropy.comparisons.fetched(rows, bytes);
             }
             Why::Move { walk, of } => {
                 metrics.moved_rows.increment(rows);
@@ -160,11 +160,14 @@ impl Transfer<'_> {
                 // In thousandths of a walk; a partition has at least 2^49 positions.
                 let share = usize::try_from(far / ((last - first) / 1000)).unwrap_or(1000).min(1000);
                 let done = (walk * 1000 + share) / of.max(1);
-                self.shared.arrivals.change((self.part.partition.index(), self.part.slot), |arrival| {
-                    arrival.rows += rows;
-                    arrival.bytes += bytes;
-                    arrival.done = u16::try_from(done).unwrap_or(1000);
-                });
+                self.shared.handoff.incoming_slots.change(
+                    (self.part.partition.index(), self.part.slot),
+                    |arrival| {
+                        arrival.rows += rows;
+                        arrival.bytes += bytes;
+                        arrival.done = u16::try_from(done).unwrap_or(1000);
+                    },
+                );
             }
         }
     }

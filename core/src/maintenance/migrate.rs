@@ -91,7 +91,7 @@ impl<'a> Slices<'a> {
             self.query = Some(RangeQuery { after: Some((at.position, at.key.clone())), ..query });
         }
         let bytes: usize = slice.rows.iter().map(|(_, row)| row.len()).sum();
-        self.shared.pace.take(&self.shared.env, bytes as u64).await;
+        self.shared.handoff.transfer_limit.take(&self.shared.env, bytes as u64).await;
         Ok(Some(slice.rows))
     }
 }

@@ -49,9 +49,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let indexed = indexed(&shared);
     for service in &indexed {
         let mut walked = 0;
-        for shard in 0..shared.indexed.shards(*service).count() {
+        for shard in 0..shared.maintenance.indexed.shards(*service).count() {
             walked += Indexing::new(&shared, *service, shard).until_done(Work::Build).await;
-            shared.indexed.note(*service, shard);
+            shared.maintenance.indexed.note(*service, shard);
         }
         if walked > 0 {
             let service = shared.host.services[*service].name;
@@ -61,10 +61,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         for service in &indexed {
             let mut strays = 0;
-            for shard in 0..shared.indexed.shards(*service).count() {
-                if let Some(doubt) = shared.indexed.take_doubt(*service, shard) {
+            for shard in 0..shared.maintenance.indexed.shards(*service).count() {
+                if let Some(doubt) = shared.maintenance.indexed.take_doubt(*service, shard) {
                     strays += Indexing::new(&shared, *service, shard).until_done(Work::Compare).await;
-                    shared.indexed.settle_doubt(*service, shard, doubt);
+                    shared.maintenance.indexed.settle_doubt(*service, shard, doubt);
                 }
             }
             if strays > 0 {
@@ -72,9 +72,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 tracing::info!(service, entries = strays, "entries were removed that no item had any more");
             }
         }
-        match shared.env.timeout(COMPARED_EVERY, shared.indexed.doubts.notified()).await {
+        match shared.env.timeout(COMPARED_EVERY, shared.maintenance.indexed.doubts.notified()).await {
             Ok(()) => shared.env.sleep(GATHERED).await,
-            Err(_) => indexed.iter().for_each(|service| shared.indexed.look_at_all(*service)),
+            Err(_) => indexed.iter().for_each(|service| shared.maintenance.indexed.look_at_all(*service)),
         }
     }
 }
@@ -83,11 +83,11 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 /// known of what it replaced.
 pub(crate) fn doubt(shared: &Shared, first: Position, last: Position) {
     for service in indexed(shared) {
-        for shard in shared.indexed.shards_of(service, first, last) {
+        for shard in shared.maintenance.indexed.shards_of(service, first, last) {
             let work = Indexing::new(shared, service, shard);
             // A store that has stopped says so elsewhere.
             let _ = work.store().apply_lazily(vec![Write { at: work.fact(COMPARED), value: None }]);
-            shared.indexed.doubt(service, shard);
+            shared.maintenance.indexed.doubt(service, shard);
         }
     }
 }
@@ -114,7 +114,7 @@ struct Indexing<'a> {
 
 impl<'a> Indexing<'a> {
     fn new(shared: &'a Shared, service: usize, shard: usize) -> Self {
-        Self { shared, service, range: shared.indexed.shards(service).range(shard) }
+        Self { shared, service, range: shared.maintenance.indexed.shards(service).range(shard) }
     }
 
     async fn until_done(&self, work: Work) -> u64 {
@@ -139,9 +139,10 @@ impl<'a> Indexing<'a> {
         let facts = vec![self.fact(BUILT), self.fact(COMPARED)];
         let said = store.read(facts).await?;
         if said.last().is_none_or(Option::is_none) {
-            self.shared
-                .indexed
-                .doubt(self.service, self.shared.indexed.shards(self.service).index_of(self.range.0));
+            self.shared.maintenance.indexed.doubt(
+                self.service,
+                self.shared.maintenance.indexed.shards(self.service).index_of(self.range.0),
+            );
         }
         let version = of.entries.as_ref().map_or(0, |(_, version)| *version);
         let (said, now) = (said.into_iter().next().flatten(), Bytes::copy_from_slice(&version.to_le_bytes()));

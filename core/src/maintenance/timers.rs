@@ -159,7 +159,7 @@ impl Waking {
         now_ms: u64,
     ) -> Result<u64, StoreError> {
         let (shared, (from, upto)) = (self.shared.clone(), wakes_until(now_ms));
-        let (of, shards) = (&shared.host.services[service], shared.indexed.shards(service));
+        let (of, shards) = (&shared.host.services[service], shared.maintenance.indexed.shards(service));
         let in_part = shards.count() / PARTS;
         let mut again_ms = u64::MAX;
         for shard in part * in_part..(part + 1) * in_part {

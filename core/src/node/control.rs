@@ -117,7 +117,7 @@ impl Node {
         let mut detail = failure.detail.clone();
         let told = detail.try_get_u128_le().ok().zip(detail.try_get_u64_le().ok());
         if told.is_some_and(|(lineage, epoch)| lineage == topology.lineage.0 && epoch > topology.epoch.0)
-            && !*self.shared.left.borrow()
+            && !*self.shared.lifecycle.left.borrow()
         {
             self.fail_as_removed();
         }
@@ -144,7 +144,7 @@ impl Node {
     /// Probes members for as long as the node runs.
     pub(super) async fn run_liveness(self: Arc<Self>) {
         loop {
-            self.shared.missed.tick(self.shared.env.now());
+            self.shared.handoff.missed_writes.tick(self.shared.env.now());
             self.carry_out(self.health.tick(&self.shared));
             let until = self.health.deadline();
             // Every message that came meanwhile may have brought the deadline forward; look again soon.
@@ -164,7 +164,7 @@ impl Node {
             self.publish_metrics();
             let meeting = matches!(self.shared.state(), NodeState::Meeting { .. });
             let period = if meeting { MEETING_STEP } else { GOSSIP_PERIOD };
-            let _ = self.shared.env.timeout(period, self.shared.news.notified()).await;
+            let _ = self.shared.env.timeout(period, self.shared.peers.gossip_due.notified()).await;
         }
     }
 

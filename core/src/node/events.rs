@@ -68,7 +68,7 @@ impl Cluster {
         let shared = self.0.shared.clone();
         MemberEvents {
             members: self.members(),
-            peers: shared.peers_changed.subscribe(),
+            peers: shared.peers.changed.subscribe(),
             state: self.state(),
             shared,
             told: Told::default(),

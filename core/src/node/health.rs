@@ -61,7 +61,7 @@ impl Health {
         machines.peers.retain(|node, _| members.contains(node));
         machines.answers.retain(|node, _| members.contains(node));
         machines.passed.retain(|node, _| members.contains(node));
-        shared.missed.set_members(&members);
+        shared.handoff.missed_writes.set_members(&members);
         machines.publish(shared);
     }
 
@@ -223,7 +223,7 @@ impl Machines {
         if std::mem::replace(&mut self.accusations, self.liveness.generation()) != self.liveness.generation()
         {
             // Whoever took this node for down took writes without it.
-            shared.missed.doubt(now);
+            shared.handoff.missed_writes.doubt(now);
         }
         wanted
     }
@@ -253,7 +253,7 @@ impl Machines {
         peer.reluctant = facts.reluctant;
         let lacked = std::mem::replace(&mut peer.lacking, facts.lacking_ppm > 0);
         if peer.lacking && !lacked {
-            shared.missed.lost_a_keeper();
+            shared.handoff.missed_writes.lost_a_keeper();
         }
         peer.hints = facts.hints.iter().copied().collect();
         peer.hear(now);
@@ -262,8 +262,8 @@ impl Machines {
             if peer.run != (0, 0) {
                 peer.came_back = Some(now);
                 // Writes that it had under way may have reached nobody but those that acknowledged them.
-                shared.missed.has_ended(owned_by(shared, node));
-                shared.comparisons.ask(None);
+                shared.handoff.missed_writes.has_ended(owned_by(shared, node));
+                shared.anti_entropy.comparisons.ask(None);
             }
             peer.run = (facts.boot, facts.nonce);
             peer.up_since = Some(now);
@@ -322,7 +322,7 @@ impl Machines {
         shared.set_peers(peers.clone());
         if has_changed {
             // After that, so that a write that sees the old state is under way when others are asked.
-            shared.missed.doubt(now);
+            shared.handoff.missed_writes.doubt(now);
         }
     }
 }
@@ -344,7 +344,7 @@ fn is_out(since: Instant, now: Instant) -> bool {
 
 /// Remembers how far stores had got, whoever tells of it and of whichever run.
 fn hear_reached(shared: &Shared, entries: &[Entry]) {
-    let mut reached = shared.reaping.reached();
+    let mut reached = shared.gc.progress.reached();
     for entry in entries {
         reached.hear(entry.facts.store, entry.facts.boot, entry.batches().unwrap_or(0));
     }

@@ -140,7 +140,7 @@ impl Node {
     }
 
     fn request_of_service(self: Arc<Self>, from: NodeId, head: Head, request: RowRequest) {
-        if self.shared.reaping.is_in_doubt() {
+        if self.shared.gc.progress.is_in_doubt() {
             let why = "it has not heard from anybody yet whether its data directory is an old copy";
             return request.reply.send(Err(Failure::because(FailureCode::NotServing, why)));
         }

@@ -39,11 +39,11 @@ impl Node {
                 }
                 MemberStatus::Exiting if self.keeps_nothing().await.unwrap_or(false) => {
                     // Clients go elsewhere first. Those that are still here are served meanwhile.
-                    self.shared.left.send_replace(true);
+                    self.shared.lifecycle.left.send_replace(true);
                     self.shared.env.sleep(DRAIN).await;
-                    self.shared.is_closed.store(true, Ordering::Relaxed);
+                    self.shared.lifecycle.is_closed.store(true, Ordering::Relaxed);
                     while !self.keeps_nothing().await.unwrap_or(false) {
-                        self.shared.peer_up.notify_one();
+                        self.shared.handoff.hints_due.notify_one();
                         self.shared.env.sleep(LOOK_EVERY).await;
                     }
                     while !self.is_removed(&state).await {
@@ -53,7 +53,7 @@ impl Node {
                 }
                 // What has come late can go now. For an owner that is away it has to wait.
                 MemberStatus::Exiting if self.shared.peers().values().all(|peer| peer.up) => {
-                    self.shared.peer_up.notify_one();
+                    self.shared.handoff.hints_due.notify_one();
                 }
                 _ => {}
             }
@@ -77,8 +77,8 @@ impl Node {
                 if !state.formers().any(|former| former.occupant() == self.occupant()) {
                     return;
                 }
-                self.shared.hands_over.store(true, Ordering::Relaxed);
-                self.shared.peer_up.notify_one();
+                self.shared.lifecycle.is_handing_over.store(true, Ordering::Relaxed);
+                self.shared.handoff.hints_due.notify_one();
                 if self.keeps_nothing().await.unwrap_or(false) {
                     break;
                 }

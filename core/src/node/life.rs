@@ -173,7 +173,7 @@ impl Node {
         let why = self.life.fault.borrow().clone().unwrap_or_default();
         self.enter(NodeState::Failed(why));
         self.health.listen(false);
-        self.shared.news.notify_one();
+        self.shared.peers.gossip_due.notify_one();
         if self.life.is_removed.load(Ordering::Relaxed) {
             self.hand_over().await;
         }
@@ -194,7 +194,7 @@ impl Node {
         let needed = topology.members.len() / 2 + 1;
         self.enter(NodeState::Meeting { present: 1, needed });
         self.begin_work();
-        self.shared.news.notify_one();
+        self.shared.peers.gossip_due.notify_one();
         let served = async {
             self.meet(&topology, needed).await;
             self.enter(NodeState::Serving);
@@ -282,7 +282,7 @@ impl Node {
             };
             let present = topology.members.keys().filter(|node| serves(node)).count();
             are_enough = present >= needed;
-            if are_enough && !self.shared.missed.is_unsure() {
+            if are_enough && !self.shared.handoff.missed_writes.is_unsure() {
                 return;
             }
             self.enter(NodeState::Meeting { present, needed });
@@ -296,20 +296,20 @@ impl Node {
     /// Takes in what others say of this node's data after it has begun to serve; ready when it can't go on with it.
     async fn keep_looking_back(&self, mut past: LookBack) -> String {
         loop {
-            if self.shared.reaping.is_in_doubt() {
+            if self.shared.gc.progress.is_in_doubt() {
                 self.ask_in_doubt().await;
             }
             if let Some(why) = self.has_old_copy() {
                 return why;
             }
             self.look_back_again(&mut past).await;
-            let pause = if self.shared.reaping.is_in_doubt() { ASK_AGAIN } else { LOOK_BACK_EVERY };
+            let pause = if self.shared.gc.progress.is_in_doubt() { ASK_AGAIN } else { LOOK_BACK_EVERY };
             self.shared.env.sleep(pause).await;
         }
     }
 
     fn enter(&self, state: NodeState) {
-        self.shared.state.send_if_modified(|now| {
+        self.shared.lifecycle.state.send_if_modified(|now| {
             let changes = *now != state;
             if changes {
                 *now = state;

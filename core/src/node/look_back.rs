@@ -91,7 +91,7 @@ impl Node {
         let asking = members.into_iter().map(|member| async move {
             let said = self.ask_within(member, &AskPast {}, LISTEN_MAX).await;
             match said {
-                Ok(said) => self.shared.reaping.reached().learn(&Reached::from_bytes(&said.reached)),
+                Ok(said) => self.shared.gc.progress.reached().learn(&Reached::from_bytes(&said.reached)),
                 // The release before does not know the question. What it knows comes by gossip.
                 Err(failure) if failure.code == FailureCode::Unsupported => {}
                 Err(_) => return None,
@@ -105,7 +105,7 @@ impl Node {
     async fn fill_what_is_missing(&self, past: &mut LookBack, topology: &Topology) {
         let Some(before) = self.shared.durable.batches_before() else { return };
         let me = topology.me();
-        let told = self.shared.reaping.reached().before(me.store, self.data.boot_number());
+        let told = self.shared.gc.progress.reached().before(me.store, self.data.boot_number());
         let had = told.max(self.health.batches_before());
         let lead = self.lead.load(Ordering::Relaxed);
         let has = before + lead;
@@ -148,7 +148,7 @@ impl Node {
     }
 
     pub(super) fn past(&self) -> Past {
-        let (reaping, me) = (&self.shared.reaping, self.occupant().store);
+        let (reaping, me) = (&self.shared.gc.progress, self.occupant().store);
         let mut reached = reaping.reached().clone();
         if !self.health.listens() {
             reached.hear(me, self.data.boot_number(), self.batches());
@@ -195,7 +195,7 @@ fn reached_place() -> RowKey {
 /// Takes up what the store has kept of that.
 pub(super) async fn take_up_reached(shared: &Shared) -> Result<(), StoreError> {
     if let Some(kept) = shared.durable.read(vec![reached_place()]).await?.pop().flatten() {
-        shared.reaping.reached().learn(&Reached::from_bytes(&kept));
+        shared.gc.progress.reached().learn(&Reached::from_bytes(&kept));
     }
     Ok(())
 }
@@ -204,7 +204,7 @@ pub(super) async fn take_up_reached(shared: &Shared) -> Result<(), StoreError> {
 pub(super) fn reached_to_keep(shared: &Shared) -> Option<Write> {
     let topology = shared.topology()?;
     let is_member = |store| topology.members.values().any(|member| member.occupant.store == store);
-    let mut reached = shared.reaping.reached();
+    let mut reached = shared.gc.progress.reached();
     reached.retain(is_member);
     Some(Write { at: reached_place(), value: Some(reached.to_bytes()) })
 }

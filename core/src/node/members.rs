@@ -115,7 +115,7 @@ impl Cluster {
     /// ends by itself ([`NodeState::Stopped`](super::NodeState::Stopped)).
     pub async fn left(&self) {
         // The node lives as long as its handle.
-        let _ = self.0.shared.left.subscribe().wait_for(|left| *left).await;
+        let _ = self.0.shared.lifecycle.left.subscribe().wait_for(|left| *left).await;
     }
 
     /// Draws a new join token. The one before it lets nobody in any more.
@@ -219,7 +219,7 @@ impl Cluster {
 
     /// Limits how many bytes this node takes of others in a second, from now on.
     pub fn limit_transfers(&self, bytes_per_s: u64) {
-        self.0.shared.pace.set(bytes_per_s);
+        self.0.shared.handoff.transfer_limit.set(bytes_per_s);
     }
 }
 

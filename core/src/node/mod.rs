@@ -180,13 +180,13 @@ impl Cluster {
     /// For how long deletes are remembered, at least: [`NodeConfig::reap_after`].
     #[must_use]
     pub fn reap_after(&self) -> Duration {
-        self.0.shared.reap_after
+        self.0.shared.gc.grace_period
     }
 
     /// The longest deadline that this node gives a request: [`NodeConfig::deadline_max`].
     #[must_use]
     pub fn deadline_max(&self) -> Duration {
-        self.0.shared.deadline_max
+        self.0.shared.requests.deadline_max
     }
 
     /// The token that lets founding members in; none unless this node founded the cluster.
@@ -198,7 +198,7 @@ impl Cluster {
     /// What state the node is in, and every change of it.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<NodeState> {
-        self.0.shared.state.subscribe()
+        self.0.shared.lifecycle.state.subscribe()
     }
 
     /// Whether the node has withdrawn for no other reason than that its disk had no room, or that the process had too many
@@ -274,7 +274,7 @@ impl Cluster {
     /// gives the data directory free for another start. A node that [leaves](Cluster::left) is removed by the others first,
     /// if they do it within 30 s.
     pub async fn shutdown(&self) {
-        if *self.0.shared.left.borrow() {
+        if *self.0.shared.lifecycle.left.borrow() {
             let mut state = self.state();
             let removed = state.wait_for(|state| *state == NodeState::Stopped);
             // Else it stays a member, and somebody has to remove it by force.
@@ -340,7 +340,7 @@ impl Node {
         let is_there = |of: Occupant| state.member(of.node).is_some_and(|member| member.store == of.store);
         let known = self.shared.topology();
         if known.is_some_and(|known| !known.members.values().all(|member| is_there(member.occupant))) {
-            self.shared.missed.lost_a_keeper();
+            self.shared.handoff.missed_writes.lost_a_keeper();
         }
         match topology_of(state, root, me) {
             Some(topology) => self.shared.set_topology(Arc::new(topology)),
@@ -350,7 +350,7 @@ impl Node {
         self.reluctance.set_members(&members);
         self.health.set_members(&self.shared, members);
         // One that leaves by itself learns it from whoever it asks to remove it, and has nothing left.
-        if state.is_formed() && state.member(me.node).is_none() && !*self.shared.left.borrow() {
+        if state.is_formed() && state.member(me.node).is_none() && !*self.shared.lifecycle.left.borrow() {
             self.fail_as_removed();
         }
         self.life.decided(state);
@@ -359,7 +359,7 @@ impl Node {
     /// Whether another owner should coordinate, as requests here and the other nodes are told.
     fn is_reluctant(&self) -> bool {
         let reluctant = self.reluctance.is_reluctant(self.shared.env.now());
-        self.shared.reluctant.store(reluctant, Ordering::Relaxed);
+        self.shared.routing.is_reluctant.store(reluctant, Ordering::Relaxed);
         reluctant
     }
 
@@ -368,7 +368,8 @@ impl Node {
         let services = self.shared.host.services.iter().filter(|service| !service.is_former());
         let codes = services.map(|service| service.code);
         let topology = self.shared.topology();
-        let hints = topology.as_ref().map(|topology| self.shared.hints.by_node(topology)).unwrap_or_default();
+        let hints =
+            topology.as_ref().map(|topology| self.shared.handoff.hints.by_node(topology)).unwrap_or_default();
         let (lineage, epoch, root) =
             topology.map(|topology| (topology.lineage, topology.epoch, topology.root)).unwrap_or_default();
         Facts {

@@ -330,7 +330,7 @@ impl Node {
         since.retain(|node, _| formers.contains(node));
         for node in formers {
             let waited = now.saturating_duration_since(*since.entry(node).or_insert(now));
-            if waited < self.shared.reap_after {
+            if waited < self.shared.gc.grace_period {
                 continue;
             }
             let id = ChangeId(self.shared.env.random_u128());

@@ -111,7 +111,7 @@ impl Node {
     }
 
     pub(super) fn repair_report(&self, AskRepair { now, partition }: &AskRepair) -> RepairReport {
-        let comparisons = &self.shared.comparisons;
+        let comparisons = &self.shared.anti_entropy.comparisons;
         if *now {
             comparisons.ask(*partition);
         }
@@ -139,7 +139,7 @@ impl Node {
         waits_for.sort_unstable();
         waits_for.dedup();
         let (rows, bytes) = comparisons.fetched_so_far();
-        let (removed, removable, held_up_by) = self.shared.reaping.figures();
+        let (removed, removable, held_up_by) = self.shared.gc.progress.figures();
         let partitions = partitions.into_values().collect();
         RepairReport { partitions, waits_for, rows, bytes, removed, removable, held_up_by }
     }

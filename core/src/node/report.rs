@@ -37,19 +37,22 @@ pub(super) struct Arriving {
 impl Node {
     pub(super) fn report(&self) -> Report {
         let now = self.shared.env.now();
-        let arriving = self.shared.arrivals.all().into_iter().map(|((partition, slot), arrival)| Arriving {
-            partition,
-            slot,
-            from: arrival.from,
-            rows: arrival.rows,
-            bytes: arrival.bytes,
-            done: arrival.done,
-            running_ms: u64::try_from(now.saturating_duration_since(arrival.began).as_millis())
-                .unwrap_or(u64::MAX),
-        });
+        let arriving =
+            self.shared.handoff.incoming_slots.all().into_iter().map(|((partition, slot), arrival)| {
+                Arriving {
+                    partition,
+                    slot,
+                    from: arrival.from,
+                    rows: arrival.rows,
+                    bytes: arrival.bytes,
+                    done: arrival.done,
+                    running_ms: u64::try_from(now.saturating_duration_since(arrival.began).as_millis())
+                        .unwrap_or(u64::MAX),
+                }
+            });
         Report {
             stored_bytes: self.shared.durable.stats().file_bytes,
-            bytes_per_s: self.shared.pace.bytes_per_s(),
+            bytes_per_s: self.shared.handoff.transfer_limit.bytes_per_s(),
             arriving: arriving.collect(),
         }
     }

@@ -74,8 +74,8 @@ impl Node {
             return;
         }
         let Some(heard) = self.removals_heard(topology).await else {
-            self.shared.reaping.set_in_doubt(true);
-            self.shared.reaping.pass();
+            self.shared.gc.progress.set_in_doubt(true);
+            self.shared.gc.progress.pass();
             return;
         };
         if self.shared.mutants.has_heal(HealMutant::PassAtOnce) {
@@ -86,13 +86,13 @@ impl Node {
         }
         // Only now: if the node ends before, it begins again. And it may be the last one that knows of the others.
         self.learn_removals(topology, &heard);
-        self.shared.reaping.pass();
+        self.shared.gc.progress.pass();
     }
 
     /// Whether others have heard more of this node's store than it knows itself. One that has lost its counts with a
     /// file is no old copy: it is filled.
     fn is_older_than(&self, topology: &Topology, heard: &Counts) -> bool {
-        let (reaping, me) = (&self.shared.reaping, topology.me().store);
+        let (reaping, me) = (&self.shared.gc.progress, topology.me().store);
         let is_older = reaping.counts().of(me) < heard.of(me);
         is_older && !reaping.is_lost() && !self.shared.mutants.has_heal(HealMutant::SkipGate)
     }
@@ -103,10 +103,10 @@ impl Node {
         let Some(topology) = self.shared.topology() else { return };
         let Some(heard) = self.ask_of_removals(&topology).await else { return };
         if self.is_older_than(&topology, &heard) {
-            self.shared.reaping.note_old_copy();
+            self.shared.gc.progress.note_old_copy();
         } else {
             self.learn_removals(&topology, &heard);
-            self.shared.reaping.set_in_doubt(false);
+            self.shared.gc.progress.set_in_doubt(false);
         }
     }
 
@@ -126,10 +126,10 @@ impl Node {
              before the node serves"
         );
         self.take_for_a_gap(topology).await;
-        self.shared.reaping.set_at_gate(true);
+        self.shared.gc.progress.set_at_gate(true);
         let Either::Left((aside, _)) =
             select(pin!(stale_replica::sift(&self.shared)), pin!(self.look_who_else_is_at_the_gate())).await;
-        self.shared.reaping.set_at_gate(false);
+        self.shared.gc.progress.set_at_gate(false);
         if aside > 0 {
             tracing::error!(
                 aside,
@@ -150,7 +150,7 @@ impl Node {
                 said.is_ok_and(|said| said.is_at_gate).then_some(node)
             });
             let at_gate = join_all(asking).await.into_iter().flatten().collect();
-            self.shared.reaping.set_others_at_gate(at_gate);
+            self.shared.gc.progress.set_others_at_gate(at_gate);
             self.shared.env.sleep(LOOK_ROUND_EVERY).await;
         }
     }
@@ -159,7 +159,7 @@ impl Node {
     pub(super) fn has_old_copy(&self) -> Option<String> {
         let why = "this node's data is older than what has been deleted for good since, and no other member could say so \
                    when it started. Start it again: it is compared with the other replicas first";
-        self.shared.reaping.is_old_copy().then(|| why.into())
+        self.shared.gc.progress.is_old_copy().then(|| why.into())
     }
 
     /// What others have heard, if anybody says it in time.
@@ -190,7 +190,7 @@ impl Node {
     }
 
     pub(super) fn reaped(&self) -> Reaped {
-        Reaped { counts: self.shared.reaping.counts_to_tell(self.occupant().store).to_bytes().to_vec() }
+        Reaped { counts: self.shared.gc.progress.counts_to_tell(self.occupant().store).to_bytes().to_vec() }
     }
 
     async fn set_aside(self: &Arc<Self>, ask: &AskAside) -> BTreeMap<NodeId, u64> {

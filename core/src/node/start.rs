@@ -6,7 +6,7 @@ use super::{
     uptime,
 };
 use crate::{
-    dispatch::{Parts, Shared},
+    dispatch::{AntiEntropyState, GcState, HandoffState, Parts, RequestState, RoutingState, Shared},
     env::{Env, Pace, WorkLost},
     liveness::Liveness,
     membership::{
@@ -277,17 +277,11 @@ impl Builder {
             bulk,
             metrics,
             mutants: config.mutants,
-            refill_pace: Pace::new(config.store.refill_bytes_per_s),
-            hints,
-            missed,
-            topology,
-            steps,
-            ahead,
-            pace,
-            exchange_every: config.exchange_every,
-            reap_after: config.reap_after,
-            deadline_max: config.deadline_max.min(DEADLINE_MAX),
-            uptime,
+            handoff: HandoffState::new(hints, missed, pace, Pace::new(config.store.refill_bytes_per_s)),
+            requests: RequestState::new(config.deadline_max.min(DEADLINE_MAX)),
+            routing: RoutingState::new(topology, steps, ahead),
+            anti_entropy: AntiEntropyState::new(config.exchange_every),
+            gc: GcState::new(config.reap_after, uptime, config.mutants),
         };
         let mut gossip = Gossip::new(me.node, facts)?;
         // A member that starts anew hears first what the others know of it.

@@ -176,7 +176,7 @@ impl Node {
     pub(super) fn hints(&self) -> Vec<(NodeId, u64)> {
         let topology = self.shared.topology();
         topology
-            .map(|topology| self.shared.hints.by_node(&topology).into_iter().collect())
+            .map(|topology| self.shared.handoff.hints.by_node(&topology).into_iter().collect())
             .unwrap_or_default()
     }
 
@@ -220,7 +220,7 @@ impl Node {
                     .map(|(_, slots)| slots.count_ones() as usize)
                     .sum(),
                 hints: if itself {
-                    self.shared.hints.by_node(topology).values().sum()
+                    self.shared.handoff.hints.by_node(topology).values().sum()
                 } else {
                     facts.get(&node).map_or(0, |facts| facts.hints.iter().map(|(_, count)| count).sum())
                 },
@@ -245,13 +245,13 @@ impl Node {
         metrics.clock_behind_seconds.set(self.reluctance.clock_behind_ms() as f64 / 1000.0);
         metrics.peers_connected.set(connected as f64);
         metrics.link_lag_seconds.set(self.link_lag().as_secs_f64());
-        metrics.link_kept_deletes.set(self.shared.reaping.kept().values().sum::<u64>() as f64);
-        metrics.watched_keys.set(self.shared.watches.count() as f64);
+        metrics.link_kept_deletes.set(self.shared.gc.progress.kept().values().sum::<u64>() as f64);
+        metrics.watched_keys.set(self.shared.requests.watches.count() as f64);
         metrics.mailbox_jobs.set(self.shared.host.queued() as f64);
         if let Some(topology) = self.shared.topology() {
             metrics.members.set(topology.members.len() as f64);
             metrics.epoch.set(topology.epoch.0 as f64);
-            metrics.hints_kept.set(self.shared.hints.by_node(&topology).values().sum::<u64>() as f64);
+            metrics.hints_kept.set(self.shared.handoff.hints.by_node(&topology).values().sum::<u64>() as f64);
         }
         metrics.store_backlog_bytes.set(stats.backlog_bytes as f64);
         metrics.store_frozen_bytes.set(stats.frozen_bytes as f64);

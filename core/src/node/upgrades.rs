@@ -57,7 +57,8 @@ impl Cluster {
         let Some(topology) = shared.topology() else { return Vec::new() };
         let undecided = node.undecided(&topology);
         let services = shared.host.in_use(&topology).into_iter();
-        let left = services.filter(|now| !shared.renewed.has_forgotten(&shared.host.services, *now));
+        let left =
+            services.filter(|now| !shared.maintenance.migrated.has_forgotten(&shared.host.services, *now));
         let mut left: Vec<usize> = left.map(|now| shared.host.services[now].home).collect();
         left.extend(&undecided);
         left.sort_unstable();
@@ -184,12 +185,12 @@ impl Node {
             // What was let in before a layout was decided for is done by the next time.
             for service in in_use.into_iter().filter(|service| before.contains(service)) {
                 let of = &shared.host.services[service];
-                if shared.renewed.has_forgotten(&shared.host.services, service) {
+                if shared.maintenance.migrated.has_forgotten(&shared.host.services, service) {
                     continue;
                 }
-                let is_whole = shared.renewed.is_whole(&shared.host.services, service);
+                let is_whole = shared.maintenance.migrated.is_whole(&shared.host.services, service);
                 match if is_whole { Ok(0) } else { migrate::pass(shared, service).await } {
-                    Ok(0) => shared.renewed.note(&shared.host.services, service),
+                    Ok(0) => shared.maintenance.migrated.note(&shared.host.services, service),
                     Ok(rows) => {
                         tracing::info!(
                             service = of.name,
@@ -213,7 +214,7 @@ impl Node {
                     tracing::warn!(%error, "the earlier layouts can't be forgotten now; trying again");
                     continue;
                 }
-                shared.renewed.note_forgotten(&shared.host.services, service);
+                shared.maintenance.migrated.note_forgotten(&shared.host.services, service);
             }
         }
     }

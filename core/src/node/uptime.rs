@@ -42,15 +42,15 @@ pub(super) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), 
             if shared.mutants.has_heal(HealMutant::ForgetCounts) {
                 known.learn(&Counts::default(), |store| store == me);
             }
-            shared.reaping.is_durable(known.of(me));
+            shared.gc.progress.is_durable(known.of(me));
             let keep = |counts: &Counts| match is_everywhere {
                 true => Ok(Lsn::default()),
                 false => tombstones::keep_counts(shared, me, counts),
             };
-            shared.reaping.count(|counts| *counts = known, keep)?;
+            shared.gc.progress.count(|counts| *counts = known, keep)?;
         }
         // Earlier releases had them only there.
-        None if shared.durable.lacks(Position(0)) => shared.reaping.note_lost(),
+        None if shared.durable.lacks(Position(0)) => shared.gc.progress.note_lost(),
         None => drop(tombstones::count(shared, me, |counts| counts.raise(me, 0))?),
     }
     Ok(())
@@ -59,7 +59,7 @@ pub(super) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), 
 /// Keeps the first two, and what is known of the batches that stores have had. In one batch: others count it, and keep
 /// that in turn.
 pub(super) fn keep(shared: &Shared) {
-    let value = shared.uptime.to_bytes();
+    let value = shared.gc.uptime.to_bytes();
     let uptime = places(&*shared.durable).into_iter().map(|at| Write { at, value: Some(value.clone()) });
     // A store that has stopped says so elsewhere.
     let _ = shared.durable.apply_lazily(uptime.chain(look_back::reached_to_keep(shared)).collect());

@@ -144,7 +144,7 @@ pub(crate) async fn rows(
             // Keys at one position travel together, so that a position says how far an answer goes.
             if let Some(reached) = reached.filter(|reached| bytes >= BYTES_MAX && *reached != at.position) {
                 found.upto = reached;
-                shared.pace.take(&shared.env, bytes as u64).await;
+                shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
                 return Ok(found);
             }
             reached = Some(at.position);
@@ -159,7 +159,7 @@ pub(crate) async fn rows(
             }
         }
         if slice.end {
-            shared.pace.take(&shared.env, bytes as u64).await;
+            shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
             return Ok(found);
         }
     }

@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn give(shared: &Shared, name: &str, scope: &Scope) -> LinkAnswer {
     let until = shared.env.now() + WAIT_MAX;
     let rows = loop {
-        let (mut rows, news) = shared.live.take(name, shared.env.now(), BYTES_MAX);
+        let (mut rows, news) = shared.replication.recent_writes.take(name, shared.env.now(), BYTES_MAX);
         rows.retain(|(service, key, _)| scope.of(shared.host.services[*service].name, key).at_once);
         if !rows.is_empty() || shared.env.timeout_at(until, news.notified()).await.is_err() {
             break rows;

@@ -445,7 +445,7 @@ impl Taker {
         // One that fails does not hold up those behind it.
         let written: Vec<_> = stream::iter(written).buffer_unordered(WRITTEN_AT_ONCE).collect().await;
         // What has come does not wait, and the next question does.
-        shared.pace.take(&shared.env, bytes).await;
+        shared.handoff.transfer_limit.take(&shared.env, bytes).await;
         self.pace.take(&shared.env, bytes).await;
         let written = written.into_iter().collect::<Result<Vec<Option<u64>>, Failure>>()?;
         let rows = written.iter().flatten().filter(|digest| !held(**digest)).count();

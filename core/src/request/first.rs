@@ -48,12 +48,16 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
         return;
     }
     let mark = || {
-        let times_away = shared.missed.times_away(Arcs::at(spec.at.position), shared.env.now())?;
+        let times_away =
+            shared.handoff.missed_writes.times_away(Arcs::at(spec.at.position), shared.env.now())?;
         let ties = ties(shared, topology, spec)?;
-        Some(Mark::of(&spec.at, (topology.ver(partition), times_away, shared.current.times_full(), ties)))
+        Some(Mark::of(
+            &spec.at,
+            (topology.ver(partition), times_away, shared.requests.fresh_keys.times_full(), ties),
+        ))
     };
     let before = mark();
-    if before.is_some_and(|mark| shared.current.has(mark)) {
+    if before.is_some_and(|mark| shared.requests.fresh_keys.has(mark)) {
         return;
     }
     // The update needs time, too.
@@ -78,7 +82,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
         }
     };
     let mark = before.filter(|before| mark() == Some(*before));
-    let note = move |shared: &Shared| mark.into_iter().for_each(|mark| shared.current.note(mark));
+    let note = move |shared: &Shared| mark.into_iter().for_each(|mark| shared.requests.fresh_keys.note(mark));
     let Some(item) = found.item else { return note(shared) };
     let notes = shared.clone();
     // Jobs on one key keep their order: the update comes after it.

@@ -44,13 +44,13 @@ const UNKNOWN_AFTER_START: Duration = Duration::from_secs(10);
 /// may have lost hints for anybody.
 fn lacking(shared: &Shared, topology: &Topology) -> Lacking {
     let mut owners: BTreeMap<NodeId, Vec<Arc256>> = BTreeMap::new();
-    for (owner, arc) in shared.late_writes.all() {
+    for (owner, arc) in shared.requests.late_writes.all() {
         owners.entry(owner).or_default().push(arc);
     }
-    for (owner, kept) in shared.hints.arcs_by_node(topology) {
+    for (owner, kept) in shared.handoff.hints.arcs_by_node(topology) {
         owners.entry(owner).or_default().extend(kept.iter());
     }
-    let missed = &shared.missed;
+    let missed = &shared.handoff.missed_writes;
     owners.entry(shared.me).or_default().extend(missed.uncompared().iter().chain(missed.unreached().iter()));
     let gaps = shared.durable.gaps();
     let mut forgotten: Vec<Arcs> = gaps.iter().map(|gap| Arcs::between(gap.first, gap.last)).collect();

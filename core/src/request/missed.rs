@@ -127,20 +127,24 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, from: NodeId) -> Outco
     };
     let up_for = peer.came_back.map(|since| shared.env.now().saturating_duration_since(since));
     let up_ms = up_for.map(|up_for| u64::try_from(up_for.as_millis()).unwrap_or(u64::MAX));
-    Ok(KeptForOthers { is_writing: shared.stands_in.has(from), up_ms, ..kept_here(shared, topology) }
-        .encode())
+    Ok(KeptForOthers {
+        is_writing: shared.requests.fallback_writes.has(from),
+        up_ms,
+        ..kept_here(shared, topology)
+    }
+    .encode())
 }
 
 fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
     let peers = shared.peers();
-    let lacks = shared.missed.lacks_of(|node| !peers.get(&node).is_some_and(|peer| peer.up));
+    let lacks = shared.handoff.missed_writes.lacks_of(|node| !peers.get(&node).is_some_and(|peer| peer.up));
     let mut others_lack = Arcs::NONE;
     for owed in lacks.iter().flat_map(BTreeMap::values) {
         others_lack.add(owed.arcs.and(owed.shared));
     }
-    let uncompared = shared.missed.uncompared();
-    let hints = shared.hints.arcs_by_node(topology);
-    let several = shared.hints.shared(topology);
+    let uncompared = shared.handoff.missed_writes.uncompared();
+    let hints = shared.handoff.hints.arcs_by_node(topology);
+    let several = shared.handoff.hints.shared(topology);
     KeptForOthers {
         hints,
         shared: several,
@@ -156,9 +160,9 @@ fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
 /// Asks for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
-        let Some((round, topology)) = shared.missed.round().zip(shared.topology()) else {
+        let Some((round, topology)) = shared.handoff.missed_writes.round().zip(shared.topology()) else {
             // Without a topology there is nobody to ask; a doubt that comes before it stays.
-            let _ = shared.env.timeout(HANDED_OVER, shared.missed.doubted.notified()).await;
+            let _ = shared.env.timeout(HANDED_OVER, shared.handoff.missed_writes.doubted.notified()).await;
             continue;
         };
         let peers = shared.peers();
@@ -167,18 +171,18 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let asked = up.map(async |(node, peer)| (node, keeps(&shared, node, peer, round).await));
         let answers: BTreeMap<NodeId, Option<Keeps>> = join_all(asked).await.into_iter().collect();
         let all_said = answers.values().all(Option::is_some);
-        let was_in_doubt = shared.missed.to_compare().is_none();
-        shared.missed.heard(round, &answers, shared.env.now());
-        if was_in_doubt && shared.missed.to_compare().is_some() {
-            shared.comparisons.ask(None);
+        let was_in_doubt = shared.handoff.missed_writes.to_compare().is_none();
+        shared.handoff.missed_writes.heard(round, &answers, shared.env.now());
+        if was_in_doubt && shared.handoff.missed_writes.to_compare().is_some() {
+            shared.anti_entropy.comparisons.ask(None);
         }
-        let pause = match shared.missed.is_unsure() {
+        let pause = match shared.handoff.missed_writes.is_unsure() {
             true if all_said => continue,
             true => AGAIN,
             false => HANDED_OVER,
         };
-        if shared.missed.round().is_some() {
-            let _ = shared.env.timeout(pause, shared.missed.doubted.notified()).await;
+        if shared.handoff.missed_writes.round().is_some() {
+            let _ = shared.env.timeout(pause, shared.handoff.missed_writes.doubted.notified()).await;
         }
     }
 }

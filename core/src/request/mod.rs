@@ -358,7 +358,7 @@ impl<V: Vnode, K> Request<V, K> {
         let position = V::position(&self.key);
         let at = self.service.shared.host.row(self.service.index, position, self.key.clone());
         let shared = &self.service.shared;
-        let deadline = shared.env.now() + options.deadline.min(shared.deadline_max);
+        let deadline = shared.env.now() + options.deadline.min(shared.requests.deadline_max);
         let request_id = options.request_id.unwrap_or_else(|| self.service.new_request_id());
         Ok(Plan { topology, service, at, quorum, deadline, request_id })
     }

@@ -483,7 +483,7 @@ impl<'a> Serving<'a> {
 
     /// Whether this node can answer for all partitions as it is asked.
     fn check(&self, topology: &Topology) -> Option<Answer> {
-        let (store, shards) = (self.store(), self.shared.indexed.shards(self.service));
+        let (store, shards) = (self.store(), self.shared.maintenance.indexed.shards(self.service));
         let gaps = store.gaps();
         for part in self.parts.values() {
             let lacking = Answer::Lacking { partition: part.partition };
@@ -496,7 +496,7 @@ impl<'a> Serving<'a> {
             }
             let overlaps = |gap: &Gap| gap.first <= at.last() && at.first() <= gap.last;
             let mut shards = shards.index_of(at.first())..=shards.index_of(at.last());
-            let whole = shards.all(|shard| self.shared.indexed.has(self.service, shard));
+            let whole = shards.all(|shard| self.shared.maintenance.indexed.has(self.service, shard));
             let owns = part.slots & !topology.my_slots(at) == 0 && !topology.is_arriving(at);
             if part.ver > ver || !owns || !whole || gaps.iter().any(overlaps) {
                 return Some(lacking);
@@ -546,7 +546,7 @@ impl<'a> Serving<'a> {
     }
 
     fn streams(&self, topology: &Topology) -> Vec<Stream> {
-        let shards = self.shared.indexed.shards(self.service);
+        let shards = self.shared.maintenance.indexed.shards(self.service);
         let partitions =
             self.parts.keys().filter_map(|index| Partition::at(*index, topology.placement().bits));
         let of = |at: Partition| shards.index_of(at.first())..=shards.index_of(at.last());
@@ -567,7 +567,7 @@ impl<'a> Serving<'a> {
         shard: Position,
         entries: Vec<(RowKey, Bytes)>,
     ) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
-        let indexed = &self.shared.indexed;
+        let indexed = &self.shared.maintenance.indexed;
         if !indexed.is_in_doubt(self.service, indexed.shards(self.service).index_of(shard)) {
             return Ok(entries);
         }

@@ -138,7 +138,7 @@ impl<V: Vnode> Request<V, ()> {
         let how = format!("{:?}", self.options);
         let what = What { service: self.service.index, key: self.key.clone(), how };
         let shared = self.service.shared.clone();
-        let Some((followed, shown, is_new)) = shared.watches.follow(&what) else {
+        let Some((followed, shown, is_new)) = shared.requests.watches.follow(&what) else {
             return refused(RequestError::Overloaded);
         };
         let after = followed.last_read();
@@ -154,7 +154,7 @@ impl<V: Vnode> Request<V, ()> {
 /// Ready when this node has ended, or has withdrawn from service.
 async fn over(shared: &Shared) {
     use crate::dispatch::NodeState::{Failed, Stopped};
-    let mut state = shared.state.subscribe();
+    let mut state = shared.lifecycle.state.subscribe();
     // An error says the same.
     let _ = state.wait_for(|state| matches!(state, Stopped | Failed(_))).await.map(drop);
 }

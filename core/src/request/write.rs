@@ -96,7 +96,7 @@ pub(crate) async fn coordinate(
         Ok(Admitted::Later) => shared.env.sleep(SLOW_DOWN).await,
         Err(code) => return Err(RequestError::of(Failure::new(code))),
     }
-    shared.hedges.earn();
+    shared.requests.hedge_budget.earn();
     let (partition, mut topology) = (topology.partition(spec.at.position), topology.clone());
     loop {
         match run(shared, &topology, spec.clone(), message, body.clone()).await? {
@@ -281,9 +281,11 @@ impl Replication {
     fn send_to_others(&mut self, item: &Bytes, mine: Option<Actor>) {
         let mine = mine.filter(|_| self.shared.mutants.has(Mutant::AbsorbMine));
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item, mine));
-        if self.shared.live.is_wanted() && self.shared.host.services[self.spec.service].is_durable() {
+        if self.shared.replication.recent_writes.is_wanted()
+            && self.shared.host.services[self.spec.service].is_durable()
+        {
             let row = (self.spec.service, self.spec.at.key.clone(), item.clone());
-            self.shared.live.push(self.shared.env.now(), &row);
+            self.shared.replication.recent_writes.push(self.shared.env.now(), &row);
         }
         let unsent: Vec<AskId> = self.tally.unsent().map(|(id, _)| id).collect();
         for ask in unsent {
@@ -432,7 +434,7 @@ impl Replication {
     /// Gives the owners that have neither the item nor a hint.
     async fn finish(mut self, mut late: Late) -> Late {
         let env = self.shared.env.clone();
-        let mut owed = Owed { ledger: self.shared.hints.clone(), nodes: Vec::new() };
+        let mut owed = Owed { ledger: self.shared.handoff.hints.clone(), nodes: Vec::new() };
         let waited = self.spec.quorum.waits_for_a_disk();
         let owed_from = env.now() + if waited { OWED_AFTER } else { LAZILY_OWED_AFTER };
         self.spec.deadline = self.spec.deadline.max(env.now() + REST_MIN);
@@ -536,7 +538,7 @@ impl Replication {
         // What it has in memory counts already, where that is what the client waits for.
         let counts = || matches!(self.tally.shortfall(), Some(Unmet::Slots { .. }));
         let needed = needed && !(state == AskState::Accepted && counts());
-        if needed && node != self.shared.me && self.shared.hedges.left() {
+        if needed && node != self.shared.me && self.shared.requests.hedge_budget.left() {
             self.shared.score(node).hedge_delay()
         } else {
             PATIENCE
@@ -548,7 +550,7 @@ impl Replication {
         for index in 0..self.sent.len() {
             let Sent { ask, at, answered, hedged } = self.sent[index];
             if !answered && !hedged && at + self.patience(ask, needed) <= now {
-                self.shared.hedges.spend();
+                self.shared.requests.hedge_budget.spend();
                 self.stand_in_for(index);
             }
         }

@@ -59,8 +59,8 @@ pub(crate) async fn serve(
     }
     let failed = |error| Failure::because(FailureCode::StoreFailed, error);
     let me = topology.me().store;
-    if shared.reaping.counts().of(me) < heard.of(me) && !shared.reaping.is_lost() {
-        shared.reaping.note_old_copy();
+    if shared.gc.progress.counts().of(me) < heard.of(me) && !shared.gc.progress.is_lost() {
+        shared.gc.progress.note_old_copy();
         return Err(Failure::new(FailureCode::NotServing));
     }
     let is_member = |store| topology.members.values().any(|member| member.occupant.store == store);
@@ -70,7 +70,7 @@ pub(crate) async fn serve(
         let said = pruning::serve(shared, topology, (service, partition), head, kind, body).await?;
         let told = match kind {
             pruning::ASK => take_part(shared, me).await.map_err(failed)?,
-            _ => shared.reaping.counts_to_tell(me).of(me),
+            _ => shared.gc.progress.counts_to_tell(me).of(me),
         };
         answer.put_u64_le(told);
         answer.put_slice(&said);
@@ -88,7 +88,7 @@ pub(crate) async fn serve(
             answer.extend(said.into_iter().map(u8::from));
         }
         LET_GO => {
-            answer.put_u64_le(shared.reaping.counts_to_tell(me).of(me));
+            answer.put_u64_le(shared.gc.progress.counts_to_tell(me).of(me));
             let let_go = due.into_iter().map(|due| let_go(shared, topology, service, head, due));
             answer.extend(
                 stream::iter(let_go).buffered(REMOVED_AT_ONCE).map(u8::from).collect::<Vec<u8>>().await,
@@ -120,7 +120,7 @@ async fn has_nothing_older(
     if lacks_rows(shared, service, partition) {
         return Ok(vec![false; due.len()]);
     }
-    let (replicas, now_ms) = (topology.replicas(), shared.uptime.now_ms());
+    let (replicas, now_ms) = (topology.replicas(), shared.gc.uptime.now_ms());
     let slots_ms = slots_since(shared, topology, partition);
     let hints = |due: &Due| (0..replicas).map(|slot| hint_key(of.code, &due.at, slot)).collect::<Vec<_>>();
     let rows = due.iter().flat_map(|due| std::iter::once(due.at.clone()).chain(hints(due))).collect();
@@ -131,15 +131,15 @@ async fn has_nothing_older(
         let row = found[0].as_ref();
         let is_settled = row.is_none_or(|row| {
             let notes = Notes::of(row);
-            let is_old = notes
-                .held_since_ms()
-                .is_some_and(|since| now_ms.saturating_sub(since.max(slots_ms)) >= millis(shared.reap_after));
+            let is_old = notes.held_since_ms().is_some_and(|since| {
+                now_ms.saturating_sub(since.max(slots_ms)) >= millis(shared.gc.grace_period)
+            });
             let digest = digest_to_go(shared, of, due, row);
             let is_same = digest.is_some() && digest == notes.digest.map(Digest) && !Row::is_partial(row);
             let n = if due.n == 0 { Row::decode_sound(row).map_or(0, |row| row.n_val) } else { due.n };
             let is_mine = topology.is_mine(partition, n);
             // Whoever was away for long believes an earlier calendar than the others, and they wait for it.
-            let is_over = is_over(of, due, row, shared.uptime.cautious_unix_ms());
+            let is_over = is_over(of, due, row, shared.gc.uptime.cautious_unix_ms());
             let may_go = is_mine && is_old && is_same && is_over;
             if !may_go {
                 let key = &due.at.key;
@@ -169,7 +169,7 @@ fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> 
         return Some(due.digest);
     }
     let Ok(Row { body: Body::Item(item), .. }) = of.row(&due.at, row, false) else { return None };
-    let long_ago_ms = shared.env.unix_ms().saturating_sub(millis(shared.reap_after));
+    let long_ago_ms = shared.env.unix_ms().saturating_sub(millis(shared.gc.grace_period));
     let is_over = matches!((of.settled)(&item, long_ago_ms), Settled::Nothing);
     Notes::of(row).digest.filter(|_| is_over).map(Digest)
 }
@@ -177,12 +177,12 @@ fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> 
 /// Lets go of an item; whether there is less of it here than there was, or nothing.
 async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head: &Head, due: Due) -> bool {
     let of = &shared.host.services[service];
-    let held_ms = shared.uptime.now_ms().saturating_sub(slots_since(
+    let held_ms = shared.gc.uptime.now_ms().saturating_sub(slots_since(
         shared,
         topology,
         topology.partition(due.at.position),
     ));
-    if held_ms < millis(shared.reap_after) {
+    if held_ms < millis(shared.gc.grace_period) {
         return false;
     }
     let held = shared.store(of.storage).read(vec![due.at.clone()]).await;
@@ -198,7 +198,7 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
         partition: topology.partition(due.at.position),
         at: due.at,
         digest,
-        age: shared.reap_after,
+        age: shared.gc.grace_period,
         fence: Fence::of(head),
         replicas: topology.replicas(),
         deadline: shared.env.now() + DEADLINE,
@@ -221,7 +221,7 @@ async fn take_part(shared: &Shared, me: StoreId) -> Result<u64, StoreError> {
     })?;
     let all = shared.durable.apply(Vec::new())?;
     until_durable(&*shared.durable, all).await?;
-    shared.reaping.is_durable(told);
+    shared.gc.progress.is_durable(told);
     Ok(told)
 }
 

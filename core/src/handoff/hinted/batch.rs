@@ -71,7 +71,7 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
 /// go one by one.
 fn by_node(shared: &Shared, topology: &Topology) -> BTreeMap<NodeId, Vec<SlotOf>> {
     let mut nodes: BTreeMap<NodeId, Vec<SlotOf>> = BTreeMap::new();
-    for (index, slot) in shared.hints.slots() {
+    for (index, slot) in shared.handoff.hints.slots() {
         let slots = topology.placement().partitions.get(usize::from(index));
         let Some(entry) = slots.and_then(|slots| slots.slots.get(usize::from(slot))) else { continue };
         let first = entry.write_set().find(|member| *member != topology.me());
@@ -100,7 +100,7 @@ impl Delivery {
 
     async fn partition(&self, index: u16, slots: Vec<u8>) -> Result<(), StoreError> {
         let Some(partition) = Partition::at(index, self.topology.placement().bits) else { return Ok(()) };
-        let ledger = &self.shared.hints;
+        let ledger = &self.shared.handoff.hints;
         ledger.walk_begins(slots.iter().map(|slot| (index, *slot)));
         let mut left: BTreeMap<u8, u64> = slots.iter().map(|slot| (*slot, 0)).collect();
         let mut outcome = Ok(true);

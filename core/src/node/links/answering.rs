@@ -50,7 +50,7 @@ impl Node {
         let ask = Msg::<LinkAgree>::from_bytes(body);
         let ask = ask.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
         let topology = self.shared.topology().filter(|_| self.answers_members());
-        let topology = topology.filter(|_| !self.shared.reaping.is_in_doubt());
+        let topology = topology.filter(|_| !self.shared.gc.progress.is_in_doubt());
         let topology = topology.ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let knows = |link: &LinkRecord| {
             link.is_with(ask.lineage) && link.secret.is_proved(&ask.proof, &from.fingerprint)

@@ -250,7 +250,7 @@ impl Node {
 
     pub(in crate::node) fn link_notes(&self) -> LinkNotes {
         let remarks = lock(&self.links.remarks).clone();
-        LinkNotes { kept: self.shared.reaping.kept(), remarks }
+        LinkNotes { kept: self.shared.gc.progress.kept(), remarks }
     }
 
     /// The links as all members see them.

@@ -42,7 +42,8 @@ impl<V: Vnode> Follower<V> {
     pub(super) async fn run(mut self) {
         let shared = self.shared().clone();
         let (env, followed) = (shared.env.clone(), self.followed.clone());
-        let (mut topology, mut peers) = (shared.topology.subscribe(), shared.peers_changed.subscribe());
+        let (mut topology, mut peers) =
+            (shared.routing.topology.subscribe(), shared.peers.changed.subscribe());
         let mut over = pin!(over(&shared));
         let (mut found, mut not_before): (Option<RawFound>, _) = (None, env.now());
         loop {
@@ -62,11 +63,12 @@ impl<V: Vnode> Follower<V> {
                     continue;
                 }
             }
-            let all_tell = shared.watches.is_told_by(self.tellers(), &followed) && !self.tellers.is_empty();
+            let all_tell =
+                shared.requests.watches.is_told_by(self.tellers(), &followed) && !self.tellers.is_empty();
             let may_end = found.as_ref().is_some_and(|found| found.may_end(&shared));
             tokio::select! { biased;
                 () = &mut over => return,
-                () = followed.shown.closed() => if shared.watches.end(&self.what, &followed, true) {
+                () = followed.shown.closed() => if shared.requests.watches.end(&self.what, &followed, true) {
                     return;
                 },
                 () = followed.news.notified() => {}
@@ -94,7 +96,7 @@ impl<V: Vnode> Follower<V> {
         if env.now() < *not_before {
             env.sleep_until(*not_before).await;
         }
-        let turn = shared.watches.turns.acquire().await.ok()?;
+        let turn = shared.requests.watches.turns.acquire().await.ok()?;
         *not_before = env.now() + READ_PAUSE;
         let number = followed.begin_read();
         let mut read = pin!(self.request.raw());
@@ -130,12 +132,12 @@ impl<V: Vnode> Follower<V> {
         let now: BTreeSet<NodeId> = active.entries().iter().map(|entry| entry.node).collect();
         for node in now.difference(&self.tellers) {
             let teller = (*node, self.what.service);
-            if shared.watches.enter(teller, &self.followed) {
+            if shared.requests.watches.enter(teller, &self.followed) {
                 shared.env.spawn("watch-news", listen::run(shared.clone(), teller));
             }
         }
         for node in self.tellers.difference(&now) {
-            shared.watches.leave((*node, self.what.service), &self.followed);
+            shared.requests.watches.leave((*node, self.what.service), &self.followed);
         }
         self.tellers = now;
     }
@@ -151,7 +153,7 @@ impl<V: Vnode> Follower<V> {
 
 impl<V: Vnode> Drop for Follower<V> {
     fn drop(&mut self) {
-        let watches = &self.shared().watches;
+        let watches = &self.shared().requests.watches;
         self.tellers().for_each(|teller| watches.leave(teller, &self.followed));
         watches.end(&self.what, &self.followed, false);
     }

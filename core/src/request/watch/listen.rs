@@ -48,7 +48,7 @@ pub(super) async fn run(shared: Arc<Shared>, teller: Teller) {
     let (mut session, mut begins) = (shared.env.random_u64(), true);
     let mut news: Option<BoxFuture<Result<Vec<Written>, Failure>>> = None;
     loop {
-        let heard = match shared.watches.due(teller) {
+        let heard = match shared.requests.watches.due(teller) {
             Due::End => return,
             Due::Tell { more, less } => {
                 let numbers: Vec<u64> = more.iter().map(|(number, _)| *number).collect();
@@ -56,7 +56,7 @@ pub(super) async fn run(shared: Arc<Shared>, teller: Teller) {
                 let heard = ask(shared.clone(), teller, listen).await;
                 if heard.is_ok() {
                     begins = false;
-                    shared.watches.knows(teller, &numbers);
+                    shared.requests.watches.knows(teller, &numbers);
                 }
                 heard
             }
@@ -76,10 +76,10 @@ pub(super) async fn run(shared: Arc<Shared>, teller: Teller) {
             }
         };
         match heard {
-            Ok(written) => shared.watches.tell(teller, &written),
+            Ok(written) => shared.requests.watches.tell(teller, &written),
             Err(error) => {
                 tracing::debug!(node = %teller.0, %error, "a node does not tell which keys are written");
-                shared.watches.lose(teller);
+                shared.requests.watches.lose(teller);
                 (session, begins, news) = (shared.env.random_u64(), true, None);
                 shared.env.sleep(TRY_AGAIN).await;
             }

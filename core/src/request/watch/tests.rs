@@ -29,13 +29,13 @@ fn what_nobody_watches_any_more_is_forgotten_here_and_where_it_was_told_of() {
         sim.sleep(Duration::from_secs(1)).await;
         // One for whoever counts them, and one for the write.
         assert_eq!(reads() - before, 2);
-        assert_eq!(nodes[0].shared().watches.count(), 1, "both share what is read");
+        assert_eq!(nodes[0].shared().requests.watches.count(), 1, "both share what is read");
         drop(first);
         sim.sleep(Duration::from_secs(1)).await;
-        assert_eq!(nodes[0].shared().watches.count(), 1);
+        assert_eq!(nodes[0].shared().requests.watches.count(), 1);
         drop(second);
         sim.sleep(Duration::from_secs(1)).await;
-        assert_eq!(nodes[0].shared().watches.count(), 0);
+        assert_eq!(nodes[0].shared().requests.watches.count(), 0);
         for node in &nodes {
             assert_eq!(node.shared().host.audience().rows(), 0);
         }

@@ -1,0 +1,209 @@
+//! The state of each subsystem of a running node, as [`Shared`](super::Shared) holds it.
+//!
+//! A new subsystem adds a struct here and one field to `Shared`.
+
+use super::{
+    Arrivals, Comparisons, Current, Indexed, LateWrites, Live, MAP_SHARDS, NodeState, PeerStatus, Reaping,
+    Renewed, StandsIn, Watches,
+    score::{HedgeBudget, Score},
+};
+use crate::{
+    env::Pace,
+    mutant::{HealMutant, Mutants},
+    sequence::Step,
+    topology::Topology,
+    vnode::{HintLedger, Missed, Uptime},
+};
+use dashmap::DashMap;
+use rondel_proto::id::NodeId;
+use rustc_hash::FxBuildHasher;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, RwLock, atomic::AtomicBool},
+    time::Duration,
+};
+use tokio::sync::{Notify, mpsc, watch};
+
+/// Whether the node serves, and how far it is in leaving its cluster.
+pub(crate) struct LifecycleState {
+    /// True once the node has handed off all its data and clients should go elsewhere.
+    pub(crate) left: watch::Sender<bool>,
+    /// The node's current state, for example starting, serving or failed.
+    pub(crate) state: watch::Sender<NodeState>,
+    /// The node accepts no more client requests.
+    pub(crate) is_closed: AtomicBool,
+    /// The node was removed by force, and is handing its data to the remaining members.
+    pub(crate) is_handing_over: AtomicBool,
+    /// The node has found a reason to withdraw from service.
+    pub(super) has_withdrawn: AtomicBool,
+}
+
+impl Default for LifecycleState {
+    fn default() -> Self {
+        Self {
+            left: watch::Sender::new(false),
+            state: watch::Sender::new(NodeState::Starting),
+            is_closed: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+            has_withdrawn: AtomicBool::new(false),
+        }
+    }
+}
+
+/// What the node knows of the other members.
+pub(crate) struct PeerState {
+    /// Signalled when a peer goes down, comes up, or turns out to have been away.
+    pub(crate) changed: watch::Sender<()>,
+    /// Wakes the gossip task when this node has news for its peers.
+    pub(crate) gossip_due: Notify,
+    /// Each peer's status, from the failure detector and gossip.
+    pub(super) statuses: RwLock<Arc<BTreeMap<NodeId, PeerStatus>>>,
+    /// Each peer's response times, for replica selection and hedging.
+    pub(super) scores: DashMap<NodeId, Score, FxBuildHasher>,
+}
+
+impl Default for PeerState {
+    fn default() -> Self {
+        Self {
+            changed: watch::Sender::new(()),
+            gossip_due: Notify::new(),
+            statuses: RwLock::default(),
+            scores: DashMap::with_capacity_and_hasher_and_shard_amount(64, FxBuildHasher, MAP_SHARDS),
+        }
+    }
+}
+
+/// The topology by which requests are routed, and the channels to the consensus tasks that advance it.
+pub(crate) struct RoutingState {
+    /// The decided topology; `None` until the cluster is formed.
+    pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
+    /// This node would rather have another owner coordinate updates.
+    pub(crate) is_reluctant: AtomicBool,
+    /// Steps of ownership handoff that this node wants consensus on.
+    pub(super) proposed_steps: mpsc::UnboundedSender<Vec<Step>>,
+    /// Peers that have shown that they know more of the consensus log than this node.
+    pub(super) peers_ahead: mpsc::UnboundedSender<NodeId>,
+}
+
+impl RoutingState {
+    pub(crate) fn new(
+        topology: watch::Sender<Option<Arc<Topology>>>,
+        proposed_steps: mpsc::UnboundedSender<Vec<Step>>,
+        peers_ahead: mpsc::UnboundedSender<NodeId>,
+    ) -> Self {
+        Self { topology, is_reluctant: AtomicBool::new(false), proposed_steps, peers_ahead }
+    }
+}
+
+/// What the coordinators of client requests share.
+pub(crate) struct RequestState {
+    /// The longest deadline that a request may have.
+    pub(crate) deadline_max: Duration,
+    /// Limits how many writes are hedged to a fallback.
+    pub(crate) hedge_budget: HedgeBudget,
+    /// Writes coordinated here that are acknowledged, or about to be, and that an owner still lacks.
+    pub(crate) late_writes: LateWrites,
+    /// Writes in flight that use a fallback because an owner was considered down.
+    pub(crate) fallback_writes: StandsIn,
+    /// Keys whose newest version this node has read since it was last away.
+    pub(crate) fresh_keys: Current,
+    /// The keys that applications on this node watch.
+    pub(crate) watches: Watches,
+}
+
+impl RequestState {
+    pub(crate) fn new(deadline_max: Duration) -> Self {
+        Self {
+            deadline_max,
+            hedge_budget: HedgeBudget::default(),
+            late_writes: LateWrites::default(),
+            fallback_writes: StandsIn::default(),
+            fresh_keys: Current::default(),
+            watches: Watches::default(),
+        }
+    }
+}
+
+/// State of hinted handoff, ownership handoff and refill.
+pub(crate) struct HandoffState {
+    /// Counts of the hints that this node keeps, by slot.
+    pub(crate) hints: Arc<HintLedger>,
+    /// Wakes hinted handoff, for example when a peer comes up or slots change owners.
+    pub(crate) hints_due: Notify,
+    /// Where this node may lack writes that other nodes accepted without it.
+    pub(crate) missed_writes: Arc<Missed>,
+    /// Progress of the slots that are being handed to this node.
+    pub(crate) incoming_slots: Arrivals,
+    /// Rate limit on background transfers. Anti-entropy, garbage collection, migration and replication share it.
+    pub(crate) transfer_limit: Pace,
+    /// Rate limit on fetching rows that the local store has lost.
+    pub(crate) refill_limit: Pace,
+    /// At least one peer reports that it keeps hints for this node.
+    pub(super) has_hints_on_peers: AtomicBool,
+}
+
+impl HandoffState {
+    pub(crate) fn new(
+        hints: Arc<HintLedger>,
+        missed_writes: Arc<Missed>,
+        transfer_limit: Pace,
+        refill_limit: Pace,
+    ) -> Self {
+        Self {
+            hints,
+            hints_due: Notify::new(),
+            missed_writes,
+            incoming_slots: Arrivals::default(),
+            transfer_limit,
+            refill_limit,
+            has_hints_on_peers: AtomicBool::new(false),
+        }
+    }
+}
+
+/// Schedule and results of anti-entropy.
+pub(crate) struct AntiEntropyState {
+    /// Pause between anti-entropy rounds.
+    pub(crate) interval: Duration,
+    /// The result of the last comparison of each partition's replicas.
+    pub(crate) comparisons: Comparisons,
+}
+
+impl AntiEntropyState {
+    pub(crate) fn new(interval: Duration) -> Self {
+        Self { interval, comparisons: Comparisons::default() }
+    }
+}
+
+/// State of tombstone garbage collection and of the stale replica check.
+pub(crate) struct GcState {
+    /// How long every owner must have held the same tombstone or expired item before it may be removed.
+    pub(crate) grace_period: Duration,
+    /// The clock that measures how long a row has been unchanged. It runs only while the node does.
+    pub(crate) uptime: Arc<Uptime>,
+    /// Progress of garbage collection, and whether the local store may be a stale copy.
+    pub(crate) progress: Reaping,
+}
+
+impl GcState {
+    pub(crate) fn new(grace_period: Duration, uptime: Arc<Uptime>, mutants: Mutants) -> Self {
+        let grace_period =
+            if mutants.has_heal(HealMutant::RemoveYoung) { Duration::ZERO } else { grace_period };
+        Self { grace_period, uptime, progress: Reaping::default() }
+    }
+}
+
+/// Progress of background maintenance.
+pub(crate) struct MaintenanceState {
+    /// The shards of the ring whose secondary indexes are complete and verified.
+    pub(crate) indexed: Indexed,
+    /// The services whose rows all have the current schema version.
+    pub(crate) migrated: Renewed,
+}
+
+/// State of cross-cluster replication.
+#[derive(Default)]
+pub(crate) struct ReplicationState {
+    /// Recent writes, queued for linked clusters that poll for them.
+    pub(crate) recent_writes: Live,
+}
