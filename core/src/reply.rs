@@ -181,7 +181,7 @@ impl ReplyTo {
         }
     }
 
-    /// Answers.
+    /// Sends the answer to the requester.
     pub fn send(mut self, outcome: Outcome) {
         if let Some(answer) = self.answer.take() {
             answer(outcome);

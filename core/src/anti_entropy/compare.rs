@@ -71,7 +71,7 @@ pub(crate) struct Difference {
     pub(crate) next: Option<RowPlace>,
 }
 
-/// What is asked for.
+/// Request kinds: the rows that the requester lacks, or which of its rows the responder lacks.
 const ROWS: u8 = 0;
 const MISSING: u8 = 1;
 

@@ -45,7 +45,7 @@ const IDLE_ROUNDS_MAX: u32 = 2;
 const SLICE_ROWS_MAX: usize = 1024;
 const SLICE_BYTES_MAX: usize = 1 << 20;
 
-/// What is asked for.
+/// Request kinds: the hashes of whole partitions, or of one partition's cells.
 const ROOTS: u8 = 0;
 const CELLS: u8 = 1;
 

@@ -11,7 +11,7 @@ use rondel_proto::id::{Actor, Dot, Incarnation};
 /// What a store holds of a key, as far as dots are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowState<V> {
-    /// Nothing.
+    /// The store has no row for the key.
     Absent,
     /// Something, but it is damaged: present and unknown.
     Hole,

@@ -18,7 +18,7 @@ const SEEN_BY_ALL_WITHIN: Duration = Duration::from_secs(10);
 /// What liveness and gossip say of a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PeerStatus {
-    /// It answers.
+    /// The peer answers.
     pub(crate) up: bool,
     /// It answers, but slowly: still written to, asked last.
     pub(crate) demoted: bool,

@@ -7,9 +7,9 @@ pub enum NodeState {
     Starting,
     /// It waits for the other founding members.
     Forming {
-        /// How many there are.
+        /// The number of founding members that have joined.
         present: usize,
-        /// How many there must be.
+        /// The number of founding members that the cluster needs.
         needed: usize,
     },
     /// It answers other members, and takes no requests yet: first it must know who else serves, or a write would be

@@ -73,7 +73,7 @@ const PARTITIONS_AT_ONCE: usize = 8;
 /// So many items are kept in mind that may not go.
 const REFUSED_MAX: usize = 16_384;
 
-/// What is asked for.
+/// Request kinds: ask whether items may be removed, or remove them.
 pub(crate) const ASK: u8 = 0;
 pub(crate) const LET_GO: u8 = 1;
 /// Added to these where clusters are linked: those that are asked follow.

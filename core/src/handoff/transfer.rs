@@ -52,9 +52,9 @@ pub(crate) enum Why {
     Exchange,
     /// The slot moves here, which takes so many walks; this is one of them. Whoever asked for it waits for the disk.
     Move {
-        /// Which.
+        /// The number of this walk.
         walk: usize,
-        /// Of how many.
+        /// The total number of walks.
         of: usize,
     },
 }

@@ -238,7 +238,7 @@ impl Liveness {
     }
 }
 
-/// Time.
+/// Timers and local pauses.
 impl Liveness {
     /// If we were not run when we should have been, what fell due meanwhile says nothing of the others.
     fn notice_pause(&mut self, now: Instant) {

@@ -46,7 +46,7 @@ pub struct Rumour {
     pub by: NodeId,
     /// Which generation of `node` it is about.
     pub generation: Generation,
-    /// What it claims.
+    /// What the rumour claims about the node.
     pub claim: Claim,
 }
 

@@ -69,16 +69,16 @@ pub enum Output {
     },
     /// A member's status has changed.
     Changed {
-        /// Whose.
+        /// The member whose status changed.
         node: NodeId,
-        /// What it is now.
+        /// The new status.
         status: Status,
     },
     /// A member has become slow, or has ceased to be.
     Slow {
-        /// Which.
+        /// The member whose speed changed.
         node: NodeId,
-        /// What it is now.
+        /// Whether the member is slow now.
         slow: bool,
     },
 }

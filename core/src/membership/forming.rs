@@ -34,7 +34,7 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// What a cluster is to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Founding {
-    /// What people call it.
+    /// The cluster's name.
     pub name: String,
     /// How many members it waits for before it serves.
     pub founders: u16,
@@ -58,9 +58,9 @@ pub enum FoundError {
     /// Something is called impossibly.
     #[error("the {what} cannot be used: {why}")]
     Bad {
-        /// What.
+        /// The kind of name that is invalid.
         what: &'static str,
-        /// Why not.
+        /// Why the name is invalid.
         why: &'static str,
     },
 }

@@ -56,7 +56,7 @@ pub struct FactsTooLong {
 pub enum Event {
     /// There are newer facts of a member.
     Learnt {
-        /// Whose.
+        /// The member that the facts describe.
         node: NodeId,
     },
     /// Two runs of one node go by the same boot number, or this node has been seen in a run that it knows nothing
@@ -67,7 +67,7 @@ pub enum Event {
         node: NodeId,
         /// The boot number of the other run.
         boot: u64,
-        /// Its nonce.
+        /// The start nonce of the other run.
         nonce: u64,
     },
 }

@@ -37,7 +37,7 @@ const OF_LINKS: &str = "rondel 1: proof of a link between clusters";
 pub struct JoinSecret([u8; 32]);
 
 impl JoinSecret {
-    /// A new one.
+    /// Returns a new random secret.
     #[must_use]
     pub fn draw(env: &Env) -> Self {
         let mut secret = [0; 32];
@@ -114,7 +114,7 @@ impl fmt::Debug for ArchivedJoinSecret {
 /// A member that a joining node may knock at.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Door {
-    /// Where, `host:port`.
+    /// The member's address, as `host:port`.
     pub addr: String,
     /// The fingerprint of the certificate that it must show there.
     pub fingerprint: [u8; 32],
@@ -142,9 +142,9 @@ pub enum TokenError {
     /// A character that no token has.
     #[error("the join token has `{found}` at character {at}, which no token has: copy it again, whole")]
     BadCharacter {
-        /// Which.
+        /// The invalid character.
         found: char,
-        /// Where, from 1.
+        /// The character's position, counted from 1.
         at: usize,
     },
     /// It is not as it was made.

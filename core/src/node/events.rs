@@ -17,28 +17,28 @@ pub enum MemberEvent {
     Joined {
         /// The node.
         node: NodeId,
-        /// Its name.
+        /// The member's name.
         name: String,
     },
     /// It answers and serves.
     Up {
         /// The node.
         node: NodeId,
-        /// Its name.
+        /// The member's name.
         name: String,
     },
     /// It does not answer, or does not serve. Its process may have ended: what it had only in memory is gone then.
     Down {
         /// The node.
         node: NodeId,
-        /// Its name.
+        /// The member's name.
         name: String,
     },
     /// It belongs to the cluster no more, whether it was up or down.
     Left {
         /// The node.
         node: NodeId,
-        /// Its name.
+        /// The member's name.
         name: String,
     },
 }

@@ -50,7 +50,7 @@ pub enum JoinError {
     /// Nobody answered.
     #[error("no member answered at {doors}: see that one of them runs and can be reached; last: {last}")]
     NoAnswer {
-        /// Where.
+        /// The addresses that were tried.
         doors: String,
         /// What the last attempt came to.
         last: String,

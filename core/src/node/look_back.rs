@@ -38,7 +38,7 @@ const FAILED_LEAD: u64 = 1 << 30;
 #[message(id = 42, reply = Past, crate = rondel_proto, released = none)]
 pub(super) struct AskPast {}
 
-/// What it says.
+/// The reply to [`AskPast`].
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct Past {
     /// The bytes of [`Reached`].

@@ -33,11 +33,11 @@ pub struct Members {
 pub struct PlannedMember {
     /// The member.
     pub node: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// Its zone, once the plan is committed.
     pub zone: String,
-    /// Where it stands now.
+    /// The member's current status.
     pub status: MemberStatus,
     /// Whether it goes.
     pub leaves: bool,
@@ -54,7 +54,7 @@ pub struct PlanView {
     pub id: ChangeId,
     /// What it was made of; members that have joined are in it too.
     pub wishes: Vec<Wish>,
-    /// All members.
+    /// All members of the cluster, with what the plan changes for each.
     pub members: Vec<PlannedMember>,
     /// How many slots change hands.
     pub moves: usize,
@@ -73,9 +73,9 @@ pub struct PlanView {
 /// A slot on its way to a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
-    /// Its partition.
+    /// The partition of the slot that is moving.
     pub partition: u16,
-    /// Its number there.
+    /// The slot's number within its partition.
     pub slot: u8,
     /// Who gives it; none if its store is gone, and the other replicas fill the slot.
     pub from: Option<NodeId>,

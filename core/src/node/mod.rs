@@ -153,7 +153,7 @@ impl Cluster {
         self.service::<Keyed<E>>()
     }
 
-    /// This node.
+    /// Returns this node's id.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.0.shared.me

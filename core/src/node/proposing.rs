@@ -41,7 +41,7 @@ pub(super) struct Propose {
     pub(super) deltas: Vec<DeltaRecord>,
 }
 
-/// What came of it.
+/// The outcome of a [`Propose`] request.
 #[wire(crate = rondel_proto, released = none)]
 pub(super) enum Proposed {
     Done,

@@ -33,7 +33,7 @@ pub(super) struct Adopt {
     now: bool,
 }
 
-/// What came of it.
+/// The outcome of an [`Adopt`] request.
 #[wire(crate = rondel_proto, released = none)]
 pub(super) enum Adopted {
     Yes,

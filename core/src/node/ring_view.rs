@@ -34,7 +34,7 @@ pub struct ServedSlot {
     pub partition: u16,
     /// The node.
     pub node: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// Whether it owns the slot. If not, it stands in for the owner.
     pub is_owner: bool,

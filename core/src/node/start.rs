@@ -94,7 +94,7 @@ pub enum StartError {
          for it: start it at {known}. If this directory is a copy of that node's, leave it: a node runs once"
     )]
     Elsewhere {
-        /// Its name.
+        /// The node's name.
         name: String,
         /// Where the others look for it.
         known: SocketAddr,

@@ -69,11 +69,11 @@ pub enum MemberState {
 pub struct MemberStatus {
     /// The node.
     pub node: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// Where it listens for requests.
     pub addr: SocketAddr,
-    /// Its zone.
+    /// The member's zone.
     pub zone: String,
     /// What it is to this node.
     pub state: MemberState,
@@ -100,7 +100,7 @@ pub struct MemberStatus {
 pub struct StoreState {
     /// Whether it takes client writes.
     pub admission: Admission,
-    /// Its figures.
+    /// The store's statistics.
     pub stats: StoreStats,
     /// Whether it has stopped after an error.
     pub failed: bool,
@@ -111,11 +111,11 @@ pub struct StoreState {
 /// All that a node says of itself and of the others.
 #[derive(Debug, Clone)]
 pub struct NodeStatus {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// Its name.
+    /// This node's name.
     pub name: String,
-    /// Its state.
+    /// This node's lifecycle state.
     pub state: NodeState,
     /// The cluster's name; none until it is formed.
     pub cluster: Option<String>,

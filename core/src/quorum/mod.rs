@@ -94,33 +94,33 @@ pub enum Unmet {
     /// Too few owners (Riak's `pr_val_unsatisfied` and `pw_val_unsatisfied`).
     #[error("{have} of {need} owners: wait until more owners are up, or ask for fewer")]
     Owners {
-        /// How many were asked for.
+        /// The number of owners required.
         need: u8,
-        /// How many there are.
+        /// The number of owners counted.
         have: u8,
     },
     /// Too few distinct nodes (Riak's `node_confirms`).
     #[error("{have} of {need} distinct nodes: wait until more nodes are up, or ask for fewer")]
     Nodes {
-        /// How many were asked for.
+        /// The number of distinct nodes required.
         need: u8,
-        /// How many there are.
+        /// The number of distinct nodes counted.
         have: u8,
     },
     /// Too few slots that have it durably, or these on too few nodes (Riak's `dw_val_unsatisfied`).
     #[error("{have} of {need} durable replicas: wait until more nodes are up, or ask for fewer")]
     Durable {
-        /// How many were asked for.
+        /// The number of durable replicas required.
         need: u8,
-        /// How many there are.
+        /// The number of durable replicas counted.
         have: u8,
     },
     /// Too few slots, or these on too few nodes (Riak's `r_val_unsatisfied`, `w_val_unsatisfied`).
     #[error("{have} of {need} replicas: wait until more nodes are up, or ask for fewer")]
     Slots {
-        /// How many were asked for.
+        /// The number of replicas required.
         need: u8,
-        /// How many there are.
+        /// The number of replicas counted.
         have: u8,
     },
 }

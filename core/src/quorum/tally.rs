@@ -23,9 +23,9 @@ pub enum AskState {
     Sent,
     /// A write is in its memory. Whether it becomes durable there is to be seen.
     Accepted,
-    /// It succeeded.
+    /// The replica acknowledged the request.
     Acked,
-    /// It will not succeed.
+    /// The request to the replica will not succeed.
     Failed,
 }
 
@@ -51,7 +51,7 @@ pub struct Ask {
 pub enum Verdict {
     /// Neither enough nor hopeless.
     Waiting,
-    /// Enough.
+    /// The quorum is met.
     Satisfied(Achieved),
     /// It can't become enough any more, whatever the open asks bring.
     Impossible(Unmet),
@@ -128,7 +128,7 @@ impl Tally {
         self.quorum
     }
 
-    /// All asks.
+    /// Returns every replica request of the operation, with its id.
     pub fn asks(&self) -> impl ExactSizeIterator<Item = (AskId, &Ask)> {
         self.asks.iter().enumerate().map(|(number, ask)| (AskId(number), ask))
     }

@@ -10,7 +10,7 @@ use rondel_proto::{
 /// A question of a node of another cluster.
 #[message(id = 49, reply = LinkAnswer, crate = rondel_proto, released = none)]
 pub(crate) struct LinkAsk {
-    /// That cluster.
+    /// The lineage of the requesting cluster.
     pub(crate) lineage: Lineage,
     /// See [`JoinSecret::proof`].
     pub(crate) proof: [u8; 32],

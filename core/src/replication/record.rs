@@ -23,7 +23,7 @@ pub(crate) struct LinkRecord {
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct LinkedCluster {
     pub(crate) lineage: Lineage,
-    /// What people call it.
+    /// The other cluster's name.
     pub(crate) cluster: String,
     pub(crate) doors: Vec<LinkDoor>,
 }

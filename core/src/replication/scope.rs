@@ -20,7 +20,7 @@ impl Travels {
 }
 
 impl Default for Travels {
-    /// Both.
+    /// Replicated both at once and by comparison.
     fn default() -> Self {
         Self { at_once: true, compared: true }
     }

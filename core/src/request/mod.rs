@@ -144,7 +144,7 @@ pub struct Replica<R: Wire> {
 pub struct Found<I: Wire> {
     /// The merge of what they hold; none if they hold nothing.
     pub item: Option<Msg<I>>,
-    /// Who answered.
+    /// The quorum that the read achieved.
     pub achieved: Achieved,
 }
 

@@ -19,9 +19,9 @@ pub enum Need {
     /// n/2 + 1.
     #[default]
     Quorum,
-    /// All n.
+    /// All n replicas.
     All,
-    /// So many.
+    /// This number of replicas.
     Count(u8),
 }
 
@@ -109,27 +109,27 @@ pub enum RequestError {
     /// More was asked for than there are slots. Nothing was done.
     #[error("{asked} of n_val {n} can't be met: ask for at most {n}")]
     Unsatisfiable {
-        /// What was asked for.
+        /// The requested number of replicas.
         asked: u8,
-        /// What there is.
+        /// The request's n_val.
         n: u8,
     },
     /// n is more than the cluster's `replicas`. Nothing was done.
     #[error("n_val {n} is more than the {replicas} replicas of this cluster: lower n_val")]
     TooFewReplicas {
-        /// What was asked for.
+        /// The request's n_val.
         n: u8,
-        /// What there is.
+        /// The cluster's number of replicas.
         replicas: u8,
     },
     /// Too few replicas answered, and no more will. An update may have reached some; it was not undone.
     #[error("only {have} of {need} {} answered{}", of_what(*requirement), because(failures))]
     Unmet {
-        /// Which requirement.
+        /// The requirement that was not met.
         requirement: Requirement,
-        /// How many it needs.
+        /// The number of answers required.
         need: u8,
-        /// How many it has.
+        /// The number of answers counted.
         have: u8,
         /// What the others said.
         failures: Vec<(NodeId, Failure)>,
@@ -139,7 +139,7 @@ pub enum RequestError {
     Timeout {
         /// How many answers were needed.
         need: u8,
-        /// How many there were.
+        /// The number of answers that arrived in time.
         have: u8,
     },
     /// The coordinator was lost: whether the update was done is unknown.
@@ -159,9 +159,9 @@ pub enum RequestError {
     /// A scan: what one partition holds can't be given whole. The other partitions' rows are not touched by it.
     #[error("partition {partition} can't be answered for: {failure}")]
     Uncovered {
-        /// Its number.
+        /// The partition's index.
         partition: u16,
-        /// Why not.
+        /// Why the partition could not be read.
         failure: Failure,
     },
     /// The backlog of writes has reached its bound. Nothing was done.
@@ -176,17 +176,17 @@ pub enum RequestError {
     /// The key is too long. Nothing was done.
     #[error("a key of {len} bytes; at most {max} are allowed")]
     KeyTooLong {
-        /// Its length.
+        /// The key's length in bytes.
         len: usize,
-        /// What is allowed.
+        /// The longest allowed key, in bytes.
         max: usize,
     },
     /// The message is too large. Nothing was done.
     #[error("a message of {len} bytes; at most {max} are allowed")]
     TooLarge {
-        /// Its length.
+        /// The message's length in bytes.
         len: usize,
-        /// What is allowed.
+        /// The largest allowed message, in bytes.
         max: usize,
     },
 }

@@ -148,7 +148,7 @@ struct Part {
     slots: u16,
 }
 
-/// What it says.
+/// A node's reply to an index query.
 #[wire(crate = rondel_proto, released = none)]
 enum Answer {
     Page {

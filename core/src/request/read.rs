@@ -48,11 +48,11 @@ pub(crate) struct ReadSpec {
 pub(crate) struct RawFound {
     /// The archive of the merged item; none if no replica that counts has one.
     pub(crate) item: Option<Bytes>,
-    /// Its digest.
+    /// The digest of the merged item.
     pub(crate) digest: Option<Digest>,
     /// The service whose item it is: the cluster may have decided for another layout since the read began.
     pub(crate) service: usize,
-    /// Who answered.
+    /// The quorum that the read achieved.
     pub(crate) achieved: Achieved,
 }
 

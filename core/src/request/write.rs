@@ -70,7 +70,7 @@ pub(crate) struct WriteSpec {
 pub(crate) struct Written {
     /// The archive of the message's reply; empty if the request had run before and its reply is forgotten.
     pub(crate) reply: Bytes,
-    /// What it got.
+    /// The quorum that the write achieved.
     pub(crate) achieved: Achieved,
     /// How many copies of that are durable.
     pub(crate) durable: u8,

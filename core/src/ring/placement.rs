@@ -20,7 +20,7 @@ pub const REPLICAS_MAX: usize = 16;
 pub struct Occupant {
     /// The node.
     pub node: NodeId,
-    /// Its store.
+    /// The id of the node's store.
     pub store: StoreId,
 }
 
@@ -199,7 +199,7 @@ pub enum BadPlacement {
     Partitions {
         /// `2^bits`.
         expected: usize,
-        /// How many there are.
+        /// The number of partitions listed.
         found: usize,
     },
     /// Partitions have no slot, too many, or not all equally many.
@@ -219,7 +219,7 @@ pub enum BadPlacement {
         partition: usize,
         /// The slot.
         slot: usize,
-        /// Its phase.
+        /// The slot's phase.
         phase: Phase,
     },
 }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub struct Ballot {
     /// Grows with every attempt of a proposer and past every ballot it has heard of.
     pub round: u64,
-    /// Whose.
+    /// The proposer.
     pub node: NodeId,
     /// Which start of that node: after a restart it may not know its rounds.
     pub nonce: u64,
@@ -47,7 +47,7 @@ pub struct Record {
     pub owner: Occupant,
     /// The last state learnt.
     pub state: DecidedState,
-    /// Its root.
+    /// The root hash of the last state learnt.
     pub root: Root,
     /// For the next entry: nothing below this is accepted.
     pub promised: Option<Ballot>,

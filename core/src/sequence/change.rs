@@ -29,14 +29,14 @@ pub const FORMAT_OF_LAYOUTS: u32 = 5;
 pub enum Wish {
     /// A member hands over what it owns, and leaves.
     Leave {
-        /// Which.
+        /// The member that leaves.
         node: NodeId,
         /// It is gone for good: what it owned is filled from the other replicas.
         forced: bool,
     },
     /// A member takes over all slots of another, which leaves.
     Replace {
-        /// Who leaves.
+        /// The member that is replaced.
         old: NodeId,
         /// Who takes its place.
         new: NodeId,
@@ -45,21 +45,21 @@ pub enum Wish {
     },
     /// A member takes another share of the data.
     SetCapacity {
-        /// Which.
+        /// The member whose capacity changes.
         node: NodeId,
         /// How much, in relation to the others.
         capacity: u32,
     },
     /// A member stands elsewhere.
     SetZone {
-        /// Which.
+        /// The member whose zone changes.
         node: NodeId,
-        /// Where.
+        /// The new zone.
         zone: String,
     },
     /// Each partition has more slots.
     SetReplicas {
-        /// How many.
+        /// The new number of replicas.
         replicas: u8,
     },
 }
@@ -112,7 +112,7 @@ pub(crate) struct Step {
     pub(crate) kind: StepKind,
 }
 
-/// Which step.
+/// The kind of step that a slot takes in ownership handoff.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StepKind {

@@ -26,9 +26,9 @@ use rondel_proto::{
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Entry {
-    /// Which sequence.
+    /// The lineage of the consensus log.
     pub lineage: Lineage,
-    /// Which step.
+    /// The entry's position in the consensus log.
     pub epoch: Epoch,
     /// The root of the state before.
     pub parent: Root,
@@ -54,7 +54,7 @@ pub struct DeltaRecord {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct SetAddress {
-    /// Which member.
+    /// The member whose addresses change.
     pub node: NodeId,
     /// Where it is asked, `host:port`.
     pub addr: String,
@@ -66,9 +66,9 @@ pub struct SetAddress {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct SetStore {
-    /// Which member.
+    /// The member whose store changes.
     pub node: NodeId,
-    /// Its store.
+    /// The id of the new store.
     pub store: StoreId,
 }
 
@@ -192,29 +192,29 @@ pub enum Refusal {
     /// It belongs to another sequence.
     #[error("the entry belongs to the lineage {found}, not to {expected}")]
     OtherLineage {
-        /// Ours.
+        /// The local state's lineage.
         expected: Lineage,
-        /// Its.
+        /// The entry's lineage.
         found: Lineage,
     },
     /// It is not the next one.
     #[error("entry {found} does not follow epoch {have}")]
     NotNext {
-        /// Ours.
+        /// The local state's epoch.
         have: Epoch,
-        /// Its.
+        /// The entry's epoch.
         found: Epoch,
     },
     /// It follows another state of this epoch: the sequence has forked.
     #[error("entry {epoch} follows another state than ours")]
     OtherParent {
-        /// Its.
+        /// The entry's epoch.
         epoch: Epoch,
     },
     /// It makes something else of our state than of the proposer's.
     #[error("entry {epoch} leads to another state here than where it was made")]
     OtherRoot {
-        /// Its.
+        /// The entry's epoch.
         epoch: Epoch,
     },
     /// It has been applied already.
@@ -223,13 +223,13 @@ pub enum Refusal {
     /// A newer release made it.
     #[error("a delta of kind {kind}, which this release does not know")]
     UnknownDelta {
-        /// Its number.
+        /// The number of the unknown kind.
         kind: u16,
     },
     /// Its bytes are not what its kind says.
     #[error("a delta does not decode: {reason}")]
     BadDelta {
-        /// What is wrong.
+        /// Why the delta does not decode.
         reason: String,
     },
     /// A member has this already.
@@ -251,25 +251,25 @@ pub enum Refusal {
     FoundersMissing {
         /// How many it waits for.
         founders: u16,
-        /// How many there are.
+        /// The current number of members.
         have: usize,
     },
     /// The placement is none, or not of this cluster; or the members, as they are, do not allow the change.
     #[error("{reason}")]
     BadPlacement {
-        /// What is wrong.
+        /// Why the placement or the change is invalid.
         reason: String,
     },
     /// Voters are members, 1 to 5, and change one at a time.
     #[error("not a possible set of voters: {reason}")]
     BadVoters {
-        /// What is wrong.
+        /// Why the set of voters is invalid.
         reason: &'static str,
     },
     /// The format never goes back.
     #[error("the format is {have} already")]
     FormatBelow {
-        /// What it is.
+        /// The cluster's current format.
         have: u32,
     },
 }

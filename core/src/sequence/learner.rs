@@ -20,7 +20,7 @@ pub const CATCHUP_ENTRIES_MAX: usize = 256;
 pub enum Catchup {
     /// The entries that it lacks, in order.
     Entries(Vec<Entry>),
-    /// Everything.
+    /// The whole state, in place of entries.
     Snapshot {
         /// The state.
         state: Box<DecidedState>,

@@ -15,7 +15,7 @@ use rondel_proto::{
 #[message(id = 32, reply = PrepareReply, crate = rondel_proto, released = 0xb711_aebe_0b4c_36fe)]
 #[derive(PartialEq, Eq)]
 pub struct Prepare {
-    /// Which sequence.
+    /// The lineage of the consensus log.
     pub lineage: Lineage,
     /// The entry to decide.
     pub epoch: Epoch,
@@ -38,7 +38,7 @@ pub enum PrepareReply {
         /// What it has accepted for that entry, in the highest ballot.
         accepted: Option<Accepted>,
     },
-    /// No.
+    /// The voter refuses.
     Refused(Refused),
 }
 
@@ -58,12 +58,12 @@ pub struct Accept {
 pub enum AcceptReply {
     /// Accepted, durably.
     Accepted {
-        /// Which entry.
+        /// The epoch of the accepted entry.
         epoch: Epoch,
         /// In whose name.
         ballot: Ballot,
     },
-    /// No.
+    /// The voter refuses.
     Refused(Refused),
 }
 
@@ -89,16 +89,16 @@ pub enum Refused {
     },
     /// It belongs to another sequence.
     WrongLineage {
-        /// Its.
+        /// The responder's lineage.
         lineage: Lineage,
     },
     /// It is no voter, or not with the store that it has now.
     NotVoter,
     /// It has another state at the epoch before: somebody's history is not true.
     Fork {
-        /// Which epoch.
+        /// The epoch at which the states differ.
         epoch: Epoch,
-        /// Its state there.
+        /// The root hash of the responder's state at that epoch.
         root: Root,
     },
     /// It is of a release that does not understand an entry.
@@ -112,7 +112,7 @@ pub enum Refused {
 #[message(id = 34, reply = DecidedReply, crate = rondel_proto, released = 0xa345_e8cf_fd4a_8296)]
 #[derive(PartialEq, Eq)]
 pub struct Decided {
-    /// Which sequence.
+    /// The lineage of the consensus log.
     pub lineage: Lineage,
     /// What leads there.
     pub catchup: Catchup,
@@ -137,7 +137,7 @@ pub enum DecidedReply {
 #[message(id = 35, reply = StatePullReply, crate = rondel_proto, released = 0xf45c_df9d_999a_a390)]
 #[derive(PartialEq, Eq)]
 pub struct StatePull {
-    /// Which sequence.
+    /// The lineage of the consensus log.
     pub lineage: Lineage,
     /// The last entry that the sender has.
     pub epoch: Epoch,
@@ -151,7 +151,7 @@ pub enum StatePullReply {
     Catchup(Catchup),
     /// The replica belongs to another sequence.
     WrongLineage {
-        /// Its.
+        /// The responder's lineage.
         lineage: Lineage,
     },
 }

@@ -19,7 +19,7 @@ pub(crate) struct Recovery {
     pub(crate) change: ChangeId,
     /// The last state that a survivor knows.
     pub(crate) epoch: Epoch,
-    /// Its root.
+    /// The root hash of the last state that a survivor knows.
     pub(crate) root: Root,
     /// The survivors; the first ones decide from now on.
     pub(crate) survivors: Vec<NodeId>,

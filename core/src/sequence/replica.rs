@@ -28,37 +28,37 @@ pub enum Effect {
     Persist(Box<Record>),
     /// Ask another node; its reply comes back through [`Replica::on_reply`], or never.
     Send {
-        /// Whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The request to send.
         request: Request,
     },
     /// Somebody may want to know.
     Report(Report),
 }
 
-/// What has come of things.
+/// An outcome that the replica reports to its driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Report {
     /// There is a new state: [`Replica::state`].
     Learnt(Epoch),
     /// The change has taken place, for good; not later than in this epoch.
     Decided {
-        /// Which.
+        /// The change that was decided.
         change: ChangeId,
         /// The epoch.
         epoch: Epoch,
     },
     /// The change can't take place in the state as it is. Nothing was changed.
     Refused {
-        /// Which.
+        /// The change that was refused.
         change: ChangeId,
-        /// Why.
+        /// The reason for the refusal.
         why: super::Refusal,
     },
     /// The state holds all that had been decided when the read began.
     Read {
-        /// Which read.
+        /// The id of the read.
         id: ChangeId,
         /// The epoch.
         epoch: Epoch,

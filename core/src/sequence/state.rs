@@ -91,7 +91,7 @@ pub struct Member {
     pub capacity: u32,
     /// What it shares its fate with.
     pub zone: String,
-    /// Where it stands.
+    /// The member's status in the cluster.
     pub status: MemberStatus,
 }
 
@@ -168,7 +168,7 @@ pub enum KeyRouting {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct PropertySet {
-    /// Its name.
+    /// The set's name.
     pub name: String,
     /// How many of a partition's slots hold what is under it.
     pub n_val: u8,

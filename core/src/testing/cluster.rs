@@ -138,7 +138,7 @@ impl TestCluster {
         &self.0.control
     }
 
-    /// Its shape.
+    /// Returns the shape with which the cluster was created.
     #[must_use]
     pub fn shape(&self) -> Shape {
         self.0.shape

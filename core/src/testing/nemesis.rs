@@ -21,14 +21,14 @@ use std::{collections::BTreeSet, time::Duration};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Schedule(pub Vec<Fault>);
 
-/// One fault.
+/// A fault in a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     /// When it begins, from the beginning of the schedule.
     pub at: Duration,
     /// How long until it ends: links mend, disks recover, nodes are started again.
     pub lasts: Duration,
-    /// What it is.
+    /// The kind of fault.
     pub kind: FaultKind,
 }
 
@@ -42,7 +42,7 @@ pub enum FaultKind {
     },
     /// These nodes are cut off from all others.
     Halves {
-        /// One side.
+        /// The nodes on one side of the network partition.
         left: Vec<u32>,
     },
     /// One direction of one link is cut.
@@ -56,14 +56,14 @@ pub enum FaultKind {
     Bridge {
         /// The node between.
         node: u32,
-        /// One side.
+        /// The nodes on one side of the bridge.
         left: Vec<u32>,
     },
     /// Both directions of a link are up and down by turns.
     Flap {
-        /// One end.
+        /// The node at one end of the link.
         from: u32,
-        /// The other end.
+        /// The node at the other end of the link.
         to: u32,
         /// How long it is up.
         up_ms: u32,
@@ -165,7 +165,7 @@ pub enum FaultKind {
         node: u32,
         /// The number of the file; nothing happens if there is none.
         file: u32,
-        /// How.
+        /// How the file is lost.
         how: Spoil,
     },
     /// A node is killed, and everything in its store's log is noise.

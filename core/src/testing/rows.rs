@@ -31,7 +31,7 @@ pub struct StoredRow {
     pub key: Bytes,
     /// Where the key stands on the ring.
     pub position: Position,
-    /// What it is.
+    /// The kind of row.
     pub kind: RowKind,
 }
 

@@ -65,13 +65,13 @@ impl TransportConfig {
 pub struct Identity {
     /// The node.
     pub node: NodeId,
-    /// Its store.
+    /// The id of the node's store.
     pub store: StoreId,
     /// How often the store has been opened.
     pub boot: u64,
     /// Drawn anew at this start.
     pub nonce: u64,
-    /// Its certificate.
+    /// The node's certificate, in DER.
     pub certificate_der: Vec<u8>,
     /// The certificate's private key.
     pub key_pkcs8_der: Vec<u8>,

@@ -68,15 +68,15 @@ pub enum Standing {
 pub struct PeerInfo {
     /// The node.
     pub node: NodeId,
-    /// Its store.
+    /// The id of the sender's store.
     pub store: StoreId,
     /// How often that store has been opened.
     pub boot: u64,
-    /// Which process.
+    /// The start nonce, which identifies the sender's process.
     pub nonce: u64,
     /// The lineage that it followed when it connected.
     pub lineage: Lineage,
-    /// Its certificate.
+    /// The fingerprint of the sender's certificate.
     pub fingerprint: Fingerprint,
     /// Where the connection comes from.
     pub addr: SocketAddr,
@@ -87,11 +87,11 @@ pub struct PeerInfo {
 /// Another process that says it is this node: one of the two runs on a copy of the other's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clash {
-    /// Where it is.
+    /// The address of the other process.
     pub addr: SocketAddr,
-    /// Its certificate.
+    /// The fingerprint of the other process's certificate.
     pub fingerprint: Fingerprint,
-    /// Its store.
+    /// The id of the other process's store.
     pub store: StoreId,
     /// The process.
     pub nonce: u64,
@@ -123,17 +123,17 @@ pub enum StartError {
     /// The address can't be bound.
     #[error("can't listen on {addr}: {source}")]
     Bind {
-        /// Which.
+        /// The address to listen on.
         addr: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The QUIC endpoint can't run on the socket.
     #[error("can't serve QUIC on {addr}: {source}")]
     Endpoint {
-        /// Which.
+        /// The socket's address.
         addr: SocketAddr,
-        /// Why.
+        /// The error from creating the endpoint.
         source: io::Error,
     },
     /// The certificate or its key is unusable, or they don't belong together.
@@ -207,7 +207,7 @@ impl Transport {
         Ok(Self(Arc::new(Running { shared, local_addr, tasks })))
     }
 
-    /// Where it listens.
+    /// Returns the address on which the transport listens.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr

@@ -28,9 +28,9 @@ use std::{
 /// A member of the cluster, as decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
-    /// Who.
+    /// The peer's id.
     pub node: NodeId,
-    /// Where it listens.
+    /// The address on which the peer listens.
     pub addr: SocketAddr,
     /// BLAKE3 of its certificate's DER.
     pub fingerprint: Fingerprint,
@@ -39,7 +39,7 @@ pub struct Peer {
 /// How it goes with one peer. Bytes are those of frames, without QUIC's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerStats {
-    /// Who.
+    /// The peer's id.
     pub node: NodeId,
     /// Whether requests can be sent this moment.
     pub connected: bool,
@@ -98,15 +98,15 @@ pub(super) enum Refusal {
     OtherNode {
         /// Who was dialled.
         expected: NodeId,
-        /// Who answered.
+        /// The node that answered.
         found: NodeId,
     },
     /// It follows states of another lineage.
     #[error("the peer follows lineage {theirs}, this node {ours}")]
     OtherLineage {
-        /// Ours.
+        /// This node's lineage.
         ours: Lineage,
-        /// Theirs.
+        /// The peer's lineage.
         theirs: Lineage,
     },
 }
@@ -121,7 +121,7 @@ pub(super) fn not_a_member() -> Failure {
     Failure::because(FailureCode::Unreachable, "the node is no member of the cluster")
 }
 
-/// All peers.
+/// The known peers, by id.
 #[derive(Default)]
 pub(super) struct Peers(RwLock<BTreeMap<NodeId, Arc<Remote>>>);
 
@@ -169,7 +169,7 @@ impl Peers {
     }
 }
 
-/// One peer.
+/// A peer and the state of the connections to it.
 pub(super) struct Remote {
     pub(super) node: NodeId,
     pub(super) traffic: Arc<Traffic>,

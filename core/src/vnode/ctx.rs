@@ -167,7 +167,7 @@ impl<I: Wire> Ctx<'_, I> {
         self.call.partition
     }
 
-    /// This node.
+    /// Returns this node's id.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.call.node

@@ -68,11 +68,11 @@ pub(super) struct Family {
 
 /// What becomes of an item.
 pub(super) enum After {
-    /// It stays as it is.
+    /// The item is unchanged.
     Same,
-    /// It goes.
+    /// The item is removed.
     Gone,
-    /// It is this one.
+    /// The item is replaced.
     Item(Put),
     /// It stays, and its row is whole.
     Whole,

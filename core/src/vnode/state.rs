@@ -54,7 +54,7 @@ pub enum Settled<I> {
 /// What a replica holds for a key.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Held<I: Wire> {
-    /// Nothing.
+    /// The replica has no row for the key.
     Absent,
     /// An item.
     Item(Msg<I>),

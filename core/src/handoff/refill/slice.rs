@@ -46,7 +46,7 @@ pub(crate) struct Wanted {
     pub(crate) slot: u8,
 }
 
-/// One item.
+/// An item in transfer, with its position, key and n_val class.
 pub(crate) struct Copy {
     pub(crate) position: Position,
     pub(crate) key: Bytes,

@@ -15,9 +15,9 @@ use rondel_proto::{
 pub struct Candidate {
     /// The node.
     pub node: NodeId,
-    /// Its store.
+    /// The id of the joining node's store.
     pub store: StoreId,
-    /// What people call it.
+    /// The joining node's name.
     pub name: String,
     /// Where it is asked, `host:port`.
     pub addr: String,
@@ -38,7 +38,7 @@ pub struct JoinRequest {
     pub lineage: Lineage,
     /// The token's secret.
     pub secret: JoinSecret,
-    /// Who asks.
+    /// The node that asks to join.
     pub candidate: Candidate,
 }
 
@@ -56,7 +56,7 @@ impl JoinRequest {
 pub enum JoinReply {
     /// The node is a member; this is the state, for it to install.
     Admitted(Box<DecidedState>),
-    /// It is not.
+    /// The node was not admitted.
     Refused(JoinRefusal),
 }
 
@@ -76,17 +76,17 @@ pub enum JoinRefusal {
          available in this release: form a new cluster with as many members as it is to have"
     )]
     Formed {
-        /// What people call it.
+        /// The cluster's name.
         cluster: String,
-        /// How many it has.
+        /// The number of members.
         members: u16,
     },
     /// All founders have come, and the ring is about to be given out.
     #[error("the cluster `{cluster}` waits for no more members: it has all {members}")]
     Full {
-        /// What people call it.
+        /// The cluster's name.
         cluster: String,
-        /// How many it has.
+        /// The number of members.
         members: u16,
     },
     /// Another member has something that must be its own.
@@ -112,9 +112,9 @@ pub enum JoinRefusal {
     /// What the node says of itself can't be.
     #[error("the node's {what} cannot be used: {why}")]
     BadCandidate {
-        /// Of what.
+        /// The attribute of the node that is invalid.
         what: String,
-        /// Why not.
+        /// Why the attribute is invalid.
         why: String,
     },
     /// The voters could not be reached in time.

@@ -16,7 +16,7 @@ pub struct Facts {
     pub nonce: u64,
     /// The store in its data directory.
     pub store: StoreId,
-    /// Where it listens.
+    /// The addresses on which the node listens.
     pub addrs: Vec<Address>,
     /// The services whose vnodes there can answer, by the hash of their names.
     pub services: Vec<u32>,
@@ -86,7 +86,7 @@ impl Stamp {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Entry {
-    /// Whose.
+    /// The node that the entry describes.
     pub node: NodeId,
     /// See [`Stamp::version`].
     pub version: u64,

@@ -96,7 +96,7 @@ pub enum LinkError {
     /// The other cluster can't be asked.
     #[error("no node of the other cluster answers at {doors}: {last}")]
     NoAnswer {
-        /// Where.
+        /// The addresses that were tried.
         doors: String,
         /// What the last attempt came to.
         last: String,
@@ -133,7 +133,7 @@ pub struct LinkOffer {
 pub enum LinkChange {
     /// Nothing travels any more, in either direction.
     Pause,
-    /// It does again.
+    /// Replication continues after a pause.
     Resume,
     /// Each node takes so many bytes in a second at most; none for no bound but the one for all transfers.
     Limit(Option<u64>),

@@ -21,7 +21,7 @@ use rondel_proto::id::{NodeId, StoreId, Ver};
 pub struct Claimant {
     /// The node.
     pub node: NodeId,
-    /// Its store.
+    /// The id of the member's store.
     pub store: StoreId,
     /// How much it takes, against the other members; 0 takes nothing.
     pub capacity: u32,
@@ -44,9 +44,9 @@ pub enum ClaimError {
     /// The placement before this one has another number of partitions.
     #[error("the ring has {previous} partitions and {wanted} are asked for: split it first")]
     OtherRing {
-        /// How many there are.
+        /// The ring's current number of partitions.
         previous: usize,
-        /// How many are asked for.
+        /// The requested number of partitions.
         wanted: usize,
     },
 }

@@ -53,7 +53,7 @@ impl Draw {
         Self { nodes, window: Duration::from_secs(60), destroyed_max: 0 }
     }
 
-    /// One schedule.
+    /// Draws a random schedule.
     #[must_use]
     pub fn schedule(&self, rng: &mut Rng) -> Schedule {
         let mut faults = Vec::new();
