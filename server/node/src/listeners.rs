@@ -6,7 +6,10 @@ use crate::{
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rondel_core::env::{Env, Listener};
-use rondel_server::{INTERFACES, interfaces::Interface, pbc::PbLimits};
+use rondel_server::{
+    interfaces::{self, Interface},
+    pbc::PbLimits,
+};
 use std::{io, net::SocketAddr};
 
 /// The open listener of a client interface.
@@ -25,7 +28,7 @@ pub(crate) fn listen_for_clients(
     wanted: &[ClientListener],
 ) -> Result<Vec<BoundInterface>, NodeError> {
     let mut bound = Vec::new();
-    for interface in INTERFACES {
+    for &interface in interfaces::all() {
         let Some(wanted) = wanted.iter().find(|wanted| wanted.key == interface.key) else { continue };
         match listen(env, interface.key, wanted.address) {
             Ok((listener, address)) => bound.push(BoundInterface { interface, listener, address }),

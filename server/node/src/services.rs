@@ -1,11 +1,14 @@
 //! The services of a node. This is the one place where a service is registered.
+//!
+//! Every service needs its vnode in [`add_vnodes`]. A service that keeps keys in buckets is also added to the
+//! [`ServiceRegistry`] in [`start`], which brings it into listings, quotas, backups and cross-cluster replication.
 
 use crate::{config::Config, settings::kv_config};
 use rondel_admin::serve::{StatusCache, StatusVnode};
 use rondel_core::node::{Builder, Cluster};
 use rondel_dt::DtVnode;
 use rondel_kv::{Client, KvVnode, VnodeConfig};
-use rondel_server::{copies, links::CarriesBuckets};
+use rondel_server::{copies, links::CarriesBuckets, services::ServiceRegistry};
 use std::sync::Arc;
 
 /// Adds the vnode of every service to a node that is about to start.
@@ -17,11 +20,13 @@ pub(crate) fn add_vnodes(builder: Builder, status: StatusCache) -> Builder {
     rondel_access::counting(builder)
 }
 
-/// Starts the services' background work on a started node, and returns its key-value client.
-pub(crate) fn start(cluster: &Cluster, config: &Config) -> Client {
+/// Starts the services' background work on a started node. Returns its key-value client and its service registry.
+pub(crate) fn start(cluster: &Cluster, config: &Config) -> (Client, ServiceRegistry) {
     let client = Client::new(cluster, kv_config(config));
-    cluster.keep_links(Arc::new(CarriesBuckets::new(client.clone())));
+    // A new registry has objects and data types. Further services are added with `ServiceRegistry::with`.
+    let registry = ServiceRegistry::new(cluster, client.clone());
+    cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
     cluster.reach_for_links(config.advertise_links);
-    cluster.env().spawn("copies", copies::run(cluster.clone(), client.clone()));
-    client
+    cluster.env().spawn("copies", copies::run_with_registry(registry.clone()));
+    (client, registry)
 }

@@ -108,11 +108,13 @@ impl StartingNode {
         let started = self.builder.start().await;
         let cluster =
             started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
-        let client = services::start(&cluster, &config);
+        let (client, registry) = services::start(&cluster, &config);
         let access = Access::new(&cluster, config.security_required);
-        let guard = Guard::new(&env, access.clone(), tls.clone(), self.audit, &config.plain_from);
+        let guard = Guard::new(&env, access.clone(), tls.clone(), self.audit, &config.plain_from)
+            .with_registry(&registry);
         let mut parts =
             StartedNode::new(cluster.clone(), client.clone(), guard.clone(), self.status, config.dir.clone());
+        parts.registry = registry;
         parts.configured.clone_from(&config.said_of_cluster);
         parts.link_lag_max_s = config.link_lag_max_s;
         admin.attach(parts);

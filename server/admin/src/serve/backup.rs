@@ -45,9 +45,9 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
 }
 
 fn backups(node: &NodeAdmin) -> Result<Backups, Refused> {
-    let cluster = running(node)?;
-    let client = node.client().ok_or_else(|| unavailable("the node is starting"))?;
-    Ok(Backups::new(cluster, client.clone()))
+    running(node)?;
+    let registry = node.registry().ok_or_else(|| unavailable("the node is starting"))?;
+    Ok(Backups::from_registry(registry))
 }
 
 fn unavailable(message: impl ToString) -> Refused {

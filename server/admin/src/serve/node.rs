@@ -25,6 +25,7 @@ use rondel_core::{
 };
 use rondel_kv::Client;
 use rondel_proto::id::NodeId;
+use rondel_server::services::ServiceRegistry;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -56,6 +57,7 @@ pub(crate) struct NodeAdmin {
     phase: watch::Receiver<StartPhase>,
     cluster: OnceLock<Cluster>,
     client: OnceLock<Client>,
+    registry: OnceLock<ServiceRegistry>,
     said: OnceLock<Vec<Said>>,
     rates: Rates,
     watch: Watch,
@@ -90,6 +92,7 @@ impl NodeAdmin {
             phase,
             cluster: OnceLock::new(),
             client: OnceLock::new(),
+            registry: OnceLock::new(),
             said: OnceLock::new(),
             rates: Rates::default(),
             watch: Watch::default(),
@@ -111,11 +114,17 @@ impl NodeAdmin {
         self.client.get()
     }
 
+    /// The node's services, once it has started.
+    pub(crate) fn registry(&self) -> Option<&ServiceRegistry> {
+        self.registry.get()
+    }
+
     /// Tells of the node from now on, and of what its configuration says that is not so. Its data is in `dir`.
     pub(crate) fn started(
         &self,
         cluster: Cluster,
         client: Client,
+        registry: ServiceRegistry,
         said: Vec<Said>,
         dir: PathBuf,
         link_lag_max_s: u64,
@@ -129,6 +138,7 @@ impl NodeAdmin {
         env.spawn("settings", settings::warn(said.clone(), cluster.clone(), client.clone()));
         let _ = self.said.set(said);
         let _ = self.client.set(client);
+        let _ = self.registry.set(registry);
         // There is one start; a second node would be a mistake of this process, and the first one stays.
         let _ = self.cluster.set(cluster);
     }

@@ -36,9 +36,9 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
 }
 
 fn usage_of(node: &NodeAdmin) -> Result<usage::Usage, Refused> {
-    let cluster = running(node)?;
-    let client = node.client().ok_or_else(|| unable("the node is starting"))?;
-    Ok(usage::Usage::new(cluster, client.clone()))
+    running(node)?;
+    let registry = node.registry().ok_or_else(|| unable("the node is starting"))?;
+    Ok(usage::Usage::from_registry(registry))
 }
 
 fn unable(why: impl ToString) -> Refused {

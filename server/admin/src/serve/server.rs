@@ -22,7 +22,7 @@ use rondel_core::{
     node::StartPhase,
 };
 use rondel_kv::Client;
-use rondel_server::{Guard, tls::Tls};
+use rondel_server::{Guard, services::ServiceRegistry, tls::Tls};
 use std::{fmt, path::PathBuf, sync::Arc};
 use tokio::sync::watch;
 
@@ -41,6 +41,8 @@ pub struct StartedNode {
     pub cluster: Cluster,
     /// The node's key-value client.
     pub client: Client,
+    /// The services that backups and usage reports cover.
+    pub registry: ServiceRegistry,
     /// Authenticates and authorizes requests.
     pub guard: Guard,
     /// The cache with which the node's [`StatusVnode`](super::StatusVnode) was registered.
@@ -54,9 +56,10 @@ pub struct StartedNode {
 }
 
 impl StartedNode {
-    /// Returns the parts of a node without configured keys, and with the default lag threshold.
+    /// Returns the parts of a node with the built-in services, no configured keys and the default lag threshold.
     pub fn new(cluster: Cluster, client: Client, guard: Guard, status: StatusCache, dir: PathBuf) -> Self {
         Self {
+            registry: ServiceRegistry::new(&cluster, client.clone()),
             cluster,
             client,
             guard,
@@ -96,11 +99,12 @@ impl AdminServer {
 
     /// Enables the routes that need the node, and opens the local socket for the machine's owner. Call it once.
     pub fn attach(&self, started: StartedNode) {
-        let StartedNode { cluster, client, guard, status, configured, dir, link_lag_max_s } = started;
+        let StartedNode { cluster, client, registry, guard, status, configured, dir, link_lag_max_s } =
+            started;
         let env = cluster.env().clone();
         // The guard comes first, so that no request reaches the node unauthorized.
         self.gate.guard_with(guard);
-        self.node.started(cluster.clone(), client, configured, dir, link_lag_max_s);
+        self.node.started(cluster.clone(), client, registry, configured, dir, link_lag_max_s);
         env.spawn("word", status.keep(self.node.clone(), cluster));
         open_socket(&env, &self.gate, self.routes.clone(), self.stop.subscribe());
     }

@@ -17,7 +17,10 @@ use ipnet::IpNet;
 use rondel_admin::api::security::networks;
 use rondel_core::store::Backend;
 use rondel_kv::{PropsChange, SyncOnWrite};
-use rondel_server::{INTERFACES, interfaces::Interface, tls::TlsFiles};
+use rondel_server::{
+    interfaces::{self, Interface},
+    tls::TlsFiles,
+};
 use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
@@ -248,7 +251,7 @@ pub(crate) struct ClientListener {
 }
 
 fn clients(layers: &Layers) -> Vec<ClientListener> {
-    let listeners = INTERFACES.into_iter().filter_map(|Interface { key, .. }| {
+    let listeners = interfaces::all().iter().filter_map(|&Interface { key, .. }| {
         Some(ClientListener { key, address: maybe_address(layers, key)?, is_meant: is_meant(layers, key) })
     });
     listeners.collect()
@@ -261,7 +264,7 @@ fn is_meant(layers: &Layers, name: &str) -> bool {
 /// The listeners, with the transport that two of them may not share a port of.
 fn listeners() -> impl Iterator<Item = (&'static str, &'static str)> {
     let of_nodes = [("listen.admin", "TCP"), ("listen.cluster", "UDP"), ("listen.bulk", "UDP")];
-    INTERFACES.into_iter().map(|interface| (interface.key, "TCP")).chain(of_nodes)
+    interfaces::all().iter().map(|interface| (interface.key, "TCP")).chain(of_nodes)
 }
 
 fn check_together(layers: &mut Layers) {
