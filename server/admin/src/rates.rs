@@ -1,5 +1,6 @@
 //! Request rates and latency percentiles between two samples of a node's metrics.
 
+use rondel_server::snapshot::{MetricsSnapshot, RequestHistogram};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -42,35 +43,14 @@ pub struct Rate {
 }
 
 impl Sample {
-    /// Reads the metrics of a node, whose process is `run`.
-    pub fn read(metrics: &str, run: String, at: Instant) -> Self {
-        let mut sample = Self { at, run, reads: Histogram::default(), writes: Histogram::default() };
-        for line in metrics.lines() {
-            let Some(rest) = line.strip_prefix("rondel_core_request_seconds") else { continue };
-            let Some((kind, rest)) = rest.split_once('{') else { continue };
-            let Some((labels, value)) = rest.rsplit_once("} ") else { continue };
-            let label = |name: &str| {
-                let found = labels.split(',').find_map(|label| label.strip_prefix(name)?.strip_prefix("=\""));
-                found.map(|value| value.trim_end_matches('"'))
-            };
-            let histogram = match label("operation") {
-                Some("read") => &mut sample.reads,
-                Some("update") => &mut sample.writes,
-                _ => continue,
-            };
-            let value = value.parse().unwrap_or(0);
-            match (kind, label("outcome")) {
-                ("_bucket", Some("ok")) => {
-                    let bound = label("le").and_then(|le| Duration::try_from_secs_f64(le.parse().ok()?).ok());
-                    let us =
-                        bound.map_or(u64::MAX, |bound| u64::try_from(bound.as_micros()).unwrap_or(u64::MAX));
-                    *histogram.within.entry(us).or_default() += value;
-                }
-                ("_count", Some(outcome)) if outcome != "ok" => histogram.failed += value,
-                _ => {}
-            }
+    /// Takes the counters of all services from a node's metrics. `run` identifies the node's process.
+    pub fn new(metrics: &MetricsSnapshot<'_>, run: String, at: Instant) -> Self {
+        Self {
+            at,
+            run,
+            reads: Histogram::new(&metrics.reads(None)),
+            writes: Histogram::new(&metrics.writes(None)),
         }
-        sample
     }
 
     /// What lies between two looks.
@@ -90,6 +70,14 @@ impl Sample {
 }
 
 impl Histogram {
+    fn new(requests: &RequestHistogram) -> Self {
+        let in_us = |&(bound_s, count): &(f64, u64)| {
+            let bound = Duration::try_from_secs_f64(bound_s).ok();
+            (bound.and_then(|bound| u64::try_from(bound.as_micros()).ok()).unwrap_or(u64::MAX), count)
+        };
+        Self { failed: requests.failed, within: requests.buckets.iter().map(in_us).collect() }
+    }
+
     fn since(&self, before: &Self, seconds: f64) -> Rate {
         let new = |le: u64| {
             let held = |of: &Self| of.within.get(&le).copied().unwrap_or(0);
@@ -111,18 +99,6 @@ impl Histogram {
     }
 }
 
-/// A number among a node's metrics, summed over its labels; 0 if there is none.
-pub(crate) fn number(metrics: &str, name: &str) -> f64 {
-    let values = metrics.lines().filter_map(|line| {
-        let rest = line.strip_prefix(name)?;
-        if !rest.starts_with([' ', '{']) {
-            return None;
-        }
-        rest.rsplit_once(' ')?.1.parse::<f64>().ok()
-    });
-    values.sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -141,8 +117,12 @@ mod tests {
     #[test]
     fn rates_and_bounds_are_those_between_two_looks() {
         let now = rt::now();
-        let before = Sample::read(&metrics(50, 60, 1), "a".into(), now);
-        let after = Sample::read(&metrics(147, 160, 3), "a".into(), now + Duration::from_secs(2));
+        let before = Sample::new(&MetricsSnapshot::parse(&metrics(50, 60, 1)), "a".into(), now);
+        let after = Sample::new(
+            &MetricsSnapshot::parse(&metrics(147, 160, 3)),
+            "a".into(),
+            now + Duration::from_secs(2),
+        );
         let [reads, writes] = after.since(&before).unwrap();
         let expected = Rate {
             per_s: 50.0,
@@ -152,13 +132,8 @@ mod tests {
             p999_us: Some(500_000),
         };
         assert_eq!((reads, writes), (expected, Rate::default()));
-        let restarted = Sample::read(&metrics(1, 1, 0), "b".into(), now + Duration::from_secs(4));
+        let restarted =
+            Sample::new(&MetricsSnapshot::parse(&metrics(1, 1, 0)), "b".into(), now + Duration::from_secs(4));
         assert_eq!(restarted.since(&after), None);
-    }
-
-    #[test]
-    fn a_number_is_summed_over_its_labels_and_not_mixed_up_with_longer_names() {
-        let metrics = "# TYPE a counter\na{x=\"1\"} 2\na{x=\"2\"} 3\na_b 50\nc 1.5\n";
-        assert_eq!([number(metrics, "a"), number(metrics, "c"), number(metrics, "d")], [5.0, 1.5, 0.0]);
     }
 }

@@ -15,6 +15,7 @@ use rondel_admin::{
     api::status::{DOWN, Status},
     rates::{Rate, Sample},
 };
+use rondel_server::snapshot::MetricsSnapshot;
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -88,7 +89,7 @@ async fn look(options: &Options) -> anyhow::Result<(Status, Samples)> {
         let status = admin_client::get_within(host, "/v1/status", METRICS_WITHIN).await.ok()?;
         let Status { node, .. } = admin_client::decode(&status, host, "/v1/status").ok()?;
         let run = format!("{} {}", node.id, node.pid);
-        Some((node.id, Sample::read(&metrics.text(), run, rt::now())))
+        Some((node.id, Sample::new(&MetricsSnapshot::parse(&metrics.text()), run, rt::now())))
     }));
     Ok((told, metrics.await.into_iter().flatten().collect()))
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     api::vitals::{NodeHistory, RecentEvents, Vitals},
-    rates::{Rate, Sample, number},
+    rates::{Rate, Sample},
 };
 use metrics_exporter_prometheus::PrometheusHandle;
 use nix::{
@@ -10,6 +10,7 @@ use nix::{
     time::{ClockId, clock_gettime},
 };
 use rondel_core::Cluster;
+use rondel_server::snapshot::MetricsSnapshot;
 use std::{
     collections::VecDeque,
     fs,
@@ -129,7 +130,7 @@ impl Watch {
             let point_at_ms = (look % LOOKS_PER_POINT == 0).then(|| env.unix_ms());
             {
                 let mut seen = self.lock();
-                seen.look(&text, (now, running), hints, &machine, point_at_ms);
+                seen.look(&MetricsSnapshot::parse(&text), (now, running), hints, &machine, point_at_ms);
                 seen.vitals.started_often = started_often && running < STARTS_TOLD;
             }
             env.sleep(LOOK_EVERY).await;
@@ -144,7 +145,7 @@ impl Watch {
 impl Seen {
     fn look(
         &mut self,
-        metrics: &str,
+        metrics: &MetricsSnapshot<'_>,
         (now, running): (Instant, Duration),
         hints: u64,
         machine: &Machine,
@@ -159,15 +160,15 @@ impl Seen {
     }
 
     /// Brings what is told up to date.
-    fn take(&mut self, metrics: &str, at: Instant, machine: &Machine) {
-        let sample = Sample::read(metrics, String::new(), at);
+    fn take(&mut self, metrics: &MetricsSnapshot<'_>, at: Instant, machine: &Machine) {
+        let sample = Sample::new(metrics, String::new(), at);
         self.looks.push_back(Look { sample, processor_time: machine.processor_time });
         while self.looks.len() > LOOKS_PER_POINT + 1 {
             self.looks.pop_front();
         }
         let before = self.looks.len().saturating_sub(3);
         let (rates, processors_busy) = self.since(before);
-        let certificate = number(metrics, "rondel_cli_certificate_expires_seconds");
+        let certificate = metrics.sum("rondel_cli_certificate_expires_seconds");
         self.vitals = Vitals {
             running_s: self.vitals.running_s,
             started_often: self.vitals.started_often,
@@ -180,9 +181,9 @@ impl Seen {
             disk_bytes: machine.disk_bytes,
             disk_free_bytes: machine.disk_free_bytes,
             files_max: getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft),
-            clock_behind_ms: whole(number(metrics, "rondel_core_clock_behind_seconds") * 1000.0),
+            clock_behind_ms: whole(metrics.sum("rondel_core_clock_behind_seconds") * 1000.0),
             certificate_ends_s: (certificate != 0.0).then(|| count(certificate.max(0.0))),
-            link_lag_s: count(number(metrics, "rondel_core_link_lag_seconds")),
+            link_lag_s: count(metrics.sum("rondel_core_link_lag_seconds")),
             link_lag_max_s: self.vitals.link_lag_max_s,
             lately: self.vitals.lately.clone(),
         };
@@ -199,10 +200,10 @@ impl Seen {
     }
 
     /// Adds a point to the history, and says what has happened lately.
-    fn note(&mut self, metrics: &str, hints: u64, machine: &Machine) {
+    fn note(&mut self, metrics: &MetricsSnapshot<'_>, hints: u64, machine: &Machine) {
         let (rates, processors_busy) = self.since(0);
         let [reads, writes] = rates.unwrap_or_default();
-        let counted = |names: &[&str]| names.iter().map(|name| count(number(metrics, name))).sum();
+        let counted = |names: &[&str]| names.iter().map(|name| count(metrics.sum(name))).sum();
         let first_and_last = self.looks.front().zip(self.looks.back());
         let seconds = first_and_last.map_or(0.0, |(first, last)| last.sample.seconds_since(&first.sample));
         self.points.push_back(Point {
