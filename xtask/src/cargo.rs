@@ -15,13 +15,13 @@ use std::{
 };
 
 /// The workspace's root folder.
-pub(crate) fn root() -> anyhow::Result<PathBuf> {
+pub fn root() -> anyhow::Result<PathBuf> {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     here.parent().map(PathBuf::from).context("xtask's folder has no parent")
 }
 
 /// `cargo` with these arguments, by the same toolchain that runs this task.
-pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> anyhow::Result<Command> {
+pub fn cargo<const N: usize>(arguments: [&str; N]) -> anyhow::Result<Command> {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
     command.args(arguments).current_dir(root()?);
     // What cargo tells this program about itself. Build scripts of dependencies (`ring`) run again when it changes, so
@@ -37,7 +37,7 @@ pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> anyhow::Result<Comm
 }
 
 /// Shows the command, runs it, and fails if it fails.
-pub(crate) fn run(mut command: Command) -> anyhow::Result<()> {
+pub fn run(mut command: Command) -> anyhow::Result<()> {
     let shown = show(&command);
     println!("\n$ {shown}");
     judge(&shown, command.status().with_context(|| format!("cannot start `{shown}`"))?)
@@ -45,7 +45,7 @@ pub(crate) fn run(mut command: Command) -> anyhow::Result<()> {
 
 /// As [`run`]; but if the command has not ended `within` this time, or the user ends it before, it is killed with all
 /// that it has started, and has failed.
-pub(crate) async fn run_within(command: Command, within: Duration, ends: &mut Ends) -> anyhow::Result<()> {
+pub async fn run_within(command: Command, within: Duration, ends: &mut Ends) -> anyhow::Result<()> {
     let shown = show(&command);
     println!("\n$ {shown}");
     let mut command = tokio::process::Command::from(command);

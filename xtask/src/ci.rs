@@ -1,11 +1,7 @@
 //! The gate. Every step runs on every machine in the same way, cheapest first; the first that fails ends the run.
 
-use crate::{
-    cargo::{cargo, root, run_within},
-    doc,
-    ends::Ends,
-    outside, sim, test, tidy,
-};
+use crate::{doc, outside, sim, test, tidy};
+use xtask::{cargo::{cargo, root, run_within}, ends::Ends};
 use std::{path::Path, process::Command, time::Duration};
 
 /// Seeds that the gate simulates. A thousand and the planted mistakes are run by hand.

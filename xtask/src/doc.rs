@@ -1,6 +1,6 @@
 //! The documentation, built so that a broken link or a missing page is an error.
 
-use crate::cargo::{cargo, run as run_cargo};
+use xtask::cargo::{cargo, run as run_cargo};
 use clap::Args;
 use std::process::Command;
 

@@ -4,7 +4,7 @@ use anyhow::Context;
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
 /// The ways in which a user ends a program.
-pub(crate) struct Ends {
+pub struct Ends {
     interrupt: Signals,
     terminate: Signals,
     hang_up: Signals,
@@ -12,7 +12,7 @@ pub(crate) struct Ends {
 
 impl Ends {
     /// From now on they do not end this process by themselves.
-    pub(crate) fn listen() -> anyhow::Result<Self> {
+    pub fn listen() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("cannot listen for signals");
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
@@ -22,7 +22,7 @@ impl Ends {
     }
 
     /// Ready when the user wants the task to end.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => {}

@@ -1,6 +1,6 @@
 //! Formats, and applies the repairs that clippy is sure of. The only task that changes code.
 
-use crate::cargo::{cargo, run as run_cargo};
+use xtask::cargo::{cargo, run as run_cargo};
 
 /// Changes the sources in place.
 pub(crate) fn run() -> anyhow::Result<()> {

@@ -4,7 +4,7 @@
 //! The sources are read, not compiled: the listing is the same with every toolchain. `unreachable_pub` sees to it that an
 //! item is `pub` only if others can reach it.
 
-use crate::cargo::root;
+use xtask::cargo::root;
 use anyhow::{Context, ensure};
 use clap::Args;
 use quote::ToTokens;

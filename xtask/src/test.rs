@@ -1,6 +1,6 @@
 //! Every test of the workspace, documentation examples included.
 
-use crate::cargo::{cargo, run as run_cargo};
+use xtask::cargo::{cargo, run as run_cargo};
 use clap::Args;
 use std::process::Command;
 

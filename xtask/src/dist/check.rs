@@ -1,10 +1,7 @@
 //! Tries the package as its users will: in a fresh Debian, run by systemd.
 
 use super::needs;
-use crate::{
-    cargo::{run as show_and_run, run_within},
-    ends::Ends,
-};
+use xtask::{cargo::{run as show_and_run, run_within}, ends::Ends};
 use anyhow::Context;
 use std::{
     fs,

@@ -1,7 +1,7 @@
 //! The files of a package, where they belong in a system.
 
 use super::{Package, answer, program::Program};
-use crate::cargo::{root, run as show_and_run};
+use xtask::cargo::{root, run as show_and_run};
 use anyhow::Context;
 use std::{
     fs,

@@ -7,7 +7,7 @@ mod check;
 mod files;
 mod program;
 
-use crate::cargo::{root, run as show_and_run};
+use xtask::cargo::{root, run as show_and_run};
 use anyhow::{Context, bail};
 use clap::Args;
 use program::Program;

@@ -1,7 +1,7 @@
 //! The program that is packaged: for this machine, or static and for another one.
 
 use super::answer;
-use crate::cargo::{cargo, root, run as show_and_run};
+use xtask::cargo::{cargo, root, run as show_and_run};
 use anyhow::Context;
 use std::{
     env, fs,

@@ -9,7 +9,8 @@ mod metrics;
 mod rules;
 mod source;
 
-use crate::{cargo::root, interface};
+use crate::{interface};
+use xtask::{cargo::root};
 use anyhow::{Context, bail};
 use source::Source;
 use std::{

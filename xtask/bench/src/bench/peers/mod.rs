@@ -1,0 +1,235 @@
+//! `cargo xtask bench peers`: what gets and puts cost three nodes of Rondel, of Redis and of etcd.
+//!
+//! Each round measures all stores one after the other, with the same loads, so that their differences are not those of
+//! the hour. A run rewrites the table in `docs/benchmarks.md`.
+
+mod report;
+mod servers;
+mod table;
+
+use super::{
+    DOCUMENT, WARMUP, build,
+    client::{CONNECTIONS, Held, Load},
+    cluster::{Plan, with_cluster},
+    found, machine,
+    measure::{Figures, measure, observe},
+    spread::three_digits,
+    table::replace_section,
+    testbed::NODES,
+};
+use xtask::{cargo::root, ends::Ends};
+use anyhow::Context;
+use clap::Args;
+use report::report;
+use servers::{Peer, Servers, with_servers};
+use std::{
+    collections::BTreeMap,
+    fmt, fs,
+    path::{Path, PathBuf},
+};
+use table::Table;
+use xtask_load::Protocol;
+
+pub(crate) const SECTION: &str = "peer benchmark";
+const KEYS: u64 = 10_000;
+/// So many that hardly any is drawn twice.
+const NEW_KEYS: u64 = 1_000_000_000;
+
+/// What to measure.
+#[derive(Args, Debug, Clone)]
+#[group(id = "peers")]
+pub(crate) struct Options {
+    /// How often each store is measured
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    runs: u32,
+    /// Seconds of each load
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    seconds: u32,
+    /// Measure this binary of Rondel instead of building one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Also measure this binary, of an earlier release of Rondel; the table has the file's name
+    #[arg(long, value_name = "FILE")]
+    before: Option<PathBuf>,
+    /// The first of the ports that Rondel's nodes take
+    #[arg(long, default_value_t = 18_900)]
+    base_port: u16,
+}
+
+/// A load of one kind of request.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Row {
+    name: &'static str,
+    connections: u32,
+    reads: bool,
+    of: Held,
+}
+
+/// In the order in which they run: the last makes the stores larger.
+const ROWS: [Row; 4] = [
+    Row { name: "get", connections: CONNECTIONS, reads: true, of: Held::Values },
+    Row { name: "get, 16 connections", connections: 16, reads: true, of: Held::Values },
+    Row { name: "overwrite", connections: CONNECTIONS, reads: false, of: Held::Values },
+    Row { name: "new key", connections: CONNECTIONS, reads: false, of: Held::Nothing },
+];
+
+/// What is measured.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Store {
+    Rondel { name: String, program: PathBuf },
+    Peer(Peer),
+}
+
+impl Store {
+    /// What an answer says.
+    fn promise(&self, row: &Row) -> &'static str {
+        match (self, row.reads) {
+            (Self::Rondel { .. }, true) => "two nodes were asked",
+            (Self::Rondel { .. }, false) => "two nodes have synced it",
+            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), true) => "the primary was asked",
+            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), false) => "the primary has synced it",
+            (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), true) => "linearizable",
+            (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), false) => "a majority has synced it",
+        }
+    }
+}
+
+impl fmt::Display for Store {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rondel { name, .. } => out.write_str(name),
+            Self::Peer(peer) => peer.fmt(out),
+        }
+    }
+}
+
+/// Measures, prints the table, and writes it to the documents.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    let peers = [Protocol::Redis, Protocol::Etcd].map(Peer::find);
+    let peers = peers.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let before = options.before.as_deref().map(|before| anyhow::Ok((before, found(before)?))).transpose()?;
+    let program = options.program.as_deref().map_or_else(build, found)?;
+    let mut stores = vec![Store::Rondel { name: "Rondel".to_owned(), program: program.clone() }];
+    stores.extend(
+        before.map(|(before, program)| Store::Rondel { name: format!("`{}`", name(before)), program }),
+    );
+    stores.extend(peers.into_iter().map(Store::Peer));
+
+    let parent = root()?.join("target/bench");
+    fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
+    // Of another binary nobody knows the commit: the command has its name.
+    let commit =
+        if options.program.is_none() { format!(", commit {}", machine::commit()?) } else { String::new() };
+    let (command, date) = (options.command(), machine::today());
+    let head = format!("`{command}` on {date}{commit}.\n{}.", machine::describe(&parent)?);
+    let bench = Bench { options, client: &program, parent: &parent };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let measured = runtime.block_on(bench.all(&stores))?;
+    let Options { runs, seconds, .. } = *options;
+    let table = Table { runs, seconds, stores: &stores, measured: &measured };
+    let text = format!("{head}\n{table}");
+    println!("\n{text}");
+    replace_section(&root()?.join(DOCUMENT), SECTION, &text)?;
+    println!("written to {DOCUMENT}");
+    Ok(())
+}
+
+impl Options {
+    /// The command that measures the same, without the places of files.
+    fn command(&self) -> String {
+        let mut command = format!("cargo xtask bench peers --runs {} --seconds {}", self.runs, self.seconds);
+        for (option, file) in [("program", &self.program), ("before", &self.before)] {
+            command.extend(file.iter().map(|file| format!(" --{option} {}", name(file))));
+        }
+        command
+    }
+}
+
+fn name(file: &Path) -> String {
+    file.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+struct Bench<'a> {
+    options: &'a Options,
+    /// Makes the load for every binary of Rondel.
+    client: &'a Path,
+    parent: &'a Path,
+}
+
+/// The runs of each load on each store, by their numbers in [`ROWS`] and among the stores.
+type Runs = BTreeMap<(usize, usize), Vec<Figures>>;
+
+impl Bench<'_> {
+    async fn all(&self, stores: &[Store]) -> anyhow::Result<Runs> {
+        let mut ends = Ends::listen()?;
+        let mut page_cache = machine::PageCache::new(self.parent)?;
+        let mut measured = Runs::new();
+        for run in 1..=self.options.runs {
+            for (number, store) in stores.iter().enumerate() {
+                page_cache.fill()?;
+                println!("{run} {store}");
+                let rows = self.one(store, run, &mut ends).await.with_context(|| store.to_string())?;
+                for (row, figures) in rows.into_iter().enumerate() {
+                    measured.entry((row, number)).or_default().push(figures);
+                }
+            }
+        }
+        Ok(measured)
+    }
+
+    /// Starts a store and runs every load on it.
+    async fn one(&self, store: &Store, run: u32, ends: &mut Ends) -> anyhow::Result<Vec<Figures>> {
+        match store {
+            Store::Rondel { program, .. } => {
+                let plan = Plan {
+                    program: program.clone(),
+                    parent: self.parent.to_path_buf(),
+                    nodes: NODES,
+                    base_port: self.options.base_port,
+                    settings: Vec::new(),
+                };
+                let work = async |cluster| {
+                    self.rows(run, async |load| measure(self.client, &cluster, load).await).await
+                };
+                with_cluster(&plan, ends, work).await
+            }
+            Store::Peer(Peer { protocol, .. }) => {
+                let work = async |Servers { pids, hosts }| {
+                    let ask = async |load| {
+                        observe(&pids, std::process::id(), report(*protocol, &hosts, load)).await
+                    };
+                    self.rows(run, ask).await
+                };
+                with_servers(*protocol, self.parent, ends, work).await
+            }
+        }
+    }
+
+    async fn rows(
+        &self,
+        run: u32,
+        measure: impl AsyncFn(Load) -> anyhow::Result<Figures>,
+    ) -> anyhow::Result<Vec<Figures>> {
+        let load = |row: &Row| Load {
+            read_share: if row.reads { 1.0 } else { 0.0 },
+            rate: None,
+            warmup: WARMUP,
+            seconds: self.options.seconds,
+            keys: if row.of == Held::Nothing { NEW_KEYS } else { KEYS },
+            seed: run.into(),
+            connections: row.connections,
+            of: row.of,
+        };
+        // Fills the store: gets come first.
+        let fill = Load { read_share: 0.0, seconds: 1, ..load(&ROWS[0]) };
+        measure(fill).await.context("the keys can't be written")?;
+        let mut measured = Vec::new();
+        for row in &ROWS {
+            let figures = measure(load(row)).await.with_context(|| row.name)?;
+            let [ops, cpu] = [figures.ops_per_s, figures.nodes_cpu_us].map(three_digits);
+            println!("  {:<19} {ops:>7} ops/s, {cpu:>6} µs/op", row.name);
+            measured.push(figures);
+        }
+        Ok(measured)
+    }
+}

@@ -1,0 +1,74 @@
+//! What the parts of the benchmark have in common that measure a cluster of three: what runs, where, and what is written of
+//! it.
+
+use super::{
+    DOCUMENT, build,
+    cluster::{Cluster, Plan, with_cluster},
+    found, machine,
+    table::replace_section,
+};
+use xtask::{cargo::root, ends::Ends};
+use anyhow::Context;
+use clap::Args;
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+};
+
+pub(crate) const NODES: u16 = 3;
+
+/// Where a cluster runs, and which.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct Testbed {
+    /// Measure this binary instead of building one; nothing is written to the documents
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Where the nodes keep their data meanwhile [default: target/bench]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// The first of the ports that the nodes take
+    #[arg(long, default_value_t = 18_900)]
+    base_port: u16,
+}
+
+impl Testbed {
+    /// A second cluster beside the first one, with its data in this folder.
+    pub(crate) fn another(&self, program: &Path, parent: &Path) -> Plan {
+        let (program, parent) = (program.to_owned(), parent.to_owned());
+        Plan { program, parent, nodes: NODES, base_port: self.base_port + 10 * NODES, settings: Vec::new() }
+    }
+
+    /// Starts a cluster and measures it, prints the figures, and writes them to their section of the documents. `command` is
+    /// what repeats it, `settings` are `KEY=VALUE` of every node's configuration.
+    ///
+    /// # Errors
+    /// As [`with_cluster`]; or the documents lack the section.
+    pub(crate) fn document<F: fmt::Display>(
+        &self,
+        section: &str,
+        command: &str,
+        settings: &[&str],
+        measure: impl AsyncFnOnce(&Path, Cluster) -> anyhow::Result<F>,
+    ) -> anyhow::Result<()> {
+        let program = self.program.as_deref().map_or_else(build, found)?;
+        let parent = self.dir.clone().map_or_else(|| Ok(root()?.join("target/bench")), anyhow::Ok)?;
+        fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
+        machine::PageCache::new(&parent)?.fill()?;
+        let machine = machine::describe(&parent)?;
+        let (base_port, settings) = (self.base_port, settings.iter().map(ToString::to_string).collect());
+        let plan = Plan { program: program.clone(), parent, nodes: NODES, base_port, settings };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let figures = runtime.block_on(async {
+            let mut ends = Ends::listen()?;
+            with_cluster(&plan, &mut ends, async |cluster| measure(&program, cluster).await).await
+        })?;
+        let (date, commit) = (machine::today(), machine::commit()?);
+        let text = format!("`{command}` on {date}, commit {commit}.\n{machine}.\n{figures}");
+        println!("\n{text}");
+        if self.program.is_none() {
+            replace_section(&root()?.join(DOCUMENT), section, &text)?;
+            println!("written to {DOCUMENT}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,54 @@
+//! Programs that log in to a cluster with security, by a client and over HTTPS.
+//!
+//! They write lines `passed NAME` and `failed NAME`. They are told where the node is by `RIAK_HOST`, `RIAK_PORT` and
+//! `RIAK_HTTP_PORT`, and by `RIAK_CACERT` which certificate vouches for it.
+
+use super::suite::{Outcome, Suite, Verdict};
+use crate::{bench::cluster::Cluster};
+use xtask::{cargo::run};
+use anyhow::{Context, ensure};
+use std::{fs, path::Path, process::Command};
+
+/// The user of all programs, and what it may do.
+const STEPS: [&str; 3] = [
+    "add-user ann password=rosebud",
+    "grant riak_kv.get,riak_kv.put on default logins to ann",
+    "enable --closed",
+];
+
+/// Has a cluster refuse whoever does not log in, and lets the program try it. `rondel` is the binary.
+pub(super) async fn against(cluster: &Cluster, rondel: &Path, mut program: Suite) -> anyhow::Result<Outcome> {
+    let security = |words: &str| {
+        let mut command = Command::new(rondel);
+        command.arg("security").args(words.split(' ')).args(["--admin", &cluster.admin]);
+        command
+    };
+    STEPS.map(security).into_iter().try_for_each(run)?;
+    let ca = security("ca").output().context("cannot ask for the cluster's authority")?;
+    ensure!(ca.status.success(), "no authority: {}", String::from_utf8_lossy(&ca.stderr));
+    let authority = cluster.dir.join("ca.pem");
+    fs::write(&authority, ca.stdout).with_context(|| format!("cannot write {}", authority.display()))?;
+    let (node, http) =
+        cluster.hosts.first().zip(cluster.http.first()).context("a node has both listeners")?;
+    let (_, port) = http.rsplit_once(':').with_context(|| format!("{http} has no port"))?;
+    program.command.env("RIAK_HTTP_PORT", port).env("RIAK_CACERT", &authority);
+    program.run(node).await
+}
+
+/// What a line of such a program says.
+pub(super) fn judge(line: &str) -> Option<(Verdict, &str)> {
+    let passed = line.strip_prefix("passed ").map(|test| (Verdict::Passed, test));
+    passed.or_else(|| Some((Verdict::Failed, line.strip_prefix("failed ")?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_has_passed_or_failed() {
+        assert_eq!(judge("passed ping"), Some((Verdict::Passed, "ping")));
+        assert_eq!(judge("failed list keys"), Some((Verdict::Failed, "list keys")));
+        assert_eq!(judge("  All 2 tests passed."), None);
+    }
+}

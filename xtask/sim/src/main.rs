@@ -1,0 +1,26 @@
+//! Seeded checks that link the product's crates: `cargo xtask sim` and `cargo xtask fuzz`.
+
+#![forbid(unsafe_code)]
+#![expect(clippy::print_stdout, reason = "a command-line tool")]
+
+mod fuzz;
+mod sim;
+
+use clap::Parser;
+use std::process::ExitCode;
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask", disable_help_subcommand = true)]
+enum Task {
+    /// Simulate clusters of the key-value store under faults
+    Sim(sim::Options),
+    /// Fuzz the decoders and a running node
+    Fuzz(fuzz::Options),
+}
+
+fn main() -> ExitCode {
+    xtask::exit_code(match Task::parse() {
+        Task::Sim(options) => sim::run(&options),
+        Task::Fuzz(options) => fuzz::run(&options),
+    })
+}
