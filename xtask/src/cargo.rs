@@ -8,16 +8,26 @@ use nix::{
 };
 use std::{
     env,
+    error::Error,
     ffi::OsString,
+    fmt,
     path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
     time::Duration,
 };
 
+/// How long a command has between SIGTERM and SIGKILL.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
 /// The workspace's root folder.
 pub fn root() -> anyhow::Result<PathBuf> {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     here.parent().map(PathBuf::from).context("xtask's folder has no parent")
+}
+
+/// The folder that cargo builds in.
+pub fn target_dir() -> anyhow::Result<PathBuf> {
+    Ok(root()?.join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into())))
 }
 
 /// `cargo` with these arguments, by the same toolchain that runs this task.
@@ -43,14 +53,40 @@ pub fn run(mut command: Command) -> anyhow::Result<()> {
     judge(&shown, command.status().with_context(|| format!("cannot start `{shown}`"))?)
 }
 
-/// As [`run`]; but if the command has not ended `within` this time, or the user ends it before, it is killed with all
-/// that it has started, and has failed.
+/// Shows the command, and runs it as [`wait_within`] does.
 pub async fn run_within(command: Command, within: Duration, ends: &mut Ends) -> anyhow::Result<()> {
+    println!("\n$ {}", show(&command));
+    wait_within(command, within, ends).await
+}
+
+/// Why a command was killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stopped {
+    /// It ran for longer than this.
+    TimedOut(Duration),
+    /// A signal told this task to stop.
+    Interrupted,
+}
+
+impl fmt::Display for Stopped {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TimedOut(timeout) => write!(out, "timed out after {timeout:?}"),
+            Self::Interrupted => write!(out, "interrupted"),
+        }
+    }
+}
+
+impl Error for Stopped {}
+
+/// Runs the command, and fails if it fails.
+///
+/// On a timeout or a signal, the command's process group is killed and the error's cause is a [`Stopped`].
+pub async fn wait_within(command: Command, within: Duration, ends: &mut Ends) -> anyhow::Result<()> {
     let shown = show(&command);
-    println!("\n$ {shown}");
     let mut command = tokio::process::Command::from(command);
-    // A group is killed as a whole. Of this one the terminal knows nothing: Ctrl-C comes here alone, and whoever read
-    // the terminal would be stopped.
+    // The new group is not the terminal's foreground group: Ctrl-C reaches only this task, and a child that read from
+    // the terminal would be suspended.
     command.process_group(0).stdin(Stdio::null());
     let mut child = command.spawn().with_context(|| format!("cannot start `{shown}`"))?;
     let group = child.id().context("a process that has just started has an id")?;
@@ -59,12 +95,17 @@ pub async fn run_within(command: Command, within: Duration, ends: &mut Ends) -> 
     let too_late = tokio::time::sleep(within);
     let why = tokio::select! {
         ended = child.wait() => return judge(&shown, ended.context("cannot await it")?),
-        () = too_late => format!("did not end within {within:?}, which is all the time it is given"),
-        () = ends.next() => "was ended by the user".to_owned(),
+        () = too_late => Stopped::TimedOut(within),
+        () = ends.next() => Stopped::Interrupted,
     };
-    killpg(group, Signal::SIGKILL).with_context(|| format!("`{shown}` {why}, and can't be killed"))?;
+    // SIGTERM first, so that a task can stop the clusters that it has started and delete their data.
+    killpg(group, Signal::SIGTERM).with_context(|| format!("`{shown}` {why}, and can't be stopped"))?;
+    #[expect(clippy::disallowed_methods, reason = "a development task runs in the real world")]
+    let _ = tokio::time::timeout(GRACE_PERIOD, child.wait()).await;
+    // The group is gone if SIGTERM has ended all of it.
+    let _ = killpg(group, Signal::SIGKILL);
     child.wait().await.context("cannot await what was killed")?;
-    bail!("`{shown}` {why}")
+    Err(why).with_context(|| format!("`{shown}` was killed"))
 }
 
 fn judge(shown: &str, status: ExitStatus) -> anyhow::Result<()> {
@@ -75,7 +116,8 @@ fn judge(shown: &str, status: ExitStatus) -> anyhow::Result<()> {
 }
 
 /// The command as it would be typed; of a very long word, its beginning.
-fn show(command: &Command) -> String {
+#[must_use]
+pub fn show(command: &Command) -> String {
     let variables = command
         .get_envs()
         .filter_map(|(name, value)| {
@@ -113,7 +155,7 @@ mod tests {
     #[test]
     fn a_command_that_hangs_is_killed_with_all_that_it_has_started_and_named_with_its_time() {
         let (done, all_ended) = run_script("sleep 600 & sleep 600", Duration::from_millis(100));
-        let error = done.unwrap_err().to_string();
+        let error = format!("{:#}", done.unwrap_err());
         assert!(error.contains("sleep 600 & sleep 600") && error.contains("100ms"), "{error}");
         assert!(all_ended);
     }

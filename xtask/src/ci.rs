@@ -1,58 +1,152 @@
-//! The gate. Every step runs on every machine in the same way, cheapest first; the first that fails ends the run.
+//! The second tier of checks, which CI runs: the tier of [`test`](mod@test), then lints, docs, packaging, the other
+//! process tests and more seeds.
 
-use crate::{doc, outside, sim, test, tidy};
-use xtask::{cargo::{cargo, root, run_within}, ends::Ends};
-use std::{path::Path, process::Command, time::Duration};
+use crate::{
+    doc, forward, outside,
+    runner::{Runner, Step, TestCount},
+    seeds::{self, Kind},
+    test,
+    test_build::{self, Artifacts},
+};
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use std::{process::Command, time::Duration};
+use xtask::cargo::cargo;
 
-/// Seeds that the gate simulates. A thousand and the planted mistakes are run by hand.
-const SIM_RUNS: u64 = 200;
-/// Those in which two troubles meet: each takes several times as long.
-const PAIR_RUNS: u64 = 200;
-/// Those with several clusters.
-const LINK_RUNS: u64 = 40;
+/// Single seeds, those of the first tier included.
+const SINGLE_SEEDS: u64 = 100;
+/// Any 136 consecutive seeds have every pair of faults once.
+const PAIR_SEEDS: u64 = 136;
+const LINK_SEEDS: u64 = 20;
 
-/// Far more than any step takes on two busy processors where nothing is built yet: past this it hangs.
-const STEP_MAX: Duration = Duration::from_mins(60);
+/// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.
+const STEP_TIMEOUT: Duration = Duration::from_mins(40);
 
-/// With less than this free, a step that failed probably did so for want of room: a program under test takes 150 MB.
-const SPARE_BYTES: u64 = 1 << 30;
+/// Makes the steps of one stage from the executables of the test build.
+type Stage = fn(&Artifacts) -> anyhow::Result<Vec<Step>>;
 
-/// Runs every check.
-pub(crate) fn run() -> anyhow::Result<()> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(steps())
+/// Which part to run.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Skip the steps before this one. The build always runs
+    #[arg(long, value_name = "STEP")]
+    from: Option<String>,
+    /// Check only this package: format, tidy, clippy, docs and all of its tests
+    #[arg(short, long, value_name = "NAME", conflicts_with = "from")]
+    package: Option<String>,
 }
 
-async fn steps() -> anyhow::Result<()> {
-    let mut ends = Ends::listen()?;
-    let root = root()?;
-    let mut step = async |mut command: Command| {
-        // It would take as much room again as all else that is built here.
-        command.env("CARGO_INCREMENTAL", "0");
-        let done = run_within(command, STEP_MAX, &mut ends).await;
-        done.map_err(|error| blame_a_full_disk(error, &root))
+/// Runs the checks.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    let Some(package) = &options.package else {
+        return run_stages(&[test::steps, steps], options.from.as_deref());
     };
-    step(cargo(["fmt", "--all", "--check"])?).await?;
-    println!("\n$ cargo xtask tidy");
-    tidy::run()?;
-    step(cargo(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?).await?;
-    step(doc::command(&doc::Options::default())?).await?;
-    step(outside::packaging()?).await?;
-    step(test::command(&test::Options::default())?).await?;
-    step(sim::command(&sim::Options::of_runs(SIM_RUNS))?).await?;
-    step(sim::command(&sim::Options::of_pairs(PAIR_RUNS))?).await?;
-    step(sim::command(&sim::Options::of_links(LINK_RUNS))?).await?;
+    let known = cargo(["pkgid", "--package", package])?.output().context("cannot start cargo")?;
+    ensure!(known.status.success(), "{}", String::from_utf8_lossy(&known.stderr).trim().trim_start_matches("error: "));
+    let selection = ["--package", package];
+    let mut steps = lints(&selection)?;
+    let tests = cargo(["test", "--locked", "--no-fail-fast", "--package", package])?;
+    steps.push(Step::new("tests", tests));
+    let mut runner = Runner::new()?;
+    runner.stage(steps, STEP_TIMEOUT)?;
+    conclude(&mut runner)
+}
+
+/// Builds, and runs the stages one after the other, beginning at the step named `from`.
+pub(crate) fn run_stages(stages: &[Stage], from: Option<&str>) -> anyhow::Result<()> {
+    let mut runner = Runner::new()?;
+    if !runner.stage(vec![Step::new("build", test_build::command()?)], STEP_TIMEOUT)? {
+        return conclude(&mut runner);
+    }
+    let built = Artifacts::of(test_build::command()?)?;
+    let mut stages: Vec<Vec<Step>> = stages.iter().map(|stage| stage(&built)).collect::<Result<_, _>>()?;
+    if let Some(from) = from.filter(|from| *from != "build") {
+        skip_until(&mut stages, from)?;
+    }
+    for steps in stages {
+        runner.stage(steps, STEP_TIMEOUT)?;
+    }
+    conclude(&mut runner)
+}
+
+/// The steps that CI adds to the first tier.
+fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
+    let mut processes = test::process_tests(built)?;
+    processes.args(test::MAIN_PROCESS_TESTS.iter().flat_map(|name| ["--skip", name]));
+    let mut steps = vec![Step::new("processes", processes).expecting(TestCount::AtLeastOne)];
+    steps.extend(lints(&["--workspace"])?.into_iter().map(Step::in_background));
+    steps.push(Step::new("package", outside::packaging()?).in_background());
+    for (name, arguments) in seeds::replays()? {
+        steps.push(test::simulation(&format!("replay-{name}"), built, arguments)?);
+    }
+    let first = seeds::first()?;
+    for (kind, seeds) in [
+        (Kind::Single, first + test::SEEDS..first + SINGLE_SEEDS),
+        (Kind::Pairs, first..first + PAIR_SEEDS),
+        (Kind::Links, first..first + LINK_SEEDS),
+    ] {
+        steps.push(test::simulation(&format!("seeds-{}", kind.name()), built, kind.sweep(seeds))?);
+    }
+    Ok(steps)
+}
+
+/// The static checks. `selection` names the packages for clippy and rustdoc.
+fn lints(selection: &[&str]) -> anyhow::Result<Vec<Step>> {
+    let mut clippy: Command = cargo(["clippy", "--all-targets", "--locked"])?;
+    clippy.args(selection).args(["--", "-D", "warnings"]);
+    Ok(vec![
+        Step::new("format", cargo(["fmt", "--all", "--check"])?),
+        Step::new("tidy", forward::own_command("tidy")?),
+        Step::new("clippy", clippy),
+        Step::new("docs", doc::command(selection)?),
+    ])
+}
+
+/// Removes the steps before the one named `from`.
+fn skip_until(stages: &mut [Vec<Step>], from: &str) -> anyhow::Result<()> {
+    let names: Vec<&str> = stages.iter().flatten().map(Step::name).collect();
+    let mut skipped = names
+        .iter()
+        .position(|name| *name == from)
+        .with_context(|| format!("there is no step `{from}`; the steps are build, {}", names.join(", ")))?;
+    for steps in stages {
+        skipped -= steps.drain(..skipped.min(steps.len())).count();
+    }
+    Ok(())
+}
+
+/// Prints the table of durations, and fails if a step did.
+fn conclude(runner: &mut Runner) -> anyhow::Result<()> {
+    let report = runner.report();
+    println!("\n{report}");
+    let failed: Vec<&str> = report.failed().collect();
+    if let Some(first) = failed.first() {
+        bail!("failed: {}. `cargo xtask ci --from {first}` resumes there", failed.join(", "));
+    }
     println!("\nall checks passed");
     Ok(())
 }
 
-/// Says so if the disk is full. What fails then names anything else: to the linker it is a "bus error".
-fn blame_a_full_disk(error: anyhow::Error, folder: &Path) -> anyhow::Error {
-    match fs4::available_space(folder) {
-        Ok(free) if free < SPARE_BYTES => error.context(format!(
-            "the disk of {} has only {} MB left, and the checks need 15 GB where nothing is built yet",
-            folder.display(),
-            free / 1_000_000
-        )),
-        _ => error,
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn remaining(from: &str) -> anyhow::Result<Vec<String>> {
+        let stage = |names: [&str; 2]| names.map(|name| Step::new(name, Command::new("true"))).into();
+        let mut stages: [Vec<Step>; 2] = [stage(["a", "b"]), stage(["c", "d"])];
+        skip_until(&mut stages, from)?;
+        Ok(stages.iter().flatten().map(|step| step.name().to_owned()).collect())
+    }
+
+    #[test]
+    fn a_run_resumes_at_the_named_step_in_any_stage() {
+        assert_eq!(remaining("b").unwrap(), ["b", "c", "d"]);
+        assert_eq!(remaining("d").unwrap(), ["d"]);
+    }
+
+    #[test]
+    fn an_unknown_step_is_refused_with_the_known_ones() {
+        let error = remaining("e").unwrap_err().to_string();
+        assert!(error.contains("`e`") && error.contains("a, b, c, d"), "{error}");
     }
 }

@@ -5,7 +5,7 @@ use clap::Args;
 use std::process::Command;
 
 /// How to build it.
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// Open it in a browser afterwards
     #[arg(long)]
@@ -14,15 +14,14 @@ pub(crate) struct Options {
 
 /// Builds the documentation.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    run_cargo(command(options)?)
+    let mut command = command(&["--workspace"])?;
+    command.args(options.open.then_some("--open"));
+    run_cargo(command)
 }
 
-/// Builds the documentation of the workspace's packages, private items included.
-pub(crate) fn command(options: &Options) -> anyhow::Result<Command> {
-    let mut command = cargo(["doc", "--workspace", "--no-deps", "--locked"])?;
-    command.env("RUSTDOCFLAGS", "-D warnings");
-    if options.open {
-        command.arg("--open");
-    }
+/// The command that documents the packages that `selection` names.
+pub(crate) fn command(selection: &[&str]) -> anyhow::Result<Command> {
+    let mut command = cargo(["doc", "--no-deps", "--locked"])?;
+    command.args(selection).env("RUSTDOCFLAGS", "-D warnings");
     Ok(command)
 }

@@ -1,7 +1,21 @@
 //! Process helpers that the packages `xtask`, `xtask-sim` and `xtask-bench` share.
 
 #![forbid(unsafe_code)]
-#![expect(clippy::print_stdout, reason = "development tasks show the commands that they run")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 pub mod cargo;
 pub mod ends;
+
+use std::process::ExitCode;
+
+/// Prints a task's error, if there is one, and returns the exit code for it.
+#[must_use]
+pub fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

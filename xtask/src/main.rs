@@ -1,48 +1,42 @@
 //! Rondel's development tasks: one command for each thing that a developer or the CI machine does.
 //!
-//! `cargo xtask ci` is the gate, the same everywhere; `cargo xtask fix` is the only task that changes code.
+//! The checks come in three tiers: [`test`](mod@test), [`ci`] and [`soak`]. Tasks that link the product's crates live in
+//! `xtask/sim` and `xtask/bench`, and [`forward`] runs them.
 
 #![forbid(unsafe_code)]
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a tool that talks to its user")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
-mod bench;
-mod cargo;
 mod ci;
-mod clients;
 mod dist;
 mod doc;
-mod elastic;
-mod ends;
 mod fix;
-mod fuzz;
+mod forward;
 mod interface;
-#[cfg(test)]
-mod messages;
 mod outside;
-mod sim;
+mod runner;
+mod seeds;
+mod soak;
 mod test;
+mod test_build;
 mod tidy;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
+use forward::Forwarded;
 use std::process::ExitCode;
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", about = "Rondel's development tasks", disable_help_subcommand = true)]
-struct Arguments {
-    #[command(subcommand)]
-    task: Task,
-}
-
-#[derive(Subcommand)]
 enum Task {
-    /// The gate: format, lints, tidy, documentation, tests, simulation
-    Ci,
-    /// Format, and apply what clippy can repair (the only task that changes code)
+    /// Build once; run the unit, property, doc and simulation tests, and the main process tests
+    Test(test::Options),
+    /// Run all that CI runs: `test`, then lints, docs, packaging, the other process tests and more seeds
+    Ci(ci::Options),
+    /// Run the long checks: seed sweeps, mutants, crash tests, clusters under load, `cargo deny`
+    Soak(soak::Options),
+    /// Format the code, and apply clippy's fixes
     Fix,
     /// Check the architecture's invariants and the house rules
     Tidy,
-    /// Run every test of the workspace
-    Test(test::Options),
     /// Build the documentation; a warning is an error
     Doc(doc::Options),
     /// List the public items of all crates
@@ -51,45 +45,39 @@ enum Task {
     Dist(dist::Options),
     /// Make a program outside of this checkout, and build and test it from git and from the packages
     Outside(outside::Options),
-    /// Measure what an operation costs, on a cluster of real processes, and write it into docs/benchmarks.md
-    Bench(bench::Options),
     /// Simulate clusters of the key-value store under faults
-    Sim(sim::Options),
-    /// Let a cluster of real processes grow and shrink under load, while nodes are killed, frozen and wiped
-    Elastic(elastic::Options),
+    Sim(Forwarded),
+    /// Fuzz the decoders and a running node
+    Fuzz(Forwarded),
+    /// Measure what an operation costs, on a cluster of real processes, and write it into docs/benchmarks.md
+    Bench(Forwarded),
+    /// Grow and shrink a cluster of real processes under load, while nodes are killed, frozen and wiped
+    Elastic(Forwarded),
     /// Upgrade a cluster of an earlier revision node by node, under load
-    Upgrade(elastic::upgrade::Options),
-    /// Link two clusters of real processes, with a proxy between them that delays and cuts, under load
-    Links(elastic::links::Options),
+    Upgrade(Forwarded),
+    /// Link two clusters of real processes through a proxy that delays and cuts, under load
+    Links(Forwarded),
     /// Run the test suites of Riak's clients for Go, Node.js and Erlang against a local cluster
-    Clients(clients::Options),
-    /// Try the decoders on hostile bytes
-    Fuzz(fuzz::Options),
+    Clients(Forwarded),
 }
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().task {
-        Task::Ci => ci::run(),
+    xtask::exit_code(match Task::parse() {
+        Task::Test(options) => test::run(&options),
+        Task::Ci(options) => ci::run(&options),
+        Task::Soak(options) => soak::run(&options),
         Task::Fix => fix::run(),
         Task::Tidy => tidy::run(),
-        Task::Test(options) => test::run(&options),
         Task::Doc(options) => doc::run(&options),
+        Task::Interface(options) => interface::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Outside(options) => outside::run(&options),
-        Task::Interface(options) => interface::run(&options),
-        Task::Bench(options) => bench::run(&options),
-        Task::Sim(options) => sim::run(&options),
-        Task::Elastic(options) => elastic::run(&options),
-        Task::Upgrade(options) => elastic::upgrade::run(&options),
-        Task::Links(options) => elastic::links::run(&options),
-        Task::Clients(options) => clients::run(&options),
-        Task::Fuzz(options) => fuzz::run(&options),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+        Task::Sim(arguments) => forward::to_sim("sim", &arguments),
+        Task::Fuzz(arguments) => forward::to_sim("fuzz", &arguments),
+        Task::Bench(arguments) => forward::to_bench("bench", &arguments),
+        Task::Elastic(arguments) => forward::to_bench("elastic", &arguments),
+        Task::Upgrade(arguments) => forward::to_bench("upgrade", &arguments),
+        Task::Links(arguments) => forward::to_bench("links", &arguments),
+        Task::Clients(arguments) => forward::to_bench("clients", &arguments),
+    })
 }

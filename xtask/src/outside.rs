@@ -49,7 +49,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 /// `cargo package`, of all that is published.
 pub(crate) fn packaging() -> anyhow::Result<Command> {
     let mut command = cargo(["package", "--workspace", "--no-verify", "--allow-dirty", "--locked"])?;
-    command.args(["--exclude", "xtask", "--exclude", "xtask-load"]);
+    command.args(["--exclude", "xtask*"]);
     Ok(command)
 }
 

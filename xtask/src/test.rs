@@ -1,30 +1,88 @@
-//! Every test of the workspace, documentation examples included.
+//! The first tier of checks: one build, every test that needs no cluster of real processes, and the main ones that do.
 
-use xtask::cargo::{cargo, run as run_cargo};
+use crate::{
+    ci,
+    runner::{Step, TestCount},
+    seeds::{self, Kind},
+    test_build::{self, Artifacts},
+};
 use clap::Args;
 use std::process::Command;
+use xtask::cargo::{cargo, root, run as run_cargo};
+
+/// The integration test of `cli` that runs the binary as users do.
+const PROCESS_TESTS: &str = "acceptance";
+
+/// Process tests mostly wait, so more of them run at once than there are cores.
+const PROCESS_TEST_THREADS: usize = 4;
+
+/// The process tests of this tier: one for each main feature, and none that needs another program.
+pub(crate) const MAIN_PROCESS_TESTS: [&str; 10] = [
+    "backup::a_copy_taken_while_a_node_fails_brings_a_cluster_back",
+    "cluster::a_new_cluster_stores_reads_lists_and_deletes_at_any_node",
+    "data_types::a_data_type_is_the_same_over_both_interfaces",
+    "durability::an_import_goes_on_while_a_node_is_killed_and_the_node_gets_all_of_it_when_it_returns",
+    "durability::what_was_acknowledged_before_all_nodes_died_at_once_is_there_after_it",
+    "http::an_object_is_the_same_over_both_interfaces",
+    "links::linked_clusters_become_equal_and_stay_so",
+    "logins::programs_with_their_grants_notice_nothing_when_security_is_turned_on_and_closed",
+    "members::a_node_is_added_and_another_leaves_and_every_record_stays",
+    "released::a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates",
+];
+
+/// Seeds that this tier simulates.
+pub(crate) const SEEDS: u64 = 20;
 
 /// What to test.
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
-    /// Passed to `cargo test`: a filter, `-p PACKAGE`, `-- --nocapture`
+    /// Run `cargo test` with these arguments instead: a filter, `-p PACKAGE`, `-- --nocapture`
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     rest: Vec<String>,
 }
 
-/// Runs the tests.
+/// Runs the tier, or the tests that the arguments select.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    run_cargo(command(options)?)
+    if options.rest.is_empty() {
+        return ci::run_stages(&[steps], None);
+    }
+    let mut command = if options.names_a_package() { cargo(["test", "--locked"])? } else { test_build::cargo_test()? };
+    command.args(&options.rest);
+    run_cargo(command)
 }
 
-/// `cargo test`, over the whole workspace unless the rest names a package.
-pub(crate) fn command(options: &Options) -> anyhow::Result<Command> {
-    let mut command = cargo(["test", "--locked"])?;
-    if !options.names_a_package() {
-        command.arg("--workspace");
-    }
-    command.args(&options.rest);
+/// The steps of this tier that follow the build.
+pub(crate) fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
+    let mut unit = test_build::cargo_test()?;
+    unit.arg("--no-fail-fast").args(built.all_tests_except(PROCESS_TESTS));
+    let mut doc = test_build::cargo_test()?;
+    doc.args(["--no-fail-fast", "--doc"]);
+    let mut processes = process_tests(built)?;
+    processes.args(MAIN_PROCESS_TESTS);
+    let first = seeds::first()?;
+    Ok(vec![
+        Step::new("tests", unit).expecting(TestCount::AtLeastOne),
+        Step::new("doctests", doc).expecting(TestCount::AtLeastOne),
+        Step::new("main-processes", processes).expecting(TestCount::Exactly(MAIN_PROCESS_TESTS.len())),
+        simulation("first-seeds", built, Kind::Single.sweep(first..first + SEEDS))?,
+    ])
+}
+
+/// The command that runs the process tests whose full names follow as arguments.
+///
+/// It bypasses cargo, which would wait for the lock on the build folder while clippy runs in the background.
+pub(crate) fn process_tests(built: &Artifacts) -> anyhow::Result<Command> {
+    let mut command = Command::new(built.test(PROCESS_TESTS)?);
+    command.arg(format!("--test-threads={PROCESS_TEST_THREADS}")).arg("--exact");
+    command.current_dir(root()?.join("cli"));
     Ok(command)
+}
+
+/// A background step that runs the simulator of the test build.
+pub(crate) fn simulation(name: &str, built: &Artifacts, arguments: Vec<String>) -> anyhow::Result<Step> {
+    let mut command = Command::new(built.program("xtask-sim")?);
+    command.args(arguments);
+    Ok(Step::new(name, command).in_background())
 }
 
 impl Options {

@@ -75,7 +75,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
 /// The test that sends damaged requests to nodes, for so long. It names the seed and the requests when one breaks a law.
 fn node(seed: u64, seconds: u32) -> anyhow::Result<Command> {
-    let mut command = cargo(["test", "--locked", "--workspace", "--test", "acceptance", "hostile::"])?;
+    let mut command = cargo(["xtask", "test", "--test", "acceptance", "hostile::"])?;
     command.env("RONDEL_FUZZ_SEED", seed.to_string()).env("RONDEL_FUZZ_SECONDS", seconds.to_string());
     Ok(command)
 }

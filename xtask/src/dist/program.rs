@@ -1,7 +1,7 @@
 //! The program that is packaged: for this machine, or static and for another one.
 
 use super::answer;
-use xtask::cargo::{cargo, root, run as show_and_run};
+use xtask::cargo::{cargo, run as show_and_run, target_dir};
 use anyhow::Context;
 use std::{
     env, fs,
@@ -29,8 +29,8 @@ impl Program {
     }
 
     pub(super) fn build() -> anyhow::Result<Self> {
-        show_and_run(release()?)?;
-        Self::at(&root()?.join("target/release/rondel"))
+        show_and_run(dist_build()?)?;
+        Self::at(&target_dir()?.join("dist/rondel"))
     }
 
     /// Builds a static program. For another processor, cargo's own variables name the linker, and what runs the program
@@ -38,10 +38,10 @@ impl Program {
     pub(super) fn for_target(target: &str) -> anyhow::Result<Self> {
         let variable =
             |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
-        let mut build = release()?;
+        let mut build = dist_build()?;
         build.args(["--target", target]);
         // Elsewhere is no tool that strips it afterwards. The names of functions stay: they are what a backtrace tells.
-        build.env("CARGO_PROFILE_RELEASE_STRIP", "debuginfo");
+        build.env("CARGO_PROFILE_DIST_STRIP", "debuginfo");
         // Cargo would take these in place of the target's.
         build.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
         let flags = env::var(variable("RUSTFLAGS")).unwrap_or_default();
@@ -51,7 +51,7 @@ impl Program {
         Ok(Self {
             runner: runner.split_whitespace().map(str::to_owned).collect(),
             target: Some(target.to_owned()),
-            ..Self::at(&root()?.join("target").join(target).join("release/rondel"))?
+            ..Self::at(&target_dir()?.join(target).join("dist/rondel"))?
         })
     }
 
@@ -86,6 +86,6 @@ impl Program {
     }
 }
 
-fn release() -> anyhow::Result<Command> {
-    cargo(["build", "--release", "--locked", "--package", "rondel", "--bin", "rondel"])
+fn dist_build() -> anyhow::Result<Command> {
+    cargo(["build", "--profile", "dist", "--locked", "--package", "rondel", "--bin", "rondel"])
 }

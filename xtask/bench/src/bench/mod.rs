@@ -29,7 +29,7 @@ mod testbed;
 mod types;
 
 use crate::{elastic::figures};
-use xtask::{cargo::{cargo, root, run as run_cargo}, ends::Ends};
+use xtask::{cargo::{cargo, root, run as run_cargo, target_dir}, ends::Ends};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use client::{CONNECTIONS, Held, Load};
@@ -206,9 +206,8 @@ fn found(program: &Path) -> anyhow::Result<PathBuf> {
 
 /// Builds the binary as it is released.
 fn build() -> anyhow::Result<PathBuf> {
-    run_cargo(cargo(["build", "--release", "--locked", "--package", "rondel"])?)?;
-    let target = std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
-    Ok(target.unwrap_or(root()?.join("target")).join("release/rondel"))
+    run_cargo(cargo(["build", "--profile", "dist", "--locked", "--package", "rondel"])?)?;
+    Ok(target_dir()?.join("dist/rondel"))
 }
 
 /// Runs every row in every round. Clusters of different sizes do not run at the same time.

@@ -302,6 +302,8 @@ impl Drop for Writing {
 fn build() -> anyhow::Result<PathBuf> {
     let mut command = cargo([
         "bench",
+        "--profile",
+        "dist",
         "--locked",
         "--package",
         "xtask-bench",

@@ -19,13 +19,12 @@ mod tally;
 mod theme;
 mod value;
 
-use xtask::cargo::{cargo, run as run_cargo};
 use anyhow::{Context, bail};
 use clap::Args;
 use plan::Plan;
 use rondel_core::mutant::{HealMutant, Mutant, Mutants};
 use run::Report;
-use std::{fs, panic, path::PathBuf, process::Command};
+use std::{fs, panic, path::{Path, PathBuf}};
 
 /// Seeds within which each planted mistake must be caught.
 const MUTANT_RUNS: u64 = 100;
@@ -34,7 +33,7 @@ const MUTANT_RUNS: u64 = 100;
 const FAILURES_MAX: usize = 5;
 
 /// What to simulate.
-#[derive(Args, Clone, Default)]
+#[derive(Args)]
 pub(crate) struct Options {
     /// One seed, with what happened in it
     #[arg(long, conflicts_with_all = ["runs", "mutants"])]
@@ -75,9 +74,9 @@ pub(crate) struct Options {
     /// Break each rule in turn; each must be noticed within 100 seeds
     #[arg(long)]
     mutants: bool,
-    /// Simulate in this process, as it was built
-    #[arg(long, hide = true)]
-    here: bool,
+    /// Write the faults of each failed seed to a file in this folder, for `--schedule`
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "mutant", "mutants"])]
+    keep: Option<PathBuf>,
 }
 
 impl Options {
@@ -90,51 +89,18 @@ impl Options {
         }
     }
 
-    /// So many seeds from the first.
-    pub(crate) fn of_runs(runs: u64) -> Self {
-        Self { runs: Some(runs), failures: FAILURES_MAX, ..Self::default() }
-    }
-
-    /// So many with several clusters.
-    pub(crate) fn of_links(runs: u64) -> Self {
-        Self { links: true, ..Self::of_runs(runs) }
-    }
-
-    /// So many in which two troubles meet.
-    pub(crate) fn of_pairs(runs: u64) -> Self {
-        Self { pairs: true, ..Self::of_runs(runs) }
-    }
-
-    fn arguments(&self) -> Vec<String> {
-        let mut out = Vec::new();
-        let mut value = |name: &str, value: Option<String>| {
-            out.extend(value.into_iter().flat_map(|value| [format!("--{name}"), value]));
-        };
-        value("seed", self.seed.map(|seed| seed.to_string()));
-        value("log", self.log.as_ref().map(|path| path.display().to_string()));
-        value("schedule", self.schedule.as_ref().map(|path| path.display().to_string()));
-        value("runs", self.runs.map(|runs| runs.to_string()));
-        value("from", (self.from > 0).then(|| self.from.to_string()));
-        value("seconds", self.seconds.map(|seconds| seconds.to_string()));
-        value("mutant", self.mutant.clone());
-        value("failures", (self.failures != FAILURES_MAX).then(|| self.failures.to_string()));
-        let flags = [
-            ("shrink", self.shrink),
-            ("operations", self.operations),
-            ("mutants", self.mutants),
-            ("pairs", self.pairs),
-            ("links", self.links),
-        ];
-        out.extend(flags.into_iter().filter(|(_, on)| *on).map(|(name, _)| format!("--{name}")));
-        out
+    /// The flag that selects this kind of run, without its dashes.
+    fn kind(&self) -> Option<&'static str> {
+        match (self.pairs, self.links) {
+            (true, _) => Some("pairs"),
+            (_, true) => Some("links"),
+            _ => None,
+        }
     }
 }
 
-/// Simulates; optimised, whichever way this task itself was built.
+/// Runs one seed, a sweep or the mutants.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    if !options.here {
-        return run_cargo(command(options)?);
-    }
     if options.seed.is_none() {
         // What a library panics at a rotten file is caught, and any other panic is in the report of its run.
         panic::set_hook(Box::new(|_| ()));
@@ -148,13 +114,6 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(seed) => one(options, seed, mutants),
         None => many(options, mutants),
     }
-}
-
-/// This task, built as it simulates.
-pub(crate) fn command(options: &Options) -> anyhow::Result<Command> {
-    let mut command = cargo(["run", "--quiet", "--locked", "--profile", "sim", "--package", "xtask", "--"])?;
-    command.args(["sim", "--here"]).args(options.arguments());
-    Ok(command)
 }
 
 /// Rules that show between clusters.
@@ -231,6 +190,9 @@ fn many(options: &Options, mutants: Mutants) -> anyhow::Result<()> {
     }
     for (plan, report) in &swept.failed {
         explain(plan, report, options);
+        if let Some(folder) = &options.keep {
+            println!("  its faults are in {}", keep(plan, options.kind(), folder)?.display());
+        }
         let again = run::run(plan, mutants, None);
         if again.trace_hash != report.trace_hash {
             println!("  and it took another course the second time: the simulation is not deterministic");
@@ -240,6 +202,14 @@ fn many(options: &Options, mutants: Mutants) -> anyhow::Result<()> {
         return Ok(());
     }
     bail!("{} of {} seeds fail", swept.failed.len(), swept.runs)
+}
+
+/// Writes a plan's faults to `KIND-SEED.txt` in `folder`, and returns the file's path.
+fn keep(plan: &Plan, kind: Option<&str>, folder: &Path) -> anyhow::Result<PathBuf> {
+    let path = folder.join(format!("{}-{}.txt", kind.unwrap_or("single"), plan.seed));
+    let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, plan.schedule.to_string()));
+    written.with_context(|| format!("can't write {}", path.display()))?;
+    Ok(path)
 }
 
 fn all_mutants() -> anyhow::Result<()> {
@@ -277,11 +247,7 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     }
     let mutant = options.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
     println!("  trace {}", blake3::Hash::from_bytes(report.trace_hash).to_hex());
-    let kind = match (options.pairs, options.links) {
-        (true, _) => " --pairs",
-        (_, true) => " --links",
-        _ => "",
-    };
+    let kind = options.kind().map(|kind| format!(" --{kind}")).unwrap_or_default();
     println!("  again: cargo xtask sim{kind} --seed {}{mutant} --log FILE", plan.seed);
 }
 
@@ -299,4 +265,23 @@ fn shrink(mut plan: Plan, mutants: Mutants) {
     println!("\nit still fails with only these faults:\n{}", plan.schedule);
     let report = run::run(&plan, mutants, None);
     report.violations.iter().take(8).for_each(|violation| println!("  {violation}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_schedule_reads_back_as_the_faults_of_its_seed() {
+        let folder = tempfile::tempdir().unwrap();
+        for (plan, kind, name) in [
+            (Plan::draw(7), None, "single-7.txt"),
+            (pairs::draw(8), Some("pairs"), "pairs-8.txt"),
+            (linked::draw(9), Some("links"), "links-9.txt"),
+        ] {
+            let path = keep(&plan, kind, &folder.path().join("kept")).unwrap();
+            assert!(path.ends_with(name), "{}", path.display());
+            assert_eq!(plan.schedule, fs::read_to_string(path).unwrap().parse().unwrap());
+        }
+    }
 }

@@ -1,0 +1,83 @@
+//! The steps of the soak, quick ones first.
+
+use crate::{
+    forward::{bench_command, own_command},
+    runner::{Step, TestCount},
+    seeds::{Kind, SCHEDULES},
+    test_build::{self, BENCH_PACKAGES},
+};
+use std::process::Command;
+use xtask::cargo::cargo;
+
+/// Single seeds of one soak. A clean soak advances CI's first seed by as many.
+pub(super) const SINGLE_SEEDS: u64 = 1_000;
+
+/// The sweeps, each as its kind, its number of seeds, and the seeds of one step. A step takes a few minutes.
+const SWEEPS: [(Kind, u64, u64); 3] = [(Kind::Single, SINGLE_SEEDS, 100), (Kind::Pairs, 408, 68), (Kind::Links, 100, 20)];
+
+/// The release from which a cluster is upgraded.
+const PREVIOUS_RELEASE: &str = "cfab08f";
+
+/// Seeds of the simulated rolling upgrade of an application's schema.
+const SCHEMA_UPGRADE_SEEDS: &str = "200";
+
+/// Every step. The sweeps begin at `first_seed`.
+pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
+    let mut bench_tests = cargo(["test", "--locked", "--no-fail-fast"])?;
+    bench_tests.args(BENCH_PACKAGES.iter().flat_map(|package| ["--package", package]));
+    let mut schema_upgrades = tests(&["--test=cluster", "upgrades::rolls::"])?;
+    schema_upgrades.env("ROLLS", SCHEMA_UPGRADE_SEEDS);
+    let mut steps = vec![
+        Step::new("deny", cargo(["deny", "--locked", "check", "bans", "licenses", "sources"])?),
+        Step::new("deny-advisories", cargo(["deny", "--locked", "check", "advisories"])?),
+        Step::new("bench-tests", bench_tests).expecting(TestCount::AtLeastOne),
+        Step::new("crashes-simulated", tests(&["--lib", "--", "--ignored", "::many_crashes_"])?)
+            .expecting(TestCount::Exactly(2)),
+        Step::new("crashes-real", tests(&["--test=killed", "--", "--ignored", "what_a_process_killed"])?)
+            .expecting(TestCount::Exactly(1)),
+        Step::new("schema-upgrades", schema_upgrades).expecting(TestCount::AtLeastOne),
+        Step::new("mutants", optimized_sim(&["sim".into(), "--mutants".into()])?),
+    ];
+    for (kind, seeds, per_step) in SWEEPS {
+        for start in (0..seeds / per_step).map(|index| first_seed + index * per_step) {
+            let mut sweep = optimized_sim(&kind.sweep(start..start + per_step))?;
+            sweep.arg(format!("--keep={SCHEDULES}"));
+            steps.push(Step::new(format!("seeds-{}-{start}", kind.name()), sweep));
+        }
+    }
+    let mut upgrade = bench_command("upgrade")?;
+    upgrade.args(["--from", PREVIOUS_RELEASE]);
+    steps.extend([
+        Step::new("outside", own_command("outside")?),
+        Step::new("elastic", bench_command("elastic")?),
+        Step::new("upgrade", upgrade),
+        Step::new("links", bench_command("links")?),
+    ]);
+    Ok(steps)
+}
+
+fn tests(arguments: &[&str]) -> anyhow::Result<Command> {
+    let mut command = test_build::cargo_test()?;
+    command.args(arguments);
+    Ok(command)
+}
+
+/// The simulator in the profile `sim`, whose build pays off over a thousand seeds.
+fn optimized_sim(arguments: &[String]) -> anyhow::Result<Command> {
+    let mut command = cargo(["run", "--locked", "--profile", "sim", "--package", "xtask-sim", "--"])?;
+    command.args(arguments);
+    Ok(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn steps_have_distinct_names_and_cover_every_seed() {
+        let steps = all(1_000).unwrap();
+        assert_eq!(steps.iter().map(Step::name).collect::<BTreeSet<_>>().len(), steps.len());
+        assert!(SWEEPS.iter().all(|(_, seeds, per_step)| seeds % per_step == 0));
+    }
+}
