@@ -22,10 +22,12 @@ pub(crate) const LOCK: &str = "interface.lock";
 const HEADING: &str = "# The public items of all crates, as the releases have them. `cargo xtask tidy` compares: what stands here stays.";
 /// The folders of the crates that others build on, each with the name under which its items are listed, and where other
 /// crates find them from there. Core has had its parts in crates of their own only since the second release.
-const CRATES: [(&str, &str, Option<&str>); 13] = [
+const CRATES: [(&str, &str, Option<&str>); 17] = [
     ("access", "access", Some("")),
     ("buckets", "buckets", Some("")),
     ("client", "client", Some("")),
+    ("client/backup", "backup", Some("")),
+    ("client/import", "import", Some("")),
     ("core", "core", Some("")),
     ("core/app", "app", Some("")),
     ("core/env", "core", Some("env::")),
@@ -36,7 +38,12 @@ const CRATES: [(&str, &str, Option<&str>); 13] = [
     ("proto", "proto", Some("")),
     ("proto/macros", "proto", Some("")),
     ("server", "server", Some("")),
+    ("server/admin", "admin", Some("")),
+    ("server/node", "node", Some("")),
 ];
+
+/// A struct whose name has one of these endings holds options, and options get added.
+const OPTION_SUFFIXES: [&str; 4] = ["Options", "Config", "Settings", "Limits"];
 
 /// What to list.
 #[derive(Args)]
@@ -52,43 +59,70 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(other) => other.clone(),
         None => root()?,
     };
-    let lines = listing(&root)?;
+    let lines = listing(&root)?.lines;
     println!("{HEADING}");
     lines.iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 
-/// What the releases have and the sources have not.
-pub(crate) fn missing() -> anyhow::Result<Vec<String>> {
+/// Describes each released item that the sources lack, and each new type that could not grow after a release.
+pub(crate) fn violations() -> anyhow::Result<Vec<String>> {
     let root = root()?;
     let lock = fs::read_to_string(root.join(LOCK)).with_context(|| format!("cannot read {LOCK}"))?;
-    let now = listing(&root)?;
-    let mut released = lock.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
-    ensure!(released.peek().is_some(), "{LOCK} is empty: take it from the last commit");
-    Ok(released.filter(|line| !now.contains(*line)).map(str::to_owned).collect())
+    let released: BTreeSet<&str> = lock.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    ensure!(!released.is_empty(), "{LOCK} is empty: take it from the last commit");
+    Ok(listing(&root)?.violations(&released))
 }
 
-fn listing(root: &Path) -> anyhow::Result<BTreeSet<String>> {
-    let mut lines = BTreeSet::new();
+/// The public items of the sources.
+#[derive(Default)]
+struct Listing {
+    lines: BTreeSet<String>,
+    /// The lines of enums and option structs to which a later release could add nothing.
+    exhaustive: BTreeSet<String>,
+}
+
+impl Listing {
+    fn violations(&self, released: &BTreeSet<&str>) -> Vec<String> {
+        let missing = released.iter().filter(|line| !self.lines.contains(**line));
+        let exhaustive = self.exhaustive.iter().filter(|line| !released.contains(line.as_str()));
+        let missing = missing.map(|line| format!("programs that were written against a release need `{line}`"));
+        let exhaustive = exhaustive.map(|line| {
+            let name = line.split(" {").next().unwrap_or(line);
+            format!(
+                "the new `{name}` could never grow: mark it `#[non_exhaustive]`, or give the reason in \
+                 `#[expect(clippy::exhaustive_enums)]` or `#[expect(clippy::exhaustive_structs)]`"
+            )
+        });
+        missing.chain(exhaustive).collect()
+    }
+}
+
+fn listing(root: &Path) -> anyhow::Result<Listing> {
+    let mut listing = Listing::default();
     for (folder, of, public) in CRATES {
         let library = root.join(folder).join("src/lib.rs");
         if library.is_file() {
-            let mut of_crate = Lines { of, lines: &mut lines };
+            let mut of_crate = Lines { of, listing: &mut listing };
             read(&library, &root.join(folder).join("src"), public, &mut of_crate)?;
         }
     }
-    ensure!(!lines.is_empty(), "{} has no crates", root.display());
-    Ok(lines)
+    ensure!(!listing.lines.is_empty(), "{} has no crates", root.display());
+    Ok(listing)
 }
 
 struct Lines<'a> {
     of: &'a str,
-    lines: &'a mut BTreeSet<String>,
+    listing: &'a mut Listing,
 }
 
 impl Lines<'_> {
     fn add(&mut self, what: &str) {
-        self.lines.insert(format!("{}: {what}", self.of));
+        self.listing.lines.insert(format!("{}: {what}", self.of));
+    }
+
+    fn mark_exhaustive(&mut self, what: &str) {
+        self.listing.exhaustive.insert(format!("{}: {what}", self.of));
     }
 }
 
@@ -165,6 +199,10 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
             let hidden = item.fields.iter().any(|field| !is_public(&field.vis));
             let open = hidden || is_open(&item.attrs);
             named("struct", &item.ident, if open { String::new() } else { fields(&item.fields) });
+            let holds_options = OPTION_SUFFIXES.iter().any(|suffix| item.ident.to_string().ends_with(suffix));
+            if holds_options && !open && !is_exhaustive_by_design(&item.attrs) {
+                lines.mark_exhaustive(&format!("struct {}{}", item.ident, fields(&item.fields)));
+            }
             if open {
                 for (name, field) in item.fields.members().zip(&item.fields) {
                     if is_public(&field.vis) {
@@ -179,11 +217,11 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
             let variants = item.variants.iter().map(|it| format!("{}{}", it.ident, fields(&it.fields)));
             let variants: Vec<String> = variants.collect();
             let open = is_open(&item.attrs);
-            named(
-                "enum",
-                &item.ident,
-                if open { String::new() } else { format!(" {{ {} }}", variants.join(", ")) },
-            );
+            let body = if open { String::new() } else { format!(" {{ {} }}", variants.join(", ")) };
+            named("enum", &item.ident, body.clone());
+            if !open && !is_exhaustive_by_design(&item.attrs) {
+                lines.mark_exhaustive(&format!("enum {}{body}", item.ident));
+            }
             if open {
                 variants.iter().for_each(|variant| lines.add(&format!("variant {}::{variant}", item.ident)));
             }
@@ -309,6 +347,14 @@ fn is_open(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("non_exhaustive"))
 }
 
+/// Whether a type is a wire format, which never changes, or gives a reason for being exhaustive.
+fn is_exhaustive_by_design(attributes: &[Attribute]) -> bool {
+    attributes.iter().any(|attribute| match &attribute.meta {
+        Meta::List(list) if list.path.is_ident("expect") => list.tokens.to_string().contains("exhaustive_"),
+        meta => meta.path().is_ident("wire") || meta.path().is_ident("message"),
+    })
+}
+
 fn is_of_tests(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| match &attribute.meta {
         Meta::List(list) => {
@@ -322,12 +368,36 @@ fn is_of_tests(attributes: &[Attribute]) -> bool {
 mod tests {
     use super::*;
 
-    fn listed(source: &str) -> Vec<String> {
+    fn listing_of(source: &str) -> Listing {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir_all(folder.path().join("core/src")).unwrap();
         fs::write(folder.path().join("core/src/lib.rs"), source).unwrap();
-        let lines = listing(folder.path()).unwrap();
-        lines.into_iter().map(|line| line.trim_start_matches("core: ").to_owned()).collect()
+        listing(folder.path()).unwrap()
+    }
+
+    fn listed(source: &str) -> Vec<String> {
+        listing_of(source).lines.iter().map(|line| line.trim_start_matches("core: ").to_owned()).collect()
+    }
+
+    #[test]
+    fn a_new_enum_or_option_struct_must_be_able_to_grow() {
+        let violations = |source: &str| listing_of(source).violations(&BTreeSet::new());
+        for source in ["pub enum Mode { A }", "pub struct ScanOptions { pub n: u8 }"] {
+            let found = violations(source);
+            assert!(matches!(&found[..], [one] if one.contains("could never grow")), "{found:?}");
+            for attribute in ["#[non_exhaustive]", "#[wire]", "#[expect(clippy::exhaustive_enums, reason = \"a\")]"] {
+                assert_eq!(violations(&format!("{attribute} {source}")), [""; 0]);
+            }
+        }
+        assert_eq!(violations("pub struct Point { pub x: u8 } pub struct Config { n: u8 } enum Private { A }"), [""; 0]);
+    }
+
+    #[test]
+    fn a_released_enum_stays_exhaustive_and_must_not_disappear() {
+        let released = BTreeSet::from(["core: enum Mode { A }"]);
+        assert_eq!(listing_of("pub enum Mode { A }").violations(&released), [""; 0]);
+        let found = listing_of("pub struct Other;").violations(&released);
+        assert!(matches!(&found[..], [one] if one.contains("need `core: enum Mode { A }`")), "{found:?}");
     }
 
     #[test]

@@ -36,6 +36,9 @@ impl fmt::Display for Finding {
 /// Folders that hold nothing of ours.
 const SKIPPED: [&str; 4] = [".git", "target", "rondel-dev", "corpus"];
 
+/// Programs that were written against earlier releases. They stay unchanged, whatever the rules say today.
+const RELEASED_PROGRAMS: &str = "xtask/released/programs";
+
 /// Checks the whole workspace; any finding is an error.
 pub(crate) fn run() -> anyhow::Result<()> {
     let root = root()?;
@@ -44,6 +47,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let mut checked = 0;
     for path in files(&root)? {
         let name = path.strip_prefix(&root).unwrap_or(&path).to_path_buf();
+        if name.starts_with(RELEASED_PROGRAMS) {
+            continue;
+        }
         match path.extension().and_then(|extension| extension.to_str()) {
             Some("rs") => sources.push(Source::parse(name, &read(&path)?)?),
             Some("md") => findings.extend(links::check(&name, &read(&path)?, &root)),
@@ -63,11 +69,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
     }
     findings.extend(metrics::check(&sources, &read(&root.join(metrics::PAGE))?));
     findings.extend(rules::missing_paths(&root));
-    findings.extend(interface::missing()?.into_iter().map(|line| Finding {
-        path: interface::LOCK.into(),
-        line: 0,
-        text: format!("programs that were written against a release need `{line}`"),
-    }));
+    let violations = interface::violations()?.into_iter();
+    findings.extend(violations.map(|text| Finding { path: interface::LOCK.into(), line: 0, text }));
     findings.sort();
     for finding in &findings {
         eprintln!("{finding}");

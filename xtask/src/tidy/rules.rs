@@ -39,8 +39,14 @@ const IMPURE: [&[&str]; 13] = [
     &["async"],
 ];
 
-/// Modules of core of which each uses only those before it (I9).
-const ORDER: [&str; 5] = ["vnode", "dispatch", "request", "handoff", "node"];
+/// The layers of core, lowest first. A module uses no module of a higher layer (I9).
+const LAYERS: [&[&str]; 5] = [
+    &["vnode"],
+    &["dispatch"],
+    &["request"],
+    &["handoff", "anti_entropy", "gc", "replication", "maintenance"],
+    &["node"],
+];
 
 /// Where I2 holds: core, and the crates that it consists of.
 const CORE: [&str; 4] = ["core/src", "core/env/src", "core/sim/src", "core/store/src"];
@@ -49,7 +55,7 @@ const CORE: [&str; 4] = ["core/src", "core/env/src", "core/sim/src", "core/store
 const APPLICATION_NOUNS: [&str; 6] = ["bucket", "crdt", "riak", "vclock", "rondel_kv", "rondel_dt"];
 
 /// Where I6 holds. (The simulator is run by tests, and tells their reader the seed.)
-const LIBRARIES: [&str; 9] = [
+const LIBRARIES: [&str; 13] = [
     "core/src",
     "core/env/src",
     "core/store/src",
@@ -57,6 +63,10 @@ const LIBRARIES: [&str; 9] = [
     "kv/src",
     "dt/src",
     "server/src",
+    "server/admin/src",
+    "server/node/src",
+    "client/backup/src",
+    "client/import/src",
     "proto/src",
     "proto/macros/src",
 ];
@@ -135,14 +145,15 @@ fn core_knows_no_application(source: &Source) -> Vec<Finding> {
 }
 
 fn modules_stand_in_order(source: &Source) -> Vec<Finding> {
-    let folder = |module: &&str| source.is_within(&format!("core/src/{module}"));
-    let Some(own) = ORDER.iter().position(folder) else { return Vec::new() };
+    let contains_source = |module: &&&str| source.is_within(&format!("core/src/{module}"));
+    let own = LAYERS.iter().enumerate().find_map(|(layer, modules)| Some((layer, modules.iter().find(contains_source)?)));
+    let Some((layer, own)) = own else { return Vec::new() };
     let uses = |module: &str| source.lines_with(&[module, "::"]).collect::<Vec<_>>();
     let complain = |line: usize, module: &str| {
-        finding(source, line, format!("I9: `{}` stands below `{module}`, and does not use it", ORDER[own]))
+        finding(source, line, format!("I9: `{own}` is in a layer below `{module}`, and must not use it"))
     };
-    let later = ORDER[own + 1..].iter();
-    later.flat_map(|module| uses(module).into_iter().map(move |line| complain(line, module))).collect()
+    let higher = LAYERS[layer + 1..].iter().copied().flatten();
+    higher.flat_map(|module| uses(module).into_iter().map(move |line| complain(line, module))).collect()
 }
 
 fn only_the_binary_is_a_process(source: &Source) -> Vec<Finding> {
@@ -246,6 +257,8 @@ mod tests {
     fn a_module_that_uses_one_above_it_is_found() {
         let found = complaints("core/src/request/read.rs", "use crate::{env::Env, node::Shared};\n");
         assert!(matches!(&found[..], [one] if one.contains("I9") && one.contains("`node`")), "{found:?}");
+        assert_eq!(complaints("core/src/request/read.rs", "use crate::gc::tombstones;\n").len(), 1);
+        assert!(complaints("core/src/gc/mod.rs", "use crate::replication::Links;\n").is_empty());
         assert!(complaints("core/src/node/mod.rs", "use crate::request::Service;\n").is_empty());
         assert!(complaints("core/src/ring/mod.rs", "use crate::node::Shared;\n").is_empty());
     }
