@@ -4,9 +4,11 @@
 //! that is the SHA-256 of its values, none if it was deleted; among them are siblings and a value of 3 MiB. In
 //! `c30bbff.tar.zst` are three nodes with hints for one that was killed, and logs that were not in the tables yet. In
 //! `f49355a.tar.zst` are four, killed while slots moved to the fourth; data types, indexes, properties and objects of other
-//! bucket types are named by their paths over HTTP.
+//! bucket types are named by their paths over HTTP. `cfab08f.tar.zst` has the same kinds of data, and also a user, a
+//! quota, the cluster's CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`.
 
 use crate::harness::{Client, Dev, Http, eventually, json, rondel};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ring::digest::{SHA256, digest};
 use rondel_proto::riak::messages::RpbGetReq;
 use serde::Deserialize;
@@ -19,6 +21,7 @@ use std::{
 
 const C30BBFF: &[u8] = include_bytes!("c30bbff.tar.zst");
 const F49355A: &[u8] = include_bytes!("f49355a.tar.zst");
+const CFAB08F: &[u8] = include_bytes!("cfab08f.tar.zst");
 
 /// The hashes of each key's values, sorted.
 type Values = BTreeMap<String, Vec<String>>;
@@ -32,6 +35,15 @@ struct Expected {
     props: BTreeMap<String, BTreeMap<String, Value>>,
     plain: BTreeMap<String, String>,
     gone: Vec<String>,
+    login: Option<Login>,
+}
+
+/// A user, and the one object that the user may read.
+#[derive(Deserialize)]
+struct Login {
+    user: String,
+    password: String,
+    may_read: String,
 }
 
 #[test]
@@ -67,34 +79,99 @@ fn a_cluster_of_a_released_build_opens_whole_and_grows() {
 fn a_released_cluster_with_a_move_under_way_has_its_data_types_indexes_and_properties() {
     let mut expected = Expected::default();
     let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(F49355A, dir)).unwrap());
-    let Expected { values, types, index, props, plain, gone } = &expected;
+    let Expected { values, types, index, gone, .. } = &expected;
     assert_eq!((values.len(), types.len(), index.len(), gone.len()), (4001, 195, 3, 2));
     dev.settle();
     for name in ["node1", "node4"] {
-        read_all(&dev, name, values);
-        let mut http = Http::connect(&dev.address(name, "http"));
-        for (path, value) in types {
-            assert_eq!(json(&http.get(path).text())["value"], *value, "{path} at {name}");
-            // That release had no index of them.
-            let (bucket, key) = path.split_once("/datatypes/").expect("the path of a data type");
-            let found = json(&http.get(&format!("{bucket}/index/$key/{key}")).text())["keys"].take();
-            assert_eq!(found.as_array().map(Vec::len), Some(1), "{path} at {name}: {found}");
-        }
-        for (path, keys) in index {
-            let found = json(&http.get(path).text())["keys"].take();
-            assert_eq!(serde_json::from_value::<BTreeSet<String>>(found).unwrap(), *keys, "{path} at {name}");
-        }
-        for (path, expected) in props {
-            let props = json(&http.get(path).text())["props"].take();
-            expected.iter().for_each(|(key, value)| assert_eq!(props[key], *value, "{key} of {path}"));
-        }
-        for (path, text) in plain {
-            assert_eq!(http.get(path).text(), *text, "{path} at {name}");
-        }
-        for path in gone {
-            assert_eq!(http.get(path).status, 404, "{path} at {name}");
-        }
+        assert_contents(&dev, name, &expected);
     }
+}
+
+#[test]
+fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
+    let mut expected = Expected::default();
+    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(CFAB08F, dir)).unwrap());
+    assert_eq!((expected.values.len(), expected.types.len(), expected.index.len()), (4002, 196, 3));
+    dev.settle();
+    for name in ["node1", "node4"] {
+        assert_contents(&dev, name, &expected);
+    }
+    assert_has_quota(&dev);
+    assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
+}
+
+#[test]
+fn a_backup_of_cfab08f_verifies_and_restores() {
+    let dev = Dev::start(3);
+    let unpacked = dev.scratch("released");
+    tar::Archive::new(zstd::Decoder::new(CFAB08F).unwrap()).unpack(&unpacked).unwrap();
+    let expected =
+        |name: &str| serde_json::from_slice::<Expected>(&fs::read(unpacked.join(name)).unwrap()).unwrap();
+    let (restored, login) = (expected("expect-backup.json"), expected("expect.json").login.unwrap());
+    assert_eq!((restored.values.len(), restored.types.len(), restored.index.len()), (3002, 196, 3));
+    let backup = unpacked.join("backup");
+    let backup = backup.to_str().unwrap();
+    assert!(rondel(["backup", "verify", backup]).ok().contains("all copies are whole: 2"));
+    run(&dev, &["backup", "restore", backup]);
+    assert_contents(&dev, "node2", &restored);
+    assert_has_quota(&dev);
+    run(&dev, &["security", "enable"]);
+    assert_login(&dev, &login, &run(&dev, &["security", "ca"]));
+}
+
+/// Checks all objects, data types, indexes and properties through one node.
+#[track_caller]
+fn assert_contents(dev: &Dev, name: &str, expected: &Expected) {
+    let Expected { values, types, index, props, plain, gone, .. } = expected;
+    read_all(dev, name, values);
+    let mut http = Http::connect(&dev.address(name, "http"));
+    for (path, value) in types {
+        assert_eq!(json(&http.get(path).text())["value"], *value, "{path} at {name}");
+        // `f49355a` had no index of data types.
+        let (bucket, key) = path.split_once("/datatypes/").expect("the path of a data type");
+        let found = json(&http.get(&format!("{bucket}/index/$key/{key}")).text())["keys"].take();
+        assert_eq!(found.as_array().map(Vec::len), Some(1), "{path} at {name}: {found}");
+    }
+    for (path, keys) in index {
+        let found = json(&http.get(path).text())["keys"].take();
+        assert_eq!(serde_json::from_value::<BTreeSet<String>>(found).unwrap(), *keys, "{path} at {name}");
+    }
+    for (path, expected) in props {
+        let props = json(&http.get(path).text())["props"].take();
+        expected.iter().for_each(|(key, value)| assert_eq!(props[key], *value, "{key} of {path}"));
+    }
+    for (path, text) in plain {
+        assert_eq!(http.get(path).text(), *text, "{path} at {name}");
+    }
+    for path in gone {
+        assert_eq!(http.get(path).status, 404, "{path} at {name}");
+    }
+}
+
+#[track_caller]
+fn assert_has_quota(dev: &Dev) {
+    let quotas = run(dev, &["quota", "list"]);
+    assert!(quotas.contains("QUOTA_BUCKET"), "{quotas}");
+}
+
+/// Checks over TLS that the user's password and grants are in force.
+#[track_caller]
+fn assert_login(dev: &Dev, login: &Login, authority: &str) {
+    run(dev, &["security", "close"]);
+    let status = |password: &str, path: &str| {
+        let credentials = BASE64_STANDARD.encode(format!("{}:{password}", login.user));
+        let mut http = Http::secure(&dev.address("node1", "http"), authority);
+        http.ask("GET", path, &[&format!("Authorization: Basic {credentials}")], b"").status
+    };
+    assert_eq!(status(&login.password, &login.may_read), 200);
+    assert_eq!(status(&login.password, "/buckets/old/keys/k2"), 403);
+    assert_eq!(status("wrong", &login.may_read), 401);
+}
+
+#[track_caller]
+fn run(dev: &Dev, words: &[&str]) -> String {
+    let dir = dev.dir();
+    rondel(words.iter().copied().chain(["--dir", dir.to_str().unwrap()])).ok()
 }
 
 /// Puts the cluster into this folder, and gives what it has to hold.
