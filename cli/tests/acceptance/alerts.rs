@@ -15,7 +15,8 @@ fn impatient_rules() -> String {
     let windows = ["[3m]", "[5m]", "[10m]"].map(|window| (window, "[10s]"));
     let waits = ["1m", "2m", "5m", "10m", "30m", "1h", "2h"].map(|wait| format!("        for: {wait}\n"));
     let waits = waits.iter().map(|wait| (&**wait, "        for: 2s\n"));
-    windows.into_iter().chain(waits).fold(RULES.to_owned(), shorter)
+    let link_lag = ("(rondel_core_link_lag_seconds) > 60", "(rondel_core_link_lag_seconds) > 15");
+    windows.into_iter().chain(waits).chain([link_lag]).fold(RULES.to_owned(), shorter)
 }
 
 /// A Prometheus that watches some clusters, each of which is a job, and does not wait long.

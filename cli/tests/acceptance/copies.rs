@@ -1,6 +1,6 @@
 //! How many copies a bucket asks for, against how many nodes there are, and against how many its objects were written with.
 
-use crate::harness::{Dev, Http, eventually, rondel};
+use crate::harness::{Dev, Http, SHORT_DEADLINES, eventually, rondel};
 
 const JSON: &str = "Content-Type: application/json";
 /// What a node says when it has made them, and when those that are too many are to go.
@@ -50,7 +50,7 @@ fn what_is_stored_gets_more_copies_when_n_val_is_raised() {
 
 #[test]
 fn what_is_stored_gives_up_copies_when_n_val_is_lowered() {
-    let dev = Dev::start(3);
+    let dev = Dev::with(3, &[SHORT_DEADLINES]);
     let mut http = Http::connect(&dev.address("node1", "http"));
     let paths = ["/buckets/many/keys", "/buckets/many/counters"];
     let keys = || paths.into_iter().flat_map(|path| (0..60).map(move |key| format!("{path}/{key}")));

@@ -1,11 +1,10 @@
-//! What befalls a cluster is caused, and `rondel doctor` names it with what mends it. So do `rondel status` and the
-//! page, which say what it says.
+//! Findings of `rondel doctor` that need no Prometheus. Those that also fire an alert are tested in [`super::failures`].
 
 use crate::harness::{Dev, Http, Node, eventually, finds, json, rondel};
 use std::{fs::File, net::TcpStream};
 
 #[test]
-fn the_doctor_names_what_befalls_a_cluster_and_what_mends_it() {
+fn doctor_reports_a_staged_change_a_hung_node_and_a_corrupt_file() {
     let dev = Dev::start(3);
     let dir = dev.dir();
     let flags = ["--dir", dir.to_str().unwrap()];
@@ -29,15 +28,8 @@ fn the_doctor_names_what_befalls_a_cluster_and_what_mends_it() {
         "node-down",
         &["node2 is down", "start it again", "`rondel cluster replace node2 NEW --force`"],
     );
-    for _ in 0..20 {
-        dev.kv_at("node1", &["put", "b", "key 1", "strict", "--pw", "all"]).fails(5, &[]);
-    }
-    finds(&flags, "requests-fail", &["requests to node1 failed", "start nodes that are down", "(PR, PW)"]);
-    dev.steer("resume", "node2").ok();
-    dev.settle();
 
-    // The same in every place where somebody looks.
-    dev.steer("kill", "node2").ok();
+    // `status`, `doctor` and the dashboard report the same finding.
     let admin = dev.address("node1", "admin");
     let of_one = ["--admin", &admin];
     finds(&of_one, "node-down", &["node2 is down"]);
@@ -50,26 +42,15 @@ fn the_doctor_names_what_befalls_a_cluster_and_what_mends_it() {
         "{page}"
     );
 
-    dev.steer("kill", "node3").ok();
-    finds(&flags, "majority-down", &["2 of the 3 nodes that decide", "`rondel cluster recover --unsafe`"]);
-    dev.steer("start", "node3").ok();
+    dev.steer("resume", "node2").ok();
 
-    // Its log is clean after a stop, so the file is all that it has of some rows.
-    dev.steer("start", "node2").ok();
+    // A clean stop empties the log, so the file is the only local copy of its rows.
     dev.settle();
     dev.steer("stop", "node2").ok();
     let rows = File::options().write(true).open(dev.data("node2").join("store/rows-003.redb")).unwrap();
     rows.set_len(rows.metadata().unwrap().len() / 2).unwrap();
     dev.steer("start", "node2").ok();
     finds(&flags, "file-set-aside", &["rows-003.redb.damaged", "delete it once nothing is refilled"]);
-
-    for _ in 0..2 {
-        dev.steer("kill", "node2").ok();
-        dev.steer("start", "node2").ok();
-    }
-    finds(&flags, "restarts", &["node2 was started more than three times", "`journalctl -k`"]);
-    ["node1", "node2", "node3"].iter().for_each(|name| drop(dev.steer("kill", name).ok()));
-    finds(&flags, "no-node-answers", &["start the nodes", "--admin"]);
 }
 
 #[test]

@@ -80,7 +80,11 @@ fn what_befalls_a_cluster_is_named_once_and_goes_by_its_remedy() {
     // The clock of a machine is wrong.
     let node3 = dev.pid("node3").unwrap();
     clocks.set(node3, -10);
-    let words = ["the clock of node3 is 10.", "s behind the others", "`timedatectl`"];
+    eventually("a measured clock offset of about ten seconds", || {
+        let behind_ms = dev.status_of("node3")["node"]["vitals"]["clock_behind_ms"].as_i64()?;
+        (9_000..=11_000).contains(&behind_ms).then_some(())
+    });
+    let words = ["the clock of node3 is ", "s behind the others", "`timedatectl`"];
     ward.suffers("clock-off", "node1", &words, &["RondelClocksApart"]);
     clocks.set(node3, 0);
     ward.is_well();
@@ -121,7 +125,7 @@ fn what_befalls_a_cluster_is_named_once_and_goes_by_its_remedy() {
     if let Some(prometheus) = &ward.prometheus {
         prometheus.fires_while("rondel", &["RondelNodeDoesNotServe", "RondelRequestsFail"], fail);
     }
-    let words = ["requests to node1 failed", "start nodes that are down"];
+    let words = ["requests to node1 failed", "start nodes that are down", "(PR, PW)"];
     ward.suffers("requests-fail", "node1", &words, &["RondelNodeDoesNotServe"]);
     dev.steer("start", "node3").ok();
     dev.settle();
@@ -147,7 +151,7 @@ fn what_befalls_a_cluster_is_named_once_and_goes_by_its_remedy() {
     let words = ["2 of the 3 nodes that decide", "start the nodes that are down"];
     ward.suffers("majority-down", "node1", &words, &["RondelMajorityDown"]);
     dev.steer("kill", "node1").ok();
-    finds(&["--dir", dev.dir().to_str().unwrap()], "no-node-answers", &["start the nodes"]);
+    finds(&["--dir", dev.dir().to_str().unwrap()], "no-node-answers", &["start the nodes", "--admin"]);
     ward.alerts(&["RondelNoNodeServes"]);
     ["node1", "node2", "node3"].iter().for_each(|name| drop(dev.steer("start", name).ok()));
     dev.settle();
@@ -225,7 +229,7 @@ fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
 
 #[test]
 fn a_linked_cluster_that_is_gone_is_missed_until_it_is_back() {
-    let alone = ["cluster.replicas=1"];
+    let alone = ["cluster.replicas=1", "doctor.link_lag_s=15"];
     let (east, west) = (Ward::new(Dev::with(1, &alone)), Dev::with(1, &alone));
     let said = |dev: &Dev, words: &[&str]| {
         let dir = dev.dir();

@@ -1,6 +1,6 @@
 //! Replicas that become equal again though nobody reads, and deletes that leave nothing behind.
 
-use crate::harness::{Client, Dev, copy_dir, eventually, json, rondel};
+use crate::harness::{Client, Dev, SHORT_DEADLINES, copy_dir, eventually, json, rondel};
 use rondel_proto::riak::messages::{RpbGetReq, RpbGetResp};
 use serde_json::Value;
 use std::{fs, path::Path};
@@ -67,7 +67,7 @@ fn stores_that_went_back_rotted_or_lost_a_file_are_equal_again_though_nobody_rea
 
 #[test]
 fn what_was_deleted_goes_for_good_and_status_says_whom_it_waits_for() {
-    let dev = Dev::with(3, &["store.reap_after_s=2"]);
+    let dev = Dev::with(3, &["store.reap_after_s=2", SHORT_DEADLINES]);
     dev.load("b", RECORDS);
     dev.steer("stop", "node3").ok();
     for number in 0..RECORDS {

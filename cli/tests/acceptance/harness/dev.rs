@@ -13,6 +13,11 @@ use std::{
 };
 use tempfile::TempDir;
 
+/// `rondel dev` gives each node this many consecutive ports.
+const PORTS_PER_NODE: u16 = 10;
+/// A new cluster reserves ports for this many nodes that [`Dev::add`] may start later.
+const ADDED_NODES_MAX: u16 = 1;
+
 /// A cluster of real processes; they are ended when it is dropped.
 pub(crate) struct Dev {
     supervisor: Option<Running>,
@@ -49,9 +54,9 @@ impl Dev {
         let extra = settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]).collect();
         let mut dev = Self::of_names(nodes);
         (dev.extra, dev.environment) = (extra, environment);
-        // Somebody may take a port between the look and the start.
+        // A program outside of the tests may take a port between the check and the start.
         eventually("a cluster on free ports", || {
-            let base = free_ports(10 * nodes);
+            let base = free_ports(PORTS_PER_NODE * (nodes + ADDED_NODES_MAX));
             match dev.launch(&["--nodes", &nodes.to_string(), "--base-port", &base.to_string()]) {
                 None => Some(()),
                 Some(ended) => {

@@ -6,6 +6,7 @@ mod clocks;
 mod dev;
 mod http;
 mod node;
+mod ports;
 mod volume;
 
 pub(crate) use authority::Authority;
@@ -14,6 +15,7 @@ pub(crate) use clocks::Clocks;
 pub(crate) use dev::Dev;
 pub(crate) use http::{Answer, Http, begin_tls};
 pub(crate) use node::{Node, start};
+pub(crate) use ports::free_ports;
 pub(crate) use volume::{Volume, on_own_file_system, skipped};
 
 use nix::{
@@ -24,7 +26,6 @@ use serde_json::Value;
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    net::{Ipv4Addr, TcpListener, UdpSocket},
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
     process::{Child, Command, Stdio},
@@ -35,14 +36,14 @@ use tempfile::TempDir;
 /// The binary under test.
 pub(crate) const RONDEL: &str = env!("CARGO_BIN_EXE_rondel");
 
-/// How long anything may take before the test gives up: far more than it needs, as the machine may be busy. What was deleted
-/// goes for good after up to five minutes: everybody is asked about it twice, two minutes apart.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(10);
+/// How long a test waits for anything before it fails. A test that needs one of the product's long timers shortens it.
+pub(crate) const PATIENCE: Duration = Duration::from_mins(2);
+/// The admin client's timeout in seconds. Its default of ten is too short for a machine that runs four clusters.
+const ADMIN_TIMEOUT_S: &str = "30";
+/// Shortens the waits that follow from the longest request deadline, such as those of tombstone garbage collection.
+pub(crate) const SHORT_DEADLINES: &str = "cluster.deadline_max_s=10";
 /// Between two looks at something that is awaited.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Where test clusters have their ports: below those that systems give out by themselves, and above those of the cluster
-/// that a released build has left, which has to keep its own.
-const PORTS: std::ops::Range<u16> = 24_100..32_000;
 
 /// What `probe` finds, as soon as it finds something.
 #[track_caller]
@@ -92,6 +93,7 @@ impl Running {
                 command.env_remove(name);
             }
         }
+        command.env("RONDEL_ADMIN_TIMEOUT_S", ADMIN_TIMEOUT_S);
         let (input, end) = UnixStream::pair().unwrap();
         input.set_write_timeout(Some(PATIENCE)).unwrap();
         let child = command
@@ -192,7 +194,7 @@ fn status<S: AsRef<OsStr>>(flags: impl IntoIterator<Item = S>) -> Value {
     })
 }
 
-/// Waits until `rondel doctor` finds this rule, and says all these words of it. It may find the same of others, too.
+/// Waits until `rondel doctor` reports a finding of this rule that contains all these words.
 #[track_caller]
 pub(crate) fn finds(flags: &[&str], rule: &str, words: &[&str]) {
     let mut said = Vec::new();
@@ -218,18 +220,6 @@ pub(crate) fn member<'a>(status: &'a Value, name: &str) -> &'a Value {
 pub(crate) fn send(pid: u32, signal: Signal) {
     // It may have ended a moment ago.
     let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal);
-}
-
-/// The first of some ports in a row, of which `count` are free now.
-pub(crate) fn free_ports(count: u16) -> u16 {
-    eventually("free ports", || {
-        let base = fastrand::u16(PORTS.start..PORTS.end - count);
-        let free = |port: u16| {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-                && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-        };
-        (base..base + count).all(free).then_some(base)
-    })
 }
 
 /// Where a node could take its peers' messages and bulk data: two addresses that nobody uses.
