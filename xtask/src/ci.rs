@@ -42,7 +42,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         return run_stages(&[test::steps, steps], options.from.as_deref());
     };
     let known = cargo(["pkgid", "--package", package])?.output().context("cannot start cargo")?;
-    ensure!(known.status.success(), "{}", String::from_utf8_lossy(&known.stderr).trim().trim_start_matches("error: "));
+    ensure!(
+        known.status.success(),
+        "{}",
+        String::from_utf8_lossy(&known.stderr).trim().trim_start_matches("error: ")
+    );
     let selection = ["--package", package];
     let mut steps = lints(&selection)?;
     let tests = cargo(["test", "--locked", "--no-fail-fast", "--package", package])?;

@@ -1,8 +1,8 @@
 //! The documentation, built so that a broken link or a missing page is an error.
 
-use xtask::cargo::{cargo, run as run_cargo};
 use clap::Args;
 use std::process::Command;
+use xtask::cargo::{cargo, run as run_cargo};
 
 /// How to build it.
 #[derive(Args)]

@@ -4,7 +4,6 @@
 //! The sources are read, not compiled: the listing is the same with every toolchain. `unreachable_pub` sees to it that an
 //! item is `pub` only if others can reach it.
 
-use xtask::cargo::root;
 use anyhow::{Context, ensure};
 use clap::Args;
 use quote::ToTokens;
@@ -17,6 +16,7 @@ use syn::{
     Attribute, Fields, FnArg, Generics, ImplItem, Item, Meta, ReturnType, Signature, TraitItem, Type,
     UseTree, Visibility,
 };
+use xtask::cargo::root;
 
 pub(crate) const LOCK: &str = "interface.lock";
 const HEADING: &str = "# The public items of all crates, as the releases have them. `cargo xtask tidy` compares: what stands here stays.";
@@ -69,7 +69,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 pub(crate) fn violations() -> anyhow::Result<Vec<String>> {
     let root = root()?;
     let lock = fs::read_to_string(root.join(LOCK)).with_context(|| format!("cannot read {LOCK}"))?;
-    let released: BTreeSet<&str> = lock.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let released: BTreeSet<&str> =
+        lock.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     ensure!(!released.is_empty(), "{LOCK} is empty: take it from the last commit");
     Ok(listing(&root)?.violations(&released))
 }
@@ -86,7 +87,8 @@ impl Listing {
     fn violations(&self, released: &BTreeSet<&str>) -> Vec<String> {
         let missing = released.iter().filter(|line| !self.lines.contains(**line));
         let exhaustive = self.exhaustive.iter().filter(|line| !released.contains(line.as_str()));
-        let missing = missing.map(|line| format!("programs that were written against a release need `{line}`"));
+        let missing =
+            missing.map(|line| format!("programs that were written against a release need `{line}`"));
         let exhaustive = exhaustive.map(|line| {
             let name = line.split(" {").next().unwrap_or(line);
             format!(
@@ -385,11 +387,16 @@ mod tests {
         for source in ["pub enum Mode { A }", "pub struct ScanOptions { pub n: u8 }"] {
             let found = violations(source);
             assert!(matches!(&found[..], [one] if one.contains("could never grow")), "{found:?}");
-            for attribute in ["#[non_exhaustive]", "#[wire]", "#[expect(clippy::exhaustive_enums, reason = \"a\")]"] {
+            for attribute in
+                ["#[non_exhaustive]", "#[wire]", "#[expect(clippy::exhaustive_enums, reason = \"a\")]"]
+            {
                 assert_eq!(violations(&format!("{attribute} {source}")), [""; 0]);
             }
         }
-        assert_eq!(violations("pub struct Point { pub x: u8 } pub struct Config { n: u8 } enum Private { A }"), [""; 0]);
+        assert_eq!(
+            violations("pub struct Point { pub x: u8 } pub struct Config { n: u8 } enum Private { A }"),
+            [""; 0]
+        );
     }
 
     #[test]

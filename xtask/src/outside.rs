@@ -1,7 +1,6 @@
 //! A program of somebody else's: `rondel new` makes it outside of this checkout, and it is built and tested there, once from
 //! the git repository and once from the packages that are published.
 
-use xtask::cargo::{cargo, root, run as show_and_run};
 use anyhow::{Context, ensure};
 use clap::Args;
 use std::{
@@ -9,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
+use xtask::cargo::{cargo, root, run as show_and_run};
 
 const PROGRAM: &str = "tea-time";
 

@@ -51,12 +51,14 @@ impl Kind {
 
 /// CI's first seed.
 pub(crate) fn first() -> anyhow::Result<u64> {
-    let text = fs::read_to_string(root()?.join(FIRST_SEED)).with_context(|| format!("cannot read {FIRST_SEED}"))?;
+    let text =
+        fs::read_to_string(root()?.join(FIRST_SEED)).with_context(|| format!("cannot read {FIRST_SEED}"))?;
     text.trim().parse().with_context(|| format!("{FIRST_SEED} does not hold a number"))
 }
 
 pub(crate) fn set_first(seed: u64) -> anyhow::Result<()> {
-    fs::write(root()?.join(FIRST_SEED), format!("{seed}\n")).with_context(|| format!("cannot write {FIRST_SEED}"))
+    fs::write(root()?.join(FIRST_SEED), format!("{seed}\n"))
+        .with_context(|| format!("cannot write {FIRST_SEED}"))
 }
 
 /// The name of each kept schedule, with the arguments with which `xtask-sim` replays it.
@@ -68,14 +70,20 @@ pub(crate) fn replays() -> anyhow::Result<Vec<(String, Vec<String>)>> {
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "txt"));
     files.sort();
-    files.iter().map(|file| replay(file).with_context(|| format!("{} is not KIND-SEED.txt", file.display()))).collect()
+    files
+        .iter()
+        .map(|file| replay(file).with_context(|| format!("{} is not KIND-SEED.txt", file.display())))
+        .collect()
 }
 
 fn replay(file: &Path) -> Option<(String, Vec<String>)> {
     let name = file.file_stem()?.to_str()?;
     let (kind, seed) = name.split_once('-')?;
     let (kind, seed) = (Kind::ALL.into_iter().find(|known| known.name() == kind)?, seed.parse::<u64>().ok()?);
-    Some((name.to_owned(), kind.arguments([format!("--seed={seed}"), format!("--schedule={}", file.display())])))
+    Some((
+        name.to_owned(),
+        kind.arguments([format!("--seed={seed}"), format!("--schedule={}", file.display())]),
+    ))
 }
 
 #[cfg(test)]

@@ -46,7 +46,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     if options.rest.is_empty() {
         return ci::run_stages(&[steps], None);
     }
-    let mut command = if options.names_a_package() { cargo(["test", "--locked"])? } else { test_build::cargo_test()? };
+    let mut command =
+        if options.names_a_package() { cargo(["test", "--locked"])? } else { test_build::cargo_test()? };
     command.args(&options.rest);
     run_cargo(command)
 }

@@ -102,10 +102,12 @@ mod tests {
         let message = |(name, kind, test): &(&str, &str, bool)| {
             let target = serde_json::json!({ "name": name, "kind": [kind] });
             let executable = format!("/{name}-{test}");
-            serde_json::json!({ "target": target, "profile": { "test": test }, "executable": executable }).to_string()
+            serde_json::json!({ "target": target, "profile": { "test": test }, "executable": executable })
+                .to_string()
         };
         let library = r#"{"target":{"name":"a","kind":["lib"]},"profile":{"test":false},"executable":null}"#;
-        let lines = built.iter().map(message).chain([library.into(), r#"{"reason":"build-finished"}"#.into()]);
+        let lines =
+            built.iter().map(message).chain([library.into(), r#"{"reason":"build-finished"}"#.into()]);
         Artifacts::parse(&lines.collect::<Vec<_>>().join("\n"))
     }
 

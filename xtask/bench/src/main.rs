@@ -2,7 +2,7 @@
 //! part of the test build.
 
 #![forbid(unsafe_code)]
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
+#![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 mod bench;
 mod clients;

@@ -4,7 +4,6 @@
 //! `--coverage` the same laws run under cargo-fuzz (`proto/fuzz`), which finds its way deeper and needs a nightly
 //! compiler. An input that breaks a law is kept in `proto/fuzz/artifacts`, and `--replay` tries it again.
 
-use xtask::cargo::{cargo, root, run as run_cargo};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use rondel_proto::fuzzing::{Inputs, TARGETS, Target};
@@ -15,6 +14,7 @@ use std::{
     process::{Command, Stdio},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use xtask::cargo::{cargo, root, run as run_cargo};
 
 /// Inputs between two looks at the clock.
 const ROUND: usize = 256;

@@ -1,13 +1,16 @@
 //! Tries the package as its users will: in a fresh Debian, run by systemd.
 
 use super::needs;
-use xtask::{cargo::{run as show_and_run, run_within}, ends::Ends};
 use anyhow::Context;
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
+};
+use xtask::{
+    cargo::{run as show_and_run, run_within},
+    ends::Ends,
 };
 
 const TOOLS: [(&str, &str); 3] =

@@ -1,7 +1,6 @@
 //! The files of a package, where they belong in a system.
 
 use super::{Package, answer, program::Program};
-use xtask::cargo::{root, run as show_and_run};
 use anyhow::Context;
 use std::{
     fs,
@@ -9,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
+use xtask::cargo::{root, run as show_and_run};
 
 /// Files of the repository that are installed as they are.
 const COPIES: [(&str, &str); 6] = [

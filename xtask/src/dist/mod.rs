@@ -7,7 +7,6 @@ mod check;
 mod files;
 mod program;
 
-use xtask::cargo::{root, run as show_and_run};
 use anyhow::{Context, bail};
 use clap::Args;
 use program::Program;
@@ -16,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
+use xtask::cargo::{root, run as show_and_run};
 
 /// What is needed, and the Debian package that has it.
 const TOOLS: [(&str, &str); 4] =

@@ -1,13 +1,13 @@
 //! The program that is packaged: for this machine, or static and for another one.
 
 use super::answer;
-use xtask::cargo::{cargo, run as show_and_run, target_dir};
 use anyhow::Context;
 use std::{
     env, fs,
     path::{Path, PathBuf},
     process::Command,
 };
+use xtask::cargo::{cargo, run as show_and_run, target_dir};
 
 /// How Debian calls processors whose name in a target is another one.
 const PROCESSORS: [(&str, &str); 4] =

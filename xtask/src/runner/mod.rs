@@ -106,7 +106,10 @@ impl Runner {
         let console = RefCell::new(Console::default());
         let (foreground, background) = self.runtime.block_on(async {
             let lanes = async {
-                tokio::join!(self.lane(foreground, timeout, &console), self.lane(background, timeout, &console))
+                tokio::join!(
+                    self.lane(foreground, timeout, &console),
+                    self.lane(background, timeout, &console)
+                )
             };
             tokio::select! {
                 outcomes = lanes => outcomes,
@@ -144,7 +147,8 @@ impl Runner {
                 return Err(anyhow::Error::new(Stopped::Interrupted).context(format!("step `{name}`")));
             }
             let passed = tests_passed(&String::from_utf8_lossy(&fs::read(&log)?));
-            let result = result.and_then(|()| tests.check(passed)).map_err(|error| self.blame_a_full_disk(error));
+            let result =
+                result.and_then(|()| tests.check(passed)).map_err(|error| self.blame_a_full_disk(error));
             outcomes.push(Outcome { name, took: began.elapsed(), passed, log, result });
         }
         Ok(outcomes)
@@ -152,9 +156,11 @@ impl Runner {
 
     fn blame_a_full_disk(&self, error: anyhow::Error) -> anyhow::Error {
         match fs4::available_space(&self.logs) {
-            Ok(free) if free < SPARE_BYTES => {
-                error.context(format!("the disk of {} has only {} MB left", self.logs.display(), free / 1_000_000))
-            }
+            Ok(free) if free < SPARE_BYTES => error.context(format!(
+                "the disk of {} has only {} MB left",
+                self.logs.display(),
+                free / 1_000_000
+            )),
             _ => error,
         }
     }
@@ -165,7 +171,9 @@ impl TestCount {
         match self {
             Self::Unchecked => {}
             Self::AtLeastOne => ensure!(passed > 0, "the command matched no test"),
-            Self::Exactly(named) => ensure!(passed == named, "the step names {named} tests, but {passed} ran"),
+            Self::Exactly(named) => {
+                ensure!(passed == named, "the step names {named} tests, but {passed} ran")
+            }
         }
         Ok(())
     }
@@ -191,7 +199,10 @@ mod tests {
     const LONG: Duration = Duration::from_mins(10);
 
     /// Runs shell scripts as one stage in an empty folder. Returns the names of the failed steps, and the report.
-    fn run(steps: impl FnOnce(&dyn Fn(&str, &str) -> Step) -> Vec<Step>, timeout: Duration) -> (Vec<String>, String) {
+    fn run(
+        steps: impl FnOnce(&dyn Fn(&str, &str) -> Step) -> Vec<Step>,
+        timeout: Duration,
+    ) -> (Vec<String>, String) {
         let folder = tempfile::tempdir().unwrap();
         let script = |name: &str, script: &str| {
             let mut command = Command::new("sh");
@@ -216,14 +227,14 @@ mod tests {
     fn the_background_lane_runs_beside_the_foreground_with_the_step_s_environment() {
         let waits = "touch began; until test -e hello; do sleep 0.01; done";
         let answers = "until test -e began; do sleep 0.01; done; touch \"$GREETING\"";
-        let (failed, _) = run(|step| vec![step("waits", waits), step("answers", answers).in_background()], LONG);
+        let (failed, _) =
+            run(|step| vec![step("waits", waits), step("answers", answers).in_background()], LONG);
         assert_eq!(failed, [""; 0]);
     }
 
     #[test]
     fn a_test_step_fails_if_its_filter_matches_no_test() {
-        let (failed, report) =
-            run(|step| vec![step("none", "true").expecting(TestCount::AtLeastOne)], LONG);
+        let (failed, report) = run(|step| vec![step("none", "true").expecting(TestCount::AtLeastOne)], LONG);
         assert_eq!(failed, ["none"]);
         assert!(report.contains("matched no test"), "{report}");
         assert!(TestCount::Exactly(2).check(1).is_err() && TestCount::Exactly(2).check(2).is_ok());

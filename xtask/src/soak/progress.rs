@@ -26,7 +26,8 @@ impl Progress {
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
         let mut lines = text.lines();
-        let passed = if lines.next() == Some(&version) { lines.map(str::to_owned).collect() } else { Vec::new() };
+        let passed =
+            if lines.next() == Some(&version) { lines.map(str::to_owned).collect() } else { Vec::new() };
         Ok(Self { path, version, passed })
     }
 
@@ -58,8 +59,13 @@ impl Progress {
 pub(super) fn source_version() -> anyhow::Result<String> {
     let mut hasher = DefaultHasher::new();
     for arguments in [&["rev-parse", "HEAD"][..], &["diff", "--binary", "HEAD"]] {
-        let output = Command::new("git").args(arguments).current_dir(root()?).output().context("cannot run git")?;
-        ensure!(output.status.success(), "the soak needs a git clone: {}", String::from_utf8_lossy(&output.stderr));
+        let output =
+            Command::new("git").args(arguments).current_dir(root()?).output().context("cannot run git")?;
+        ensure!(
+            output.status.success(),
+            "the soak needs a git clone: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         output.stdout.hash(&mut hasher);
     }
     Ok(format!("{:016x}", hasher.finish()))

@@ -9,8 +9,7 @@ mod metrics;
 mod rules;
 mod source;
 
-use crate::{interface};
-use xtask::{cargo::root};
+use crate::interface;
 use anyhow::{Context, bail};
 use source::Source;
 use std::{
@@ -18,6 +17,7 @@ use std::{
     fmt, fs,
     path::{Path, PathBuf},
 };
+use xtask::cargo::root;
 
 /// A rule broken at a place.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

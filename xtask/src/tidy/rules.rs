@@ -146,7 +146,10 @@ fn core_knows_no_application(source: &Source) -> Vec<Finding> {
 
 fn modules_stand_in_order(source: &Source) -> Vec<Finding> {
     let contains_source = |module: &&&str| source.is_within(&format!("core/src/{module}"));
-    let own = LAYERS.iter().enumerate().find_map(|(layer, modules)| Some((layer, modules.iter().find(contains_source)?)));
+    let own = LAYERS
+        .iter()
+        .enumerate()
+        .find_map(|(layer, modules)| Some((layer, modules.iter().find(contains_source)?)));
     let Some((layer, own)) = own else { return Vec::new() };
     let uses = |module: &str| source.lines_with(&[module, "::"]).collect::<Vec<_>>();
     let complain = |line: usize, module: &str| {

@@ -13,7 +13,6 @@ use super::{
     spread::{Spread, three_digits},
     testbed::{NODES, Testbed},
 };
-use xtask::ends::Ends;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use rondel_client::{Context, Value};
@@ -26,6 +25,7 @@ use std::{
     time::Duration,
 };
 use tokio::process::Command;
+use xtask::ends::Ends;
 
 pub(crate) const SECTION: &str = "backup benchmark";
 const BUCKET: &str = "many";

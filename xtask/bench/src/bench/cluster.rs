@@ -3,7 +3,6 @@
 //! `rondel dev` ends its nodes when it is told to, and a node ends when `rondel dev` is gone, so nothing is left behind
 //! whatever ends this process.
 
-use xtask::ends::Ends;
 use anyhow::{Context, bail};
 use nix::{
     sys::signal::{Signal, kill},
@@ -19,6 +18,7 @@ use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, ChildStdout, Command},
 };
+use xtask::ends::Ends;
 
 /// How long the nodes may take to end before they are killed: more than `rondel dev` gives them.
 const STOP_WITHIN: Duration = Duration::from_secs(40);

@@ -1,7 +1,6 @@
 //! What figures were measured on, and with: without it they say little.
 
 use super::{clock, process::labelled, spread::three_digits};
-use xtask::cargo::root;
 use anyhow::{Context, bail};
 use std::{
     fs::{self, File},
@@ -10,6 +9,7 @@ use std::{
     process::Command,
     thread,
 };
+use xtask::cargo::root;
 
 /// Syncs that are timed.
 const SYNCS: usize = 201;

@@ -28,8 +28,7 @@ pub(crate) mod table;
 mod testbed;
 mod types;
 
-use crate::{elastic::figures};
-use xtask::{cargo::{cargo, root, run as run_cargo, target_dir}, ends::Ends};
+use crate::elastic::figures;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use client::{CONNECTIONS, Held, Load};
@@ -43,6 +42,10 @@ use std::{
     path::{Path, PathBuf},
 };
 use table::{Results, replace_section};
+use xtask::{
+    cargo::{cargo, root, run as run_cargo, target_dir},
+    ends::Ends,
+};
 
 /// How long a load runs before it is measured, in seconds.
 const WARMUP: u32 = 2;

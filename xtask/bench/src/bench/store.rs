@@ -5,7 +5,6 @@
 //! `docs/benchmarks.md`.
 
 use super::{machine, process::Usage, spread::three_digits, table::replace_section};
-use xtask::cargo::{cargo, root};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Deserialize;
@@ -16,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
+use xtask::cargo::{cargo, root};
 
 const DOCUMENT: &str = "docs/benchmarks.md";
 pub(crate) const SECTION: &str = "store benchmark";

@@ -7,13 +7,13 @@ use super::{
     found, machine,
     table::replace_section,
 };
-use xtask::{cargo::root, ends::Ends};
 use anyhow::Context;
 use clap::Args;
 use std::{
     fmt, fs,
     path::{Path, PathBuf},
 };
+use xtask::{cargo::root, ends::Ends};
 
 pub(crate) const NODES: u16 = 3;
 

@@ -1,9 +1,9 @@
 //! The client for Erlang, 3.0.13.
 
 use super::{logins, source::fetch, suite::Suite};
-use xtask::cargo::run;
 use anyhow::Context;
 use std::{fs, path::Path, process::Command};
+use xtask::cargo::run;
 
 const SOURCE: (&str, &str) = ("basho/riak-erlang-client", "3b6ad6e92dcb55833e9add829b2871be8468a68e");
 

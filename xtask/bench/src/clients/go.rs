@@ -5,13 +5,13 @@ use super::{
     source::fetch,
     suite::{Suite, Verdict},
 };
-use xtask::cargo::run;
 use anyhow::{Context, ensure};
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
 };
+use xtask::cargo::run;
 
 /// The client and the libraries that it imports, where Go looks for them.
 const SOURCES: [(&str, &str); 3] = [

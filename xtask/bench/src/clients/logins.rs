@@ -4,10 +4,10 @@
 //! `RIAK_HTTP_PORT`, and by `RIAK_CACERT` which certificate vouches for it.
 
 use super::suite::{Outcome, Suite, Verdict};
-use crate::{bench::cluster::Cluster};
-use xtask::{cargo::run};
+use crate::bench::cluster::Cluster;
 use anyhow::{Context, ensure};
 use std::{fs, path::Path, process::Command};
+use xtask::cargo::run;
 
 /// The user of all programs, and what it may do.
 const STEPS: [&str; 3] = [

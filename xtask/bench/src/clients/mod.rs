@@ -12,12 +12,15 @@ mod nodejs;
 mod source;
 mod suite;
 
-use crate::{bench::cluster::{Cluster, Plan, with_cluster}};
-use xtask::{cargo::{cargo, root, run as run_cargo}, ends::Ends};
+use crate::bench::cluster::{Cluster, Plan, with_cluster};
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use std::{fs, path::PathBuf, process::Command};
 use suite::{Outcome, Suite};
+use xtask::{
+    cargo::{cargo, root, run as run_cargo},
+    ends::Ends,
+};
 
 /// What to run.
 #[derive(Args, Debug, Clone)]

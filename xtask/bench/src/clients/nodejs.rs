@@ -5,9 +5,9 @@ use super::{
     source::fetch,
     suite::{Suite, Verdict},
 };
-use xtask::cargo::run;
 use anyhow::Context;
 use std::{fs, path::Path, process::Command};
+use xtask::cargo::run;
 
 /// The client, and what is a submodule of it: the messages, and certificates that the tests read.
 const SOURCES: [(&str, &str, &str); 3] = [

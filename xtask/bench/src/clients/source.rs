@@ -1,8 +1,8 @@
 //! Sources of others, at fixed commits.
 
-use xtask::cargo::run;
 use anyhow::Context;
 use std::{fs, path::Path, process::Command};
+use xtask::cargo::run;
 
 /// The files of a commit of a repository on GitHub, in this folder. They are fetched once.
 pub(super) fn fetch(repository: &str, commit: &str, folder: &Path) -> anyhow::Result<()> {

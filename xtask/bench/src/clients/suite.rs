@@ -1,6 +1,5 @@
 //! A suite that is ready to run: the command, and what its lines mean.
 
-use xtask::{cargo::run_within, ends::Ends};
 use anyhow::{Context, ensure};
 use std::{
     fs::{self, File},
@@ -8,6 +7,7 @@ use std::{
     process::Command,
     time::Duration,
 };
+use xtask::{cargo::run_within, ends::Ends};
 
 /// Far more than any of the suites takes.
 const RUN_MAX: Duration = Duration::from_mins(20);

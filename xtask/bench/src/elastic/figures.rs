@@ -4,18 +4,18 @@
 //! one is killed. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{Options as LoadOptions, Script, Step, book::Summary, play_for, program, rest};
-use crate::{bench::{
-        DOCUMENT,
-        client::{CONNECTIONS, Held, Load, Run, VALUE_BYTES},
-        cluster::{Cluster, Plan, with_cluster},
-        machine, metric,
-        spread::three_digits,
-        table::replace_section,
-    }};
-use xtask::{cargo::root, ends::Ends};
+use crate::bench::{
+    DOCUMENT,
+    client::{CONNECTIONS, Held, Load, Run, VALUE_BYTES},
+    cluster::{Cluster, Plan, with_cluster},
+    machine, metric,
+    spread::three_digits,
+    table::replace_section,
+};
 use anyhow::Context;
 use clap::Args;
 use std::{fmt, fs, path::Path, time::Duration};
+use xtask::{cargo::root, ends::Ends};
 
 pub(crate) const SECTION: &str = "moves benchmark";
 const NODES: u16 = 3;

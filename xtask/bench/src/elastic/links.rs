@@ -13,8 +13,7 @@ use super::{
     proxy::Proxy,
     read_all, rest,
 };
-use crate::{bench::cluster::{Cluster, Plan, with_cluster}};
-use xtask::{cargo::root, ends::Ends};
+use crate::bench::cluster::{Cluster, Plan, with_cluster};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::Value;
@@ -29,6 +28,7 @@ use std::{
     thread::JoinHandle,
     time::{Duration, Instant},
 };
+use xtask::{cargo::root, ends::Ends};
 
 /// How to run it.
 #[derive(Args, Debug, Clone)]

@@ -14,8 +14,7 @@ pub(crate) mod links;
 mod proxy;
 pub(crate) mod upgrade;
 
-use crate::{bench::cluster::{Cluster, Plan, with_cluster}};
-use xtask::{cargo::{cargo, root, run as run_cargo}, ends::Ends};
+use crate::bench::cluster::{Cluster, Plan, with_cluster};
 use anyhow::{Context, bail, ensure};
 use book::{Book, Failure, Summary};
 use clap::Args;
@@ -27,6 +26,10 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
+};
+use xtask::{
+    cargo::{cargo, root, run as run_cargo},
+    ends::Ends,
 };
 
 /// How to run it.

@@ -4,8 +4,7 @@
 //! the cluster is changed, which no release before could do.
 
 use super::{Loss, Script, play};
-use crate::{bench::cluster::{Cluster, Plan, with_cluster}};
-use xtask::{cargo::{cargo, root, run as run_command}, ends::Ends};
+use crate::bench::cluster::{Cluster, Plan, with_cluster};
 use anyhow::{Context, ensure};
 use clap::Args;
 use std::{
@@ -13,6 +12,10 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     time::Instant,
+};
+use xtask::{
+    cargo::{cargo, root, run as run_command},
+    ends::Ends,
 };
 
 const NODES: u16 = 3;

@@ -24,7 +24,10 @@ use clap::Args;
 use plan::Plan;
 use rondel_core::mutant::{HealMutant, Mutant, Mutants};
 use run::Report;
-use std::{fs, panic, path::{Path, PathBuf}};
+use std::{
+    fs, panic,
+    path::{Path, PathBuf},
+};
 
 /// Seeds within which each planted mistake must be caught.
 const MUTANT_RUNS: u64 = 100;

@@ -17,7 +17,6 @@ use super::{
     table::replace_section,
     testbed::NODES,
 };
-use xtask::{cargo::root, ends::Ends};
 use anyhow::Context;
 use clap::Args;
 use report::report;
@@ -28,6 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 use table::Table;
+use xtask::{cargo::root, ends::Ends};
 use xtask_load::Protocol;
 
 pub(crate) const SECTION: &str = "peer benchmark";

@@ -1,8 +1,7 @@
 //! Three nodes of Redis or etcd on free ports of the loopback interface, in a folder that is removed afterwards, ended in
 //! any case.
 
-use crate::{bench::{clock, process::Usage, testbed::NODES}};
-use xtask::{ends::Ends};
+use crate::bench::{clock, process::Usage, testbed::NODES};
 use anyhow::{Context, bail, ensure};
 use std::{
     fmt,
@@ -14,6 +13,7 @@ use std::{
     time::Duration,
 };
 use tokio::process::{Child, Command};
+use xtask::ends::Ends;
 use xtask_load::{Protocol, try_node};
 
 /// How long the nodes may take until they serve, and how often they are asked.
