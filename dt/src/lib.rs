@@ -29,12 +29,15 @@
 //! An application can also have the types in entries of its own tables: [`Facts`] are the field for them, and
 //! `examples/leaderboard.rs` shows how.
 //!
-//! [`counter`] is older and simpler: a table of counters alone. It uses nothing that your own application could not use,
-//! so read it as an example of core's table layer.
+//! The module [`counter`] is deprecated. Use [`Client::counter`], or [`rondel_core::merge::Counter`] in a table of your
+//! own.
+
+#![cfg_attr(test, expect(deprecated, reason = "the test harness names the tests of the deprecated counter"))]
 
 mod client;
 mod command;
 mod context;
+#[deprecated(note = "use `Client::counter`, or `rondel_core::merge::Counter` in a table of your own")]
 pub mod counter;
 mod entry;
 mod facts;
@@ -47,6 +50,7 @@ pub use client::{
     UpdateOptions, VALUE_BYTES_MAX, WholeValues,
 };
 pub use context::{BadContext, Context};
+#[expect(deprecated, reason = "released paths stay")]
 pub use counter::{CountError, Counter, Counters};
 pub use facts::Facts;
 pub use key::{BadKey, KEY_PARTS_BYTES_MAX, Key};

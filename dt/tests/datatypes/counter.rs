@@ -1,5 +1,7 @@
 //! Counters on simulated clusters: what was acknowledged is counted once, and what is unknown at most once.
 
+#![expect(deprecated, reason = "the deprecated counters keep working")]
+
 use rondel_core::{
     env::Rng,
     request::{Need, Options},
