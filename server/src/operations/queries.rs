@@ -119,8 +119,8 @@ impl Indexed for Entries {
 
 /// Returns a page of one service's key index, with the service's rank encoded in each entry.
 ///
-/// An object's entry has its row key. Any other entry has the row key and one more byte, its service's rank less one. Entries
-/// of the same key thus differ, and a continuation can point between them.
+/// An object's entry has its row key. Any other entry has the row key and one more byte, its service's rank less one.
+/// Entries of the same key thus differ, and a continuation can point between them.
 async fn ranked_page(registered: &Registered, query: &IndexQuery) -> Result<IndexPage, RequestError> {
     let Registered { rank, service } = registered;
     if *rank == KV_RANK {
