@@ -1,5 +1,7 @@
 //! `proto/messages.lock`: every message and every file's record, with its schema hashes, as the releases have them.
 
+#![expect(deprecated, reason = "released nodes may still run the deprecated counter table")]
+
 use rondel_access::{DemandVnode, Told, Used};
 use rondel_core::{
     table::Keyed,
