@@ -75,7 +75,8 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Create(Create { properties, activate }) => {
                 let Properties { name, properties, hosts } = properties;
                 let props = read(&properties)?;
-                if activate && all(&hosts).await?.bucket_types.iter().any(|kind| kind.is(&name, &props)) {
+                if activate && all(&hosts).await?.bucket_types.iter().any(|kind| kind.matches(&name, &props))
+                {
                     return Ok(
                         output.report(&Done { name, done: "is active already, with these properties" })?
                     );
@@ -156,7 +157,7 @@ mod tests {
         let kind = json!({ "name": "c", "active": true, "props": props });
         let mut kind: BucketType = serde_json::from_value(kind).unwrap();
         let is = |kind: &BucketType, name, words: &[&str]| {
-            kind.is(name, given(words).unwrap().as_object().unwrap())
+            kind.matches(name, given(words).unwrap().as_object().unwrap())
         };
         assert!(is(&kind, "c", &["datatype=counter", "allow_mult=\"true\""]));
         assert!(is(&kind, "c", &[]));

@@ -81,7 +81,7 @@ async fn now(start: &Start, output: Output) -> anyhow::Result<()> {
     let mut repairs: Repairs =
         cluster::change(&start.hosts, "/v1/repair/now", &RepairScope { partition }).await?;
     let mut told = false;
-    while !start.no_wait && !repairs.are_alike_since(millis_since(began), partition) {
+    while !start.no_wait && !repairs.are_equal_within(millis_since(began), partition) {
         if !told && !repairs.silent.is_empty() {
             output.note(format!("waiting for {}, which must be up", repairs.silent.join(", ")));
             told = true;

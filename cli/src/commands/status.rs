@@ -57,8 +57,8 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 /// The cluster, as the nodes at these listeners see it, and as the folder of a local cluster does.
 pub(super) async fn status_of(hosts: &AdminHosts) -> anyhow::Result<Status> {
     let mut status = status(&hosts.resolve()?).await?;
-    hosts.stopped()?.iter().for_each(|name| status.does_not_run(name));
-    status.judge();
+    hosts.stopped()?.iter().for_each(|name| status.mark_down(name));
+    status.evaluate_rules();
     Ok(status)
 }
 
@@ -85,14 +85,14 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     }
     let (host, mut base) = statuses.swap_remove(serving);
     for (_, other) in &statuses {
-        base.take_in(other);
+        base.merge(other);
     }
     // Most admin listeners can be reached from their own machine alone.
     if let Ok(answer) = admin_client::get_within(host, PATH_OF_ALL, STATUS_WITHIN).await
         && let Ok(whole) = admin_client::decode::<Status>(&answer, host, PATH_OF_ALL)
     {
         base.cluster.set_aside_items = whole.cluster.set_aside_items;
-        whole.others.into_iter().for_each(|node| base.hear(node));
+        whole.others.into_iter().for_each(|node| base.add_report(node));
     }
     base.unanswered = problems.iter().map(message).collect();
     Ok(base)

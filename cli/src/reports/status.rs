@@ -29,7 +29,7 @@ impl Report for Status {
             writeln!(out, "* as this node sees it")?;
         }
         writeln!(out)?;
-        self.speaking().try_for_each(|node| write_node(node, out))?;
+        self.reports().try_for_each(|node| write_node(node, out))?;
         self.unanswered.iter().try_for_each(|what| writeln!(out, "{what}"))?;
         if !self.findings.is_empty() {
             writeln!(out)?;
@@ -112,7 +112,7 @@ mod tests {
 
     fn text(status: &Status) -> String {
         let (mut status, mut out) = (status.clone(), Vec::new());
-        status.judge();
+        status.evaluate_rules();
         status.text(&mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
@@ -190,7 +190,7 @@ mod tests {
         let mut third = asked.members[1].clone();
         (third.id, third.name) = ("id of node3".into(), "node3".into());
         asked.members.push(third);
-        asked.take_in(&other);
+        asked.merge(&other);
         assert_eq!(asked.members[1].trouble.as_deref(), Some("its disk is on fire"));
         assert!(asked.members[1].reluctant, "it knows best");
         let text = text(&asked);

@@ -43,7 +43,7 @@ pub struct TypeName {
 
 impl BucketType {
     /// Returns whether the type is active, is called `name`, and has all of `props`.
-    pub fn is(&self, name: &str, props: &Map<String, Value>) -> bool {
+    pub fn matches(&self, name: &str, props: &Map<String, Value>) -> bool {
         let wanted = PropsChange::from_json(&Value::Object(props.clone())).map(|change| change.to_json());
         let has = |wanted: Value| {
             let mut wanted = wanted.as_object().into_iter().flatten();

@@ -75,7 +75,7 @@ pub struct SetAside {
 
 impl Repairs {
     /// Returns whether every member has found its replicas equal within `within_ms`: all of them, or `only` one partition.
-    pub fn are_alike_since(&self, within_ms: u64, only: Option<u16>) -> bool {
+    pub fn are_equal_within(&self, within_ms: u64, only: Option<u16>) -> bool {
         let partitions = self.members.iter().flat_map(|member| &member.partitions);
         let mut meant = partitions.filter(|of| only.is_none_or(|only| of.partition == only));
         self.silent.is_empty()
@@ -105,9 +105,9 @@ mod tests {
     #[test]
     fn only_what_was_compared_since_counts() {
         let some = repairs(&[(1, Some(1500), 0), (2, Some(90), 0)]);
-        assert!(some.are_alike_since(1500, None) && !some.are_alike_since(1499, None));
-        assert!(some.are_alike_since(90, Some(2)) && !some.are_alike_since(90, Some(1)));
-        assert!(!repairs(&[(1, Some(0), 1)]).are_alike_since(1, None));
-        assert!(!Repairs { silent: vec!["node2".into()], ..some }.are_alike_since(1500, None));
+        assert!(some.are_equal_within(1500, None) && !some.are_equal_within(1499, None));
+        assert!(some.are_equal_within(90, Some(2)) && !some.are_equal_within(90, Some(1)));
+        assert!(!repairs(&[(1, Some(0), 1)]).are_equal_within(1, None));
+        assert!(!Repairs { silent: vec!["node2".into()], ..some }.are_equal_within(1500, None));
     }
 }

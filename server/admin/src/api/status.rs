@@ -216,7 +216,7 @@ pub struct Health {
 
 impl Status {
     /// Merges another node's view. Its report on itself overrides gossip. A node of another cluster is ignored.
-    pub fn take_in(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         if other.cluster.lineage != self.cluster.lineage {
             return;
         }
@@ -227,12 +227,12 @@ impl Status {
             member.reluctant = own.reluctant;
             member.trouble.clone_from(&own.trouble);
         }
-        self.hear(other.node.clone());
+        self.add_report(other.node.clone());
     }
 
     /// Adds another member's report on itself, unless there is one already.
-    pub fn hear(&mut self, node: NodeStatus) {
-        if self.speaking().any(|other| other.id == node.id) {
+    pub fn add_report(&mut self, node: NodeStatus) {
+        if self.reports().any(|other| other.id == node.id) {
             return;
         }
         if let Some(member) = self.members.iter_mut().find(|member| member.id == node.id) {
@@ -244,17 +244,17 @@ impl Status {
     }
 
     /// Returns the reports of all nodes that have answered.
-    pub fn speaking(&self) -> impl Iterator<Item = &NodeStatus> {
+    pub fn reports(&self) -> impl Iterator<Item = &NodeStatus> {
         std::iter::once(&self.node).chain(&self.others)
     }
 
     /// Evaluates the rules and replaces [`findings`](Self::findings).
-    pub fn judge(&mut self) {
+    pub fn evaluate_rules(&mut self) {
         self.findings = rules::findings(self);
     }
 
     /// Marks a member as down, for a caller that knows it before the failure detector does.
-    pub fn does_not_run(&mut self, name: &str) {
+    pub fn mark_down(&mut self, name: &str) {
         if let Some(member) = self.members.iter_mut().find(|member| member.name == name) {
             DOWN.clone_into(&mut member.state);
         }
@@ -287,11 +287,11 @@ pub(crate) mod tests {
         let (mut asked, mut other) = (sample(), sample());
         other.node.id = "id of node2".into();
         other.node.hints = vec![HintsFor { member: "node1".into(), hints: 5, per_s: 0 }];
-        asked.take_in(&other);
+        asked.merge(&other);
         assert_eq!((asked.members[1].hints_kept, asked.cluster.hints_outstanding), (5, 17));
         other.cluster.lineage = Some("another".into());
         other.node.hints.clear();
-        asked.take_in(&other);
+        asked.merge(&other);
         assert_eq!(asked.cluster.hints_outstanding, 17);
     }
 

@@ -246,9 +246,9 @@ impl AdminService for NodeAdmin {
                 word::of_others::<NodeStatus, _>(cluster, AskStatus {}),
                 self.items_set_aside(cluster)
             );
-            others.into_values().for_each(|node| told.hear(node));
+            others.into_values().for_each(|node| told.add_report(node));
             told.cluster.set_aside_items = items;
-            told.judge();
+            told.evaluate_rules();
         }
         Ok(told)
     }
