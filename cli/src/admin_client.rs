@@ -5,7 +5,6 @@ use crate::{
     failure::{Advise, with_advice},
 };
 use anyhow::Context;
-use bytes::Bytes;
 use rondel_admin::client::{AdminClient, AdminError, Answer, TIMEOUT_DEFAULT};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{env, ffi::OsStr, time::Duration};
@@ -64,21 +63,6 @@ pub(crate) async fn post_json(
     from_environment()?.post_with_token(address, path, token, body).await.map_err(explain)
 }
 
-/// As [`AdminClient::post_bytes`].
-pub(crate) async fn post_bytes(address: &str, path: &str, body: Bytes) -> anyhow::Result<Answer> {
-    from_environment()?.post_bytes(address, path, body).await.map_err(explain)
-}
-
-/// As [`AdminClient::stream`].
-pub(crate) async fn stream(
-    address: &str,
-    path: &str,
-    sink: &mut (dyn FnMut(Bytes) -> anyhow::Result<()> + Send),
-) -> anyhow::Result<Answer> {
-    let mut sink = |chunk| sink(chunk).map_err(Into::into);
-    from_environment()?.stream(address, path, &mut sink).await.map_err(explain)
-}
-
 fn parse_timeout(text: &OsStr) -> anyhow::Result<Duration> {
     if text.is_empty() {
         return Ok(TIMEOUT_DEFAULT);
@@ -106,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_body_from_another_program_is_reported_with_advice() {
-        let answer = Answer { status: hyper::StatusCode::OK, body: Bytes::from_static(b"<html>") };
+        let answer = Answer { status: hyper::StatusCode::OK, body: "<html>".into() };
         let error = decode::<u64>(&answer, "host:1", "/health").unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -25,8 +25,6 @@ mod width;
 use args::format_of;
 use failure::{Kind, kind};
 use output::Output;
-use rondel_admin::api::backup as backup_api;
-use rondel_node::files;
 use std::{env, io, process::ExitCode};
 
 fn main() -> ExitCode {

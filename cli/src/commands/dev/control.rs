@@ -5,7 +5,6 @@ use super::supervisor::Supervisor;
 use crate::{
     admin_client,
     failure::{Kind, advice, failure_of, kind},
-    files::write_private,
     output::message,
 };
 use anyhow::Context;
@@ -16,6 +15,7 @@ use axum::{
     routing::post,
 };
 use clap::ValueEnum;
+use rondel_node::files::write_private;
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,

@@ -7,10 +7,9 @@
 use crate::{
     cluster_file::{ClusterFile, cluster_file},
     failure::{Advise, failure},
-    files::replace,
 };
 use anyhow::Context;
-use rondel_node::TOKEN_FILE;
+use rondel_node::{TOKEN_FILE, files::replace};
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,

@@ -8,7 +8,6 @@ use crate::{
     admin_client,
     cluster_file::{ClusterFile, ClusterFileNode},
     failure::{Kind, failure, failure_of},
-    files::write_private,
     output::{Output, message},
     rt,
 };
@@ -19,7 +18,7 @@ use nix::{
 };
 use rondel_admin::{api::cluster::Token, api::status::Health};
 use rondel_core::env::Env;
-use rondel_node::TOKEN_FILE;
+use rondel_node::{TOKEN_FILE, files::write_private};
 use std::{
     env, fs, io,
     net::SocketAddr,
