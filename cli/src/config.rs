@@ -36,7 +36,8 @@ pub(crate) fn read(flags: &Flags) -> anyhow::Result<Layers> {
 }
 
 fn read_file(path: &Path) -> anyhow::Result<String> {
-    crate::text::read(path).with_context(|| format!("cannot read the configuration file {}", path.display()))
+    rondel_import::read_text(path)
+        .with_context(|| format!("cannot read the configuration file {}", path.display()))
 }
 
 #[cfg(test)]

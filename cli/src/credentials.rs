@@ -1,7 +1,7 @@
 //! Who the user of a command is, to a cluster with security. It comes from the environment, which other users of the
 //! machine do not see.
 
-use crate::{failure::Advise, text};
+use crate::failure::Advise;
 use anyhow::{Context, ensure};
 use rondel_admin::client::AdminClient;
 use rondel_client::Login;
@@ -64,7 +64,7 @@ pub(crate) fn read() -> anyhow::Result<Credentials> {
     };
     let password = match (said(PASSWORD), said(PASSWORD_FILE)) {
         (None, Some(path)) => {
-            let text = text::read(&PathBuf::from(&path));
+            let text = rondel_import::read_text(&PathBuf::from(&path));
             let text = text.with_context(|| format!("cannot read {path} ({PASSWORD_FILE})"))?;
             text.trim_end_matches(['\r', '\n']).to_owned()
         }

@@ -1,6 +1,6 @@
 //! Rondel's one binary: a node, a local cluster, a client, a bench.
 //!
-//! It is the only part of the project that prints, reads the environment, listens for clients or ends the process. The
+//! It is the only part of the project that prints, reads the environment or ends the process. The
 //! exit code is 0 if all went well; [`failure::Kind`] has the others.
 
 #![deny(unsafe_code)]
@@ -19,7 +19,6 @@ mod output;
 mod reports;
 mod rt;
 mod targets;
-mod text;
 mod width;
 
 use args::format_of;

@@ -6,7 +6,6 @@ use crate::{
     output::{Output, Report},
     rt,
     targets::AdminHosts,
-    text,
 };
 use anyhow::Context;
 use clap::{Args, Subcommand};
@@ -208,6 +207,7 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
 
 fn read(token: &str) -> anyhow::Result<String> {
     let Some(path) = token.strip_prefix('@') else { return Ok(token.to_owned()) };
-    let text = text::read(Path::new(path)).with_context(|| format!("cannot read the token from {path}"));
+    let text = rondel_import::read_text(Path::new(path))
+        .with_context(|| format!("cannot read the token from {path}"));
     text.advise(|| "name the file into which the output of `rondel link offer` went".into())
 }

@@ -9,7 +9,7 @@ mod systemd;
 use crate::{
     config::{self, Flags},
     failure::Advise,
-    logging, memory, text,
+    logging, memory,
 };
 use advice::explain;
 use anyhow::Context;
@@ -121,7 +121,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<StopReason> {
     let mut ended = pin!(end(until_stdin_closes)?);
     let env = Env::production_with(memory::on_thread_park);
-    let starting = StartingNode::new(&env, config.clone(), text::read).map_err(explain)?;
+    let starting = StartingNode::new(&env, config.clone(), rondel_import::read_text).map_err(explain)?;
     env.spawn("systemd", systemd::tell_of_start(starting.phase()));
     // A start may take long: a node that joins a cluster waits for it.
     let node = tokio::select! {

@@ -1,7 +1,8 @@
 //! Times as people write them.
 
+use rondel_backup::name_at;
 use rondel_kv::PropsChange;
-use time::{Date, Month, OffsetDateTime};
+use time::{Date, Month};
 
 /// How long something takes, in seconds: `90`, `5m`, `30d`.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
@@ -10,22 +11,7 @@ pub(super) fn seconds(text: &str) -> Result<u64, String> {
     change.to_json()["ttl"].as_u64().ok_or_else(|| "give a time; without one the bucket's holds".into())
 }
 
-/// A moment in UTC, from milliseconds since 1970. Such names sort as their moments do, and are names of files everywhere.
-pub(super) fn moment_of(unix_ms: u64) -> String {
-    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(i64::MAX);
-    let at = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let month = u8::from(at.month());
-    format!(
-        "{:04}-{month:02}-{:02}T{:02}-{:02}-{:02}Z",
-        at.year(),
-        at.day(),
-        at.hour(),
-        at.minute(),
-        at.second()
-    )
-}
-
-/// The same from what people write: `2026-12-01`, `2026-12-01 10:00`, `2026-12-01T10:00:30Z`, or the name itself.
+/// Parses a moment in UTC into the form of a [backup's name](name_at): `2026-12-01`, `2026-12-01 10:00`, `2026-12-01T10:00:30Z`, or the name itself.
 pub(super) fn moment(text: &str) -> Result<String, String> {
     let wrong = || "give a moment in UTC, such as 2026-12-01T10:00".to_owned();
     let text = text.trim().trim_end_matches(['Z', 'z']);
@@ -41,7 +27,7 @@ pub(super) fn moment(text: &str) -> Result<String, String> {
     let day = Date::from_calendar_date(year, month, rest[1]).map_err(|_| wrong())?;
     let second = hour.get(2).copied().unwrap_or(0);
     let at = day.with_hms(hour[0], hour[1], second).map_err(|_| wrong())?.assume_utc();
-    Ok(moment_of(u64::try_from(at.unix_timestamp()).map_err(|_| wrong())? * 1000))
+    Ok(name_at(u64::try_from(at.unix_timestamp()).map_err(|_| wrong())? * 1000))
 }
 
 #[cfg(test)]
@@ -50,7 +36,7 @@ mod tests {
 
     #[test]
     fn moments_are_read_as_people_write_them() {
-        assert_eq!(moment_of(1_796_119_200_999), "2026-12-01T10-00-00Z");
+        assert_eq!(name_at(1_796_119_200_999), "2026-12-01T10-00-00Z");
         for text in ["2026-12-01T10:00", "2026-12-01 10:00:00", "2026-12-01t10:00z", "2026-12-01T10-00-00Z"] {
             assert_eq!(moment(text).as_deref(), Ok("2026-12-01T10-00-00Z"), "{text}");
         }

@@ -5,7 +5,7 @@ use super::{
     names::{ObjectNames, ToldNames},
 };
 use crate::{
-    commands::times::{moment_of, seconds},
+    commands::times::seconds,
     failure::{Kind, failure_of},
     output::{Output, Report},
     rt,
@@ -155,7 +155,7 @@ impl Report for Left {
         match (self.ttl_s, self.expires_at_ms) {
             (Some(left_s), Some(at_ms)) => {
                 let left = HumanDuration(Duration::from_secs(left_s));
-                let at = moment_of(at_ms);
+                let at = rondel_backup::name_at(at_ms);
                 let (day, hour) = at.split_once('T').unwrap_or((&at, ""));
                 writeln!(out, "{} ends in {left}, on {day} at {}", self.shown, hour.replace('-', ":"))
             }
