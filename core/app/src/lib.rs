@@ -44,6 +44,8 @@
 //! [`Cluster::builder`](rondel_core::Cluster::builder).
 
 mod http;
+#[doc(hidden)]
+pub mod log_filter;
 mod run;
 mod settings;
 mod socket;

@@ -227,7 +227,7 @@ impl Signals {
 }
 
 fn log(filter: &str) -> Result<()> {
-    let filter = tracing_subscriber::EnvFilter::try_new(filter)
+    let filter = tracing_subscriber::EnvFilter::try_new(crate::log_filter::with_aliases(filter, &[]))
         .map_err(|error| format!("--log is `{filter}`: {error}; say error, warn, info or debug"))?;
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // A program that has set up logs of its own keeps them.

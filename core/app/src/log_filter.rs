@@ -1,0 +1,58 @@
+//! Keeps log filters working that name a module whose code has moved. The `rondel` binary uses it too.
+
+const CORE_ALIASES: &[(&str, &str)] = &[
+    ("rondel_core::env", "rondel_env"),
+    ("rondel_core::store", "rondel_store"),
+    ("rondel_core::handoff::exchange", "rondel_core::anti_entropy::exchange"),
+    ("rondel_core::handoff::compare", "rondel_core::anti_entropy::compare"),
+    ("rondel_core::handoff::settling", "rondel_core::gc::tombstones"),
+    ("rondel_core::handoff::forgetting", "rondel_core::gc::pruning"),
+    ("rondel_core::handoff::returning", "rondel_core::gc::stale_replica"),
+    ("rondel_core::handoff::links", "rondel_core::replication"),
+    ("rondel_core::handoff::waking", "rondel_core::maintenance::timers"),
+    ("rondel_core::handoff::indexing", "rondel_core::maintenance::reindex"),
+    ("rondel_core::handoff::renewing", "rondel_core::maintenance::migrate"),
+    ("rondel_core::handoff::hints", "rondel_core::handoff::hinted"),
+    ("rondel_core::handoff::moving", "rondel_core::handoff::ownership"),
+];
+
+/// Returns the filter with the directives that core's aliases and `aliases` imply. The filter's own take precedence.
+///
+/// An alias is a module path that filters may name, with a path at which all or part of that module's code logs. A
+/// directive for the first path, or for any prefix of it, also applies to the second.
+#[must_use]
+pub fn with_aliases(filter: &str, aliases: &[(&str, &str)]) -> String {
+    // The fields of a span may have commas between them.
+    let directives = filter.split(',').map(str::trim).filter(|part| !part.contains(['{', '}']));
+    let directives = directives.map(|part| part.split_at(part.find(['=', '[']).unwrap_or(0)));
+    let directives: Vec<_> = directives.filter(|(target, _)| !target.is_empty()).collect();
+    let mut parts = Vec::new();
+    for (alias, actual) in CORE_ALIASES.iter().chain(aliases) {
+        // Without this, an implied directive would override a shorter one that the user wrote for the actual path.
+        let is_named = directives.iter().any(|(target, rest)| {
+            rest.starts_with('=') && actual.starts_with(target) && !alias.starts_with(target)
+        });
+        for (target, rest) in &directives {
+            let inside = target.strip_prefix(alias).filter(|path| path.is_empty() || path.starts_with("::"));
+            let is_around = alias.starts_with(target) && !actual.starts_with(target) && !is_named;
+            if let Some(path) = inside.or(is_around.then_some("")) {
+                parts.push((target.len(), format!("{actual}{path}{rest}")));
+            }
+        }
+    }
+    // Of two that are about the same, the later one counts.
+    parts.sort_by_key(|(target_len, _)| *target_len);
+    parts.into_iter().map(|(_, part)| part).chain([filter.to_owned()]).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directive_for_an_old_path_is_repeated_for_the_new_one() {
+        let filter = with_aliases("info,rondel_core::handoff::links=debug", &[]);
+        assert_eq!(filter, "rondel_core::replication=debug,info,rondel_core::handoff::links=debug");
+        assert_eq!(with_aliases("old=trace", &[("old", "new")]), "new=trace,old=trace");
+    }
+}
