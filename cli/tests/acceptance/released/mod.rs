@@ -6,6 +6,7 @@
 //! `f49355a.tar.zst` are four, killed while slots moved to the fourth; data types, indexes, properties and objects of other
 //! bucket types are named by their paths over HTTP. `cfab08f.tar.zst` has the same kinds of data, and also a user, a
 //! quota, the cluster's CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`.
+//! Its two files name a value once where two siblings are equal.
 
 use crate::harness::{Client, Dev, Http, eventually, json, rondel};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -83,7 +84,7 @@ fn a_released_cluster_with_a_move_under_way_has_its_data_types_indexes_and_prope
     assert_eq!((values.len(), types.len(), index.len(), gone.len()), (4001, 195, 3, 2));
     dev.settle();
     for name in ["node1", "node4"] {
-        assert_contents(&dev, name, &expected);
+        assert_contents(&dev, name, &expected, |_| ());
     }
 }
 
@@ -94,7 +95,7 @@ fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
     assert_eq!((expected.values.len(), expected.types.len(), expected.index.len()), (4002, 196, 3));
     dev.settle();
     for name in ["node1", "node4"] {
-        assert_contents(&dev, name, &expected);
+        assert_contents(&dev, name, &expected, Vec::dedup);
     }
     assert_has_quota(&dev);
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
@@ -113,7 +114,7 @@ fn a_backup_of_cfab08f_verifies_and_restores() {
     let backup = backup.to_str().unwrap();
     assert!(rondel(["backup", "verify", backup]).ok().contains("all copies are whole: 2"));
     run(&dev, &["backup", "restore", backup]);
-    assert_contents(&dev, "node2", &restored);
+    assert_contents(&dev, "node2", &restored, Vec::dedup);
     assert_has_quota(&dev);
     run(&dev, &["security", "enable"]);
     assert_login(&dev, &login, &run(&dev, &["security", "ca"]));
@@ -121,9 +122,9 @@ fn a_backup_of_cfab08f_verifies_and_restores() {
 
 /// Checks all objects, data types, indexes and properties through one node.
 #[track_caller]
-fn assert_contents(dev: &Dev, name: &str, expected: &Expected) {
+fn assert_contents(dev: &Dev, name: &str, expected: &Expected, normalize: fn(&mut Vec<String>)) {
     let Expected { values, types, index, props, plain, gone, .. } = expected;
-    read_all(dev, name, values);
+    read_all_with(dev, name, values, normalize);
     let mut http = Http::connect(&dev.address(name, "http"));
     for (path, value) in types {
         assert_eq!(json(&http.get(path).text())["value"], *value, "{path} at {name}");
@@ -151,7 +152,7 @@ fn assert_contents(dev: &Dev, name: &str, expected: &Expected) {
 #[track_caller]
 fn assert_has_quota(dev: &Dev) {
     let quotas = run(dev, &["quota", "list"]);
-    assert!(quotas.contains("QUOTA_BUCKET"), "{quotas}");
+    assert!(quotas.contains("default/people") && quotas.contains("of 5,000"), "{quotas}");
 }
 
 /// Checks over TLS that the user's password and grants are in force.
@@ -185,11 +186,18 @@ fn unpack(archive: &[u8], dir: &Path) -> Vec<u8> {
 /// Reads every key at one node.
 #[track_caller]
 fn read_all(dev: &Dev, name: &str, expected: &Values) {
+    read_all_with(dev, name, expected, |_| ());
+}
+
+/// The same, with each key's sorted hashes passed through `normalize`.
+#[track_caller]
+fn read_all_with(dev: &Dev, name: &str, expected: &Values, normalize: fn(&mut Vec<String>)) {
     let mut client = Client::connect(&dev.address(name, "pb"));
     let mut hashes = |key: &String| {
         let request = RpbGetReq { bucket: "old".into(), key: key.clone().into(), ..RpbGetReq::default() };
         let mut hashes = client.get(&request).content.iter().map(|one| hash(&one.value)).collect::<Vec<_>>();
         hashes.sort_unstable();
+        normalize(&mut hashes);
         hashes
     };
     let found = expected.keys().map(|key| (key.clone(), hashes(key))).collect::<Values>();
