@@ -158,7 +158,7 @@ fn assert_has_quota(dev: &Dev) {
 /// Checks over TLS that the user's password and grants are in force.
 #[track_caller]
 fn assert_login(dev: &Dev, login: &Login, authority: &str) {
-    run(dev, &["security", "close"]);
+    run(dev, &["security", "close", "--anyway"]);
     let status = |password: &str, path: &str| {
         let credentials = BASE64_STANDARD.encode(format!("{}:{password}", login.user));
         let mut http = Http::secure(&dev.address("node1", "http"), authority);
