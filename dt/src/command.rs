@@ -107,6 +107,14 @@ pub enum RestoreReply {
     Stays,
 }
 
+/// Merges a value with its history into the key, as a replica would. Coordinated: sent with `update`.
+#[message(id = 5, reply = RestoreReply, write, released = none)]
+pub(crate) struct MergeBackup {
+    pub(crate) facts: Facts,
+    /// If false, a value that `facts` has not seen makes the coordinator refuse.
+    pub(crate) replace: bool,
+}
+
 impl Update {
     /// A change of the value of a key, by a client that has seen this of it.
     pub(crate) fn of(change: &Change, seen: Option<VersionVector>) -> Self {

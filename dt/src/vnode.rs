@@ -5,7 +5,7 @@
 //! (docs/protocols.md §7).
 
 use crate::{
-    command::{List, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
+    command::{List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
     facts::{self, Draft, Facts},
     kinds::{assign, count, observe},
 };
@@ -93,7 +93,7 @@ impl Vnode for DtVnode {
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<Update>().scan::<List>().scan::<Whole>().on::<Restore>();
+        on.on::<Update>().scan::<List>().scan::<Whole>().on::<Restore>().on::<MergeBackup>();
     }
 
     fn position(key: &[u8]) -> Position {
@@ -180,6 +180,33 @@ impl Handle<Restore> for DtVnode {
             draft.state(place, holds);
         }
         ctx.put(&draft.finish());
+        Ok(RestoreReply::Done)
+    }
+}
+
+impl Handle<MergeBackup> for DtVnode {
+    fn handle(
+        &mut self,
+        merge: &Msg<MergeBackup>,
+        ctx: &mut Ctx<'_, Facts>,
+    ) -> Result<RestoreReply, Refusal> {
+        let MergeBackup { facts, replace } = merge.to_owned();
+        let merged = match ctx.held() {
+            Held::Absent => facts,
+            Held::Unreadable => return Err(Refusal::Unreadable),
+            Held::Item(held)
+                if !replace && !held.facts.is_empty() && !facts.vector.descends(&held.vector) =>
+            {
+                return Ok(RestoreReply::Stays);
+            }
+            Held::Item(held) => match facts::merge(&held, &Msg::new(&facts)) {
+                Merged::Held => held.to_owned(),
+                Merged::Incoming => facts,
+                Merged::Both(both) => both,
+            },
+        };
+        // An unchanged value is put too: an earlier attempt may have reached this replica alone.
+        ctx.put(&merged);
         Ok(RestoreReply::Done)
     }
 }

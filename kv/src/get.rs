@@ -109,10 +109,9 @@ impl Read {
         (!fetched.siblings.is_empty()).then_some(fetched)
     }
 
-    /// The requests that have written its siblings.
-    pub(crate) fn requests(&self) -> impl Iterator<Item = RequestId> {
-        let siblings = self.object.iter().flat_map(|object| object.siblings.iter());
-        siblings.map(|sibling| RequestId::from(&sibling.request))
+    /// The merged object, tombstones included.
+    pub(crate) fn object(&self) -> Option<&Msg<Object>> {
+        self.object.as_ref()
     }
 
     /// Whether it was written by this request.

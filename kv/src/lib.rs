@@ -41,9 +41,10 @@ mod list;
 mod object;
 mod properties;
 mod put;
+mod restore;
 mod vnode;
 
-pub use backup::{Restored, Whole, WholeObjects};
+pub use backup::{Whole, WholeObjects};
 pub use client::{Client, Config, Limits, OBJECT_BYTES_MAX};
 pub use command::{Condition, List, Put, PutRefusal, PutReply};
 pub use content::{Content, Link};
@@ -57,6 +58,7 @@ pub use index::{BUCKET_INDEX, Indexed, KEY_INDEX, Match, Matches, QueryOptions, 
 pub use list::ListOptions;
 pub use object::{Object, Sibling, view};
 pub use put::{PutOptions, Stored};
+pub use restore::Restored;
 pub use rondel_buckets::{
     Bucket, BucketType, Buckets, DEFAULT_TYPE, DataType, HookName, InvalidProp, NAME_BYTES_MAX, NameError,
     Props, PropsChange, PropsError, Reads, Repl, ShortOfCopies, SurplusCopies, SyncOnWrite, Writes,

@@ -228,7 +228,7 @@ impl Client {
     }
 }
 
-fn read_failed(error: GetError) -> PutError {
+pub(crate) fn read_failed(error: GetError) -> PutError {
     match error {
         GetError::Name(name) => PutError::Name(name),
         GetError::Request(request) => PutError::Request(request),

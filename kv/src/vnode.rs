@@ -10,6 +10,7 @@ use crate::{
     copies::LookAt,
     index,
     object::{self, Object, Sibling},
+    restore,
 };
 use rondel_buckets::SERVICE;
 use rondel_core::{
@@ -107,6 +108,7 @@ impl Vnode for KvVnode {
 
     fn messages(on: &mut Registry<Self>) {
         on.on::<Put>().on::<LookAt>().scan::<List>().scan::<Whole>();
+        restore::register(on);
     }
 
     fn position(key: &[u8]) -> Position {

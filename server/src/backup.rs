@@ -3,9 +3,12 @@
 //!
 //! Rows travel in frames, from a node to the command that keeps them, in the files that it writes, and back.
 
+mod old_writes;
+
 use crate::services::{BackupMode, BucketService, RestoreOptions, RowStream, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
+use old_writes::OldWrites;
 use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set};
 use rondel_core::{
     Cluster,
@@ -278,6 +281,7 @@ impl RestoreError {
 #[derive(Clone)]
 pub struct Backups {
     registry: ServiceRegistry,
+    old_writes: OldWrites,
 }
 
 /// Rows under way.
@@ -302,13 +306,13 @@ impl Backups {
     /// Backs up objects and data types. [`Backups::from_registry`] backs up further services.
     #[must_use]
     pub fn new(cluster: &Cluster, kv: Client) -> Self {
-        Self { registry: ServiceRegistry::new(cluster, kv) }
+        Self::from_registry(&ServiceRegistry::new(cluster, kv))
     }
 
     /// Backs up and restores the rows and settings of all registered services.
     #[must_use]
     pub fn from_registry(registry: &ServiceRegistry) -> Self {
-        Self { registry: registry.clone() }
+        Self { registry: registry.clone(), old_writes: OldWrites::of(registry.cluster()) }
     }
 
     /// Returns the rows of a backup: first those written since `since_ms` (milliseconds since 1970) in services with
@@ -330,6 +334,14 @@ impl Backups {
     /// # Errors
     /// [`RestoreError`], also if the row's service is not registered; trying again is harmless.
     pub async fn restore(&self, row: Row, replace: bool, is_trial: bool) -> Result<Restored, RestoreError> {
+        self.restore_with(row, RestoreOptions { replace, dry_run: is_trial, keep_history: false }).await
+    }
+
+    /// As [`Backups::restore`], with all options.
+    ///
+    /// # Errors
+    /// As [`Backups::restore`].
+    pub async fn restore_with(&self, row: Row, options: RestoreOptions) -> Result<Restored, RestoreError> {
         if row.holds == Holds::AsBefore {
             return Err(RestoreError::Bad("its value is in the copy before".to_owned()));
         }
@@ -338,12 +350,18 @@ impl Backups {
             return Err(RestoreError::Bad(format!("this node has no service `{}`", name.escape_ascii())));
         };
         let key = row.row.slice_ref(key);
-        service.restore(key, row.item, RestoreOptions { replace, dry_run: is_trial }).await
+        if options.keep_history && !options.dry_run {
+            self.old_writes.announce().await?;
+        }
+        service.restore(key, row.item, options).await
     }
 
     /// When the oldest of the writes was made that have come since a time, long after they were made; none if there was
     /// none. Both in milliseconds since 1970: see [`Cluster::belated_since`].
     pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
+        if self.old_writes.may_have_come_since(since_ms) {
+            return Some(0);
+        }
         self.registry.cluster().belated_since(since_ms).await
     }
 

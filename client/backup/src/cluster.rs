@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use hyper::StatusCode;
-use rondel_admin::client::{AdminClient, AdminError, Answer};
+use rondel_admin::{
+    api::backup::Members,
+    client::{AdminClient, AdminError, Answer},
+};
 use serde::{Serialize, de::DeserializeOwned};
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 /// The route of the cluster's bucket types, properties and users.
 pub(crate) const SETTINGS_PATH: &str = "/v1/backup/settings";
@@ -39,6 +42,11 @@ impl<'a> Cluster<'a> {
         body: &impl Serialize,
     ) -> Result<T, ClusterError> {
         self.first_answer(path, async |client, address| client.post(address, path, body).await).await
+    }
+
+    /// Fetches the members, and the nodes that were unreachable at some time in the last `period`.
+    pub(crate) async fn members(&self, period: Duration) -> Result<Members, ClusterError> {
+        self.get(&format!("/v1/backup/members?within_ms={}", period.as_millis())).await
     }
 
     /// The client and the address for an attempt, counted from 0. Attempts go round robin over the listeners.

@@ -2,7 +2,7 @@
 
 use super::{Client, UpdateError};
 use crate::{
-    command::{Restore, RestoreReply, Whole},
+    command::{MergeBackup, Restore, RestoreReply, Whole},
     facts::Facts,
     key::Key,
 };
@@ -69,6 +69,38 @@ impl Client {
         match self.service.update(key.row(), restore).options(options).await {
             Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(Some(true)),
             Ok(RestoreReply::Stays) => Ok(Some(false)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// As [`Client::restore`], for the backup of another cluster. If this cluster knows nothing of the key that the backup
+    /// does not know, the value keeps its dots, and so does the record of a removed value. A counter then does not count
+    /// twice when it meets a replica that shares its history.
+    ///
+    /// # Errors
+    /// [`UpdateError`].
+    pub async fn restore_with_history(
+        &self,
+        key: &Key,
+        value: Bytes,
+        (replace, is_trial): (bool, bool),
+        (reads, writes): (Options, Options),
+    ) -> Result<Option<bool>, UpdateError> {
+        let backup =
+            Msg::<Facts>::from_bytes(value.clone()).map_err(|bad| RequestError::Refused(bad.to_string()))?;
+        let has_value = !backup.facts.is_empty();
+        let held = self.service.read(key.row()).options(reads.clone()).await?.item;
+        let keeps_history = held.is_none_or(|held| {
+            has_value && (replace || held.facts.is_empty()) && backup.vector.descends(&held.vector)
+        });
+        if is_trial || !keeps_history {
+            return self.restore(key, value, (replace, is_trial), (reads, writes)).await;
+        }
+        let merge = MergeBackup { facts: backup.to_owned(), replace };
+        let options = Options { retry_elsewhere: true, ..writes };
+        match self.service.update(key.row(), merge).options(options).await {
+            Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(has_value.then_some(true)),
+            Ok(RestoreReply::Stays) => Ok(has_value.then_some(false)),
             Err(error) => Err(error.into()),
         }
     }

@@ -51,7 +51,7 @@ impl DataTypes {
         &self,
         row: Bytes,
         item: Bytes,
-        RestoreOptions { replace, dry_run }: RestoreOptions,
+        RestoreOptions { replace, dry_run, keep_history }: RestoreOptions,
     ) -> Result<Restored, RestoreError> {
         let bad = || RestoreError::Bad("its bucket type, bucket or key can't be read".to_owned());
         let [kind, name, key] = parts(&row).ok_or_else(bad)?;
@@ -63,7 +63,11 @@ impl DataTypes {
         };
         let quorums = (Reads::default().of_core(&props)?, Writes::default().of_core(&props)?);
         let key = Key::new(kind, name, key).map_err(|_| bad())?;
-        Ok(match self.client.restore(&key, item, (replace, dry_run), quorums).await? {
+        let restored = match keep_history {
+            true => self.client.restore_with_history(&key, item, (replace, dry_run), quorums).await?,
+            false => self.client.restore(&key, item, (replace, dry_run), quorums).await?,
+        };
+        Ok(match restored {
             None => Restored::Nothing,
             Some(true) => Restored::Done,
             Some(false) => Restored::Stays,

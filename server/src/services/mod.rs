@@ -137,4 +137,7 @@ pub struct RestoreOptions {
     pub replace: bool,
     /// Report the outcome without writing anything.
     pub dry_run: bool,
+    /// The backup comes from another cluster. A row of which this cluster knows nothing newer should keep its causal
+    /// history and timestamps, so that it merges correctly with clusters that share that history.
+    pub keep_history: bool,
 }

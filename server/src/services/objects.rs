@@ -53,7 +53,13 @@ impl BucketService for Objects {
         item: Bytes,
         options: RestoreOptions,
     ) -> BoxFuture<'_, Result<Restored, RestoreError>> {
-        Box::pin(async move { Ok(self.0.restore(&row, item, options.replace, options.dry_run).await?) })
+        let RestoreOptions { replace, dry_run, keep_history } = options;
+        Box::pin(async move {
+            Ok(match keep_history {
+                true => self.0.restore_with_history(&row, item, replace, dry_run).await?,
+                false => self.0.restore(&row, item, replace, dry_run).await?,
+            })
+        })
     }
 
     fn contains<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8], reads: Reads) -> BoxFuture<'a, bool> {

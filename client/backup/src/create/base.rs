@@ -4,7 +4,7 @@
 //! from a node that was unreachable or through cross-cluster replication, so the cutoff moves back to cover them. If the
 //! tombstones since the cutoff may have been collected, only a full backup shows those deletes.
 
-use super::{CreateError, CreateEvent, members};
+use super::{CreateError, CreateEvent};
 use crate::{
     Cluster,
     directory::{Directory, DirectoryError, Manifest},
@@ -63,7 +63,7 @@ pub(super) async fn find(
             return Ok(None);
         }
     };
-    let Members { away, .. } = members(cluster, Duration::ZERO).await?;
+    let Members { away, .. } = cluster.members(Duration::ZERO).await?;
     let Some(covered_ms) = last_covered(directory, settings, &away)? else { return Ok(None) };
     let path = format!("/v1/backup/belated?since_ms={}", covered_ms.saturating_sub(OVERLAP_MS));
     let Belated { written_ms } = cluster.get(&path).await?;

@@ -99,7 +99,7 @@ pub async fn create(
     let files = download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
     // Without an answer, the absent nodes are unknown, and the next backup reaches further back.
-    let members = members(cluster, runtime::now().saturating_duration_since(started) + ROUNDING_MARGIN).await;
+    let members = cluster.members(runtime::now().saturating_duration_since(started) + ROUNDING_MARGIN).await;
     // The two answers may come from different nodes, so a node counts as away if either says so.
     let (members, away) = members.map_or_else(
         |_| <_>::default(),
@@ -135,9 +135,4 @@ async fn begin(directory: &Directory, cluster: &Cluster<'_>) -> Result<(String, 
             _ => return Ok((name, settings)),
         }
     }
-}
-
-/// Fetches the members, and the nodes that were unreachable at some time in the last `period`.
-async fn members(cluster: &Cluster<'_>, period: Duration) -> Result<Members, ClusterError> {
-    cluster.get(&format!("/v1/backup/members?within_ms={}", period.as_millis())).await
 }

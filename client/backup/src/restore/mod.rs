@@ -9,14 +9,15 @@ mod upload;
 
 use crate::{
     Cluster, ClusterError,
+    cluster::SETTINGS_PATH,
     directory::{Directory, DirectoryError, Manifest},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use merge::ChainMerge;
-use rondel_admin::api::backup::Tally;
-use rondel_server::backup::{Row, Setting};
-use std::pin::pin;
+use rondel_admin::api::backup::{Members, Tally, Trial};
+use rondel_server::backup::{Row, Setting, Settings};
+use std::{pin::pin, time::Duration};
 use upload::Batches;
 
 /// The number of uploads in flight.
@@ -125,6 +126,8 @@ async fn restore_rows(
     chain: &[Manifest],
     on_event: &mut impl FnMut(RestoreEvent),
 ) -> Result<(Tally, usize), RestoreError> {
+    let keep_history = !is_own_backup(cluster, &chain[0]).await?;
+    let mode = Trial { replace: options.replace, dry_run: options.dry_run, keep_history };
     let (mut tally, mut refused) = (Tally::default(), 0);
     let mut merge = ChainMerge::default();
     for (index, manifest) in chain.iter().enumerate() {
@@ -136,7 +139,7 @@ async fn restore_rows(
                 Err(error) => Some(Err(error)),
             });
             let uploads = stream::iter(Batches::new(rows))
-                .map(|batch| async { Ok::<_, RestoreError>(upload::send(cluster, options, batch?).await?) })
+                .map(|batch| async { Ok::<_, RestoreError>(upload::send(cluster, mode, batch?).await?) })
                 .buffer_unordered(CONCURRENCY);
             let mut uploads = pin!(uploads);
             while let Some(taken) = uploads.try_next().await? {
@@ -151,6 +154,14 @@ async fn restore_rows(
         0 => Ok((tally, refused)),
         missing => Err(RestoreError::MissingValues(missing)),
     }
+}
+
+/// Whether the backup was made of this cluster. If so, a key that the cluster lacks was deleted, and a replica may still
+/// hold the tombstone that would supersede the backup's dots.
+async fn is_own_backup(cluster: &Cluster<'_>, manifest: &Manifest) -> Result<bool, ClusterError> {
+    let Settings { lineage, .. } = cluster.get(SETTINGS_PATH).await?;
+    let Members { members, .. } = cluster.members(Duration::ZERO).await?;
+    Ok(manifest.lineage == lineage || !manifest.members.is_disjoint(&members))
 }
 
 impl RestoreOptions {

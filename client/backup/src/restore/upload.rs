@@ -2,10 +2,9 @@
 //!
 //! Restoring a row twice changes nothing, so a batch whose response was lost is simply sent again.
 
-use super::RestoreOptions;
 use crate::{Cluster, ClusterError, directory::DirectoryError, runtime};
 use bytes::BytesMut;
-use rondel_admin::api::backup::Taken;
+use rondel_admin::api::backup::{Taken, Trial};
 use rondel_server::backup::{Frame, Row};
 use std::time::Duration;
 
@@ -52,10 +51,10 @@ impl<R: Iterator<Item = Result<Row, DirectoryError>>> Iterator for Batches<R> {
 /// Uploads a batch, and resends the rows that the cluster defers until each one is accepted or refused.
 pub(super) async fn send(
     cluster: &Cluster<'_>,
-    options: &RestoreOptions,
+    Trial { replace, dry_run, keep_history }: Trial,
     mut rows: Vec<Row>,
 ) -> Result<Taken, ClusterError> {
-    let path = format!("/v1/backup/rows?replace={}&dry_run={}", options.replace, options.dry_run);
+    let path = format!("/v1/backup/rows?replace={replace}&dry_run={dry_run}&keep_history={keep_history}");
     let (mut total, mut attempts, batch_rows) = (Taken::default(), 0, rows.len());
     loop {
         let (client, address) = cluster.endpoint(attempts)?;

@@ -44,6 +44,9 @@ pub struct Trial {
     /// Whether to only report what would happen.
     #[serde(default)]
     pub dry_run: bool,
+    /// Whether the rows come from another cluster, and keep their causal history where they can.
+    #[serde(default)]
+    pub keep_history: bool,
 }
 
 /// Counts of restored rows, by outcome.

@@ -20,7 +20,10 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use rondel_access::Permission::Administer;
 use rondel_core::{env::Env, request::RequestError};
 use rondel_kv::Restored;
-use rondel_server::backup::{Backups, Frame, RestoreError, Row, Rows, Settings};
+use rondel_server::{
+    backup::{Backups, Frame, RestoreError, Row, Rows, Settings},
+    services::RestoreOptions,
+};
 use std::{io, sync::Arc, time::Duration};
 
 /// Rows leave in pieces of about this.
@@ -136,7 +139,7 @@ impl Sending {
 
 async fn restore(
     State(node): State<Arc<NodeAdmin>>,
-    Query(Trial { replace, dry_run }): Query<Trial>,
+    Query(Trial { replace, dry_run, keep_history }): Query<Trial>,
     body: Body,
 ) -> Answer<Taken> {
     let backups = backups(&node)?;
@@ -152,9 +155,11 @@ async fn restore(
             rows.push(row);
         }
     }
+    let mut options = RestoreOptions::default();
+    (options.replace, options.dry_run, options.keep_history) = (replace, dry_run, keep_history);
     let (backups, names): (&Backups, Vec<String>) = (&backups, rows.iter().map(Row::told).collect());
     let restored = stream::iter(rows.into_iter().enumerate())
-        .map(|(at, row)| async move { (at, backups.restore(row, replace, dry_run).await) }.boxed())
+        .map(|(at, row)| async move { (at, backups.restore_with(row, options).await) }.boxed())
         .buffer_unordered(AT_ONCE);
     let restored: Vec<(usize, Result<Restored, RestoreError>)> = restored.collect().await;
     let mut taken = Taken::default();
