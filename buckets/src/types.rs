@@ -305,6 +305,25 @@ impl Buckets {
         types.filter_map(|kind| Some((kind.name.clone(), self.loosest_of_type(&kind.name).ok()?.0))).collect()
     }
 
+    /// The fewest slots with which the rows of each active bucket type may have been written, and the same for each of its
+    /// buckets for which that number differs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn least_slots_by_bucket(&self) -> BTreeMap<Bytes, (u8, BTreeMap<Bytes, u8>)> {
+        let known = self.known_types();
+        let active = known.types.iter().filter(|(_, kind)| kind.active);
+        let mut slots: BTreeMap<_, _> =
+            active.map(|(name, kind)| (name.clone(), (kind.written.least, BTreeMap::new()))).collect();
+        for (bucket, (_, written)) in &known.buckets {
+            if let Some((_, buckets)) =
+                slots.get_mut(bucket.kind()).filter(|(least, _)| *least != written.least)
+            {
+                buckets.insert(bucket.name().clone(), written.least);
+            }
+        }
+        slots
+    }
+
     /// Creates a bucket type with these properties over the defaults. It can't be used before it is
     /// [activated](Buckets::activate_type), and until then it can be created again with others.
     ///

@@ -4,12 +4,14 @@
 //! Rows travel in frames, from a node to the command that keeps them, in the files that it writes, and back.
 
 mod old_writes;
+mod rows;
 
-use crate::services::{BackupMode, BucketService, RestoreOptions, RowStream, ServiceRegistry};
+pub use rows::{Gap, Rows};
+
+use crate::services::{BackupMode, BucketService, RestoreOptions, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use futures_util::StreamExt as _;
 use old_writes::OldWrites;
-use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set};
+use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set, unescaped};
 use rondel_core::{
     Cluster,
     node::{ChangeError, Properties},
@@ -20,10 +22,6 @@ use rondel_core::{
 use rondel_dt::{DtVnode, UpdateError};
 use rondel_kv::{Client, KvVnode, PutError, Restored};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
-};
 
 /// Begins the row key of any service but `rondel-kv` and `rondel-dt`; the service's name and its own row key follow.
 ///
@@ -232,6 +230,13 @@ impl Setting {
     pub fn bucket_type(&self) -> Option<Bytes> {
         type_of_set(&self.name).filter(|_| self.service == SERVICE)
     }
+
+    /// The bucket whose own properties it holds; `None` for those of a type, and for other services.
+    #[must_use]
+    pub fn bucket(&self) -> Option<Bytes> {
+        let (_, bucket) = self.name.strip_prefix("bucket/")?.split_once('/')?;
+        unescaped(bucket).filter(|_| self.service == SERVICE)
+    }
 }
 
 /// Why a row was not brought back.
@@ -284,24 +289,6 @@ pub struct Backups {
     old_writes: OldWrites,
 }
 
-/// Rows under way.
-pub struct Rows {
-    since_ms: u64,
-    /// With how few slots the rows of each bucket type were written.
-    types: BTreeMap<Bytes, u8>,
-    /// The scans that have not begun, the next one last: a service and a number of slots.
-    left: Vec<(Arc<dyn BucketService>, u8)>,
-    now: Option<Scan>,
-}
-
-/// A running scan of one service, for the bucket types whose rows have at least `n` slots.
-struct Scan {
-    service: Arc<dyn BucketService>,
-    n: u8,
-    /// Never locked: the mutex only makes [`Rows`] `Sync`.
-    pages: Mutex<RowStream>,
-}
-
 impl Backups {
     /// Backs up objects and data types. [`Backups::from_registry`] backs up further services.
     #[must_use]
@@ -320,13 +307,7 @@ impl Backups {
     /// included.
     #[must_use]
     pub fn rows(&self, since_ms: u64) -> Rows {
-        let types = self.registry.kv().buckets().least_slots();
-        let slots = types.values().copied().collect::<BTreeSet<u8>>();
-        let mut services: Vec<_> = self.registry.all().collect();
-        services.sort_by_key(|service| Holds::of_service(service.as_ref()));
-        let scans =
-            services.into_iter().rev().flat_map(|service| slots.iter().map(|n| (service.clone(), *n)));
-        Rows { since_ms, left: scans.collect(), types, now: None }
+        Rows::new(&self.registry, since_ms)
     }
 
     /// Restores a row through its service: see [`BucketService::restore`].
@@ -424,34 +405,6 @@ impl Backups {
 
 fn is_backed_up(service: &str, setting: &str) -> bool {
     (service, setting) != (ACCESS, SWITCH)
-}
-
-impl Rows {
-    /// The next rows; `None` after the last. An error is the last: what has come is not all then.
-    ///
-    /// # Errors
-    /// [`RequestError`]: a part of the ring can't be answered for.
-    pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
-        loop {
-            let Some(Scan { service, n, pages }) = &mut self.now else {
-                let (service, n) = self.left.pop()?;
-                match service.back_up(n, self.since_ms) {
-                    Ok(pages) => self.now = Some(Scan { service, n, pages: Mutex::new(pages) }),
-                    Err(error) => return Some(Err(error)),
-                }
-                continue;
-            };
-            let pages = pages.get_mut().unwrap_or_else(PoisonError::into_inner);
-            let Some(page) = pages.next().await else {
-                self.now = None;
-                continue;
-            };
-            let is_meant = |row: &Row| row.names().is_some_and(|[kind, ..]| self.types.get(kind) == Some(n));
-            let to_row = |(row, item)| Row::of_service(service.as_ref(), row, item);
-            let rows = |page: Vec<(Bytes, Bytes)>| page.into_iter().map(to_row).filter(is_meant).collect();
-            return Some(page.map(rows));
-        }
-    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use rondel_backup::name_at;
 use rondel_kv::PropsChange;
-use time::{Date, Month};
+use time::{Date, Month, OffsetDateTime, UtcOffset};
 
 /// How long something takes, in seconds: `90`, `5m`, `30d`.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
@@ -11,23 +11,72 @@ pub(super) fn seconds(text: &str) -> Result<u64, String> {
     change.to_json()["ttl"].as_u64().ok_or_else(|| "give a time; without one the bucket's holds".into())
 }
 
-/// Parses a moment in UTC into the form of a [backup's name](name_at): `2026-12-01`, `2026-12-01 10:00`, `2026-12-01T10:00:30Z`, or the name itself.
+/// Parses an ISO 8601 date, with or without a time, into the form of a [backup's name](name_at). Such a name is accepted
+/// too. A time without an offset is in UTC, and fractions of a second are dropped.
 pub(super) fn moment(text: &str) -> Result<String, String> {
-    let wrong = || "give a moment in UTC, such as 2026-12-01T10:00".to_owned();
-    let text = text.trim().trim_end_matches(['Z', 'z']);
-    let (day, hour) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
-    let numbers = |text: &str, most: usize| -> Option<Vec<u8>> {
-        let parts = text.split([':', '-']).map(|part| part.parse().ok().filter(|_| part.len() == 2));
-        parts.collect::<Option<Vec<u8>>>().filter(|parts| (2..=most).contains(&parts.len()))
+    let at = parse_moment(&text.trim().to_ascii_uppercase());
+    let seconds = at.and_then(|at| u64::try_from(at.unix_timestamp()).ok());
+    seconds.map(|seconds| name_at(seconds * 1000)).ok_or_else(|| {
+        "give a date and time as in ISO 8601, such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00"
+            .to_owned()
+    })
+}
+
+fn parse_moment(text: &str) -> Option<OffsetDateTime> {
+    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00"));
+    let (year, month_and_day) = date.split_at_checked(4)?;
+    let [century, year] = pairs(year, '-')?.try_into().ok()?;
+    let [month, day] =
+        pairs(month_and_day.strip_prefix('-').unwrap_or(month_and_day), '-')?.try_into().ok()?;
+    let date = Date::from_calendar_date(
+        i32::from(century) * 100 + i32::from(year),
+        Month::try_from(month).ok()?,
+        day,
+    );
+    let (time, offset) = split_offset(time.trim())?;
+    // A backup's name has dashes in place of colons.
+    let time = time.trim_end().replace('-', ":");
+    let (whole, fraction) =
+        time.split_once(['.', ',']).map_or((&*time, None), |(whole, rest)| (whole, Some(rest)));
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let (hour, minute, second) = match (&pairs(whole, ':')?[..], fraction) {
+        (&[hour], None) => (hour, 0, 0),
+        (&[hour, minute], None) => (hour, minute, 0),
+        (&[hour, minute, second], _) if fraction.is_none_or(is_digits) => (hour, minute, second),
+        _ => return None,
     };
-    let (year, rest) = day.split_once('-').ok_or_else(wrong)?;
-    let year: i32 = year.parse().ok().filter(|year| (1970..=9999).contains(year)).ok_or_else(wrong)?;
-    let (rest, hour) = (numbers(rest, 2).ok_or_else(wrong)?, numbers(hour, 3).ok_or_else(wrong)?);
-    let month = Month::try_from(rest[0]).map_err(|_| wrong())?;
-    let day = Date::from_calendar_date(year, month, rest[1]).map_err(|_| wrong())?;
-    let second = hour.get(2).copied().unwrap_or(0);
-    let at = day.with_hms(hour[0], hour[1], second).map_err(|_| wrong())?.assume_utc();
-    Ok(name_at(u64::try_from(at.unix_timestamp()).map_err(|_| wrong())? * 1000))
+    Some(date.ok()?.with_hms(hour, minute, second).ok()?.assume_offset(offset))
+}
+
+/// Splits a time of day from its offset. `10-05` and `10-05-30` have none: they are times as in a backup's name.
+fn split_offset(time: &str) -> Option<(&str, UtcOffset)> {
+    let utc = time.strip_suffix('Z').or_else(|| time.strip_suffix("UTC")).map(str::trim_end);
+    let time = utc.unwrap_or(time);
+    let Some(at) = time.find(['+', '-']).filter(|_| pairs(time, '-').is_none()) else {
+        return Some((time, UtcOffset::UTC));
+    };
+    let (time, offset) = time.split_at(at);
+    let (hours, minutes) = match pairs(&offset[1..], ':')?[..] {
+        [hours] if utc.is_none() => (hours, 0),
+        [hours, minutes] if utc.is_none() => (hours, minutes),
+        _ => return None,
+    };
+    let sign = if offset.starts_with('-') { -1 } else { 1 };
+    let offset = UtcOffset::from_hms(sign * i8::try_from(hours).ok()?, sign * i8::try_from(minutes).ok()?, 0);
+    Some((time, offset.ok()?))
+}
+
+/// Parses numbers of two digits each, which either all have `separator` between them or none has.
+fn pairs(text: &str, separator: char) -> Option<Vec<u8>> {
+    let parts: Vec<&[u8]> = match text.contains(separator) {
+        true => text.split(separator).map(str::as_bytes).collect(),
+        false => text.as_bytes().chunks(2).collect(),
+    };
+    let number = |part: &[u8]| match *part {
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
+        _ => None,
+    };
+    parts.into_iter().map(number).collect()
 }
 
 #[cfg(test)]
@@ -35,20 +84,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_read_as_people_write_them() {
-        assert_eq!(name_at(1_796_119_200_999), "2026-12-01T10-00-00Z");
-        for text in ["2026-12-01T10:00", "2026-12-01 10:00:00", "2026-12-01t10:00z", "2026-12-01T10-00-00Z"] {
+    fn the_usual_forms_of_iso_8601_and_the_names_of_backups_are_read() {
+        for text in [
+            "2026-12-01T10:00",
+            "2026-12-01 10:00:00",
+            "2026-12-01t10:00z",
+            "2026-12-01T10-00-00Z",
+            "2026-12-01T10-00-00",
+            "2026-12-01T10",
+            "20261201T100000Z",
+            "2026-12-01T10:00:00.999Z",
+            "2026-12-01T11:00:00,123456789+01:00",
+            "2026-12-01T12:00+02:00",
+            "2026-12-01T15:30:00+0530",
+            "2026-12-01T05:00-05",
+            "2026-12-01T05:00-05:00",
+            "2026-12-01 06:30:00 -0330",
+            "2026-11-30T23:00-11:00",
+            "2026-12-01 10:00:00 UTC",
+        ] {
             assert_eq!(moment(text).as_deref(), Ok("2026-12-01T10-00-00Z"), "{text}");
         }
         assert_eq!(moment("2026-12-01").as_deref(), Ok("2026-12-01T00-00-00Z"));
+        assert_eq!(moment("2026-12-01T10-05").as_deref(), Ok("2026-12-01T10-05-00Z"));
+    }
+
+    #[test]
+    fn other_text_is_refused_rather_than_misread() {
         for text in [
             "",
             "yesterday",
             "2026-02-30",
             "2026-12-01T25:00",
             "1.12.2026",
-            "2026-12-01T10:00+02:00",
             "2026-12",
+            "2026-W49-2",
+            "1969-12-31",
+            "2026-12-01T10:30.5",
+            "2026-12-01T10:00-05Z",
+            "2026-12-01T10:00+2",
+            "2026-12-01T10:00+02:60",
+            "2026-12-01 10:00 CET",
+            "2026-12-01 10:00 PM",
+            "202é-12-01",
         ] {
             assert!(moment(text).is_err(), "{text}");
         }

@@ -112,11 +112,57 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     are_the_same(&objects(&new, "b"), &before);
     assert_eq!(counter(&new).trim(), "4", "other buckets stay as they are");
 
-    // The service that takes copies goes on in the new cluster.
+    // The backup job goes on in the new cluster. Restored objects have old timestamps, so no backup is incremental yet.
     assert!(backup(&new, &["create", copies]).contains("everything"));
-    assert!(backup(&new, &["create", copies]).contains("what changed since"));
+    assert!(backup(&new, &["create", copies]).contains("everything"));
     let (dir, last) = (new.dir(), json(&rondel(["backup", "list", copies, "--format", "json"]).ok()));
     let last_of_lost = last["copies"][1]["name"].as_str().unwrap();
     let restore = ["backup", "restore", copies, "--dir", dir.to_str().unwrap()];
     rondel(restore).fails(1, &["another cluster", &format!("--at {last_of_lost}")]);
+}
+
+#[test]
+fn a_restore_changes_only_what_is_selected_and_fails_if_that_is_nothing() {
+    let dev = Dev::start(1);
+    dev.load("b", 3);
+    let folder = dev.scratch("backups");
+    let (folder, dir) = (folder.to_str().unwrap(), dev.dir());
+    backup(&dev, &["create", folder]);
+    dev.kv(&["erase", "b", "--all"]).ok();
+    let restore = |flags: &[&str]| {
+        rondel([&["backup", "restore", folder, "--dir", dir.to_str().unwrap()], flags].concat())
+    };
+    restore(&["--bucket", "c"]).fails(4, &["has no bucket `c`"]);
+    restore(&["--type", "t"]).fails(4, &["has no bucket type `t`"]);
+    restore(&["--bucket", "b", "--key", "key"]).fails(4, &["has no key `key` in the bucket `b`"]);
+    assert!(objects(&dev, "b").is_empty());
+    restore(&["--bucket", "b", "--key", "key 1"]).ok();
+    assert_eq!(dev.kv(&["list", "b"]).ok(), "key 1\n");
+    assert!(backup(&dev, &["create", folder]).contains("what changed since"));
+}
+
+#[test]
+fn a_backup_names_the_bucket_whose_only_replica_is_down_and_keeps_the_others() {
+    let dev = Dev::start(3);
+    let dir = dev.dir();
+    let run = |words: &[&str]| rondel([words, &["--dir", dir.to_str().unwrap()]].concat());
+    run(&["bucket-type", "create", "cache", "n_val=1", "--activate"]).ok();
+    dev.load("orders", 50);
+    let (cached, folder) = (dev.scratch("cached"), dev.scratch("backups"));
+    let records = (0..50).map(|key| format!(r#"{{"bucket":"b","key":"{key}","value":"v"}}"#));
+    fs::write(&cached, records.collect::<Vec<_>>().join("\n")).unwrap();
+    dev.kv(&["import", cached.to_str().unwrap(), "--type", "cache"]).ok();
+    dev.steer("kill", "node3").ok();
+    let (folder, gap) = (folder.to_str().unwrap(), "what node3 held of the bucket type cache");
+    run(&["backup", "create", folder]).fails(5, &[gap]);
+    assert!(rondel(["backup", "list", folder]).ok().contains(gap));
+    assert!(rondel(["backup", "verify", folder]).ok().contains(gap));
+    dev.kv(&["delete", "orders", "key 1"]).ok();
+    run(&["backup", "restore", folder, "--bucket", "orders"]).ok();
+    assert_eq!(objects(&dev, "orders").len(), 50);
+    run(&["backup", "restore", folder, "--type", "cache", "--key", "x", "--bucket", "b"]).fails(4, &[gap]);
+
+    dev.steer("start", "node3").ok();
+    dev.settle();
+    assert!(run(&["backup", "create", folder]).ok().contains(": everything, 100 rows"));
 }

@@ -109,6 +109,9 @@ pub enum ClusterError {
     /// The named listener ended a download without the end marker.
     #[error("{0} has not sent all rows")]
     IncompleteDownload(String),
+    /// The node cannot read all rows, for the given reason.
+    #[error("{0}")]
+    ScanFailed(String),
     /// The cluster cannot store the uploaded rows at present, for the given reason.
     #[error("{0}")]
     RowsDeferred(String),
@@ -122,7 +125,9 @@ impl ClusterError {
     /// Whether a transfer of rows that failed with this error should be retried.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Self::Transfer(_) | Self::IncompleteDownload(_) | Self::RowsDeferred(_) => true,
+            Self::Transfer(_) | Self::IncompleteDownload(_) | Self::ScanFailed(_) | Self::RowsDeferred(_) => {
+                true
+            }
             Self::Refused { status, .. } => *status == StatusCode::SERVICE_UNAVAILABLE,
             Self::Discovery(_) | Self::Unreachable(_) | Self::InvalidResponse(_) => false,
         }

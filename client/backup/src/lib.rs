@@ -21,4 +21,5 @@ pub use create::{CreateError, CreateEvent, CreateOptions, CreateReport, create};
 pub use directory::{Directory, DirectoryError, name_at};
 pub use list::{Summary, list};
 pub use restore::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, restore};
+pub use rondel_server::backup::Gap;
 pub use verify::{VerifyReport, verify};

@@ -1,6 +1,7 @@
 //! Lists the backups of a directory from their manifests, without reading any data file.
 
 use crate::directory::{Directory, DirectoryError, Manifest};
+use rondel_server::backup::Gap;
 use std::collections::BTreeMap;
 
 /// What a manifest states about one backup, not counting the backups on which it builds.
@@ -15,6 +16,8 @@ pub struct Summary {
     pub rows: u64,
     /// The compressed size of the data files.
     pub bytes: u64,
+    /// The buckets with a single replica that the backup has only in part.
+    pub gaps: Vec<Gap>,
 }
 
 impl Summary {
@@ -24,6 +27,7 @@ impl Summary {
             base: manifest.after.clone(),
             rows: manifest.files.iter().map(|file| file.rows).sum(),
             bytes: manifest.files.iter().map(|file| file.bytes).sum(),
+            gaps: manifest.gaps.clone(),
         }
     }
 }

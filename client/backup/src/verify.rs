@@ -1,6 +1,7 @@
 //! Checks that each backup of a directory can be restored: its chain of manifests, and the hash and row count of every file.
 
 use crate::directory::{DataFile, Directory, DirectoryError};
+use rondel_server::backup::Gap;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The result of [`verify`].
@@ -11,6 +12,8 @@ pub struct VerifyReport {
     pub backups: u64,
     /// The first defect of each backup that cannot be restored, by name. Backups that share a corrupt file share its error.
     pub corrupt: BTreeMap<String, Arc<DirectoryError>>,
+    /// The gaps of each backup that has any, by name.
+    pub gaps: BTreeMap<String, Vec<Gap>>,
 }
 
 /// Reads all backups and reports those that cannot be restored. A data file is checked once, however many backups need it.
@@ -28,16 +31,22 @@ pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
     // Without the readers' lock, another process may have removed expired backups meanwhile.
     names.retain(|name| directory.contains(name));
     corrupt.retain(|name, _| directory.contains(name));
-    Ok(VerifyReport { backups: names.len() as u64, corrupt })
+    let gaps = names.iter().filter_map(|name| Some((name.clone(), directory.manifest(name).ok()?.gaps)));
+    let gaps = gaps.filter(|(_, gaps)| !gaps.is_empty()).collect();
+    Ok(VerifyReport { backups: names.len() as u64, corrupt, gaps })
 }
 
 type Verdict = Result<(), Arc<DirectoryError>>;
 
-fn check_backup(directory: &Directory, name: &str, checked_files: &mut BTreeMap<String, Verdict>) -> Verdict {
+fn check_backup(
+    directory: &Directory,
+    name: &str,
+    checked_files: &mut BTreeMap<DataFile, Verdict>,
+) -> Verdict {
     for manifest in directory.chain(name)? {
         directory.settings(&manifest)?;
         for file in &manifest.files {
-            checked_files.entry(file.name.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
+            checked_files.entry(file.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
         }
     }
     Ok(())

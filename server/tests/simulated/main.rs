@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 
+mod backup;
 mod notes;
 mod registry;
 

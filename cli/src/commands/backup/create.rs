@@ -3,9 +3,11 @@
 use super::{
     Create, Listed, cluster,
     errors::{create_failure, directory_failure},
+    except,
 };
 use crate::{
     commands::progress::Progress,
+    failure::{Kind, failure_of},
     output::{Output, Report, message},
     rt,
 };
@@ -29,12 +31,30 @@ struct Created {
     not_removed: Option<String>,
 }
 
+impl Created {
+    /// Fails if the backup lacks part of a bucket that has data.
+    fn check_complete(&self) -> anyhow::Result<()> {
+        let Some(gap) = self.copy.gaps.iter().find(|gap| gap.has_rows) else { return Ok(()) };
+        Err(failure_of(
+            Kind::Unavailable,
+            format!("the backup {} lacks {gap}", self.copy.name),
+            "start the nodes that are down, and make another backup. This one is kept, and has all other buckets",
+        ))
+    }
+}
+
 impl Report for Created {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Listed { name, after, rows, bytes, .. } = &self.copy;
+        let Listed { name, after, rows, bytes, gaps, .. } = &self.copy;
         let what =
             after.as_ref().map_or("everything".to_owned(), |after| format!("what changed since {after}"));
-        writeln!(out, "{name}: {what}, {} rows in {}", HumanCount(*rows), HumanBytes(*bytes))?;
+        writeln!(
+            out,
+            "{name}: {what}{}, {} rows in {}",
+            except(gaps),
+            HumanCount(*rows),
+            HumanBytes(*bytes)
+        )?;
         if let Some(why) = &self.not_removed {
             return writeln!(out, "no old copy was removed: {why}");
         }
@@ -50,14 +70,19 @@ impl Report for Created {
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
     let directory = Directory::open_or_create(&options.folder).map_err(directory_failure)?;
     let Some(every) = options.every else {
-        return Ok(output.report(&create(&directory, options, output).await?)?);
+        let created = create(&directory, options, output).await?;
+        output.report(&created)?;
+        return created.check_complete();
     };
     let (every, mut ends) = (Duration::from_secs(every), rt::Ends::listen()?);
     loop {
         let begun = rt::now();
         let taken = async {
             match create(&directory, options, output).await {
-                Ok(created) => output.report(&created)?,
+                Ok(created) => {
+                    output.report(&created)?;
+                    created.check_complete().unwrap_or_else(|error| output.error(&error));
+                }
                 Err(error) => output.error(&error.context("no copy was taken")),
             }
             rt::sleep((begun + every).saturating_duration_since(rt::now())).await;

@@ -45,6 +45,11 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
                 "say which cluster is to come back: the one before with --at {previous}, the later one with --at {newest}"
             ),
         ),
+        RestoreError::NothingSelected { .. } => failure_of(
+            Kind::NotFound,
+            error,
+            "check the spelling and --type, or name an earlier backup with --at",
+        ),
         RestoreError::MissingValues(_) => {
             failure(error, "restore an older copy as well: `rondel backup list` has their names")
         }
@@ -57,6 +62,12 @@ fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
         DirectoryError::NotFound(_) => "name the folder that `rondel backup create` was given",
         DirectoryError::NotEmpty(_) => "name a folder that is empty or not there yet",
         DirectoryError::Locked(_) => "wait until the other `rondel backup` ends, or name another folder",
+        DirectoryError::LocksUnavailable { .. } => {
+            "enable locks on this mount, or name a folder on another file system"
+        }
+        DirectoryError::Url(_) => {
+            "name a local or mounted folder, and copy it to the object store with that store's tools"
+        }
         DirectoryError::NewerFormat { .. } => "use the release that has written it, or a later one",
         DirectoryError::UnreadableFile { .. } | DirectoryError::CorruptFile(_) => {
             "take another copy: `rondel backup verify` says which are whole"
@@ -84,7 +95,10 @@ fn cluster_failure(error: ClusterError, retry_advice: &str) -> anyhow::Error {
             cluster::refused(&address, &Answer { status, body })
         }
         ClusterError::InvalidResponse(error) => admin_client::explain(error),
-        ClusterError::Transfer(_) | ClusterError::IncompleteDownload(_) | ClusterError::RowsDeferred(_) => {
+        ClusterError::Transfer(_)
+        | ClusterError::IncompleteDownload(_)
+        | ClusterError::ScanFailed(_)
+        | ClusterError::RowsDeferred(_) => {
             failure_of(Kind::Unavailable, message(&error.into()), retry_advice)
         }
         _ => error.into(),

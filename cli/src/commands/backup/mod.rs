@@ -15,7 +15,7 @@ use crate::{
 use clap::{Args, Subcommand};
 use errors::{DiscoveryError, directory_failure};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Summary};
+use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Summary};
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -67,7 +67,7 @@ pub(crate) struct Restore {
     /// The folder with the copies
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// As it was then, in UTC: the newest copy that was begun before counts [default: the newest copy]
+    /// As it was then (ISO 8601, in UTC unless it has an offset): the newest copy that was begun before counts [default: the newest copy]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<String>,
     /// Only what belongs to this bucket type
@@ -79,6 +79,12 @@ pub(crate) struct Restore {
     /// The bucket is given in Base64, as `rondel kv list --format json` lists one that is no text
     #[arg(long, requires = "bucket")]
     bucket_base64: bool,
+    /// Only this key of the bucket
+    #[arg(long, value_name = "KEY", requires = "bucket")]
+    key: Option<OsString>,
+    /// The key is given in Base64
+    #[arg(long, requires = "key")]
+    key_base64: bool,
     /// Also where the cluster has something newer; otherwise that stays
     #[arg(long)]
     replace: bool,
@@ -125,20 +131,28 @@ struct Listed {
     after: Option<String>,
     rows: u64,
     bytes: u64,
+    /// The buckets with a single replica that it has only in part.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gaps: Vec<Gap>,
     /// Why it can't be read, if so: the rest says nothing then.
     #[serde(skip_serializing_if = "Option::is_none")]
     damaged: Option<String>,
 }
 
 impl Listed {
-    fn new(name: String, Summary { cluster, base, rows, bytes, .. }: Summary) -> Self {
-        Self { name, cluster, after: base, rows, bytes, damaged: None }
+    fn new(name: String, Summary { cluster, base, rows, bytes, gaps, .. }: Summary) -> Self {
+        Self { name, cluster, after: base, rows, bytes, gaps, damaged: None }
     }
 
     fn damaged(name: String, error: DirectoryError) -> Self {
         let damaged = Some(message(&error.into()));
-        Self { name, cluster: String::new(), after: None, rows: 0, bytes: 0, damaged }
+        Self { name, cluster: String::new(), after: None, rows: 0, bytes: 0, gaps: Vec::new(), damaged }
     }
+}
+
+/// The clause that names what a backup lacks; empty if it has no gaps.
+fn except(gaps: &[Gap]) -> String {
+    gaps.iter().map(|gap| format!(", except {gap}")).collect()
 }
 
 fn list(folder: &Path) -> Result<Copies, DirectoryError> {
@@ -160,6 +174,7 @@ impl Report for Copies {
             }
             let has =
                 copy.after.as_ref().map_or("everything".to_owned(), |after| format!("changes since {after}"));
+            let has = has + &except(&copy.gaps);
             let (rows, size) = (HumanCount(copy.rows).to_string(), HumanBytes(copy.bytes).to_string());
             table.row([copy.name.clone(), copy.cluster.clone(), has, rows, size]);
         }
@@ -173,12 +188,18 @@ struct Verified {
     copies: u64,
     /// By copy: why it can't be restored.
     damaged: BTreeMap<String, String>,
+    /// By backup: what it has lacked since it was made.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    gaps: BTreeMap<String, Vec<Gap>>,
 }
 
 impl Report for Verified {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         for (copy, why) in &self.damaged {
             writeln!(out, "{copy} is damaged: {why}")?;
+        }
+        for (copy, gaps) in &self.gaps {
+            gaps.iter().try_for_each(|gap| writeln!(out, "{copy} lacks {gap}"))?;
         }
         match (self.copies, self.damaged.len()) {
             (copies, 0) => writeln!(out, "all copies are whole: {}", HumanCount(copies)),
@@ -191,7 +212,7 @@ fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
     let report = Directory::open(folder).and_then(|directory| rondel_backup::verify(&directory));
     let report = report.map_err(directory_failure)?;
     let damaged = report.corrupt.into_iter().map(|(name, error)| (name, message(&error.into()))).collect();
-    let verified = Verified { copies: report.backups, damaged };
+    let verified = Verified { copies: report.backups, damaged, gaps: report.gaps };
     output.report(&verified)?;
     if verified.damaged.is_empty() {
         return Ok(());

@@ -11,7 +11,7 @@ use crate::{
 };
 use indicatif::HumanCount;
 use rondel_admin::api::backup::Tally;
-use rondel_backup::{Directory, RestoreEvent, RestoreOptions, RestoreReport};
+use rondel_backup::{Directory, Gap, RestoreEvent, RestoreOptions, RestoreReport};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -22,6 +22,10 @@ struct Restored {
     dry_run: bool,
     /// Bucket types, properties and users that the cluster did not have.
     settings: Vec<String>,
+    /// Settings that the cluster has in another form, and keeps.
+    differing_settings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gaps: Vec<Gap>,
     #[serde(flatten)]
     tally: Tally,
 }
@@ -32,6 +36,12 @@ impl Report for Restored {
         writeln!(out, "the copy {}", self.copy)?;
         for name in &self.settings {
             writeln!(out, "  {back}: {name}")?;
+        }
+        for name in &self.differing_settings {
+            writeln!(out, "  differs from the backup, and stays as the cluster has it: {name}")?;
+        }
+        for gap in &self.gaps {
+            writeln!(out, "  is not in the backup: {gap}")?;
         }
         let Tally { restored, stayed, deleted } = self.tally;
         writeln!(out, "  {back}: {}", HumanCount(restored))?;
@@ -45,7 +55,8 @@ impl Report for Restored {
     }
 }
 
-/// Restores the backup that the flags select. Fails after the report if the cluster refused any row.
+/// Restores the backup that the flags select. Fails after the report if the cluster refused any row, or if the
+/// backup lacks part of a selected bucket that had data.
 pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
     let directory = Directory::open(&flags.folder).map_err(directory_failure)?;
     let options = flags.options()?;
@@ -61,13 +72,28 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
     };
     let report = rondel_backup::restore(&directory, &cluster(&flags.hosts), &options, show).await;
     progress.iter().for_each(Progress::finish);
-    let RestoreReport { name, settings, tally, refused, .. } = report.map_err(restore_failure)?;
-    output.report(&Restored { copy: name, dry_run: flags.dry_run, settings, tally })?;
+    let RestoreReport { name, settings, differing_settings, gaps, tally, refused, .. } =
+        report.map_err(restore_failure)?;
+    let gap = gaps.iter().find(|gap| gap.has_rows).cloned();
+    output.report(&Restored {
+        copy: name,
+        dry_run: flags.dry_run,
+        settings,
+        differing_settings,
+        gaps,
+        tally,
+    })?;
     if refused > 0 {
         let advice = "the lines above say why; mend that, and run the same again";
         return Err(failure(format!("{refused} objects and values could not be brought back"), advice));
     }
-    Ok(())
+    match gap {
+        Some(gap) => Err(failure(
+            format!("the backup lacks {gap}"),
+            "restore that bucket from an earlier backup with --at: `rondel backup list` shows which have all of it",
+        )),
+        None => Ok(()),
+    }
 }
 
 impl Restore {
@@ -76,6 +102,7 @@ impl Restore {
         options.at = self.at.clone();
         options.bucket_type = self.bucket_type.clone();
         options.bucket = self.bucket.as_deref().map(|bucket| name(bucket, self.bucket_base64)).transpose()?;
+        options.key = self.key.as_deref().map(|key| name(key, self.key_base64)).transpose()?;
         options.replace = self.replace;
         options.skip_users = self.no_users;
         options.dry_run = self.dry_run;

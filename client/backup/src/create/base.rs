@@ -48,14 +48,15 @@ impl Base {
     }
 }
 
-/// Returns the newest backup as a base, or `None` if the new backup must be full.
+/// Returns the newest backup without gaps as a base, or `None` if the new backup must be full.
 pub(super) async fn find(
     directory: &Directory,
     cluster: &Cluster<'_>,
     settings: &Settings,
     on_event: &mut impl FnMut(CreateEvent),
 ) -> Result<Option<Base>, CreateError> {
-    let Some(name) = directory.names()?.pop() else { return Ok(None) };
+    let has_gaps = |name: &String| directory.manifest(name).is_ok_and(|manifest| !manifest.gaps.is_empty());
+    let Some(name) = directory.names()?.into_iter().rfind(|name| !has_gaps(name)) else { return Ok(None) };
     let (chain, values) = match load(directory, &name) {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -83,7 +84,7 @@ fn last_covered(
         if manifest.lineage != settings.lineage || !has_tombstones_since(settings, manifest.began_ms) {
             break;
         }
-        if manifest.away.is_some_and(|then| then.is_subset(away)) {
+        if manifest.gaps.is_empty() && manifest.away.is_some_and(|then| then.is_subset(away)) {
             return Ok(Some(manifest.began_ms));
         }
     }
@@ -95,10 +96,10 @@ fn has_tombstones_since(settings: &Settings, since_ms: u64) -> bool {
     settings.now_ms.saturating_sub(since_ms) < settings.remembers_ms / 2
 }
 
-/// Loads a backup's chain and the hashes of its values. The other files are checked only by size, and may be corrupt.
+/// Loads a backup's chain and the hashes of its values, after checking the hash of every file in the chain.
 fn load(directory: &Directory, name: &str) -> Result<(Vec<Manifest>, ValueHashes), DirectoryError> {
     let chain = directory.chain(name)?;
-    chain.iter().try_for_each(|manifest| directory.check_sizes(manifest))?;
+    chain.iter().try_for_each(|manifest| directory.check_files(manifest))?;
     let values = value_hashes(directory, &chain[0])?;
     Ok((chain, values))
 }
@@ -137,7 +138,7 @@ mod tests {
 
     fn copy(began_ms: u64) -> Manifest {
         Manifest {
-            format: 1,
+            format: crate::directory::FORMAT,
             cluster: "c".to_owned(),
             lineage: "l".to_owned(),
             began_ms,
@@ -146,6 +147,7 @@ mod tests {
             away: Some(BTreeSet::new()),
             settings: String::new(),
             files: Vec::new(),
+            gaps: Vec::new(),
         }
     }
 
@@ -165,15 +167,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::open_or_create(dir.path()).unwrap();
         let mut writer = RowWriter::new(&directory);
-        writer.put(Row { holds: Holds::Value, row: Bytes::new(), item: Bytes::from_static(b"5") }).unwrap();
-        let files = writer.finish().unwrap();
-        let file = dir.path().join("files").join(&files[0].name);
-        directory.commit("1", &Manifest { files, ..copy(1) }).unwrap();
+        for holds in [Holds::Object, Holds::Value] {
+            writer.put(Row { holds, row: Bytes::new(), item: Bytes::from_static(b"5") }).unwrap();
+        }
+        let (files, settings) = (writer.finish().unwrap(), directory.put_settings(&settings(1)).unwrap());
+        directory.commit("1", &Manifest { files, settings: settings.clone(), ..copy(1) }).unwrap();
+        directory.commit("2", &Manifest { after: Some("1".into()), settings, ..copy(2) }).unwrap();
         assert_eq!(load(&directory, "1").unwrap().1.len(), 1);
-        let mut bytes = std::fs::read(&file).unwrap();
-        bytes[9] ^= 1;
-        std::fs::write(&file, bytes).unwrap();
-        assert!(load(&directory, "1").unwrap_err().to_string().contains("damaged"));
+        for file in std::fs::read_dir(dir.path().join("files")).unwrap() {
+            let file = file.unwrap().path();
+            let intact = std::fs::read(&file).unwrap();
+            std::fs::write(&file, [&[intact[0] ^ 1], &intact[1..]].concat()).unwrap();
+            assert!(load(&directory, "2").unwrap_err().to_string().contains("damaged"));
+            std::fs::write(&file, intact).unwrap();
+        }
+        load(&directory, "2").unwrap();
     }
 
     /// What comes over a link keeps its time. Deletes that are so old may be forgotten before the next copy: then only one

@@ -9,21 +9,21 @@ use crate::{
     runtime,
 };
 use bytes::BytesMut;
-use rondel_admin::client::AdminClient;
-use rondel_server::backup::{BadFrame, Frame};
+use rondel_admin::{api::backup::Notice, client::AdminClient};
+use rondel_server::backup::{BadFrame, Frame, Gap};
 use std::time::Duration;
 
 /// The attempts over all nodes. With [`RETRY_DELAY`] they outlast a failover, which takes seconds.
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Downloads the rows that have changed since `base`, or all rows without one, and returns their files.
+/// Downloads the rows that have changed since `base`, or all rows without one, and returns their files and gaps.
 pub(super) async fn rows(
     directory: &Directory,
     cluster: &Cluster<'_>,
     base: Option<&Base>,
     on_event: &mut (impl FnMut(CreateEvent) + Send),
-) -> Result<Vec<DataFile>, CreateError> {
+) -> Result<(Vec<DataFile>, Vec<Gap>), CreateError> {
     let mut attempts = 0;
     loop {
         let (client, address) = cluster.endpoint(attempts)?;
@@ -50,6 +50,9 @@ struct Download<'a> {
     buffer: BytesMut,
     rows: u64,
     has_end_marker: bool,
+    gaps: Vec<Gap>,
+    /// The node's reason for ending the response early.
+    failure: Option<String>,
     /// Kept apart from the errors of the transfer, because a retry at another node would not help.
     write_error: Option<DirectoryError>,
 }
@@ -72,20 +75,38 @@ impl<'a> Download<'a> {
         on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
     ) -> Self {
         let (writer, buffer) = (RowWriter::new(directory), BytesMut::new());
-        Self { base, writer, on_event, buffer, rows: 0, has_end_marker: false, write_error: None }
+        Self {
+            base,
+            writer,
+            on_event,
+            buffer,
+            rows: 0,
+            has_end_marker: false,
+            gaps: Vec::new(),
+            failure: None,
+            write_error: None,
+        }
     }
 
-    async fn run(mut self, client: &AdminClient, address: String) -> Result<Vec<DataFile>, CreateError> {
-        let path = format!("/v1/backup/rows?since_ms={}", self.base.map_or(0, |base| base.since_ms));
+    async fn run(
+        mut self,
+        client: &AdminClient,
+        address: String,
+    ) -> Result<(Vec<DataFile>, Vec<Gap>), CreateError> {
+        let path =
+            format!("/v1/backup/rows?notices=true&since_ms={}", self.base.map_or(0, |base| base.since_ms));
         (self.on_event)(CreateEvent::DownloadStarted);
         let answer = client.stream(&address, &path, &mut |chunk| Ok(self.receive(&chunk)?)).await;
         (self.on_event)(CreateEvent::DownloadEnded);
         if let Some(error) = self.write_error {
             return Err(CreateError::WriteRow(error));
         }
+        if let Some(reason) = self.failure {
+            return Err(ClusterError::ScanFailed(reason).into());
+        }
         let answer = answer.map_err(ClusterError::Transfer)?;
         match answer.status.is_success() {
-            true if self.has_end_marker => Ok(self.writer.finish()?),
+            true if self.has_end_marker => Ok((self.writer.finish()?, self.gaps)),
             true => Err(ClusterError::IncompleteDownload(address).into()),
             false => Err(ClusterError::refused(address, answer).into()),
         }
@@ -93,7 +114,16 @@ impl<'a> Download<'a> {
 
     fn receive(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
         self.buffer.extend_from_slice(chunk);
-        while let Some(frame) = Frame::take(&mut self.buffer)? {
+        loop {
+            if self.buffer.first() == Some(&Notice::TAG) {
+                match Notice::take(&mut self.buffer)? {
+                    Some(Notice::Gaps(gaps)) => self.gaps = gaps,
+                    Some(Notice::Failed(reason)) => self.failure = Some(reason),
+                    None => return Ok(()),
+                }
+                continue;
+            }
+            let Some(frame) = Frame::take(&mut self.buffer)? else { return Ok(()) };
             match frame {
                 Frame::End(sent) if sent != self.rows => {
                     return Err(StreamError::RowCount { received: self.rows, sent });
@@ -114,6 +144,5 @@ impl<'a> Download<'a> {
                 }
             }
         }
-        Ok(())
     }
 }

@@ -82,7 +82,8 @@ pub enum CreateError {
 }
 
 /// Adds a backup of `cluster` to `directory`, which must come from [`Directory::open_or_create`]. The backup has every write
-/// that was acknowledged before it began, except writes that only unreachable nodes hold.
+/// that was acknowledged before it began, except writes that only unreachable nodes hold. If a bucket with a single
+/// replica is affected, the summary has a [gap](Summary::gaps).
 ///
 /// # Errors
 /// [`CreateError`]. After an error or a cancellation, the earlier backups are unchanged.
@@ -96,7 +97,7 @@ pub async fn create(
     let (name, settings) = begin(directory, cluster).await?;
     let base =
         if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
-    let files = download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
+    let (files, gaps) = download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
     // Without an answer, the absent nodes are unknown, and the next backup reaches further back.
     let members = cluster.members(runtime::now().saturating_duration_since(started) + ROUNDING_MARGIN).await;
@@ -116,6 +117,7 @@ pub async fn create(
         // Written after the rows, because each download attempt collects the files that no manifest names.
         settings: directory.put_settings(&settings)?,
         files,
+        gaps,
     };
     directory.commit(&name, &manifest)?;
     let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);

@@ -20,6 +20,17 @@ pub enum DirectoryError {
     /// Another process holds the directory's write lock.
     #[error("{} is being written by another process", .0.display())]
     Locked(PathBuf),
+    /// The file system cannot lock files, so two writers could remove each other's data.
+    #[error("the file system of {} cannot lock files", path.display())]
+    LocksUnavailable {
+        /// The backup directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The path is a URL. Only directories of the file system can hold backups.
+    #[error("{} is a URL, and backups can only be kept in a directory", .0.display())]
+    Url(PathBuf),
     /// A file cannot be created or synced.
     #[error("cannot write {}", path.display())]
     Write {
@@ -28,7 +39,7 @@ pub enum DirectoryError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// A manifest, or the size of a data file, cannot be read.
+    /// A manifest cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
         /// The path of the file.
@@ -73,7 +84,7 @@ pub enum DirectoryError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// A file's content does not match the hash that names it, or its size does not match the manifest.
+    /// A file's content does not match the hash that names it, or a manifest does not match its checksum.
     #[error("{} is damaged", .0.display())]
     CorruptFile(PathBuf),
     /// A data file has more rows than the manifest states.

@@ -2,16 +2,23 @@
 //!
 //! The field names are the disk format. A new field needs a default, so that the manifests of earlier releases stay
 //! readable.
+//!
+//! From format 2 on, the last field is `checksum`: the BLAKE3 hash of all bytes before that field. A manifest of format 1
+//! has no checksum. It is accepted only if it has no unknown field.
 
 use super::DirectoryError;
+use rondel_server::backup::Gap;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The format version that this release writes, and the newest that it reads.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
+/// The length of what follows the checksummed bytes: see [`trailer`].
+const TRAILER_BYTES: usize = 84;
 
 /// The description of one full or incremental backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
     pub(crate) format: u32,
     /// The cluster's name, which need not be unique.
@@ -32,10 +39,13 @@ pub(crate) struct Manifest {
     /// The name of the file that holds the cluster's settings.
     pub(crate) settings: String,
     pub(crate) files: Vec<DataFile>,
+    /// The buckets that the backup has only in part. No backup builds on one that has gaps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gaps: Vec<Gap>,
 }
 
 /// A manifest's entry for one file of rows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct DataFile {
     /// The BLAKE3 hash of the file, in hexadecimal.
     pub(crate) name: String,
@@ -51,13 +61,27 @@ impl Manifest {
     pub(super) fn read(path: &Path) -> Result<Self, DirectoryError> {
         let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
         let text = fs::read(path).map_err(DirectoryError::reading(path))?;
-        let json: serde_json::Value = serde_json::from_slice(&text).map_err(corrupt)?;
-        match json["format"].as_u64() {
-            Some(format) if format > u64::from(FORMAT) => {
-                Err(DirectoryError::NewerFormat { path: path.to_owned(), format })
-            }
-            _ => serde_json::from_value(json).map_err(corrupt),
+        let mut json: serde_json::Value = serde_json::from_slice(&text).map_err(corrupt)?;
+        let format = json["format"].as_u64();
+        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT)) {
+            return Err(DirectoryError::NewerFormat { path: path.to_owned(), format });
         }
+        if format != Some(1) {
+            let (body, end) = text.split_at(text.len().saturating_sub(TRAILER_BYTES));
+            if end != trailer(body).as_bytes() {
+                return Err(DirectoryError::CorruptFile(path.to_owned()));
+            }
+            json.as_object_mut().and_then(|fields| fields.remove("checksum"));
+        }
+        serde_json::from_value(json).map_err(corrupt)
+    }
+
+    /// The content of the manifest's file.
+    pub(super) fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let mut text = serde_json::to_vec_pretty(self)?;
+        text.truncate(text.len() - "\n}".len());
+        text.extend(trailer(&text).into_bytes());
+        Ok(text)
     }
 
     /// The names of the data files and of the settings file.
@@ -70,4 +94,9 @@ impl Manifest {
     pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
         self.lineage == other.lineage || !self.members.is_disjoint(&other.members)
     }
+}
+
+/// The end of a manifest's JSON object: the checksum of `body`, and the closing brace.
+fn trailer(body: &[u8]) -> String {
+    format!(",\n  \"checksum\": \"{}\"\n}}", blake3::hash(body).to_hex())
 }

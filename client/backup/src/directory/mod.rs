@@ -10,6 +10,7 @@
 //! A manifest is written last, so every file that it names is complete and durable.
 
 mod error;
+mod foreign;
 mod manifest;
 mod reader;
 mod retention;
@@ -22,7 +23,7 @@ pub(crate) use manifest::{DataFile, FORMAT, Manifest};
 pub(crate) use writer::RowWriter;
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, DirBuilder, File, TryLockError},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
@@ -50,8 +51,9 @@ impl Directory {
     /// file system supports locks.
     ///
     /// # Errors
-    /// [`DirectoryError::NotFound`] if `path` is not a backup directory.
+    /// [`DirectoryError::NotFound`] if `path` is not a backup directory, or [`DirectoryError::Url`].
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
+        refuse_url(path)?;
         if !path.join(MANIFESTS).is_dir() {
             return Err(DirectoryError::NotFound(path.to_owned()));
         }
@@ -65,20 +67,27 @@ impl Directory {
     /// backups hold all data and the users' password hashes.
     ///
     /// # Errors
-    /// [`DirectoryError::NotEmpty`], [`DirectoryError::Locked`] or [`DirectoryError::Write`].
+    /// [`DirectoryError::NotEmpty`], [`DirectoryError::Url`], [`DirectoryError::Locked`],
+    /// [`DirectoryError::LocksUnavailable`] or [`DirectoryError::Write`].
     pub fn open_or_create(path: &Path) -> Result<Self, DirectoryError> {
-        let is_new = fs::read_dir(path).map_or(true, |mut entries| entries.next().is_none());
+        refuse_url(path)?;
+        let is_new = fs::read_dir(path).map_or(true, |mut entries| {
+            entries.all(|entry| {
+                entry.is_ok_and(|entry| foreign::is_system_entry(&entry.file_name().to_string_lossy()))
+            })
+        });
         if !is_new && !path.join(MANIFESTS).is_dir() {
             return Err(DirectoryError::NotEmpty(path.to_owned()));
         }
         let unwritable = DirectoryError::writing(path);
-        for name in [FILES, MANIFESTS] {
+        for name in [MANIFESTS, FILES] {
             DirBuilder::new().recursive(true).mode(0o700).create(path.join(name)).map_err(&unwritable)?;
         }
         let writer_lock = open_lock(&path.join(WRITER_LOCK)).map_err(&unwritable)?;
-        if writer_lock.try_lock().is_err() {
-            return Err(DirectoryError::Locked(path.to_owned()));
-        }
+        writer_lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => DirectoryError::Locked(path.to_owned()),
+            TryLockError::Error(source) => DirectoryError::LocksUnavailable { path: path.to_owned(), source },
+        })?;
         let readers_lock = Some(open_lock(&path.join(READERS_LOCK)).map_err(&unwritable)?);
         Ok(Self { path: path.to_owned(), _writer_lock: Some(writer_lock), readers_lock })
     }
@@ -88,7 +97,9 @@ impl Directory {
         let mut names = Vec::new();
         for entry in fs::read_dir(self.path.join(MANIFESTS))? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            names.extend(name.strip_suffix(".json").map(str::to_owned));
+            names.extend(
+                name.strip_suffix(".json").filter(|_| !foreign::is_system_entry(&name)).map(str::to_owned),
+            );
         }
         names.sort_unstable();
         Ok(names)
@@ -124,7 +135,7 @@ impl Directory {
 
     /// Commits a backup by writing its manifest. The files that it names must be complete.
     pub(crate) fn commit(&self, name: &str, manifest: &Manifest) -> Result<(), DirectoryError> {
-        let json = serde_json::to_vec_pretty(manifest)?;
+        let json = manifest.encode()?;
         let write = || {
             // The directory entries of the files must be durable before the manifest is.
             File::open(self.path.join(FILES))?.sync_all()?;
@@ -154,8 +165,21 @@ pub fn name_at(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z")
 }
 
+/// Fails for `s3://bucket/path` and its like, which the file system would take for a directory named `s3:`.
+fn refuse_url(path: &Path) -> Result<(), DirectoryError> {
+    let is_scheme = |text: &str| {
+        text.starts_with(|first: char| first.is_ascii_alphabetic())
+            && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
+    };
+    match path.to_string_lossy().split_once("://") {
+        Some((scheme, _)) if is_scheme(scheme) => Err(DirectoryError::Url(path.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+/// Opens a lock file for reading and writing. NFS needs the one for a shared lock, and the other for an exclusive lock.
 fn open_lock(path: &Path) -> io::Result<File> {
-    File::options().write(true).create(true).truncate(false).mode(0o600).open(path)
+    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
 fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -4,7 +4,7 @@ use super::{DataFile, Directory, DirectoryError, Manifest};
 use bytes::BytesMut;
 use rondel_server::backup::{Frame, Row, Settings};
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{BufReader, Read},
 };
 use zstd::stream::read::Decoder;
@@ -23,18 +23,12 @@ impl Directory {
         Ok(RowReader { file: self.open_checked(&file.name)?, buffer: BytesMut::new(), rows_left: file.rows })
     }
 
-    /// Checks that each data file exists and has the size that the manifest states, without reading it.
-    pub(crate) fn check_sizes(&self, manifest: &Manifest) -> Result<(), DirectoryError> {
-        for file in &manifest.files {
-            let path = self.file_path(&file.name);
-            if fs::metadata(&path).map_err(DirectoryError::reading(&path))?.len() != file.bytes {
-                return Err(DirectoryError::CorruptFile(path));
-            }
-        }
-        Ok(())
+    /// Checks the hash of every file that the manifest names, without decompressing any.
+    pub(crate) fn check_files(&self, manifest: &Manifest) -> Result<(), DirectoryError> {
+        manifest.file_names().try_for_each(|name| self.check_hash(name))
     }
 
-    fn open_checked(&self, name: &str) -> Result<Decompressor, DirectoryError> {
+    fn check_hash(&self, name: &str) -> Result<(), DirectoryError> {
         let path = self.file_path(name);
         let unreadable = |source| DirectoryError::UnreadableFile { path: path.clone(), source };
         let mut hasher = blake3::Hasher::new();
@@ -42,7 +36,12 @@ impl Directory {
         if hasher.finalize().to_hex().as_str() != name {
             return Err(DirectoryError::CorruptFile(path));
         }
-        Ok(Decoder::new(File::open(&path)?)?)
+        Ok(())
+    }
+
+    fn open_checked(&self, name: &str) -> Result<Decompressor, DirectoryError> {
+        self.check_hash(name)?;
+        Ok(Decoder::new(File::open(self.file_path(name))?)?)
     }
 }
 

@@ -13,13 +13,13 @@ impl Directory {
         let manifests = self.manifests()?;
         let needed: BTreeSet<&str> =
             manifests.iter().flat_map(|(_, manifest)| manifest.file_names()).collect();
-        Ok(self.remove_files(|name| !needed.contains(name))?)
+        Ok(self.remove_files(|name| is_hash(name) && !needed.contains(name))?)
     }
 
     /// Removes the backups that began before `unix_ms`, collects garbage, and returns how many backups it removed. It
     /// removes none while another process reads the directory.
     ///
-    /// These stay regardless of age: the newest backup, every base of a backup that stays, and the last backup of a
+    /// These stay regardless of age: the newest backup, the newest one without gaps, every base of a backup that stays, and the last backup of a
     /// previous cluster until the first backup of its successor has expired too. An operator who has lost a cluster may
     /// notice late that the new one lacks data.
     pub(crate) fn remove_before(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
@@ -36,19 +36,21 @@ impl Directory {
 
     fn remove_expired(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
         let mut removed = 0;
-        let mut bases = BTreeSet::new();
+        let mut needed = BTreeSet::new();
         let manifests = self.manifests()?;
+        let complete = manifests.iter().rfind(|(_, manifest)| manifest.gaps.is_empty());
+        needed.extend(complete.map(|(name, _)| name.clone()));
         let mut next: Option<&Manifest> = None;
         for (name, manifest) in manifests.iter().rev() {
             let is_last =
                 next.is_none_or(|next| next.began_ms >= unix_ms && !manifest.is_of_same_cluster(next));
             next = Some(manifest);
-            if manifest.began_ms < unix_ms && !is_last && !bases.contains(name) {
+            if manifest.began_ms < unix_ms && !is_last && !needed.contains(name) {
                 fs::remove_file(self.manifest_path(name))?;
                 removed += 1;
                 continue;
             }
-            bases.extend(manifest.after.clone());
+            needed.extend(manifest.after.clone());
         }
         self.collect_garbage()?;
         Ok(removed)
@@ -68,4 +70,9 @@ impl Directory {
         }
         Ok(())
     }
+}
+
+/// Whether this is the name of a data file. Entries with other names are not ours to remove.
+fn is_hash(name: &str) -> bool {
+    blake3::Hash::from_hex(name).is_ok()
 }

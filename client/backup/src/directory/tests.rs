@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use rondel_server::backup::{Holds, Row, Settings};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, os::unix::fs::FileExt as _};
 
 fn row(holds: Holds, name: &str, bytes: usize) -> Row {
     Row { holds, row: Bytes::copy_from_slice(name.as_bytes()), item: vec![7; bytes].into() }
@@ -29,6 +29,7 @@ fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, rows: Vec<Row>
         away: None,
         settings: directory.put_settings(&settings).unwrap(),
         files: writer.finish().unwrap(),
+        gaps: Vec::new(),
     };
     directory.commit(&began_ms.to_string(), &copy).unwrap();
     began_ms.to_string()
@@ -141,14 +142,14 @@ fn a_damaged_copy_hides_no_other() {
 }
 
 #[test]
-fn a_file_that_is_cut_short_is_noticed_without_reading_it() {
+fn a_file_that_is_cut_short_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Directory::open_or_create(dir.path()).unwrap();
     let name = copy(&directory, 1, None, vec![row(Holds::Object, "a", 9)]);
     let copy = directory.manifest(&name).unwrap();
-    directory.check_sizes(&copy).unwrap();
+    directory.check_files(&copy).unwrap();
     fs::write(directory.file_path(&copy.files[0].name), "").unwrap();
-    directory.check_sizes(&copy).unwrap_err();
+    directory.check_files(&copy).unwrap_err();
 }
 
 #[test]
@@ -172,4 +173,84 @@ fn a_corrupt_file_fails_the_verification_of_every_backup_that_builds_on_it() {
     assert_eq!(report.backups, 3);
     assert_eq!(report.corrupt.keys().collect::<Vec<_>>(), ["1", "2"]);
     assert!(matches!(*report.corrupt["2"], DirectoryError::CorruptFile(_)));
+}
+
+/// Exhaustive, since the directory is small: every bit of both manifests, the data files and the settings.
+#[test]
+fn any_flipped_bit_fails_verification_and_the_check_before_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    copy(&directory, 1, None, vec![row(Holds::Object, "a", 9), row(Holds::Value, "b", 9)]);
+    copy(&directory, 2, Some(1), vec![row(Holds::Object, "c", 9)]);
+    let check = || directory.chain("2")?.iter().try_for_each(|manifest| directory.check_files(manifest));
+    let files =
+        [MANIFESTS, FILES].into_iter().flat_map(|folder| fs::read_dir(dir.path().join(folder)).unwrap());
+    let files: Vec<PathBuf> = files.map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(files.len(), 7);
+    for path in files {
+        let (intact, file) = (fs::read(&path).unwrap(), File::options().write(true).open(&path).unwrap());
+        for (offset, byte) in (0..).zip(intact) {
+            for bit in 0..8 {
+                file.write_all_at(&[byte ^ (1 << bit)], offset).unwrap();
+                let is_noticed =
+                    crate::verify(&directory).unwrap().corrupt.contains_key("2") && check().is_err();
+                assert!(is_noticed, "bit {bit} of byte {offset} in {}", path.display());
+            }
+            file.write_all_at(&[byte], offset).unwrap();
+        }
+    }
+    check().unwrap();
+}
+
+#[test]
+fn a_manifest_of_format_1_is_read_unless_a_field_name_is_corrupt() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let text =
+        r#"{"format":1,"cluster":"c","lineage":"l","began_ms":2,"after":"1","settings":"s","files":[]}"#;
+    fs::write(directory.manifest_path("2"), text).unwrap();
+    assert_eq!(directory.manifest("2").unwrap().after.as_deref(), Some("1"));
+    fs::write(directory.manifest_path("2"), text.replace("after", "aftes")).unwrap();
+    assert!(matches!(directory.manifest("2"), Err(DirectoryError::CorruptManifest { .. })));
+}
+
+#[test]
+fn entries_of_file_systems_and_desktops_are_ignored_and_left_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("lost+found")).unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    copy(&directory, 1, None, vec![row(Holds::Object, "a", 9)]);
+    copy(&directory, 2, None, vec![row(Holds::Object, "b", 9)]);
+    fs::create_dir(directory.file_path("@eaDir")).unwrap();
+    let foreign = [directory.manifest_path("._1"), directory.file_path("notes.txt")];
+    foreign.iter().for_each(|path| fs::write(path, [0, 5, 22, 7]).unwrap());
+    assert_eq!(directory.remove_before(99).unwrap(), 1);
+    let report = crate::verify(&directory).unwrap();
+    assert_eq!((report.backups, report.corrupt.len()), (1, 0));
+    assert!(foreign.iter().all(|path| path.exists()));
+}
+
+#[test]
+fn a_url_is_not_taken_for_a_directory() {
+    for url in ["s3://backups/rondel", "S3://b", "git+ssh://host/path"] {
+        assert!(matches!(Directory::open(Path::new(url)), Err(DirectoryError::Url(_))), "{url}");
+        assert!(matches!(Directory::open_or_create(Path::new(url)), Err(DirectoryError::Url(_))), "{url}");
+    }
+    assert!(matches!(Directory::open(Path::new("./s3://b")), Err(DirectoryError::NotFound(_))));
+}
+
+#[test]
+fn the_newest_backup_without_gaps_outlives_its_retention() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let gaps = r#"[{"bucket_type":"default","bucket":"cache","nodes":["node3"],"has_rows":true}]"#;
+    for began_ms in 1..=4 {
+        let name = copy(&directory, began_ms, None, vec![row(Holds::Object, "a", 9)]);
+        if began_ms > 2 {
+            let gaps = serde_json::from_str(gaps).unwrap();
+            directory.commit(&name, &Manifest { gaps, ..directory.manifest(&name).unwrap() }).unwrap();
+        }
+    }
+    directory.remove_before(99).unwrap();
+    assert_eq!(directory.names().unwrap(), ["2", "4"]);
 }

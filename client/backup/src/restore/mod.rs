@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use merge::ChainMerge;
 use rondel_admin::api::backup::{Members, Tally, Trial};
-use rondel_server::backup::{Row, Setting, Settings};
+use rondel_server::backup::{Gap, Row, Setting, Settings};
 use std::{pin::pin, time::Duration};
 use upload::Batches;
 
@@ -32,8 +32,11 @@ pub struct RestoreOptions {
     pub at: Option<String>,
     /// Restores only the rows and settings of this bucket type.
     pub bucket_type: Option<String>,
-    /// Restores only the rows of this bucket, and the settings of its type. The type is `default` unless one is named.
+    /// Restores only the rows of this bucket, its own properties, and its type if the cluster lacks that. The type is
+    /// `default` unless one is named.
     pub bucket: Option<Bytes>,
+    /// Restores only the rows with this key, and no properties of buckets.
+    pub key: Option<Bytes>,
     /// Overwrites values that the cluster has.
     pub replace: bool,
     /// Leaves out users, groups and grants.
@@ -62,6 +65,10 @@ pub struct RestoreReport {
     pub name: String,
     /// The bucket types, properties and users that the cluster lacked.
     pub settings: Vec<String>,
+    /// The selected settings that the cluster has in another form, and keeps.
+    pub differing_settings: Vec<String>,
+    /// The selected buckets that the backup has only in part.
+    pub gaps: Vec<Gap>,
     /// The outcomes of the rows that the cluster accepted.
     pub tally: Tally,
     /// The number of rows that the cluster refused. The restore is incomplete unless it is 0.
@@ -95,6 +102,14 @@ pub enum RestoreError {
         /// The name of the last backup of the previous cluster.
         previous: String,
     },
+    /// The backup has nothing of the selected bucket type, bucket or key. The cluster is unchanged.
+    #[error("the backup {name} has no {selection}")]
+    NothingSelected {
+        /// The name of the backup.
+        name: String,
+        /// The selection, as text.
+        selection: String,
+    },
     /// This many references to unchanged values have no target in the chain. All other rows were uploaded.
     #[error("{0} values are not in the copies that they should be in")]
     MissingValues(usize),
@@ -112,10 +127,42 @@ pub async fn restore(
 ) -> Result<RestoreReport, RestoreError> {
     let name = select::backup(directory, options.at.as_deref())?;
     let chain = directory.chain(&name)?;
-    let settings = settings::restore(cluster, options, directory.settings(&chain[0])?.sets).await?;
+    // A corrupt file must not leave the cluster half restored.
+    chain.iter().try_for_each(|manifest| directory.check_files(manifest))?;
+    let sets = directory.settings(&chain[0])?.sets;
+    let overlaps = |gap: &&Gap| gap.overlaps(options.selected_type(), options.bucket.as_deref());
+    let gaps: Vec<Gap> = chain[0].gaps.iter().filter(overlaps).cloned().collect();
+    if let Some(selection) = options.selection()
+        && !has_selection(directory, options, &chain, &sets)?
+    {
+        let selection = gaps.iter().fold(selection, |text, gap| format!("{text}; it lacks {gap}"));
+        return Err(RestoreError::NothingSelected { name, selection });
+    }
+    let settings::Outcome { added, differing } = settings::restore(cluster, options, sets).await?;
     on_event(RestoreEvent::UploadStarted);
     let (tally, refused) = restore_rows(directory, cluster, options, &chain, &mut on_event).await?;
-    Ok(RestoreReport { name, settings, tally, refused })
+    Ok(RestoreReport { name, settings: added, differing_settings: differing, gaps, tally, refused })
+}
+
+/// Whether the backup has a row of the selection, or the properties of exactly the selected type or bucket.
+fn has_selection(
+    directory: &Directory,
+    options: &RestoreOptions,
+    chain: &[Manifest],
+    sets: &[Setting],
+) -> Result<bool, DirectoryError> {
+    let is_exact = |set: &Setting| options.includes_setting(set) && set.bucket() == options.bucket;
+    if options.key.is_none() && sets.iter().any(is_exact) {
+        return Ok(true);
+    }
+    for file in chain.iter().flat_map(|manifest| &manifest.files) {
+        for row in directory.rows(file)? {
+            if options.includes_row(&row?) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Uploads the rows of a chain, and returns the tally of the accepted rows and the number of refused ones.
@@ -170,16 +217,36 @@ impl RestoreOptions {
         self.bucket_type.as_deref().or(implied).map(str::as_bytes)
     }
 
+    /// Describes what is selected; `None` if everything is.
+    fn selection(&self) -> Option<String> {
+        let parts = [
+            ("key", self.key.as_deref()),
+            ("bucket", self.bucket.as_deref()),
+            ("bucket type", self.selected_type()),
+        ];
+        let named = parts.into_iter().filter_map(|(what, name)| {
+            Some(format!("{what} `{}`", String::from_utf8_lossy(name?).escape_debug()))
+        });
+        named.reduce(|inner, outer| format!("{inner} in the {outer}"))
+    }
+
     fn includes_row(&self, row: &Row) -> bool {
-        let Some([bucket_type, bucket, _]) = row.names() else { return self.selected_type().is_none() };
-        self.selected_type().is_none_or(|selected| selected == bucket_type)
-            && self.bucket.as_ref().is_none_or(|selected| selected == bucket)
+        let selected = [self.selected_type(), self.bucket.as_deref(), self.key.as_deref()];
+        let Some(names) = row.names() else { return selected == [None; 3] };
+        selected
+            .into_iter()
+            .zip(names)
+            .all(|(selected, name)| selected.is_none_or(|selected| selected == name))
     }
 
     fn includes_setting(&self, setting: &Setting) -> bool {
-        match self.selected_type() {
-            Some(selected) => setting.bucket_type().is_some_and(|bucket_type| bucket_type == selected),
-            None => !(self.skip_users && setting.is_of_users()),
-        }
+        let Some(selected) = self.selected_type() else {
+            return self.key.is_none() && !(self.skip_users && setting.is_of_users());
+        };
+        let includes_bucket = |bucket: Bytes| {
+            self.key.is_none() && self.bucket.as_ref().is_none_or(|selected| *selected == bucket)
+        };
+        setting.bucket_type().is_some_and(|bucket_type| bucket_type == selected)
+            && setting.bucket().is_none_or(includes_bucket)
     }
 }

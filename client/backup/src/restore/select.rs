@@ -48,7 +48,7 @@ mod tests {
         let directory = Directory::open_or_create(dir.path()).unwrap();
         let add = |began_ms: u64, lineage: &str, members: &[&str]| {
             let copy = Manifest {
-                format: 1,
+                format: crate::directory::FORMAT,
                 cluster: "c".into(),
                 lineage: lineage.into(),
                 began_ms,
@@ -57,6 +57,7 @@ mod tests {
                 away: None,
                 settings: String::new(),
                 files: Vec::new(),
+                gaps: Vec::new(),
             };
             directory.commit(&began_ms.to_string(), &copy).unwrap();
         };

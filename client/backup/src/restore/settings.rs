@@ -1,31 +1,164 @@
-//! Restores the bucket types, bucket properties and users that the cluster lacks. Existing settings are never overwritten.
+//! Restores the bucket types, bucket properties and users that the cluster lacks. Existing settings are never overwritten,
+//! and those that differ from the backup are reported.
 
 use super::RestoreOptions;
 use crate::{Cluster, ClusterError, cluster::SETTINGS_PATH};
 use rondel_admin::api::backup::Adopted;
 use rondel_server::backup::{Setting, Settings};
-use std::collections::BTreeSet;
+use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// The number of settings in one request.
 const BATCH_SETTINGS: usize = 50;
+/// Fields that differ between clusters although the setting means the same: the id of a user or group, and the progress
+/// of an `n_val` change.
+const LOCAL_FIELDS: [&str; 4] = ["id", "least_n_val", "most_n_val", "is_copied"];
 
-/// Sends the settings that `options` select, and returns the names of those that the cluster lacked.
+/// The names of the selected settings, by what became of them. Those that the cluster has unchanged are in neither list.
+pub(super) struct Outcome {
+    pub(super) added: Vec<String>,
+    pub(super) differing: Vec<String>,
+}
+
+/// Sends the settings that `options` select and the cluster lacks.
 pub(super) async fn restore(
     cluster: &Cluster<'_>,
     options: &RestoreOptions,
-    mut sets: Vec<Setting>,
-) -> Result<Vec<String>, ClusterError> {
-    sets.retain(|set| options.includes_setting(set));
+    sets: Vec<Setting>,
+) -> Result<Outcome, ClusterError> {
     let current: Settings = cluster.get(SETTINGS_PATH).await?;
+    let (missing, differing) = plan(options, &sets, &current.sets);
     if options.dry_run {
-        let existing: BTreeSet<_> = current.sets.iter().map(|set| (&set.service, &set.name)).collect();
-        let new = sets.iter().filter(|set| !existing.contains(&(&set.service, &set.name)));
-        return Ok(new.map(|set| format!("{}/{}", set.service, set.name)).collect());
+        return Ok(Outcome { added: missing.iter().map(full_name).collect(), differing });
     }
-    let mut new = Vec::new();
-    for batch in sets.chunks(BATCH_SETTINGS) {
+    let mut added = Vec::new();
+    for batch in missing.chunks(BATCH_SETTINGS) {
         let settings = Settings { sets: batch.to_vec(), ..current.clone() };
-        new.extend(cluster.post::<Adopted>(SETTINGS_PATH, &settings).await?.new);
+        added.extend(cluster.post::<Adopted>(SETTINGS_PATH, &settings).await?.new);
     }
-    Ok(new)
+    Ok(Outcome { added, differing })
+}
+
+/// Returns the settings to add to the cluster, and the names of those that stay different from the backup.
+fn plan(options: &RestoreOptions, backup: &[Setting], cluster: &[Setting]) -> (Vec<Setting>, Vec<String>) {
+    let existing: BTreeMap<String, &Setting> = cluster.iter().map(|set| (full_name(set), set)).collect();
+    let group_ids = [backup, cluster].map(group_ids);
+    let (mut missing, mut differing) = (Vec::new(), Vec::new());
+    for set in backup.iter().filter(|set| options.includes_setting(set)) {
+        let (name, set) = (full_name(set), with_local_groups(set, &group_ids));
+        // The default type always exists, so its properties would change buckets that are not selected.
+        let exceeds_selection = options.bucket.is_some() && set.name == "type/default";
+        match existing.get(&name) {
+            Some(existing) if meaning(existing) == meaning(&set) => {}
+            None if !exceeds_selection => missing.push(set),
+            _ => differing.push(name),
+        }
+    }
+    (missing, differing)
+}
+
+/// The id of each group, by name.
+fn group_ids(sets: &[Setting]) -> BTreeMap<&str, Value> {
+    let roles = sets.iter().filter(|set| set.is_of_users());
+    let roles = roles.filter_map(|set| Some((set.name.strip_prefix("role/")?, json(set))));
+    roles
+        .filter(|(_, role)| role["is_group"] == true)
+        .map(|(name, role)| (name, role["id"].clone()))
+        .collect()
+}
+
+/// A user or group refers to its groups by name and id. Where the cluster already has a group of that name, the membership
+/// must name that group's id. A membership in a group that had been deleted before the backup stays void.
+fn with_local_groups(set: &Setting, [backup, cluster]: &[BTreeMap<&str, Value>; 2]) -> Setting {
+    let mut role = json(set);
+    let Some(groups) = role.get_mut("groups").and_then(Value::as_object_mut).filter(|_| set.is_of_users())
+    else {
+        return set.clone();
+    };
+    for (name, id) in groups {
+        if let Some(local) = cluster.get(name.as_str()).filter(|_| backup.get(name.as_str()) == Some(id)) {
+            *id = local.clone();
+        }
+    }
+    Setting { properties: role.to_string(), ..set.clone() }
+}
+
+/// A setting without its [`LOCAL_FIELDS`].
+fn meaning(set: &Setting) -> Value {
+    let mut value = json(set);
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|name, _| !LOCAL_FIELDS.contains(&name.as_str()));
+    }
+    value
+}
+
+/// A setting's content. One that is not JSON becomes a string.
+fn json(set: &Setting) -> Value {
+    serde_json::from_str(&set.properties).unwrap_or_else(|_| set.properties.clone().into())
+}
+
+fn full_name(set: &Setting) -> String {
+    format!("{}/{}", set.service, set.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn set(full_name: &str, properties: Value) -> Setting {
+        let (service, name) = full_name.split_once('/').unwrap();
+        Setting { service: service.into(), name: name.into(), n_val: 3, properties: properties.to_string() }
+    }
+
+    fn added_and_differing(
+        options: &RestoreOptions,
+        backup: &[Setting],
+        cluster: &[Setting],
+    ) -> [Vec<String>; 2] {
+        let (missing, differing) = plan(options, backup, cluster);
+        [missing.iter().map(full_name).collect(), differing]
+    }
+
+    #[test]
+    fn restoring_a_bucket_or_key_changes_no_other_bucket() {
+        let names =
+            ["bucket/default/carts", "bucket/default/other", "type/default", "bucket/t/carts", "type/t"];
+        let backup = names.map(|name| set(&format!("kv/{name}"), json!({ "props": { "ttl": 3 } })));
+        let mut options = RestoreOptions { bucket: Some("carts".into()), ..RestoreOptions::default() };
+        assert_eq!(
+            added_and_differing(&options, &backup, &[]),
+            [["kv/bucket/default/carts"], ["kv/type/default"]]
+        );
+        options.bucket_type = Some("t".into());
+        assert_eq!(added_and_differing(&options, &backup, &[])[0], ["kv/bucket/t/carts", "kv/type/t"]);
+        options.key = Some("ann".into());
+        assert_eq!(added_and_differing(&options, &backup, &[])[0], ["kv/type/t"]);
+    }
+
+    #[test]
+    fn a_setting_is_reported_only_if_its_meaning_differs() {
+        let bucket = |name: &str, ttl: u8, least: u8| {
+            set(
+                &format!("kv/bucket/default/{name}"),
+                json!({ "least_n_val": least, "props": { "ttl": ttl } }),
+            )
+        };
+        let (backup, cluster) =
+            ([bucket("same", 3, 1), bucket("other", 3, 3)], [bucket("same", 3, 3), bucket("other", 4, 3)]);
+        let [added, differing] = added_and_differing(&RestoreOptions::default(), &backup, &cluster);
+        assert_eq!((added.len(), differing), (0, vec!["kv/bucket/default/other".to_owned()]));
+    }
+
+    #[test]
+    fn a_restored_user_joins_the_cluster_s_group_of_that_name_unless_the_membership_was_void() {
+        let group =
+            |name: &str, id: u64| set(&format!("access/role/{name}"), json!({ "id": id, "is_group": true }));
+        let ann = set("access/role/ann", json!({ "id": 9, "groups": { "web": 1, "admins": 7, "new": 3 } }));
+        let backup = [ann, group("web", 1), group("admins", 2), group("new", 3)];
+        let (missing, differing) =
+            plan(&RestoreOptions::default(), &backup, &[group("web", u64::MAX), group("admins", 12)]);
+        assert_eq!(json(&missing[0])["groups"], json!({ "web": u64::MAX, "admins": 7, "new": 3 }));
+        assert_eq!(differing, [""; 0]);
+    }
 }

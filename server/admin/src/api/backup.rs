@@ -1,9 +1,63 @@
 //! Backup and restore: `/v1/backup/…`.
 
+use bytes::{BufMut as _, BytesMut};
+use rondel_server::backup::{BadFrame, Gap};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, ops::AddAssign};
 
-/// The query of `GET /v1/backup/rows` and `GET /v1/backup/belated`.
+/// The query of `GET /v1/backup/rows`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub(crate) struct RowsQuery {
+    /// Objects that were written before this time, in milliseconds since 1970, are left out.
+    #[serde(default)]
+    pub(crate) since_ms: u64,
+    /// Whether the client understands a [`Notice`]. Clients of earlier releases do not.
+    #[serde(default)]
+    pub(crate) notices: bool,
+}
+
+/// A message between the frames of `GET /v1/backup/rows?notices=true`: a tag byte, a 32-bit length, and JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(clippy::exhaustive_enums, reason = "a client must handle every notice that it asks for")]
+pub enum Notice {
+    /// The rows are incomplete in these buckets. The end marker follows.
+    Gaps(Vec<Gap>),
+    /// The scan has failed for this reason. No end marker follows.
+    Failed(String),
+}
+
+impl Notice {
+    /// The first byte of a notice. No frame begins with it.
+    pub const TAG: u8 = 253;
+    /// More than the names of all buckets with properties take.
+    const BYTES_MAX: usize = 16 << 20;
+
+    pub(crate) fn put(&self, out: &mut BytesMut) {
+        let json = serde_json::to_vec(self).expect("a notice has only text and flags");
+        out.put_u8(Self::TAG);
+        out.put_u32_le(u32::try_from(json.len()).expect("the properties of a cluster are bounded"));
+        out.put_slice(&json);
+    }
+
+    /// Takes the notice with which `from` begins, if all of it is there.
+    ///
+    /// # Errors
+    /// [`BadFrame`]: the bytes are not a notice.
+    pub fn take(from: &mut BytesMut) -> Result<Option<Self>, BadFrame> {
+        let Some(&[tag, a, b, c, d]) = from.first_chunk() else { return Ok(None) };
+        let length = u32::from_le_bytes([a, b, c, d]) as usize;
+        if tag != Self::TAG || length > Self::BYTES_MAX {
+            return Err(BadFrame);
+        }
+        if from.len() < 5 + length {
+            return Ok(None);
+        }
+        serde_json::from_slice(&from.split_to(5 + length)[5..]).map(Some).map_err(|_| BadFrame)
+    }
+}
+
+/// The query of `GET /v1/backup/belated`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Since {
     /// The earliest time of interest, in milliseconds since 1970; 0 for everything.
@@ -87,4 +141,22 @@ impl AddAssign for Tally {
 pub struct Adopted {
     /// The settings that the cluster did not have before.
     pub new: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_server::backup::Frame;
+
+    #[test]
+    fn a_notice_is_taken_only_when_it_is_complete_and_is_no_frame() {
+        let (notice, mut bytes) = (Notice::Failed("node3 is down".into()), BytesMut::new());
+        notice.put(&mut bytes);
+        for length in 0..bytes.len() {
+            assert_eq!(Notice::take(&mut BytesMut::from(&bytes[..length])), Ok(None));
+        }
+        assert_eq!(Frame::take(&mut bytes.clone()), Err(BadFrame));
+        assert_eq!((Notice::take(&mut bytes), bytes.len()), (Ok(Some(notice)), 0));
+        assert_eq!(Notice::take(&mut BytesMut::from(&[Notice::TAG, 0, 0, 0, 128][..])), Err(BadFrame));
+    }
 }

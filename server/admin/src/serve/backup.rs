@@ -6,7 +6,7 @@ use super::{
     gate::{Gate, Resources},
     node::NodeAdmin,
 };
-use crate::api::backup::{Adopted, Belated, Members, Since, Taken, Trial, Within};
+use crate::api::backup::{Adopted, Belated, Members, Notice, RowsQuery, Since, Taken, Trial, Within};
 use axum::{
     Json, Router,
     body::{Body, to_bytes},
@@ -90,19 +90,24 @@ async fn members(
 /// All rows, and the end; without that, the node has given up.
 async fn rows(
     State(node): State<Arc<NodeAdmin>>,
-    Query(Since { since_ms }): Query<Since>,
+    Query(RowsQuery { since_ms, notices }): Query<RowsQuery>,
 ) -> Result<Response, Refused> {
-    let sending =
-        Sending { rows: backups(&node)?.rows(since_ms), sent: 0, env: running(&node)?.env().clone() };
-    let pieces = stream::unfold(Some(sending), async |sending: Option<Sending>| {
+    let rows = backups(&node)?.rows(since_ms);
+    let rows = if notices { rows.with_gaps() } else { rows };
+    let sending = Sending { rows, sent: 0, env: running(&node)?.env().clone() };
+    let pieces = stream::unfold(Some(sending), move |sending: Option<Sending>| async move {
         let mut sending = sending?;
-        match sending.piece().await {
-            Ok((piece, goes_on)) => Some((Ok(piece), Some(sending).filter(|_| goes_on))),
-            Err(error) => {
-                tracing::warn!(%error, "a backup can't go on");
-                Some((Err(io::Error::other(error)), None))
-            }
+        let reason = match sending.piece().await {
+            Ok((piece, goes_on)) => return Some((Ok(piece), Some(sending).filter(|_| goes_on))),
+            Err(error) => sending.rows.explain(&error),
+        };
+        tracing::warn!(error = reason, "a backup can't go on");
+        if !notices {
+            return Some((Err(io::Error::other(reason)), None));
         }
+        let mut notice = BytesMut::new();
+        Notice::Failed(reason).put(&mut notice);
+        Some((Ok(notice.freeze()), None))
     });
     Ok(Body::from_stream(Box::pin(pieces)).into_response())
 }
@@ -123,6 +128,10 @@ impl Sending {
         while out.len() < PIECE_BYTES && self.env.now() < until {
             let Ok(page) = self.env.timeout_at(until, self.rows.next()).await else { break };
             let Some(page) = page else {
+                let gaps = self.rows.gaps();
+                if !gaps.is_empty() {
+                    Notice::Gaps(gaps).put(&mut out);
+                }
                 Frame::End(self.sent).put(&mut out);
                 return Ok((out.freeze(), false));
             };

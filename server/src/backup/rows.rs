@@ -1,0 +1,239 @@
+//! Scans all services for the rows of a backup.
+//!
+//! A scan is complete only for rows that are replicated to as many slots as it asks. So there is one scan for each `n_val`
+//! in use, and each keeps only the rows of the buckets with that `n_val`.
+
+use super::{Holds, Row};
+use crate::services::{BucketService, RowStream, ServiceRegistry};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use rondel_buckets::{escaped, unescaped};
+use rondel_core::{node::MemberState, request::RequestError};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// An error names at most this many buckets.
+const NAMES_MAX: usize = 5;
+
+/// The rows of a backup, page by page.
+pub struct Rows {
+    registry: ServiceRegistry,
+    since_ms: u64,
+    slots: SlotCounts,
+    /// The scans that have not begun, the next one last: a service and a number of slots.
+    left: Vec<(Arc<dyn BucketService>, u8)>,
+    current: Option<Scan>,
+    /// The members that were down when the backup began, if buckets with a single replica may have gaps.
+    tolerated: Vec<String>,
+    /// Whether a partition of the buckets with a single replica could not be read.
+    has_gap: bool,
+    /// The types and buckets with a single replica of which a row was found.
+    non_empty: BTreeSet<Scope>,
+}
+
+/// A running scan of one service, for the buckets whose rows have at least `n` slots.
+struct Scan {
+    service: Arc<dyn BucketService>,
+    n: u8,
+    /// Never locked: the mutex only makes [`Rows`] `Sync`.
+    pages: Mutex<RowStream>,
+}
+
+/// A bucket type, and one of its buckets if that has its own number of slots.
+type Scope = (Bytes, Option<Bytes>);
+
+/// The fewest slots that hold a row: by bucket type, with the buckets that differ from their type.
+struct SlotCounts(BTreeMap<Bytes, (u8, BTreeMap<Bytes, u8>)>);
+
+/// A bucket, or a bucket type, with a single replica, of which a backup lacks whatever some unreachable nodes hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The bucket type, percent-encoded.
+    pub bucket_type: String,
+    /// The bucket, percent-encoded; `None` if the whole type has a single replica.
+    pub bucket: Option<String>,
+    /// The names of the nodes that were down.
+    pub nodes: Vec<String>,
+    /// Whether the other nodes hold rows of it. If they hold none, it is probably empty.
+    pub has_rows: bool,
+}
+
+impl Rows {
+    pub(super) fn new(registry: &ServiceRegistry, since_ms: u64) -> Self {
+        let slots = SlotCounts::of(registry);
+        let counts: BTreeSet<u8> = slots.scopes().map(|(_, n)| n).collect();
+        let mut services: Vec<_> = registry.all().collect();
+        services.sort_by_key(|service| Holds::of_service(service.as_ref()));
+        let scans =
+            services.into_iter().rev().flat_map(|service| counts.iter().map(|n| (service.clone(), *n)));
+        Self {
+            registry: registry.clone(),
+            since_ms,
+            left: scans.collect(),
+            slots,
+            current: None,
+            tolerated: Vec::new(),
+            has_gap: false,
+            non_empty: BTreeSet::new(),
+        }
+    }
+
+    /// Lets the backup go on where a bucket's only replica is down, provided that other buckets have more replicas. The
+    /// caller must record the [`gaps`](Self::gaps).
+    #[must_use]
+    pub fn with_gaps(mut self) -> Self {
+        if self.slots.scopes().any(|(_, n)| n > 1) {
+            self.tolerated = self.members_down();
+        }
+        self
+    }
+
+    /// The next rows; `None` after the last. An error is the last: what has come is not all then.
+    ///
+    /// # Errors
+    /// [`RequestError`]: a part of the ring can't be answered for, or an `n_val` was lowered during the backup.
+    pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
+        loop {
+            let Some(Scan { service, n, pages }) = &mut self.current else {
+                let (service, n) = self.left.pop()?;
+                // All rows, not only the changed ones, show whether a bucket with a gap is empty.
+                let since_ms = if n == 1 && !self.tolerated.is_empty() { 0 } else { self.since_ms };
+                match service.back_up(n, since_ms) {
+                    Ok(pages) => self.current = Some(Scan { service, n, pages: Mutex::new(pages) }),
+                    Err(error) => return Some(Err(error)),
+                }
+                continue;
+            };
+            let may_have_gap = *n == 1 && !self.tolerated.is_empty();
+            match pages.get_mut().unwrap_or_else(PoisonError::into_inner).next().await {
+                Some(Ok(page)) => {
+                    let rows =
+                        page.into_iter().map(|(row, item)| Row::of_service(service.as_ref(), row, item));
+                    let is_meant = |row: &Row| self.slots.of_row(row).is_some_and(|(.., slots)| slots == *n);
+                    let rows: Vec<Row> = rows.filter(is_meant).collect();
+                    if may_have_gap {
+                        let scopes = rows.iter().filter_map(|row| self.slots.of_row(row));
+                        self.non_empty
+                            .extend(scopes.map(|(kind, bucket, _)| (kind.clone(), bucket.cloned())));
+                    }
+                    return Some(Ok(rows));
+                }
+                Some(Err(RequestError::Uncovered { .. })) if may_have_gap => self.has_gap = true,
+                Some(Err(error)) => return Some(Err(error)),
+                None => {
+                    self.current = None;
+                    // Surplus replicas may have been removed from the slots that the scan has asked.
+                    if SlotCounts::of(&self.registry).has_fewer_than(&self.slots) {
+                        return Some(Err(RequestError::NotServing(
+                            "an n_val was lowered during the backup".into(),
+                        )));
+                    }
+                }
+            }
+        }
+    }
+
+    /// What the rows so far lack. Empty without [`with_gaps`](Self::with_gaps).
+    #[must_use]
+    pub fn gaps(&self) -> Vec<Gap> {
+        let gap = |(scope, _): (Scope, u8)| Gap {
+            bucket_type: escaped(&scope.0),
+            bucket: scope.1.as_deref().map(escaped),
+            nodes: self.tolerated.clone(),
+            has_rows: self.non_empty.contains(&scope),
+        };
+        self.slots.scopes().filter(|(_, n)| self.has_gap && *n == 1).map(gap).collect()
+    }
+
+    /// Describes an error of [`next`](Self::next) for an operator: which buckets cannot be read, and which nodes are down.
+    #[must_use]
+    pub fn explain(&self, error: &RequestError) -> String {
+        let mut text = match &self.current {
+            Some(Scan { n, .. }) => {
+                let scopes = self.slots.scopes().filter(|(_, slots)| slots == n);
+                let name = |((kind, bucket), _): (Scope, u8)| {
+                    describe(&escaped(&kind), bucket.as_deref().map(escaped).as_deref())
+                };
+                let mut names: Vec<String> = scopes.map(name).collect();
+                if names.len() > NAMES_MAX {
+                    let more = names.split_off(NAMES_MAX).len();
+                    names.push(format!("{more} more"));
+                }
+                format!("{} (n_val {n}) cannot be read: {error}", names.join(", "))
+            }
+            None => error.to_string(),
+        };
+        let down = self.members_down();
+        if !down.is_empty() {
+            text += &format!("; down: {}", down.join(", "));
+        }
+        text
+    }
+
+    fn members_down(&self) -> Vec<String> {
+        let members = self.registry.cluster().status().members.into_iter();
+        members.filter(|member| member.state != MemberState::Up).map(|member| member.name).collect()
+    }
+}
+
+impl SlotCounts {
+    fn of(registry: &ServiceRegistry) -> Self {
+        Self(registry.kv().buckets().least_slots_by_bucket())
+    }
+
+    /// The type of a row, its bucket if that differs from the type, and its number of slots. `None` for an unknown type.
+    fn of_row(&self, row: &Row) -> Option<(&Bytes, Option<&Bytes>, u8)> {
+        let [kind, bucket, _] = row.names()?;
+        let (kind, (n, buckets)) = self.0.get_key_value(kind)?;
+        Some(buckets.get_key_value(bucket).map_or((kind, None, *n), |(bucket, n)| (kind, Some(bucket), *n)))
+    }
+
+    fn of_scope(&self, (kind, bucket): &Scope) -> Option<u8> {
+        let (n, buckets) = self.0.get(kind)?;
+        Some(*bucket.as_ref().and_then(|bucket| buckets.get(bucket)).unwrap_or(n))
+    }
+
+    fn scopes(&self) -> impl Iterator<Item = (Scope, u8)> {
+        self.0.iter().flat_map(|(kind, (n, buckets))| {
+            let buckets = buckets.iter().map(|(bucket, n)| ((kind.clone(), Some(bucket.clone())), *n));
+            [((kind.clone(), None), *n)].into_iter().chain(buckets)
+        })
+    }
+
+    /// Whether any bucket has fewer slots than it has in `earlier`.
+    fn has_fewer_than(&self, earlier: &Self) -> bool {
+        let is_lower = |(scope, _): (Scope, u8)| {
+            self.of_scope(&scope).zip(earlier.of_scope(&scope)).is_some_and(|(now, then)| now < then)
+        };
+        self.scopes().chain(earlier.scopes()).any(is_lower)
+    }
+}
+
+impl Gap {
+    /// Whether the gap may concern this bucket type and bucket. `None` stands for all.
+    #[must_use]
+    pub fn overlaps(&self, bucket_type: Option<&[u8]>, bucket: Option<&[u8]>) -> bool {
+        let is = |encoded: &str, name: &[u8]| unescaped(encoded).is_some_and(|decoded| decoded == name);
+        bucket_type.is_none_or(|name| is(&self.bucket_type, name))
+            && self.bucket.as_deref().zip(bucket).is_none_or(|(encoded, name)| is(encoded, name))
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = describe(&self.bucket_type, self.bucket.as_deref());
+        write!(out, "what {} held of {what} (n_val 1)", self.nodes.join(" and "))
+    }
+}
+
+fn describe(bucket_type: &str, bucket: Option<&str>) -> String {
+    match bucket {
+        Some(bucket) => format!("the bucket {bucket_type}/{bucket}"),
+        None => format!("the bucket type {bucket_type}"),
+    }
+}

@@ -1,0 +1,297 @@
+//! Backups of simulated clusters with buckets of different `n_val` and TTL, restored into the same, a new and a linked
+//! cluster.
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use rondel_core::{
+    Cluster,
+    node::{Builder, LinkOffer, MemberState},
+    testing::{Shape, Sim, TestCluster},
+};
+use rondel_dt::{DtVnode, Key};
+use rondel_kv::{
+    Bucket, Client, Config, Content, DeleteOptions, GetOptions, KvVnode, PropsChange, PutOptions, Restored,
+    VnodeConfig,
+};
+use rondel_server::{
+    backup::{Backups, Row, Rows},
+    links::CarriesBuckets,
+    services::RestoreOptions,
+};
+use std::{sync::Arc, time::Duration};
+
+/// Long enough for failure detection, and for linked clusters to compare all their rows.
+const SETTLE: Duration = Duration::from_secs(40);
+
+#[test]
+fn a_restored_cluster_that_is_linked_to_the_survivor_changes_nothing_there() {
+    with_clusters(41, async |[east, new]| {
+        let survivor = Node::of(east, 0).await;
+        survivor.set_props("newest", "allow_mult", "false").await;
+        for bucket in ["deleted", "replaced", "newest"] {
+            survivor.set(bucket, "k", "old").await;
+        }
+        survivor.dt.counter(counter()).add(100).await.unwrap();
+        let (rows, settings) = (all(&mut survivor.backups.rows(0)).await, survivor.backups.settings());
+        survivor.delete("deleted", "k").await;
+        survivor.set("replaced", "k", "new").await;
+        survivor.set("newest", "k", "new").await;
+
+        let restored = Node::of(new, 0).await;
+        restored.backups.adopt(&settings.sets).await.unwrap();
+        // `replace` must not rewrite what the first run has restored.
+        for replace in [false, true] {
+            assert_eq!(restored.restore(&rows, replace, true).await, [Restored::Done; 4]);
+        }
+        assert_eq!(restored.values("deleted", "k").await, ["old"]);
+        link(east, new).await;
+        for node in [&survivor, &restored] {
+            assert_eq!(node.dt.counter(counter()).value().await.unwrap(), 100);
+            assert_eq!(node.values("deleted", "k").await, [""; 0]);
+            assert_eq!(node.values("replaced", "k").await, ["new"]);
+            assert_eq!(node.values("newest", "k").await, ["new"]);
+        }
+
+        // An explicit restore undoes the delete in both clusters, and with `replace` it undoes the writes too.
+        restored.restore(&rows, true, true).await;
+        east.control().sleep(SETTLE).await;
+        for bucket in ["deleted", "replaced", "newest"] {
+            assert_eq!(survivor.values(bucket, "k").await, ["old"], "{bucket}");
+        }
+        assert_eq!(survivor.dt.counter(counter()).value().await.unwrap(), 100);
+    });
+}
+
+#[test]
+fn a_delete_in_the_backup_reaches_a_cluster_that_has_missed_it() {
+    with_clusters(42, async |[lost, stale, new]| {
+        let source = Node::of(lost, 0).await;
+        source.set("b", "k", "old").await;
+        Node::of(stale, 0).await.restore(&all(&mut source.backups.rows(0)).await, false, true).await;
+        source.delete("b", "k").await;
+        let rows = all(&mut source.backups.rows(0)).await;
+        assert_eq!(Node::of(new, 0).await.restore(&rows, false, true).await, [Restored::Nothing]);
+        link(stale, new).await;
+        assert_eq!(Node::of(stale, 0).await.values("b", "k").await, [""; 0]);
+    });
+}
+
+#[test]
+fn a_restored_value_does_not_get_the_bucket_s_ttl() {
+    with_clusters(43, async |[old, new]| {
+        let (source, target) = (Node::of(old, 0).await, Node::of(new, 0).await);
+        source.set("b", "k", "v").await;
+        source.set_props("b", "ttl", "5").await;
+        let rows = all(&mut source.backups.rows(0)).await;
+        target.backups.adopt(&source.backups.settings().sets).await.unwrap();
+        source.delete("b", "k").await;
+        source.restore(&rows, false, false).await;
+        target.restore(&rows, false, true).await;
+        old.control().sleep(SETTLE).await;
+        assert_eq!([source.values("b", "k").await, target.values("b", "k").await], [["v"], ["v"]]);
+    });
+}
+
+#[test]
+fn concurrent_restores_through_different_nodes_add_no_sibling() {
+    with_clusters(44, async |[old, new]| {
+        let source = Node::of(old, 0).await;
+        for value in ["a", "b", "c"] {
+            source
+                .kv
+                .put(&bucket("b"), Some(b"k"), Content::text(value), PutOptions::default())
+                .await
+                .unwrap();
+        }
+        let rows = all(&mut source.backups.rows(0)).await;
+        for (cluster, keep_history) in [(old, false), (new, true)] {
+            let [one, other] = [Node::of(cluster, 1).await, Node::of(cluster, 2).await];
+            for (replace, is_deleted) in [(false, false), (true, false), (false, true), (true, true)] {
+                if is_deleted {
+                    one.delete("b", "k").await;
+                }
+                join(one.restore(&rows, replace, keep_history), other.restore(&rows, replace, keep_history))
+                    .await;
+                cluster.control().sleep(Duration::from_secs(1)).await;
+                let found = one.kv.get(&bucket("b"), b"k", GetOptions::default()).await.unwrap().unwrap();
+                assert_eq!(found.siblings.len(), 3, "replace: {replace}, deleted: {is_deleted}");
+                assert_eq!(one.values("b", "k").await, ["a", "b", "c"]);
+            }
+            one.set("b", "k", "later").await;
+            assert_eq!(other.restore(&rows, false, keep_history).await, [Restored::Stays]);
+            assert_eq!(other.values("b", "k").await, ["later"]);
+        }
+    });
+}
+
+#[test]
+fn the_backup_after_a_restore_with_old_timestamps_reaches_back_to_them() {
+    with_clusters(45, async |[old, new]| {
+        let (source, target) = (Node::of(old, 0).await, Node::of(new, 0).await);
+        source.set("b", "k", "v").await;
+        let rows = all(&mut source.backups.rows(0)).await;
+        old.control().sleep(SETTLE).await;
+        let (other, before_ms) = (Node::of(new, 1).await, target.cluster.env().unix_ms());
+        assert_eq!(other.backups.belated_since(before_ms).await, None);
+        target.restore(&rows, false, true).await;
+        assert_eq!(all(&mut other.backups.rows(before_ms)).await, []);
+        assert_eq!(other.backups.belated_since(before_ms).await, Some(0));
+        assert_eq!(other.backups.belated_since(before_ms + 3_600_000).await, None);
+    });
+}
+
+#[test]
+fn a_bucket_with_one_replica_neither_hides_nor_blocks_the_other_buckets() {
+    with_clusters(46, async |[cluster]| {
+        let node = Node::of(cluster, 0).await;
+        node.set_props("cache", "n_val", "1").await;
+        node.set_props("empty", "n_val", "1").await;
+        let keys = || (0..30).map(|key| key.to_string());
+        for key in keys() {
+            node.set("cache", &key, "v").await;
+        }
+        cluster.kill(2);
+        cluster.control().sleep(SETTLE).await;
+        for key in keys() {
+            // Without a fallback, no hint tells the third node of these writes.
+            let options = PutOptions { strict: true, ..PutOptions::default() };
+            node.kv.put(&bucket("orders"), Some(key.as_bytes()), Content::text("v"), options).await.unwrap();
+        }
+        let count = |rows: &[Row], bucket: &str| {
+            rows.iter().filter(|row| row.names().unwrap()[1] == bucket.as_bytes()).count()
+        };
+        let down = node
+            .cluster
+            .status()
+            .members
+            .into_iter()
+            .find(|member| member.state != MemberState::Up)
+            .unwrap()
+            .name;
+
+        let mut rows = node.backups.rows(0).with_gaps();
+        assert_eq!(count(&all(&mut rows).await, "orders"), 30);
+        let gaps: Vec<_> =
+            rows.gaps().into_iter().map(|gap| (gap.bucket.unwrap(), gap.nodes, gap.has_rows)).collect();
+        assert_eq!(
+            gaps,
+            [("cache".to_owned(), vec![down.clone()], true), ("empty".to_owned(), vec![down.clone()], false)]
+        );
+
+        let mut rows = node.backups.rows(0);
+        let error = loop {
+            if let Err(error) = rows.next().await.expect("a backup that cannot record gaps fails") {
+                break rows.explain(&error);
+            }
+        };
+        assert!(error.contains("default/cache") && error.ends_with(&format!("down: {down}")), "{error}");
+
+        cluster.start(2);
+        cluster.node(2).await;
+        cluster.control().sleep(Duration::from_secs(2)).await;
+        let mut rows = node.backups.rows(0).with_gaps();
+        let found = all(&mut rows).await;
+        assert_eq!((count(&found, "orders"), count(&found, "cache"), rows.gaps().len()), (30, 30, 0));
+    });
+}
+
+/// One node's clients.
+struct Node {
+    cluster: Cluster,
+    kv: Client,
+    dt: rondel_dt::Client,
+    backups: Backups,
+}
+
+impl Node {
+    async fn of(cluster: &TestCluster, index: usize) -> Self {
+        let cluster = cluster.node(cluster.nodes()[index]).await;
+        let kv = Client::new(&cluster, Config::default());
+        let dt = rondel_dt::Client::new(&cluster, rondel_dt::Config::default());
+        Self { backups: Backups::new(&cluster, kv.clone()), cluster, kv, dt }
+    }
+
+    async fn set_props(&self, name: &'static str, property: &str, value: &str) {
+        let mut change = PropsChange::default();
+        change.set_text(property, value).unwrap();
+        self.kv.buckets().set_bucket_props(&bucket(name), &change).await.unwrap();
+        // The other nodes learn of it a moment later.
+        self.cluster.env().sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Replaces whatever the key holds.
+    async fn set(&self, name: &'static str, key: &str, value: &'static str) {
+        let found = self.kv.get(&bucket(name), key.as_bytes(), GetOptions::default()).await.unwrap();
+        let options = PutOptions {
+            context: found.map(|found| found.context).unwrap_or_default(),
+            ..PutOptions::default()
+        };
+        self.kv.put(&bucket(name), Some(key.as_bytes()), Content::text(value), options).await.unwrap();
+    }
+
+    async fn delete(&self, name: &'static str, key: &str) {
+        self.kv.delete(&bucket(name), key.as_bytes(), DeleteOptions::default()).await.unwrap();
+    }
+
+    /// The values of a key, sorted, without tombstones.
+    async fn values(&self, name: &'static str, key: &str) -> Vec<Bytes> {
+        let found = self.kv.get(&bucket(name), key.as_bytes(), GetOptions::default()).await.unwrap();
+        let siblings =
+            found.into_iter().flat_map(|found| found.siblings).filter(|sibling| !sibling.is_deleted());
+        let mut values: Vec<Bytes> = siblings.map(|sibling| sibling.content.value.into()).collect();
+        values.sort();
+        values
+    }
+
+    async fn restore(&self, rows: &[Row], replace: bool, keep_history: bool) -> Vec<Restored> {
+        let mut options = RestoreOptions::default();
+        (options.replace, options.keep_history) = (replace, keep_history);
+        let outcomes = join_all(rows.iter().map(|row| self.backups.restore_with(row.clone(), options))).await;
+        outcomes.into_iter().map(Result::unwrap).collect()
+    }
+}
+
+async fn all(rows: &mut Rows) -> Vec<Row> {
+    let mut all = Vec::new();
+    while let Some(page) = rows.next().await {
+        all.extend(page.unwrap());
+    }
+    all
+}
+
+/// Links two clusters, and waits until they are equal.
+async fn link(one: &TestCluster, other: &TestCluster) {
+    for cluster in [one, other] {
+        for index in 0..cluster.nodes().len() {
+            let node = Node::of(cluster, index).await;
+            node.cluster.keep_links(Arc::new(CarriesBuckets::new(node.kv)));
+        }
+    }
+    let token = Node::of(one, 0).await.cluster.offer_link_of("other", &LinkOffer::default()).await.unwrap();
+    Node::of(other, 0).await.cluster.accept_link("one", &token).await.unwrap();
+    one.control().sleep(SETTLE).await;
+}
+
+/// Runs a test on `N` clusters of three nodes in one simulation.
+fn with_clusters<const N: usize>(seed: u64, test: impl AsyncFnOnce(&[TestCluster; N])) {
+    let sim = Sim::new(seed);
+    let services =
+        |builder: Builder| builder.service::<KvVnode>(VnodeConfig::default()).service::<DtVnode>(());
+    let mut first_numbers = (0..).step_by(100);
+    let clusters = [(); N].map(|()| {
+        TestCluster::new(&sim, Shape::of(3), services).numbered_from(first_numbers.next().unwrap())
+    });
+    sim.run_until(async {
+        join_all(clusters.iter().map(TestCluster::form)).await;
+        test(&clusters).await;
+    });
+    assert_eq!(sim.panicked_work(), 0);
+}
+
+fn bucket(name: &'static str) -> Bucket {
+    Bucket::new(name).unwrap()
+}
+
+fn counter() -> Key {
+    Key::new("default", "counters", "k").unwrap()
+}
