@@ -30,7 +30,9 @@ const ALIASES: &[(&str, &str)] = &[
 /// The filter does not parse, or logging was set up before.
 pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<()> {
     let filter = parse_filter(filter)?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
+    // Reporting a failed write on standard error would panic once the terminal has hung up.
+    let builder =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).log_internal_errors(false);
     let started = match format {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
         _ => builder.with_ansi(io::stderr().is_terminal()).with_target(false).try_init(),

@@ -157,6 +157,9 @@ fn restart() -> io::Error {
 fn end(until_stdin_closes: bool) -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    // Log rotation and certificate hooks send SIGHUP. A node reopens those files by itself, so it ignores the signal: the
+    // handler stays installed when the stream is dropped.
+    drop(signal(SignalKind::hangup())?);
     Ok(async move {
         tokio::select! {
             biased;

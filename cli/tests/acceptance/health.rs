@@ -1,6 +1,7 @@
 //! What a node says of its health.
 
 use crate::harness::{Dev, Http, Node, RONDEL, Running, eventually, json, records as records_of, rondel};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::{fs, process::Command, thread};
 
@@ -52,4 +53,14 @@ fn the_doctor_names_a_node_that_is_down_and_top_shows_what_the_others_do() {
         looks.iter().all(|look| look["nodes"][1]["state"] == "down" && look["nodes"][1]["reads"].is_null())
     );
     dev.steer("start", "node2").ok();
+}
+
+#[test]
+fn a_node_goes_on_serving_after_sighup() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = Node::start(folder.path(), &[]);
+    node.serves();
+    node.process().signal(Signal::SIGHUP);
+    rondel(["kv", "put", "b", "k", "v", "--hosts", node.pb()]).ok();
+    node.into_process().ended_by(Signal::SIGTERM).ok();
 }

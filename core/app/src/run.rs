@@ -215,6 +215,8 @@ struct Signals {
 
 impl Signals {
     fn new() -> std::io::Result<Self> {
+        // Log rotation sends SIGHUP, which must not end a node. The handler stays installed when the stream is dropped.
+        drop(signal(SignalKind::hangup())?);
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
@@ -230,6 +232,8 @@ fn log(filter: &str) -> Result<()> {
     let filter = tracing_subscriber::EnvFilter::try_new(crate::log_filter::with_aliases(filter, &[]))
         .map_err(|error| format!("--log is `{filter}`: {error}; say error, warn, info or debug"))?;
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // Reporting a failed write on standard error would panic once the terminal has hung up.
+    let logs = logs.log_internal_errors(false);
     // A program that has set up logs of its own keeps them.
     let _ = logs.with_ansi(std::io::stderr().is_terminal()).try_init();
     Ok(())
