@@ -19,6 +19,7 @@ pub(super) fn findings(
     member: &MemberStatus,
     own: Option<&NodeStatus>,
     speaking: &[&NodeStatus],
+    members: &[MemberStatus],
 ) -> Vec<Finding> {
     let name = &member.name;
     let connections = || speaking.iter().flat_map(|node| &node.connections);
@@ -31,7 +32,8 @@ pub(super) fn findings(
     } else {
         let waits_in_vain = speaking.iter().any(|by| missed_at(by, name).is_some())
             || own.is_some_and(|own| own.store.state == "disk-full");
-        let conditions = conditions(member).filter(|found| !waits_in_vain || found.rule != "behind");
+        let conditions =
+            conditions(member, members).into_iter().filter(|found| !waits_in_vain || found.rule != "behind");
         conditions.chain(reluctance(member, own)).chain(transfers_blocked(name, speaking)).collect()
     };
     found.into_iter().map(|finding| finding.about(name)).collect()
@@ -97,8 +99,16 @@ fn missed_at<'a>(by: &'a NodeStatus, name: &str) -> Option<&'a str> {
     by.connections.iter().find(|to| to.member == name)?.no_transfers_at.as_deref()
 }
 
-fn conditions(member: &MemberStatus) -> impl Iterator<Item = Finding> {
+fn conditions(member: &MemberStatus, members: &[MemberStatus]) -> Vec<Finding> {
     let name = &member.name;
+    let down: Vec<&str> =
+        members.iter().filter(|other| other.state == DOWN).map(|other| &*other.name).collect();
+    let catch_up = match down.is_empty() {
+        true => {
+            "wait until the other members have handed off their hints: `rondel status` counts them".to_owned()
+        }
+        false => format!("start {}: a member that is down may hold hints for {name}", down.join(" and ")),
+    };
     let conditions = [
         (
             member.slow,
@@ -112,7 +122,7 @@ fn conditions(member: &MemberStatus) -> impl Iterator<Item = Finding> {
             (Note, "behind"),
             "is behind",
             "It may lack writes that other members keep for it. It takes new ones, and is asked last.",
-            "wait: `rondel status` says how long that takes",
+            &*catch_up,
         ),
         (
             member.lacking_ppm > 0,
@@ -126,6 +136,7 @@ fn conditions(member: &MemberStatus) -> impl Iterator<Item = Finding> {
     let conditions = conditions.into_iter().filter(|(holds, ..)| *holds);
     conditions
         .map(move |(_, rule, what, why, remedy)| Finding::new(rule, format!("{name} {what}"), why, remedy))
+        .collect()
 }
 
 /// Why it leaves coordinating updates to others, or soon will.

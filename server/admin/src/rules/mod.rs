@@ -87,7 +87,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     let speaking: Vec<&NodeStatus> = std::iter::once(&status.node).chain(&status.others).collect();
     let of = |name: &str| speaking.iter().find(|node| node.name == name).copied();
     let mut found = cluster::findings(status, &speaking);
-    let of_member = |member| member::findings(member, of(&member.name), &speaking);
+    let of_member = |member| member::findings(member, of(&member.name), &speaking, &status.members);
     found.extend(status.members.iter().flat_map(of_member));
     found.extend(speaking.iter().flat_map(|node| node::findings(node, &status.members, &speaking)));
     found.sort_by_key(|finding| finding.severity);
@@ -281,6 +281,22 @@ mod tests {
             "unknown-writes",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_member_that_is_behind_is_told_which_dead_member_may_hold_its_hints() {
+        let remedy = |status: &Status| {
+            findings(status).into_iter().find(|found| found.rule == "behind").unwrap().remedy
+        };
+        let mut status = sample();
+        status.members.iter_mut().for_each(|member| (member.state, member.behind) = ("up".into(), true));
+        assert!(remedy(&status).starts_with("wait until"), "{}", remedy(&status));
+        status.members[1].state = crate::api::status::DOWN.into();
+        assert!(
+            remedy(&status).starts_with(&format!("start {}:", status.members[1].name)),
+            "{}",
+            remedy(&status)
+        );
     }
 
     /// Every name of a rule stands behind its severity in these sources.
