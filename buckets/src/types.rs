@@ -433,7 +433,9 @@ impl Buckets {
             // What it has more than others goes in time.
             let most_n_val = Some(decided.most_n_val.unwrap_or(own).max(own)).filter(|most| *most > n_val);
             let rest = DecidedProps { least_n_val, most_n_val, ..DecidedProps::default() };
-            let is_any = least_n_val.is_some() || most_n_val.is_some();
+            // A link copies every set that is missing, so an empty set must stay in place of the removed one.
+            let is_linked = held.is_some() && self.cluster.has_links();
+            let is_any = least_n_val.is_some() || most_n_val.is_some() || is_linked;
             Ok::<_, PropsError>(is_any.then(|| rest.write(n_val)))
         };
         self.properties.change(&bucket_name(bucket), to).await

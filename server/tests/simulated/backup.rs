@@ -195,6 +195,20 @@ fn a_bucket_with_one_replica_neither_hides_nor_blocks_the_other_buckets() {
     });
 }
 
+#[test]
+fn a_link_does_not_undo_a_reset_of_bucket_properties() {
+    with_clusters(47, async |[east, west]| {
+        let [here, there] = [Node::of(east, 0).await, Node::of(west, 0).await];
+        let ttl = |node: &Node| node.kv.buckets().props(&bucket("b")).unwrap().ttl;
+        here.set_props("b", "ttl", "3").await;
+        link(east, west).await;
+        assert_eq!(ttl(&there), Some(Duration::from_secs(3)));
+        here.kv.buckets().reset_bucket_props(&bucket("b")).await.unwrap();
+        east.control().sleep(SETTLE).await;
+        assert_eq!(ttl(&here), None);
+    });
+}
+
 /// One node's clients.
 struct Node {
     cluster: Cluster,

@@ -419,6 +419,12 @@ impl Cluster {
         Ok(node.set_link_terms(name, &terms).await?)
     }
 
+    /// Whether the cluster has a link, or has offered one. Unlike [`Cluster::links`], this asks no other node.
+    #[must_use]
+    pub fn has_links(&self) -> bool {
+        !self.0.links().is_empty()
+    }
+
     /// All links, by name.
     pub async fn links(&self) -> Vec<LinkStatus> {
         self.0.link_status().await
