@@ -195,7 +195,11 @@ impl Node {
     pub(super) fn on_other_lineage(self: &Arc<Self>, lineage: Lineage, epoch: Epoch) {
         let node = self.clone();
         self.shared.env.spawn("other-lineage", async move {
-            if node.sequence.state().await.is_left_behind_by(lineage, epoch) {
+            let state = node.sequence.state().await;
+            // A lost node may have decided more entries than the survivors had, so epochs alone do not show that it was
+            // left behind. A majority never gives way to a shorter lineage: that is a stale member recovered by mistake.
+            let is_lost = state.ancestor.is_none() && lineage != state.lineage && node.misses_a_majority(&state).is_ok();
+            if is_lost || state.is_left_behind_by(lineage, epoch) {
                 node.fail(
                     "the cluster was recovered while this node was away, and goes on without it. What only it had is in its \
                      data directory; to let it join again, start it with an empty one and a new join token",

@@ -8,7 +8,7 @@ use rondel_core::{
     node::{ChangeError, NodeConfig},
     proto::id::NodeId,
     request::Need,
-    sequence::Wish,
+    sequence::{PropertySet, Wish},
     testing::{Shape, Sim, TestCluster},
     vnode::Storage,
 };
@@ -206,6 +206,49 @@ fn what_a_member_took_alone_before_it_was_taken_out_reaches_the_others() {
         });
         assert_eq!(sim.panicked_work(), 0);
     }
+}
+
+/// Three nodes, of which the first two have decided entries that the third, which is cut off, lacks. The third has then
+/// recovered alone.
+async fn recover_a_stale_member(cluster: &TestCluster) {
+    cluster.form().await;
+    cluster.control().sleep(Duration::from_secs(10)).await;
+    cluster.isolate(2);
+    cluster.control().sleep(Duration::from_secs(12)).await;
+    let properties = cluster.node(0).await.properties_of("test");
+    for name in ["a", "b", "c"] {
+        let set = |_: Option<&PropertySet>| Ok::<_, ChangeError>(Some(PropertySet::new(1, vec![1])));
+        properties.change(name, set).await.unwrap();
+    }
+    cluster.node(2).await.recover().await.unwrap();
+}
+
+#[test]
+fn a_lost_node_that_was_ahead_of_the_survivor_withdraws() {
+    let sim = Sim::new(34);
+    let cluster = counters(&sim, 3);
+    sim.run_until(async {
+        recover_a_stale_member(&cluster).await;
+        [0, 1].into_iter().for_each(|node| cluster.kill(node));
+        cluster.heal();
+        cluster.start(0);
+        sim.sleep(Duration::from_secs(20)).await;
+        let why = cluster.refusal(0).expect("it must not acknowledge writes alone");
+        assert!(why.contains("recovered while this node was away"), "{why}");
+        assert_eq!(cluster.refusal(2), None);
+    });
+}
+
+#[test]
+fn a_majority_goes_on_when_a_stale_member_has_recovered_alone() {
+    let sim = Sim::new(35);
+    let cluster = counters(&sim, 3);
+    sim.run_until(async {
+        recover_a_stale_member(&cluster).await;
+        cluster.heal();
+        sim.sleep(Duration::from_secs(20)).await;
+        assert_eq!([cluster.refusal(0), cluster.refusal(1)], [None, None]);
+    });
 }
 
 type Numbered = Vec<(u32, NodeId)>;
