@@ -109,6 +109,9 @@ pub enum ClusterError {
     /// The named listener ended a download without the end marker.
     #[error("{0} has not sent all rows")]
     IncompleteDownload(String),
+    /// The named listener cannot restore the backup of another cluster with its causal history.
+    #[error("{0} runs an earlier release, which would restore every object as a new write")]
+    EarlierRelease(String),
     /// The node cannot read all rows, for the given reason.
     #[error("{0}")]
     ScanFailed(String),
@@ -129,7 +132,10 @@ impl ClusterError {
                 true
             }
             Self::Refused { status, .. } => *status == StatusCode::SERVICE_UNAVAILABLE,
-            Self::Discovery(_) | Self::Unreachable(_) | Self::InvalidResponse(_) => false,
+            Self::Discovery(_)
+            | Self::Unreachable(_)
+            | Self::InvalidResponse(_)
+            | Self::EarlierRelease(_) => false,
         }
     }
 }

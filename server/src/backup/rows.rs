@@ -59,7 +59,7 @@ pub struct Gap {
     pub bucket: Option<String>,
     /// The names of the nodes that were down.
     pub nodes: Vec<String>,
-    /// Whether the other nodes hold rows of it. If they hold none, it is probably empty.
+    /// Whether it is known to have rows. If not, it is probably empty.
     pub has_rows: bool,
 }
 

@@ -94,6 +94,9 @@ fn cluster_failure(error: ClusterError, retry_advice: &str) -> anyhow::Error {
         ClusterError::Refused { address, status, body } => {
             cluster::refused(&address, &Answer { status, body })
         }
+        ClusterError::EarlierRelease(_) => {
+            failure(error, "upgrade all nodes of the cluster, and run the same again")
+        }
         ClusterError::InvalidResponse(error) => admin_client::explain(error),
         ClusterError::Transfer(_)
         | ClusterError::IncompleteDownload(_)

@@ -7,7 +7,7 @@
 use super::{CreateError, CreateEvent};
 use crate::{
     Cluster,
-    directory::{Directory, DirectoryError, Manifest},
+    directory::{Directory, DirectoryError, FORMAT, Manifest},
 };
 use bytes::Bytes;
 use rondel_admin::api::backup::{Belated, Members};
@@ -55,8 +55,7 @@ pub(super) async fn find(
     settings: &Settings,
     on_event: &mut impl FnMut(CreateEvent),
 ) -> Result<Option<Base>, CreateError> {
-    let has_gaps = |name: &String| directory.manifest(name).is_ok_and(|manifest| !manifest.gaps.is_empty());
-    let Some(name) = directory.names()?.into_iter().rfind(|name| !has_gaps(name)) else { return Ok(None) };
+    let Some(name) = directory.newest_without_gaps()? else { return Ok(None) };
     let (chain, values) = match load(directory, &name) {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -110,7 +109,9 @@ fn cutoff(chain: &[Manifest], settings: &Settings, late_ms: u64) -> Option<u64> 
     let (newest, full) = (chain.first()?, chain.last()?);
     let since_ms = late_ms.min(newest.began_ms).saturating_sub(OVERLAP_MS);
     let is_young = settings.now_ms.saturating_sub(full.began_ms) < CHAIN_AGE_MS_MAX;
-    (newest.lineage == settings.lineage && has_tombstones_since(settings, since_ms) && is_young)
+    // The scan behind format 1 could omit writes, and an incremental backup would inherit that.
+    let is_current = chain.iter().all(|manifest| manifest.format == FORMAT);
+    (is_current && newest.lineage == settings.lineage && has_tombstones_since(settings, since_ms) && is_young)
         .then_some(since_ms)
 }
 
@@ -138,7 +139,7 @@ mod tests {
 
     fn copy(began_ms: u64) -> Manifest {
         Manifest {
-            format: crate::directory::FORMAT,
+            format: FORMAT,
             cluster: "c".to_owned(),
             lineage: "l".to_owned(),
             began_ms,
@@ -194,6 +195,8 @@ mod tests {
         assert_eq!(since(u64::MAX), Some(now_ms - HOUR_MS - OVERLAP_MS));
         assert_eq!(since(now_ms - 5 * HOUR_MS), Some(now_ms - 5 * HOUR_MS - OVERLAP_MS));
         assert_eq!(since(now_ms - 12 * HOUR_MS), None, "everything is copied");
+        let on_format_1 = [chain[0].clone(), Manifest { format: 1, ..chain[1].clone() }];
+        assert_eq!(cutoff(&on_format_1, &settings(now_ms), u64::MAX), None);
     }
 
     /// A node that is cut off takes writes alone. When it is back, the others get them with their old times: a copy of

@@ -18,12 +18,13 @@ const ATTEMPTS_MAX: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Downloads the rows that have changed since `base`, or all rows without one, and returns their files and gaps.
+/// A node of an earlier release does not report gaps.
 pub(super) async fn rows(
     directory: &Directory,
     cluster: &Cluster<'_>,
     base: Option<&Base>,
     on_event: &mut (impl FnMut(CreateEvent) + Send),
-) -> Result<(Vec<DataFile>, Vec<Gap>), CreateError> {
+) -> Result<(Vec<DataFile>, Option<Vec<Gap>>), CreateError> {
     let mut attempts = 0;
     loop {
         let (client, address) = cluster.endpoint(attempts)?;
@@ -50,7 +51,7 @@ struct Download<'a> {
     buffer: BytesMut,
     rows: u64,
     has_end_marker: bool,
-    gaps: Vec<Gap>,
+    gaps: Option<Vec<Gap>>,
     /// The node's reason for ending the response early.
     failure: Option<String>,
     /// Kept apart from the errors of the transfer, because a retry at another node would not help.
@@ -82,7 +83,7 @@ impl<'a> Download<'a> {
             buffer,
             rows: 0,
             has_end_marker: false,
-            gaps: Vec::new(),
+            gaps: None,
             failure: None,
             write_error: None,
         }
@@ -92,7 +93,7 @@ impl<'a> Download<'a> {
         mut self,
         client: &AdminClient,
         address: String,
-    ) -> Result<(Vec<DataFile>, Vec<Gap>), CreateError> {
+    ) -> Result<(Vec<DataFile>, Option<Vec<Gap>>), CreateError> {
         let path =
             format!("/v1/backup/rows?notices=true&since_ms={}", self.base.map_or(0, |base| base.since_ms));
         (self.on_event)(CreateEvent::DownloadStarted);
@@ -117,7 +118,7 @@ impl<'a> Download<'a> {
         loop {
             if self.buffer.first() == Some(&Notice::TAG) {
                 match Notice::take(&mut self.buffer)? {
-                    Some(Notice::Gaps(gaps)) => self.gaps = gaps,
+                    Some(Notice::Gaps(gaps)) => self.gaps = Some(gaps),
                     Some(Notice::Failed(reason)) => self.failure = Some(reason),
                     None => return Ok(()),
                 }

@@ -13,7 +13,7 @@ use crate::{
     runtime,
 };
 use rondel_admin::api::backup::Members;
-use rondel_server::backup::Settings;
+use rondel_server::backup::{Gap, Settings};
 use std::time::Duration;
 
 /// Widens the period in which members must have been reachable, to allow for rounding. A node that returned just before
@@ -98,6 +98,10 @@ pub async fn create(
     let base =
         if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
     let (files, gaps) = download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
+    // A node of an earlier release scans as it does for its own format, on which no incremental backup builds.
+    let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (FORMAT, gaps));
+    // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
+    let _ = mark_known_rows(directory, &mut gaps);
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
     // Without an answer, the absent nodes are unknown, and the next backup reaches further back.
     let members = cluster.members(runtime::now().saturating_duration_since(started) + ROUNDING_MARGIN).await;
@@ -107,7 +111,7 @@ pub async fn create(
         |Members { members, away }| (members, Some(&away | &away_before.unwrap_or_default())),
     );
     let manifest = Manifest {
-        format: FORMAT,
+        format,
         cluster: settings.cluster.clone(),
         lineage: settings.lineage.clone(),
         began_ms: settings.now_ms,
@@ -125,6 +129,24 @@ pub async fn create(
     Ok(CreateReport { name, summary: Summary::of(&manifest), removed })
 }
 
+/// Sets [`Gap::has_rows`] where the newest backup without gaps has rows, which the unreachable nodes may hold alone.
+fn mark_known_rows(directory: &Directory, gaps: &mut [Gap]) -> Result<(), DirectoryError> {
+    if gaps.iter().all(|gap| gap.has_rows) {
+        return Ok(());
+    }
+    let Some(name) = directory.newest_without_gaps()? else { return Ok(()) };
+    for file in directory.chain(&name)?.iter().flat_map(|manifest| &manifest.files) {
+        for row in directory.rows(file)? {
+            if let Some([bucket_type, bucket, _]) = row?.names() {
+                gaps.iter_mut().for_each(|gap| {
+                    gap.has_rows = gap.has_rows || gap.overlaps(Some(bucket_type), Some(bucket))
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Fetches the cluster's settings and time, and derives a name that sorts after all existing backups.
 async fn begin(directory: &Directory, cluster: &Cluster<'_>) -> Result<(String, Settings), CreateError> {
     loop {
@@ -136,5 +158,33 @@ async fn begin(directory: &Directory, cluster: &Cluster<'_>) -> Result<(String, 
             Some(newest) if newest > name => return Err(CreateError::ClockBehind(newest)),
             _ => return Ok((name, settings)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::tests::copy;
+    use bytes::Bytes;
+    use rondel_server::backup::{Holds, Row};
+
+    #[test]
+    fn a_gap_has_rows_if_an_earlier_backup_has_a_key_of_its_bucket() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open_or_create(dir.path()).unwrap();
+        let row = Row {
+            holds: Holds::Value,
+            row: Bytes::from_static(b"\0\x07default\0\x05cachek"),
+            item: Bytes::new(),
+        };
+        assert_eq!(row.told(), "default/cache/k");
+        copy(&directory, 1, None, vec![row]);
+        let gap = |bucket: &str| {
+            let gap = serde_json::json!({ "bucket_type": "default", "bucket": bucket, "nodes": [], "has_rows": false });
+            serde_json::from_value::<Gap>(gap).unwrap()
+        };
+        let mut gaps = [gap("cache"), gap("empty")];
+        mark_known_rows(&directory, &mut gaps).unwrap();
+        assert_eq!(gaps.map(|gap| gap.has_rows), [true, false]);
     }
 }

@@ -79,8 +79,10 @@ impl Manifest {
     /// The content of the manifest's file.
     pub(super) fn encode(&self) -> serde_json::Result<Vec<u8>> {
         let mut text = serde_json::to_vec_pretty(self)?;
-        text.truncate(text.len() - "\n}".len());
-        text.extend(trailer(&text).into_bytes());
+        if self.format > 1 {
+            text.truncate(text.len() - "\n}".len());
+            text.extend(trailer(&text).into_bytes());
+        }
         Ok(text)
     }
 

@@ -15,7 +15,7 @@ mod manifest;
 mod reader;
 mod retention;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod writer;
 
 pub use error::DirectoryError;
@@ -103,6 +103,12 @@ impl Directory {
         }
         names.sort_unstable();
         Ok(names)
+    }
+
+    /// The name of the newest backup that is not known to have gaps.
+    pub(crate) fn newest_without_gaps(&self) -> Result<Option<String>, DirectoryError> {
+        let has_gaps = |name: &String| self.manifest(name).is_ok_and(|manifest| !manifest.gaps.is_empty());
+        Ok(self.names()?.into_iter().rfind(|name| !has_gaps(name)))
     }
 
     /// Whether the backup still exists. Without the readers' lock, another process may remove it at any time.

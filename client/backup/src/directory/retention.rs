@@ -19,9 +19,9 @@ impl Directory {
     /// Removes the backups that began before `unix_ms`, collects garbage, and returns how many backups it removed. It
     /// removes none while another process reads the directory.
     ///
-    /// These stay regardless of age: the newest backup, the newest one without gaps, every base of a backup that stays, and the last backup of a
+    /// These stay regardless of age: the newest backup, every base of a backup that stays, and the last backup of a
     /// previous cluster until the first backup of its successor has expired too. An operator who has lost a cluster may
-    /// notice late that the new one lacks data.
+    /// notice late that the new one lacks data. If a cluster's last backup has gaps, its last one without gaps stays too.
     pub(crate) fn remove_before(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
         self.remove_files(|name| name.starts_with(DRAFT))?;
         if self.readers_lock.as_ref().is_some_and(|lock| lock.try_lock().is_err()) {
@@ -38,14 +38,16 @@ impl Directory {
         let mut removed = 0;
         let mut needed = BTreeSet::new();
         let manifests = self.manifests()?;
-        let complete = manifests.iter().rfind(|(_, manifest)| manifest.gaps.is_empty());
-        needed.extend(complete.map(|(name, _)| name.clone()));
+        let mut awaits_complete = false;
         let mut next: Option<&Manifest> = None;
         for (name, manifest) in manifests.iter().rev() {
             let is_last =
                 next.is_none_or(|next| next.began_ms >= unix_ms && !manifest.is_of_same_cluster(next));
             next = Some(manifest);
-            if manifest.began_ms < unix_ms && !is_last && !needed.contains(name) {
+            awaits_complete |= is_last;
+            let is_last_complete = awaits_complete && manifest.gaps.is_empty();
+            awaits_complete &= !is_last_complete;
+            if manifest.began_ms < unix_ms && !is_last && !is_last_complete && !needed.contains(name) {
                 fs::remove_file(self.manifest_path(name))?;
                 removed += 1;
                 continue;

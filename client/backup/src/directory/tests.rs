@@ -9,7 +9,7 @@ fn row(holds: Holds, name: &str, bytes: usize) -> Row {
     Row { holds, row: Bytes::copy_from_slice(name.as_bytes()), item: vec![7; bytes].into() }
 }
 
-fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, rows: Vec<Row>) -> String {
+pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, rows: Vec<Row>) -> String {
     let mut writer = RowWriter::new(directory);
     rows.into_iter().for_each(|row| writer.put(row).unwrap());
     let settings = Settings {
@@ -253,4 +253,10 @@ fn the_newest_backup_without_gaps_outlives_its_retention() {
     }
     directory.remove_before(99).unwrap();
     assert_eq!(directory.names().unwrap(), ["2", "4"]);
+    let name = copy(&directory, 9, None, Vec::new());
+    directory
+        .commit(&name, &Manifest { lineage: "successor".into(), ..directory.manifest(&name).unwrap() })
+        .unwrap();
+    directory.remove_before(8).unwrap();
+    assert_eq!(directory.names().unwrap(), ["2", "4", "9"], "it may be all that is left of a lost cluster");
 }

@@ -4,6 +4,7 @@
 
 use crate::{Cluster, ClusterError, directory::DirectoryError, runtime};
 use bytes::BytesMut;
+use hyper::StatusCode;
 use rondel_admin::api::backup::{Taken, Trial};
 use rondel_server::backup::{Frame, Row};
 use std::time::Duration;
@@ -54,7 +55,9 @@ pub(super) async fn send(
     Trial { replace, dry_run, keep_history }: Trial,
     mut rows: Vec<Row>,
 ) -> Result<Taken, ClusterError> {
-    let path = format!("/v1/backup/rows?replace={replace}&dry_run={dry_run}&keep_history={keep_history}");
+    let resource = if keep_history { "history" } else { "rows" };
+    let path =
+        format!("/v1/backup/{resource}?replace={replace}&dry_run={dry_run}&keep_history={keep_history}");
     let (mut total, mut attempts, batch_rows) = (Taken::default(), 0, rows.len());
     loop {
         let (client, address) = cluster.endpoint(attempts)?;
@@ -78,6 +81,7 @@ pub(super) async fn send(
                     Some(reason) => ClusterError::RowsDeferred(reason),
                 }
             }
+            Ok(answer) if answer.status == StatusCode::NOT_FOUND => ClusterError::EarlierRelease(address),
             Ok(answer) => ClusterError::refused(address, answer),
             Err(error) => ClusterError::Transfer(error),
         };

@@ -21,7 +21,7 @@ pub(crate) struct RowsQuery {
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::exhaustive_enums, reason = "a client must handle every notice that it asks for")]
 pub enum Notice {
-    /// The rows are incomplete in these buckets. The end marker follows.
+    /// The buckets in which the rows are incomplete, if any. The end marker follows.
     Gaps(Vec<Gap>),
     /// The scan has failed for this reason. No end marker follows.
     Failed(String),

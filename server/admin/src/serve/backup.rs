@@ -44,6 +44,8 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/members", get(members))
         .route(Administer, "/v1/backup/rows", get(rows))
         .route(Administer, "/v1/backup/rows", post(restore))
+        // Earlier releases ignore `keep_history`, and lack this route. So a client that depends on it posts here.
+        .route(Administer, "/v1/backup/history", post(restore))
         .with_state(node)
 }
 
@@ -94,7 +96,7 @@ async fn rows(
 ) -> Result<Response, Refused> {
     let rows = backups(&node)?.rows(since_ms);
     let rows = if notices { rows.with_gaps() } else { rows };
-    let sending = Sending { rows, sent: 0, env: running(&node)?.env().clone() };
+    let sending = Sending { rows, notices, sent: 0, env: running(&node)?.env().clone() };
     let pieces = stream::unfold(Some(sending), move |sending: Option<Sending>| async move {
         let mut sending = sending?;
         let reason = match sending.piece().await {
@@ -115,6 +117,8 @@ async fn rows(
 /// Rows on their way to whoever keeps them.
 struct Sending {
     rows: Rows,
+    /// Whether the client understands a [`Notice`].
+    notices: bool,
     sent: u64,
     env: Env,
 }
@@ -128,9 +132,8 @@ impl Sending {
         while out.len() < PIECE_BYTES && self.env.now() < until {
             let Ok(page) = self.env.timeout_at(until, self.rows.next()).await else { break };
             let Some(page) = page else {
-                let gaps = self.rows.gaps();
-                if !gaps.is_empty() {
-                    Notice::Gaps(gaps).put(&mut out);
+                if self.notices {
+                    Notice::Gaps(self.rows.gaps()).put(&mut out);
                 }
                 Frame::End(self.sent).put(&mut out);
                 return Ok((out.freeze(), false));
