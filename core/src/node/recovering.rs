@@ -196,13 +196,18 @@ impl Node {
         let node = self.clone();
         self.shared.env.spawn("other-lineage", async move {
             let state = node.sequence.state().await;
-            // A lost node may have decided more entries than the survivors had, so epochs alone do not show that it was
-            // left behind. A majority never gives way to a shorter lineage: that is a stale member recovered by mistake.
-            let is_lost = state.ancestor.is_none() && lineage != state.lineage && node.misses_a_majority(&state).is_ok();
-            if is_lost || state.is_left_behind_by(lineage, epoch) {
+            if state.is_left_behind_by(lineage, epoch) {
                 node.fail(
                     "the cluster was recovered while this node was away, and goes on without it. What only it had is in its \
                      data directory; to let it join again, start it with an empty one and a new join token",
+                );
+            } else if state.ancestor.is_none() && lineage != state.lineage && node.misses_a_majority(&state).is_ok() {
+                // A lost node may have decided more entries than the survivors had, so epochs alone do not show that it
+                // was left behind. A majority keeps serving, since the recovery of a stale member may be a mistake.
+                node.fail(
+                    "the cluster was recovered while this node was away, from an older state than this node's. Keep its data \
+                     directory. If that recovery was a mistake, stop the recovered nodes and start this one again; \
+                     otherwise it can join again with an empty directory and a new join token",
                 );
             }
         });
