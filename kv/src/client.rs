@@ -6,7 +6,7 @@ use rondel_core::{
     Cluster,
     env::Env,
     node::ServedSlot,
-    request::{DEADLINE_DEFAULT, DEADLINE_MAX, ITEM_BYTES_MAX, RequestError, Service, Total},
+    request::{DEADLINE_DEFAULT, ITEM_BYTES_MAX, RequestError, Service, Total},
 };
 use std::{
     fmt,
@@ -108,7 +108,7 @@ impl Client {
 
     /// When a request that may take so long is of no more use.
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
-        self.env.now() + timeout.unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX)
+        self.env.now() + timeout.unwrap_or(DEADLINE_DEFAULT).min(self.cluster.deadline_max())
     }
 
     /// How long that is from now.

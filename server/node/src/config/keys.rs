@@ -147,8 +147,9 @@ pub const KEYS: &[Key] = &[
         name: "cluster.deadline_max_s",
         kind: Kind::Count { min: 1, max: 60 },
         default: "60",
-        about: "The longest deadline of a request, in seconds; longer timeouts of clients are cut to it. It must be the same \
-                on all nodes, because tombstone garbage collection waits twice this long for requests in flight.",
+        about: "The longest deadline of a request, in seconds; longer timeouts of clients are cut to it. Lower it only in test \
+                clusters, and on all nodes at once: tombstone garbage collection waits twice this long, and at least 20 s, for \
+                the requests of other nodes.",
     },
     Key {
         name: "store.backend",
