@@ -8,7 +8,7 @@ use crate::{
     test,
     test_build::{self, Artifacts},
 };
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use std::{process::Command, time::Duration};
 use xtask::cargo::cargo;
@@ -70,7 +70,7 @@ pub(crate) fn run_stages(stages: &[Stage], from: Option<&str>) -> anyhow::Result
     for steps in stages {
         runner.stage(steps, STEP_TIMEOUT)?;
     }
-    conclude(&mut runner)
+    conclude(&mut runner).map_err(|error| anyhow!("{error}. `cargo xtask ci --from STEP` resumes at a step"))
 }
 
 /// The steps that CI adds to the first tier.
@@ -124,9 +124,7 @@ fn conclude(runner: &mut Runner) -> anyhow::Result<()> {
     let report = runner.report();
     println!("\n{report}");
     let failed: Vec<&str> = report.failed().collect();
-    if let Some(first) = failed.first() {
-        bail!("failed: {}. `cargo xtask ci --from {first}` resumes there", failed.join(", "));
-    }
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     println!("\nall checks passed");
     Ok(())
 }

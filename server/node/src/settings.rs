@@ -29,7 +29,9 @@ pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeCo
     node.reap_after = Duration::from_secs(config.store_reap_after_s);
     node.deadline_max = Duration::from_secs(config.deadline_max_s);
     if node.deadline_max < rondel_core::request::DEADLINE_MAX {
-        tracing::warn!("cluster.deadline_max_s is lowered: deleted keys can return unless all nodes have the same value");
+        tracing::warn!(
+            "cluster.deadline_max_s is lowered: deleted keys can return unless all nodes have the same value"
+        );
     }
     node.store = StoreConfig {
         backend: config.store_backend,

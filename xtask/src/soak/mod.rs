@@ -60,12 +60,17 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
     steps.retain(|step| !progress.has_passed(step.name()));
     let mut runner = Runner::new()?;
-    for step in steps {
+    for (index, step) in steps.into_iter().enumerate() {
         let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now()));
+        if left.is_zero() {
+            break;
+        }
         let name = step.name().to_owned();
+        // The first step has had all the time. If it is cut off, it fails: no run with this limit would get past it.
+        let may_resume = index > 0 && left < STEP_TIMEOUT;
         if runner.stage(vec![step], left.min(STEP_TIMEOUT))? {
             progress.record(&name)?;
-        } else if left < STEP_TIMEOUT && runner.report().discard_timed_out() {
+        } else if may_resume && runner.report().discard_timed_out() {
             println!("\nthe time ran out during `{name}`");
             break;
         }

@@ -203,12 +203,12 @@ fn chosen(text: Option<&str>) -> anyhow::Result<Vec<Row>> {
 }
 
 /// Where a program is, for processes that run in other directories.
-fn found(program: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn found(program: &Path) -> anyhow::Result<PathBuf> {
     fs::canonicalize(program).with_context(|| format!("there is no {}", program.display()))
 }
 
 /// Builds the binary as it is released.
-fn build() -> anyhow::Result<PathBuf> {
+pub(crate) fn build() -> anyhow::Result<PathBuf> {
     run_cargo(cargo(["build", "--profile", "dist", "--locked", "--package", "rondel"])?)?;
     Ok(target_dir()?.join("dist/rondel"))
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask bench store`: what one store takes and costs, beside a log that only appends and syncs.
 //!
-//! Every row is a process of its own: `core/benches/store`. The engines of one load run one after the other, the bare log
+//! Every row is a process of its own: `xtask/bench/benches/store`. The engines of one load run one after the other, the bare log
 //! first, so that ratios are of the same minutes of this machine. A run of everything rewrites the table in
 //! `docs/benchmarks.md`.
 

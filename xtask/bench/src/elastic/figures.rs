@@ -3,12 +3,12 @@
 //! Three nodes hold so many objects. A fourth joins and leaves while nobody asks for anything, then under load; in the end
 //! one is killed. A run rewrites the table in `docs/benchmarks.md`.
 
-use super::{Options as LoadOptions, Script, Step, book::Summary, play_for, program, rest};
+use super::{Options as LoadOptions, Script, Step, book::Summary, play_for, rest};
 use crate::bench::{
-    DOCUMENT,
+    DOCUMENT, build,
     client::{CONNECTIONS, Held, Load, Run, VALUE_BYTES},
     cluster::{Cluster, Plan, with_cluster},
-    machine, metric,
+    found, machine, metric,
     spread::three_digits,
     table::replace_section,
 };
@@ -38,7 +38,7 @@ pub(crate) struct Options {
 
 /// Measures, prints the table, and writes it to the documents.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    let program = program(options.load.program.as_deref())?;
+    let program = options.load.program.as_deref().map_or_else(build, found)?;
     let parent = root()?.join("target/bench");
     fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
     let machine = machine::describe(&parent)?;
