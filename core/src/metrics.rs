@@ -66,6 +66,8 @@ pub(crate) struct Metrics {
     pub(crate) linked_bytes: Counter,
     pub(crate) link_lag_seconds: Gauge,
     pub(crate) link_kept_deletes: Gauge,
+    pub(crate) state_forked: Gauge,
+    pub(crate) voter_unconfirmed: Gauge,
     pub(crate) settled_items: Counter,
     pub(crate) settling_items: Gauge,
     pub(crate) woken_keys: Counter,
@@ -137,6 +139,8 @@ impl Metrics {
                 linked_bytes: counter!("rondel_core_linked_bytes_total"),
                 link_lag_seconds: gauge!("rondel_core_link_lag_seconds"),
                 link_kept_deletes: gauge!("rondel_core_link_kept_deletes"),
+                state_forked: gauge!("rondel_core_state_forked"),
+                voter_unconfirmed: gauge!("rondel_core_voter_unconfirmed"),
                 settled_items: counter!("rondel_core_settled_items_total"),
                 settling_items: gauge!("rondel_core_settling_items"),
                 woken_keys: counter!("rondel_core_woken_keys_total"),
@@ -273,6 +277,16 @@ fn describe() {
         "rondel_core_link_lag_seconds",
         Unit::Seconds,
         "for how long this node may have lacked something that a linked cluster has; 0 without links"
+    );
+    describe_gauge!(
+        "rondel_core_state_forked",
+        Unit::Count,
+        "1 while this node knows of a fork of the cluster state"
+    );
+    describe_gauge!(
+        "rondel_core_voter_unconfirmed",
+        Unit::Count,
+        "1 while this node does not vote because its data directory was rolled back"
     );
     describe_gauge!(
         "rondel_core_link_kept_deletes",

@@ -165,6 +165,23 @@ pub enum WatchMutant {
     TellNothing,
 }
 
+/// One rule of rollbacks, recoveries and restores, broken (docs/protocols.md §2, §3, §12).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum RecoveryMutant {
+    /// A voter that knows that it was rolled back, or that its identity is used twice, still votes.
+    VoteWhenRolledBack = WatchMutant::TellNothing as u8 + 1,
+    /// Nodes do not compare the hashes of their decided states.
+    CompareNoHashes,
+    /// A member that has missed a recovery withdraws, and keeps its data to itself.
+    StayBehind,
+    /// An owner that was away presumes that members which are down keep no hints for it.
+    TrustSilentMembers,
+    /// Clusters are linked without a check of restored data.
+    LinkUnchecked,
+}
+
 /// Which rules are broken: none, unless a test says so.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Mutants(u64);
@@ -217,6 +234,19 @@ impl Mutants {
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn only_watch(mutant: WatchMutant) -> Self {
+        Self(1 << mutant as u8)
+    }
+
+    /// Whether this rule of recovery is broken.
+    #[must_use]
+    pub fn has_recovery(self, mutant: RecoveryMutant) -> bool {
+        self.0 & (1 << mutant as u8) != 0
+    }
+
+    /// One rule of recovery broken.
+    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
+    pub fn only_recovery(mutant: RecoveryMutant) -> Self {
         Self(1 << mutant as u8)
     }
 

@@ -15,6 +15,8 @@ pub(crate) const LINK_TERMS: &str = "rondel-link-terms";
 /// The one whose property sets say under which IP address other clusters reach a node, by its id; for those that have
 /// another one for them.
 pub(crate) const LINK_HOSTS: &str = "rondel-link-hosts";
+/// The service and name of the property set with the garbage collection horizon.
+pub(crate) const GC_HORIZON: (&str, &str) = ("rondel-gc", "horizon");
 
 /// A member as others see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +67,7 @@ pub struct Topology {
     link_hosts: BTreeMap<String, IpAddr>,
     /// The shape of the items of each service that has changed it while it served.
     layouts: BTreeMap<String, u64>,
+    gc_horizon_ms: Option<u64>,
 }
 
 impl Topology {
@@ -108,6 +111,7 @@ impl Topology {
             link_terms: Vec::new(),
             link_hosts: BTreeMap::new(),
             layouts: BTreeMap::new(),
+            gc_horizon_ms: None,
         }
     }
 
@@ -127,9 +131,15 @@ impl Topology {
             Some((set.name.split_once('/')?.1.to_owned(), host))
         };
         self.link_hosts = sets_of(LINK_HOSTS).filter_map(host).collect();
+        self.gc_horizon_ms = sets_of(GC_HORIZON.0).find_map(PropertySet::number);
         let layouts = state.catalog.iter().filter_map(PropertySet::layouts);
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
         self
+    }
+
+    /// The decided garbage collection horizon, in milliseconds since 1970.
+    pub(crate) fn gc_horizon_ms(&self) -> Option<u64> {
+        self.gc_horizon_ms
     }
 
     /// The shape of a service's items, if the cluster has decided for one.

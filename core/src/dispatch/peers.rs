@@ -32,6 +32,8 @@ pub(crate) struct PeerStatus {
     pub(crate) hints: BTreeMap<NodeId, u64>,
     /// Some member says that it keeps hints for it: it is asked last, and says itself what it lacks.
     pub(crate) behind: bool,
+    /// When this node last saw that no member keeps hints for it.
+    pub(crate) caught_up_at: Option<Instant>,
     /// Which run of it that is.
     pub(crate) run: (u64, u64),
     /// When this node last saw it come up, or heard of a new run.
@@ -92,6 +94,15 @@ impl PeerStatus {
     /// Whether others may still take it for down, though this node sees it up again.
     pub(crate) fn is_just_back(&self, now: Instant) -> bool {
         self.up && self.came_back.is_some_and(|back| now.saturating_duration_since(back) < SEEN_BY_ALL_WITHIN)
+    }
+
+    /// Whether hints from an outage wait for it. Hedged writes leave a few hints for healthy members too.
+    pub(crate) fn is_catching_up(&self, now: Instant) -> bool {
+        let has_caught_up =
+            |back: Instant| self.caught_up_at.is_some_and(|at| at > back + SEEN_BY_ALL_WITHIN);
+        self.behind
+            && (!self.up
+                || self.came_back.is_some_and(|back| now < back + HINTS_FIRST && !has_caught_up(back)))
     }
 
     fn serves(&self, service: u32) -> bool {
@@ -195,6 +206,19 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hints_of_hedged_writes_do_not_make_a_member_catch_up() {
+        let began = crate::testing::Sim::new(1).now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let mut peer =
+            PeerStatus { up: true, behind: true, caught_up_at: Some(at(0)), ..PeerStatus::default() };
+        assert!(!peer.is_catching_up(at(1)));
+        peer.came_back = Some(at(60));
+        assert!(peer.is_catching_up(at(61)) && peer.is_catching_up(at(300)) && !peer.is_catching_up(at(700)));
+        peer.caught_up_at = Some(at(80));
+        assert!(!peer.is_catching_up(at(81)));
+    }
 
     #[test]
     fn who_is_up_again_may_keep_anything_until_it_has_said_what() {

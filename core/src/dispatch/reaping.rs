@@ -61,6 +61,11 @@ impl Counts {
         self.0.get(&store).copied().unwrap_or(0)
     }
 
+    /// Whether any store has ever taken part.
+    pub(crate) fn is_any(&self) -> bool {
+        self.0.values().any(|count| *count > 0)
+    }
+
     pub(crate) fn raise(&mut self, store: StoreId, to: u64) {
         let count = self.0.entry(store).or_default();
         *count = to.max(*count);

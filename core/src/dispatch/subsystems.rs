@@ -19,7 +19,10 @@ use rondel_proto::id::NodeId;
 use rustc_hash::FxBuildHasher;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, RwLock, atomic::AtomicBool},
+    sync::{
+        Arc, RwLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 use tokio::sync::{Notify, mpsc, watch};
@@ -183,13 +186,23 @@ pub(crate) struct GcState {
     pub(crate) uptime: Arc<Uptime>,
     /// Progress of garbage collection, and whether the local store may be a stale copy.
     pub(crate) progress: Reaping,
+    /// The horizon that garbage collection wants decided, in milliseconds since 1970.
+    pub(crate) wanted_horizon_ms: AtomicU64,
+    /// Wakes the task that proposes it.
+    pub(crate) horizon_wanted: Notify,
 }
 
 impl GcState {
     pub(crate) fn new(grace_period: Duration, uptime: Arc<Uptime>, mutants: Mutants) -> Self {
         let grace_period =
             if mutants.has_heal(HealMutant::RemoveYoung) { Duration::ZERO } else { grace_period };
-        Self { grace_period, uptime, progress: Reaping::default() }
+        Self {
+            grace_period,
+            uptime,
+            progress: Reaping::default(),
+            wanted_horizon_ms: AtomicU64::new(0),
+            horizon_wanted: Notify::new(),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! * [`pruning`] removes version vector entries that no older copy needs.
 //! * [`stale_replica`] keeps an old data directory from bringing back items whose tombstones are gone.
 
+pub(crate) mod horizon;
 mod pruning;
 pub(crate) mod stale_replica;
 pub(crate) mod tombstones;

@@ -18,7 +18,10 @@ mod answering;
 
 pub(crate) use answering::serve;
 
-use super::pruning::Forgetting;
+use super::{
+    horizon,
+    pruning::{self, Forgetting},
+};
 use crate::{
     dispatch::{Counts, Outgoing, Shared},
     membership::DataDir,
@@ -410,6 +413,13 @@ impl<'a> Pass<'a> {
         nodes: &[NodeId],
         count: usize,
     ) -> Vec<bool> {
+        let is_recorded = match kind {
+            LET_GO | pruning::FORGET => horizon::advance(self.shared).await,
+            _ => horizon::record(self.shared).await,
+        };
+        if !is_recorded {
+            return vec![false; count];
+        }
         let mut body = BytesMut::with_capacity(questions.len() + 64);
         let asked = self.family.asked();
         body.put_u8(if asked.is_empty() { kind } else { kind | LINKED });

@@ -7,6 +7,7 @@
 //! Ownership handoff, refill and [anti-entropy](crate::anti_entropy) all pull rows through [`transfer`].
 
 pub(crate) mod hinted;
+pub(crate) mod load;
 pub(crate) mod ownership;
 pub(crate) mod refill;
 pub(crate) mod transfer;

@@ -37,6 +37,8 @@ const BOOT: &str = "boot";
 const DECIDED: &str = "decided";
 /// Which layouts the items of the services have had.
 const LAYOUTS: &str = "layouts";
+/// What the node must remember of rollbacks and forks.
+const SAFEGUARDS: &str = "safeguards";
 /// The lock of [`Disk::lock`].
 const LOCK: &str = "LOCK";
 /// Files of the store begin with this.
@@ -162,6 +164,10 @@ impl DataDir {
     /// Where the layouts of the services' items are kept.
     pub(crate) fn layouts_path(&self) -> PathBuf {
         self.path.join(LAYOUTS)
+    }
+
+    pub(crate) fn safeguards_path(&self) -> PathBuf {
+        self.path.join(SAFEGUARDS)
     }
 
     /// The node that the directory belongs to.
@@ -415,7 +421,7 @@ fn refuse_if_not_empty(disk: &Arc<dyn Disk>, path: &Path) -> Result<(), DataDirE
     let Some(name) = names.find(|name| *name != LOCK && *name != draft.as_os_str()) else { return Ok(()) };
     let file = name.to_string_lossy().into_owned();
     let path = path.to_owned();
-    match [BOOT, DECIDED, LAYOUTS].contains(&file.as_str()) || file.starts_with(STORE_PREFIX) {
+    match [BOOT, DECIDED, LAYOUTS, SAFEGUARDS].contains(&file.as_str()) || file.starts_with(STORE_PREFIX) {
         true => Err(DataDirError::NoIdentity { path, file }),
         false => Err(DataDirError::Foreign { path, file }),
     }

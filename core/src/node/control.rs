@@ -7,6 +7,7 @@ use super::{
     Node, NodeState, handlers,
     health::{GOSSIP_PERIOD, Wanted},
     life::MEETING_STEP,
+    voting::{UnanimousAccept, UnanimousPrepare},
 };
 use crate::{
     liveness,
@@ -53,12 +54,18 @@ impl Node {
 
     pub(super) async fn on_sequence(self: &Arc<Self>, from: NodeId, message: u16, body: Bytes) -> Outcome {
         tracing::trace!(%from, message, "a message of the decided sequence");
-        match message {
-            Prepare::ID => self.sequence.serve(self, Request::Prepare(owned(body)?)).await,
-            Accept::ID => self.sequence.serve(self, Request::Accept(owned(body)?)).await,
-            Decided::ID => self.sequence.serve(self, Request::Decided(owned(body)?)).await,
-            _ => self.sequence.serve_pull(&owned(body)?).await,
+        let (request, is_unanimous) = match message {
+            Prepare::ID => (Request::Prepare(owned(body)?), false),
+            Accept::ID => (Request::Accept(owned(body)?), false),
+            UnanimousPrepare::ID => (Request::Prepare(owned::<UnanimousPrepare>(body)?.prepare), true),
+            UnanimousAccept::ID => (Request::Accept(owned::<UnanimousAccept>(body)?.accept), true),
+            Decided::ID => (Request::Decided(owned(body)?), false),
+            _ => return self.sequence.serve_pull(&owned(body)?).await,
+        };
+        if !matches!(request, Request::Decided(_)) {
+            self.until_checked().await;
         }
+        self.sequence.serve(self, request, is_unanimous).await
     }
 
     /// Sends what the machines want sent, and fetches what a peer has that this node lacks.

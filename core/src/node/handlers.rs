@@ -10,6 +10,7 @@ pub(super) use table::ServiceRequest;
 use super::{
     belated::AskBelated,
     control::owned,
+    forks::AskState,
     links::{AskLinkNotes, AskLinks},
     look_back::AskPast,
     proposing::Propose,
@@ -17,17 +18,18 @@ use super::{
     repairs::AskRepair,
     report::AskReport,
     returning::{AskAside, AskReaped},
+    voting::{UnanimousAccept, UnanimousPrepare},
 };
 use crate::{
     anti_entropy::{compare, exchange},
     gc::tombstones,
-    handoff::{hinted::batch, refill::slice},
+    handoff::{hinted::batch, load, refill::slice},
     liveness::{self, Ack, AckFor, Ping, PingFor},
     membership::{
         forming::JoinRequest,
         gossip::{Delta, Digest},
     },
-    replication::message::{LinkAgree, LinkAsk},
+    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
     request::{late, missed, query, scan, totals, watch::listen},
     sequence::{Accept, Decided, Prepare, StatePull},
     vnode::host::core_message,
@@ -76,6 +78,8 @@ fn failure_detection_and_gossip(table: &mut ControlTable) {
 fn consensus_and_membership(table: &mut ControlTable) {
     consensus_message::<Prepare>(table);
     consensus_message::<Accept>(table);
+    consensus_message::<UnanimousPrepare>(table);
+    consensus_message::<UnanimousAccept>(table);
     consensus_message::<Decided>(table);
     consensus_message::<StatePull>(table);
     table
@@ -90,6 +94,11 @@ fn consensus_and_membership(table: &mut ControlTable) {
     table.spawned::<Adopt, _>("adopt-serve", |node, from, body| async move {
         node.on_adopt(from.node, owned(body)?).await
     });
+    table
+        .spawned::<AskState, _>("state-serve", |node, from, body| async move {
+            node.on_ask_state(&from, owned(body)?).await
+        })
+        .open_to_strangers();
 }
 
 fn consensus_message<M: Message>(table: &mut ControlTable) {
@@ -128,6 +137,16 @@ fn replication(table: &mut ControlTable) {
             |node, from, body| async move { node.on_agree(&from, body).await },
         )
         .open_to_strangers();
+    table
+        .spawned::<LinkCheck, _>("link-check", |node, from, body| async move {
+            node.on_link_check(&from, owned(body)?).await
+        })
+        .open_to_strangers();
+    table
+        .spawned::<LinkAddresses, _>("link-addresses", |node, from, body| async move {
+            node.on_link_addresses(&from, owned(body)?).await
+        })
+        .open_to_strangers();
 }
 
 fn client_requests(table: &mut ServiceTable) {
@@ -157,6 +176,10 @@ fn handoff(table: &mut ServiceTable) {
     table.spawned(core_message::HAND_OVER, "hand-over-serve", |request| async move {
         let ServiceRequest { shared, topology, service, head, body, deadline, .. } = request;
         batch::serve(&shared, &topology, service, &head, body, deadline).await
+    });
+    table.spawned(core_message::ABSENT, "absent-serve", |request| async move {
+        let ServiceRequest { shared, topology, service, head, body, .. } = request;
+        load::serve(&shared, &topology, service, &head, body).await
     });
     table.spawned(core_message::RANGE, "range-serve", |request| async move {
         let ServiceRequest { shared, topology, service, head, key, body, .. } = request;
@@ -195,9 +218,12 @@ mod tests {
     }
 
     #[test]
-    fn strangers_may_send_only_join_and_replication_requests() {
+    fn strangers_may_send_only_requests_that_authenticate_themselves() {
         let messages = CONTROL.listed().iter().map(|listed| listed.id);
         let open: Vec<u16> = messages.filter(|id| CONTROL.get(*id).unwrap().admits_strangers).collect();
-        assert_eq!(open, [JoinRequest::ID, LinkAsk::ID, LinkAgree::ID]);
+        assert_eq!(
+            open,
+            [JoinRequest::ID, AskState::ID, LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]
+        );
     }
 }

@@ -8,8 +8,9 @@ use crate::{
     liveness::{Generation, Liveness, Message, Output, Status},
     membership::gossip::{Answer, Delta, Digest, Entry, Event, Facts, Gossip},
     ring::{Arcs, PartitionSlots, REPLICAS_MAX},
+    sequence::Root,
 };
-use rondel_proto::id::NodeId;
+use rondel_proto::id::{Epoch, Lineage, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
@@ -159,6 +160,15 @@ impl Health {
     /// The facts of every member that is known, this node included.
     pub(super) fn facts(&self) -> BTreeMap<NodeId, Facts> {
         self.lock().gossip.iter().map(|(node, facts)| (node, facts.clone())).collect()
+    }
+
+    /// The decided state that each member has last gossiped.
+    pub(super) fn decided_states(&self) -> Vec<(NodeId, Lineage, Epoch, Root)> {
+        self.lock()
+            .gossip
+            .iter()
+            .map(|(node, facts)| (node, facts.lineage, facts.epoch, Root(facts.root)))
+            .collect()
     }
 
     pub(super) fn statuses(&self) -> BTreeMap<NodeId, Status> {
@@ -318,6 +328,7 @@ impl Machines {
         let owed: BTreeSet<NodeId> = peers.values().flat_map(PeerStatus::keeps_for).collect();
         for (node, peer) in peers.iter_mut() {
             peer.behind = owed.contains(node);
+            peer.caught_up_at = if peer.behind { peer.caught_up_at } else { Some(now) };
         }
         shared.set_peers(peers.clone());
         if has_changed {

@@ -5,6 +5,7 @@
 use super::{
     Node,
     control::control_code,
+    forks::AskState,
     handlers::{self, ServiceRequest},
     proposing::{Propose, strikes_off},
 };
@@ -97,7 +98,7 @@ impl Node {
         };
         let is_control = head.service == control_code();
         let may = match head.message {
-            StatePull::ID if is_control => true,
+            StatePull::ID | AskState::ID if is_control => true,
             Propose::ID if is_control => strikes_off(body, from.node),
             core_message::ABSORB | core_message::HAND_OVER | core_message::COMPARE => !is_control,
             _ => false,

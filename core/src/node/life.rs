@@ -43,7 +43,7 @@ pub(super) struct Life {
     /// Why the node is to withdraw from service; the first reason stands.
     fault: watch::Sender<Option<String>>,
     /// The others have taken it out while it was away.
-    is_removed: AtomicBool,
+    is_removed: watch::Sender<bool>,
     /// What it does of its own accord has begun.
     works: AtomicBool,
     /// It was told to stop.
@@ -110,7 +110,7 @@ impl Node {
 
     /// The same, because the others go on without it: they may lack what it has.
     pub(super) fn fail_as_removed(&self) {
-        self.life.is_removed.store(true, Ordering::Relaxed);
+        self.life.is_removed.send_replace(true);
         self.fail(
             "this node is no member of its cluster any more: it was removed while it did not answer. It brings the others \
              what only it has, as long as they wait for that; the rest is in its data directory. To let it join again, \
@@ -119,16 +119,20 @@ impl Node {
     }
 
     /// `boot` is the number of the other run, as far as it is known.
-    pub(super) fn on_clash(&self, whose: NodeId, boot: u64) {
+    pub(super) fn on_clash(self: &Arc<Self>, whose: NodeId, boot: u64) {
         if whose == self.shared.me {
+            self.franchise.set_duplicate();
             self.fail(
                 "the other members know a later run of this node. Either another process runs on a copy of its data \
                  directory: stop both, and start the one whose data is to stay. Or the directory was restored from an \
                  older copy: start the node again, and it is filled from the other replicas",
             );
-            let (env, data) = (self.shared.env.clone(), self.data.clone());
+            let (node, data) = (self.clone(), self.data.clone());
             self.shared.env.spawn("pass-boot", async move {
-                if let Ok(Err(error)) = env.block(move || data.pass_boot(boot)).await {
+                // The other run may have voted, and the next start would not notice that by itself.
+                if node.become_unconfirmed().await
+                    && let Ok(Err(error)) = node.shared.env.block(move || data.pass_boot(boot)).await
+                {
                     tracing::warn!(%error, "the next start may not be taken for a later run either");
                 }
             });
@@ -174,9 +178,8 @@ impl Node {
         self.enter(NodeState::Failed(why));
         self.health.listen(false);
         self.shared.peers.gossip_due.notify_one();
-        if self.life.is_removed.load(Ordering::Relaxed) {
-            self.hand_over().await;
-        }
+        until(&self.life.is_removed, |is_removed| *is_removed).await;
+        self.hand_over().await;
         pending().await
     }
 
@@ -265,6 +268,7 @@ impl Node {
         self.keep(env.spawn("moving", ownership::run(shared.clone())));
         self.keep(env.spawn("exchange", exchange::run(shared.clone())));
         self.keep(env.spawn("settling", tombstones::run(shared.clone(), self.links.neighbours.clone())));
+        self.keep(env.spawn("gc-horizon", self.clone().run_gc_horizon()));
         self.keep(env.spawn("indexing", reindex::run(shared.clone())));
         self.keep(env.spawn("waking", timers::run(shared.clone())));
         self.keep(env.spawn("renewing", self.clone().run_renewing()));

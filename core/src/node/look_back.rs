@@ -72,6 +72,7 @@ impl Node {
             let _ = self.shared.env.timeout(LISTEN_MAX, heard).await;
             self.fill_what_is_missing(past, topology).await;
         }
+        self.franchise.set_checked();
         self.health.listen(false);
     }
 
@@ -115,7 +116,7 @@ impl Node {
         past.missed = had;
         tracing::warn!(node = %me.node, has, had, "this node's store has fewer batches than it had");
         // Once the gap is on the disk it is filled, whatever ends the node.
-        let noted = self.take_for_a_gap(topology).await;
+        let noted = self.become_unconfirmed().await && self.take_for_a_gap(topology).await;
         if noted
             && had < BATCHES_UNKNOWN
             && let Err(error) = self.lead_by(lead + had - has).await

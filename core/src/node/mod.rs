@@ -11,6 +11,8 @@ mod belated;
 mod config;
 pub(crate) mod control;
 mod events;
+mod forks;
+mod gc_horizon;
 mod handlers;
 mod health;
 mod inbound;
@@ -29,11 +31,13 @@ mod repairs;
 mod report;
 mod returning;
 mod ring_view;
+mod safeguards;
 mod sequence;
 mod start;
 mod status;
 mod upgrades;
 mod uptime;
+mod voting;
 
 pub use crate::{
     dispatch::NodeState,
@@ -41,6 +45,7 @@ pub use crate::{
 };
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
 pub use events::{MemberEvent, MemberEvents};
+pub use forks::{DroppedBranch, Fork, ForkResolution};
 pub use joining::JoinError;
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 pub use members::{Members, PlanView, PlannedMember, Transfer, Transfers};
@@ -115,6 +120,9 @@ pub(crate) struct Node {
     health: Health,
     reluctance: Reluctance,
     sequence: Sequence,
+    safeguards: safeguards::SafeguardsFile,
+    franchise: voting::Franchise,
+    forks: forks::Forks,
     data: Arc<DataDir>,
     clock: Arc<NodeClock>,
     name: String,

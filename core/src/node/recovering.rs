@@ -3,16 +3,16 @@
 //! First every survivor says that it knows the same state and misses the same majority; then each follows the new lineage;
 //! and only when all have answered do they leave the old one on their connections.
 
-use super::{ChangeError, Cluster, Node};
+use super::{ChangeError, Cluster, Node, forks::FORKED};
 use crate::{
     reply::Outcome,
     ring::Occupant,
-    sequence::{ChangeId, DecidedState, Recovery},
+    sequence::{ChangeId, DecidedState, Member, Recovery},
 };
 use futures_util::future::join_all;
 use rondel_proto::{
     Wire,
-    id::{Epoch, Lineage, NodeId},
+    id::{Lineage, NodeId},
     message, wire,
 };
 use std::{sync::Arc, time::Duration};
@@ -47,14 +47,17 @@ pub struct Recovered {
     pub lineage: Lineage,
     /// The members that follow it.
     pub survivors: Vec<NodeId>,
-    /// The members that do not: they must never run again with the data that they had.
+    /// The members that did not answer.
     pub lost: Vec<NodeId>,
 }
 
 impl Cluster {
     /// Lets the members that answer decide again, although most of those that decide do not: these must be gone for good.
-    /// What the lost ones had decided last is unknown, and a node of theirs that runs again is refused. Remove them with
+    /// What the lost ones had decided last is unknown. Remove them with
     /// [`Wish::Leave`](crate::sequence::Wish::Leave), forced, afterwards.
+    ///
+    /// A lost node that returns rejoins, or hands over its data if it was removed. If it has decided changes that the survivors
+    /// lack, it withdraws until the [fork](Cluster::fork) is resolved.
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` if enough of those that decide are up: then there is nothing to recover.
@@ -70,7 +73,7 @@ impl Node {
             self.sequence.pull(self, *other).await;
         }
         let state = self.sequence.state().await;
-        self.misses_a_majority(&state).map_err(ChangeError::Refused)?;
+        self.misses_a_majority(&state).await.map_err(ChangeError::Refused)?;
         let others = self.members_up(&state);
         let recovery = Recovery {
             lineage: Lineage(self.shared.env.random_u128()),
@@ -82,7 +85,7 @@ impl Node {
         for other in &others {
             self.ask_to_adopt(&state, *other, &recovery, false).await?;
         }
-        self.sequence.adopt(self, &recovery).await?;
+        self.adopt_recovery(&recovery).await?;
         let adopted = join_all(others.iter().map(|other| self.insist(&state, *other, &recovery))).await;
         let refused = adopted.into_iter().fold(Ok(()), Result::and);
         self.sequence.announce(self).await;
@@ -115,13 +118,35 @@ impl Node {
         names
     }
 
-    fn misses_a_majority(&self, state: &DecidedState) -> Result<(), String> {
-        match self.voters_lost(state).is_empty() {
-            true => Err("most of the nodes that decide are up: there is nothing to recover. Dead nodes are removed with \
-                 `rondel cluster leave NODE --force`"
-                .into()),
-            false => Ok(()),
+    /// Checks that the voters that are up cannot decide. An unconfirmed one counts only if all of them are up.
+    async fn misses_a_majority(&self, state: &Arc<DecidedState>) -> Result<(), String> {
+        if self.safeguards.current().fork_in(state.lineage).is_some() {
+            return Err(FORKED.into());
         }
+        if !self.voters_lost(state).is_empty() {
+            return Ok(());
+        }
+        let up = self.members_up(state);
+        let is_here = |node: NodeId| node == self.shared.me || up.contains(&node);
+        let voters =
+            state.topology.members.iter().filter(|it| state.is_voter(it.occupant()) && is_here(it.node));
+        let voters: Vec<Member> = voters.cloned().collect();
+        let survey = self.survey(state, &voters).await;
+        let votes =
+            |voter: &&Member| survey.answers.get(&voter.node).is_none_or(|answer| !answer.is_unconfirmed);
+        if voters.len() < state.voters.len() && !state.is_majority(voters.iter().filter(votes).count()) {
+            return Ok(());
+        }
+        Err("most of the nodes that decide are up: there is nothing to recover. Dead nodes are removed with \
+             `rondel cluster leave NODE --force`"
+            .into())
+    }
+
+    /// Follows the new lineage. No earlier run of this node can have voted in it.
+    async fn adopt_recovery(self: &Arc<Self>, recovery: &Recovery) -> Result<(), ChangeError> {
+        self.sequence.adopt(self, recovery).await?;
+        self.change_safeguards(|safeguards| safeguards.is_unconfirmed = false).await;
+        Ok(())
     }
 
     async fn ask_to_adopt(
@@ -141,16 +166,16 @@ impl Node {
         Err(match now {
             false => ChangeError::Refused(format!("nothing was changed, as {name} can't go along: {why}")),
             true => ChangeError::Undecided(format!(
-                "the cluster goes on, but {name} did not say that it goes along: {why}. If `rondel status` shows that it \
-                 does not serve, give it an empty data directory and let it join again"
+                "the cluster goes on, but {name} did not say that it goes along: {why}. Keep its data directory: \
+                 it rejoins when it reaches the others"
             )),
         })
     }
 
-    /// Who has said that it goes along must not be left behind, as it would withdraw for good: it may be starting anew.
+    /// Retries a survivor that has agreed to the recovery, since the new lineage may count on its vote. It may be restarting.
     async fn insist(
         &self,
-        state: &DecidedState,
+        state: &Arc<DecidedState>,
         other: NodeId,
         recovery: &Recovery,
     ) -> Result<(), ChangeError> {
@@ -159,6 +184,11 @@ impl Node {
             let outcome = self.ask_to_adopt(state, other, recovery, true).await;
             if outcome.is_ok() || self.shared.env.now() >= until {
                 return outcome;
+            }
+            // It may have learnt the new lineage from another survivor, and then refuses this node's connections.
+            let survey = self.survey(state, state.member(other).cloned().as_slice()).await;
+            if survey.answers.get(&other).is_some_and(|answer| answer.state.lineage == recovery.lineage) {
+                return Ok(());
             }
             self.shared.env.sleep(ASK_AGAIN).await;
         }
@@ -173,10 +203,11 @@ impl Node {
             // Its answer was lost.
             return Ok(Adopted::Yes.encode());
         }
-        let possible = self.misses_a_majority(&state);
+        // Once the first survivor has adopted the recovery, it is confirmed, and the count would come out otherwise.
+        let possible = if now { Ok(()) } else { self.misses_a_majority(&state).await };
         let possible = possible.and_then(|()| state.recovered(&recovery).map_err(|why| why.to_string()));
         let outcome = match possible {
-            Ok(_) if now => self.sequence.adopt(self, &recovery).await.map_err(|error| error.to_string()),
+            Ok(_) if now => self.adopt_recovery(&recovery).await.map_err(|error| error.to_string()),
             Ok(_) => Ok(()),
             Err(why) => Err(why),
         };
@@ -188,28 +219,5 @@ impl Node {
             });
         }
         Ok(outcome.map_or_else(Adopted::No, |()| Adopted::Yes).encode())
-    }
-
-    /// A member follows another lineage. If the cluster was recovered without this node, what it acknowledges alone would be
-    /// lost.
-    pub(super) fn on_other_lineage(self: &Arc<Self>, lineage: Lineage, epoch: Epoch) {
-        let node = self.clone();
-        self.shared.env.spawn("other-lineage", async move {
-            let state = node.sequence.state().await;
-            if state.is_left_behind_by(lineage, epoch) {
-                node.fail(
-                    "the cluster was recovered while this node was away, and goes on without it. What only it had is in its \
-                     data directory; to let it join again, start it with an empty one and a new join token",
-                );
-            } else if state.ancestor.is_none() && lineage != state.lineage && node.misses_a_majority(&state).is_ok() {
-                // A lost node may have decided more entries than the survivors had, so epochs alone do not show that it
-                // was left behind. A majority keeps serving, since the recovery of a stale member may be a mistake.
-                node.fail(
-                    "the cluster was recovered while this node was away, from an older state than this node's. Keep its data \
-                     directory. If that recovery was a mistake, stop the recovered nodes and start this one again; \
-                     otherwise it can join again with an empty directory and a new join token",
-                );
-            }
-        });
     }
 }

@@ -125,6 +125,7 @@ impl Node {
             "this node's data is older than what has been deleted for good since: it is compared with the other replicas \
              before the node serves"
         );
+        self.become_unconfirmed().await;
         self.take_for_a_gap(topology).await;
         self.shared.gc.progress.set_at_gate(true);
         let Either::Left((aside, _)) =

@@ -1,26 +1,31 @@
 //! Drives this node's part in the decided sequence: carries out the replica's effects in order, persists before
 //! anything that rests on it leaves, and tells the node of each new state.
 
-use super::{Node, status::SEQUENCE_FAILED};
+use super::{
+    Node,
+    forks::FORKED,
+    status::{DIRECTORY_FAILED, SEQUENCE_FAILED},
+    voting::{UnanimousAccept, UnanimousPrepare},
+};
 use crate::{
     env::Rng,
     membership::DataDirError,
     reply::{Failure, FailureCode, Outcome},
     sequence::{
-        AnyDelta, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, Record, Recovery, Replica,
-        Reply, Report, Request, StatePull, StatePullReply, Wanted,
+        AnyDelta, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, LearnError, Record, Recovery,
+        Replica, Reply, Report, Request, Root, StatePull, StatePullReply, Wanted,
     },
 };
 use rondel_proto::{
     Wire,
-    id::{Epoch, NodeId},
+    id::{Epoch, Lineage, NodeId},
 };
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
-use tokio::sync::{Mutex as AsyncMutex, oneshot};
+use tokio::sync::{Mutex as AsyncMutex, MutexGuard, oneshot};
 
 /// How long an attempt may take before it is made again.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
@@ -71,6 +76,20 @@ impl Sequence {
         self.driver.lock().await.replica.state().clone()
     }
 
+    /// Locks the driver for a step in which the replica may vote.
+    async fn step(&self, node: &Node) -> MutexGuard<'_, Driver> {
+        let mut driver = self.driver.lock().await;
+        let voting = node.voting(driver.replica.state().lineage);
+        driver.replica.set_voting(voting);
+        driver
+    }
+
+    /// The hash of this node's state at an epoch of a lineage, if it is still known.
+    pub(super) async fn root_at(&self, lineage: Lineage, epoch: Epoch) -> Option<Root> {
+        let replica = &self.driver.lock().await.replica;
+        replica.root_at(epoch).filter(|_| replica.state().lineage == lineage)
+    }
+
     /// What tells somebody who knows all up to `since` of the rest.
     pub(super) async fn news(&self, since: Epoch) -> Decided {
         self.driver.lock().await.replica.news(since)
@@ -97,11 +116,28 @@ impl Sequence {
         id: ChangeId,
         deltas: Vec<AnyDelta>,
     ) -> Result<(), ChangeError> {
-        let (sender, decided) = oneshot::channel();
+        self.decide(node, Wanted { change: id, deltas }, CHANGE_MAX).await
+    }
+
+    /// Tries for a few seconds to get a new entry without deltas decided, by a majority or by all voters.
+    pub(super) async fn decide_empty_entry(&self, node: &Arc<Node>, is_unanimous: bool) -> bool {
+        let change = ChangeId(node.shared.env.random_u128());
+        if is_unanimous {
+            self.driver.lock().await.replica.require_unanimity(change);
+        }
+        self.decide(node, Wanted { change, deltas: Vec::new() }, ATTEMPT_MAX * 2).await.is_ok()
+    }
+
+    async fn decide(&self, node: &Arc<Node>, wanted: Wanted, patience: Duration) -> Result<(), ChangeError> {
+        if node.safeguards.current().fork_in(self.state().await.lineage).is_some() {
+            return Err(ChangeError::Refused(FORKED.to_owned()));
+        }
+        node.until_checked().await;
+        let (id, (sender, decided)) = (wanted.change, oneshot::channel());
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(id, sender);
         let began = {
-            let mut driver = self.driver.lock().await;
-            match driver.replica.propose_any(Wanted { change: id, deltas }) {
+            let mut driver = self.step(node).await;
+            match driver.replica.propose_any(wanted) {
                 Ok(effects) => {
                     self.carry_out(node, &mut driver, effects).await.map_err(|error| error.to_string())
                 }
@@ -109,7 +145,7 @@ impl Sequence {
             }
         };
         let outcome = match began {
-            Ok(()) => self.until_decided(node, id, decided).await,
+            Ok(()) => self.until_decided(node, id, patience, decided).await,
             Err(why) => Err(ChangeError::Undecided(why)),
         };
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
@@ -120,6 +156,7 @@ impl Sequence {
         &self,
         node: &Arc<Node>,
         id: ChangeId,
+        patience: Duration,
         mut decided: oneshot::Receiver<Result<(), ChangeError>>,
     ) -> Result<(), ChangeError> {
         let env = &node.shared.env;
@@ -132,13 +169,13 @@ impl Sequence {
                 Ok(Err(_)) => return Err(given_up(&[], false)),
                 Err(_) => {}
             }
-            let mut driver = self.driver.lock().await;
+            let mut driver = self.step(node).await;
             // It may have been decided while this waited for the driver.
             if let Ok(outcome) = decided.try_recv() {
                 return outcome;
             }
             let (waited, lost) = (env.now() - began, node.voters_lost(driver.replica.state()));
-            let is_hopeless = waited >= CHANGE_MAX || waited >= HOPELESS_AFTER && !lost.is_empty();
+            let is_hopeless = waited >= patience || waited >= HOPELESS_AFTER && !lost.is_empty();
             let (effects, is_certain) = match is_hopeless {
                 true => driver.replica.give_up(id),
                 false => (driver.replica.retry(), false),
@@ -151,9 +188,9 @@ impl Sequence {
         }
     }
 
-    pub(super) async fn serve(&self, node: &Arc<Node>, request: Request) -> Outcome {
-        let mut driver = self.driver.lock().await;
-        let (effects, reply) = driver.replica.on_request(request);
+    pub(super) async fn serve(&self, node: &Arc<Node>, request: Request, is_unanimous: bool) -> Outcome {
+        let mut driver = self.step(node).await;
+        let (effects, reply) = driver.replica.on_request_of_ballot(request, is_unanimous);
         let carried = self.carry_out(node, &mut driver, effects).await;
         carried.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
         Ok(match reply {
@@ -166,9 +203,31 @@ impl Sequence {
     /// Begins a new lineage with what this node knows. Nothing but this node's votes follows it before
     /// [`Sequence::announce`].
     pub(super) async fn adopt(&self, node: &Arc<Node>, recovery: &Recovery) -> Result<(), ChangeError> {
+        let own = self.state().await;
+        let state = own.recovered(recovery).map_err(|why| ChangeError::Refused(why.to_string()))?;
+        self.replace(node, &own, state).await
+    }
+
+    /// Replaces the state `own` by one of another lineage. The node follows it from [`Sequence::announce`] on.
+    pub(super) async fn replace(
+        &self,
+        node: &Arc<Node>,
+        own: &DecidedState,
+        state: DecidedState,
+    ) -> Result<(), ChangeError> {
+        let remembered = node.change_safeguards(|safeguards| {
+            let left = own.ancestor.iter().map(|ancestor| ancestor.lineage).chain([own.lineage]);
+            safeguards.earlier_lineages.extend(left);
+            safeguards.earlier_lineages.sort_unstable();
+            safeguards.earlier_lineages.dedup();
+        });
+        if !remembered.await {
+            return Err(ChangeError::Undecided(DIRECTORY_FAILED.to_owned()));
+        }
         let mut driver = self.driver.lock().await;
-        let state = driver.replica.state().recovered(recovery);
-        let state = state.map_err(|why| ChangeError::Refused(why.to_string()))?;
+        if driver.replica.root() != own.root() {
+            return Err(ChangeError::Refused("the node's state has changed meanwhile".to_owned()));
+        }
         let record = Record::new(driver.replica.me(), state);
         let persist = vec![Effect::Persist(Box::new(record.clone()))];
         let persisted = self.carry_out(node, &mut driver, persist).await;
@@ -191,7 +250,7 @@ impl Sequence {
     pub(super) async fn pull(&self, node: &Arc<Node>, from: NodeId) {
         let pull = self.driver.lock().await.replica.pull();
         let Ok(StatePullReply::Catchup(catchup)) = node.ask(from, &pull).await else { return };
-        let mut driver = self.driver.lock().await;
+        let mut driver = self.step(node).await;
         let effects = driver.replica.learn(catchup);
         if let Err(error) = self.carry_out(node, &mut driver, effects).await {
             tracing::error!(%error, "the decided sequence can't be persisted");
@@ -226,23 +285,25 @@ impl Sequence {
                         }
                     }
                 }
-                Effect::Send { to, request } => self.send(node, to, request),
+                Effect::Send { to, request } => {
+                    self.send(node, to, driver.replica.is_unanimous(&request), request)
+                }
                 Effect::Report(report) => self.report(node, driver, report),
             }
         }
         Ok(())
     }
 
-    fn send(&self, node: &Arc<Node>, to: NodeId, request: Request) {
+    fn send(&self, node: &Arc<Node>, to: NodeId, is_unanimous: bool, request: Request) {
         let node = node.clone();
         node.shared.env.clone().spawn("sequence-ask", async move {
-            let reply = match &request {
-                Request::Prepare(prepare) => node.ask(to, prepare).await.map(Reply::Prepare),
-                Request::Accept(accept) => node.ask(to, accept).await.map(Reply::Accept),
-                Request::Decided(decided) => node.ask(to, decided).await.map(Reply::Decided),
-            };
+            let mut reply = ask(&node, to, &request, is_unanimous).await;
+            if is_unanimous && reply.as_ref().is_err_and(|failure| failure.code == FailureCode::Unsupported) {
+                // A voter of an earlier release takes part in every ballot.
+                reply = ask(&node, to, &request, false).await;
+            }
             let Ok(reply) = reply else { return };
-            let mut driver = node.sequence.driver.lock().await;
+            let mut driver = node.sequence.step(&node).await;
             let effects = driver.replica.on_reply(to, reply);
             // A failure has stopped the node already.
             let _ = node.sequence.carry_out(&node, &mut driver, effects).await;
@@ -259,6 +320,7 @@ impl Sequence {
             }
             Report::Refused { change, why } => self.tell(change, Err(ChangeError::Refused(why.to_string()))),
             Report::Read { .. } | Report::Outbid => {}
+            Report::Stopped(LearnError::Fork { .. }) => node.on_fork(driver.replica.state().lineage),
             Report::Stopped(error) => node.fail(&error.to_string()),
         }
     }
@@ -268,6 +330,20 @@ impl Sequence {
         if let Some(sender) = waiting {
             let _ = sender.send(outcome);
         }
+    }
+}
+
+async fn ask(node: &Node, to: NodeId, request: &Request, is_unanimous: bool) -> Result<Reply, Failure> {
+    match request {
+        Request::Prepare(prepare) if is_unanimous => {
+            node.ask(to, &UnanimousPrepare { prepare: prepare.clone() }).await.map(Reply::Prepare)
+        }
+        Request::Accept(accept) if is_unanimous => {
+            node.ask(to, &UnanimousAccept { accept: accept.clone() }).await.map(Reply::Accept)
+        }
+        Request::Prepare(prepare) => node.ask(to, prepare).await.map(Reply::Prepare),
+        Request::Accept(accept) => node.ask(to, accept).await.map(Reply::Accept),
+        Request::Decided(decided) => node.ask(to, decided).await.map(Reply::Decided),
     }
 }
 

@@ -1,9 +1,20 @@
 //! Starting a node: from a directory and an application to a node that serves.
 
 use super::{
-    Cluster, Node, NodeConfig, Origin, StartPhase, control, health::Health, inbound::Door, joining, layouts,
-    life::Life, links::Links, look_back, reluctance::Reluctance, sequence::Sequence, upgrades::UPGRADE_AFTER,
+    Cluster, Node, NodeConfig, Origin, StartPhase, control,
+    forks::{AskState, Forks},
+    health::Health,
+    inbound::Door,
+    joining, layouts,
+    life::Life,
+    links::Links,
+    look_back,
+    reluctance::Reluctance,
+    safeguards::SafeguardsFile,
+    sequence::Sequence,
+    upgrades::UPGRADE_AFTER,
     uptime,
+    voting::Franchise,
 };
 use crate::{
     dispatch::{AntiEntropyState, GcState, HandoffState, Parts, RequestState, RoutingState, Shared},
@@ -17,7 +28,7 @@ use crate::{
     },
     metrics::{Metrics, SharedRecorder},
     mutant::Mutant,
-    replication::message::{LinkAgree, LinkAsk},
+    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
     request::{DEADLINE_MAX, missed},
     ring::Occupant,
     sequence::{DecidedFile, DecidedState, PropertySet, Record, Replica},
@@ -230,7 +241,9 @@ impl Builder {
         let transport = listen(&env, &config, &data, &hello, &door, false)?;
         let bulk = listen(&env, &config, &data, &hello, &door, true)?;
         let me = Occupant { node: data.node(), store: data.store() };
-        let (replica, file) = take_part(&env, &config, &data, me, [&transport, &bulk], &phase).await?;
+        let safeguards = SafeguardsFile::open(&env, &data).await?;
+        let (replica, file) =
+            take_part(&env, &config, &data, &safeguards, [&transport, &bulk], &phase).await?;
         layouts::enter(&env, &data, &durable, &mut services, replica.state()).await?;
         let (hello, services) = (hello_of(&data, &services), Arc::new(services));
         let token = joining::token_of(&env, &data, replica.state()).await?;
@@ -285,13 +298,17 @@ impl Builder {
         };
         let mut gossip = Gossip::new(me.node, facts)?;
         // A member that starts anew hears first what the others know of it.
-        gossip.listen(state.is_formed() && data.boot_number() > 1);
+        let is_restart = state.is_formed() && data.boot_number() > 1;
+        gossip.listen(is_restart);
         let node = Arc::new(Node {
             shared: Arc::new(Shared::new(parts)),
             life: Life::default(),
             reluctance: Reluctance::new(&env, data.started_often()),
             health: Health::new(liveness, gossip, env.rng()),
             sequence: Sequence::new(replica, file, env.rng()),
+            safeguards,
+            franchise: Franchise::new(is_restart),
+            forks: Forks::default(),
             data,
             clock,
             name: config.name,
@@ -307,8 +324,11 @@ impl Builder {
         look_back::take_up_reached(&node.shared).await?;
         door.open_for(&node);
         node.learnt(&state, root);
+        node.withdraw_if_forked(state.lineage);
         env.spawn("life", node.clone().run_life());
         node.spawn_proposing(wanted_steps, those_ahead).into_iter().for_each(|task| node.keep(task));
+        node.keep(env.spawn("confirmation", node.clone().run_confirmation()));
+        node.keep(env.spawn("forks", node.clone().run_forks()));
         node.keep(env.spawn("leaving", node.clone().run_leaving()));
         node.keep(env.spawn("upgrades", node.clone().run_upgrades(upgrade_after)));
         node.keep(env.spawn("alive", node.clone().run_alive()));
@@ -434,10 +454,12 @@ fn listen(
     let mut settings = TransportConfig::new(listen);
     if bulk {
         settings.class = "bulk";
-        settings.strangers_may =
-            [LinkAsk::ID, LinkAgree::ID].map(|of| (control::control_code(), of)).to_vec();
+        settings.strangers_may = [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]
+            .map(|of| (control::control_code(), of))
+            .to_vec();
     } else {
-        settings.strangers_may = vec![(control::control_code(), JoinRequest::ID)];
+        settings.strangers_may =
+            [JoinRequest::ID, AskState::ID].map(|of| (control::control_code(), of)).to_vec();
     }
     Ok(Transport::start(env.clone(), settings, identity, hello.clone(), door.clone())?)
 }
@@ -447,17 +469,18 @@ async fn take_part(
     env: &Env,
     config: &NodeConfig,
     data: &Arc<DataDir>,
-    me: Occupant,
+    safeguards: &SafeguardsFile,
     [transport, bulk]: [&Transport; 2],
     phase: &watch::Sender<StartPhase>,
 ) -> Result<(Replica, DecidedFile), StartError> {
+    let me = Occupant { node: data.node(), store: data.store() };
     let (disk, path): (_, PathBuf) = (data.disk(), data.decided_path());
     let open = {
         let (disk, path) = (disk.clone(), path.clone());
         env.block(move || DecidedFile::open(disk, &path, me)).await??
     };
     if let Some((file, record)) = open {
-        check_cluster(config, data, &record.state)?;
+        check_cluster(config, data, &record.state, &safeguards.current().earlier_lineages)?;
         check_address(config, &record.state, me)?;
         took_part(env, data).await?;
         return Ok((Replica::new(record, data.start_nonce()), file));
@@ -477,9 +500,16 @@ async fn take_part(
 }
 
 /// A node that is told to join one cluster does not go on in another.
-fn check_cluster(config: &NodeConfig, data: &DataDir, found: &DecidedState) -> Result<(), DataDirError> {
+fn check_cluster(
+    config: &NodeConfig,
+    data: &DataDir,
+    found: &DecidedState,
+    earlier: &[Lineage],
+) -> Result<(), DataDirError> {
     let ancestor = found.ancestor.as_ref().map(|ancestor| ancestor.lineage);
-    let known = |lineage: Lineage| lineage == found.lineage || Some(lineage) == ancestor;
+    let known = |lineage: Lineage| {
+        lineage == found.lineage || Some(lineage) == ancestor || earlier.contains(&lineage)
+    };
     match &config.origin {
         Origin::Join(token) if !known(token.lineage()) => Err(DataDirError::OtherCluster {
             path: data.path().to_owned(),

@@ -224,7 +224,7 @@ impl Node {
                 } else {
                     facts.get(&node).map_or(0, |facts| facts.hints.iter().map(|(_, count)| count).sum())
                 },
-                behind: reach.behind(node),
+                behind: self.is_behind(node),
                 lacking_ppm: match itself {
                     true => u32::try_from(self.shared.durable.stats().gap_ppm).unwrap_or(u32::MAX),
                     false => facts.get(&node).map_or(0, |facts| facts.lacking_ppm),
@@ -234,6 +234,21 @@ impl Node {
             }
         };
         topology.members.values().map(of).collect()
+    }
+
+    /// Whether a member lacks writes because of an outage: its own, or that of a member that keeps hints for it.
+    fn is_behind(&self, node: NodeId) -> bool {
+        let (peers, now, missed) =
+            (self.shared.peers(), self.shared.env.now(), &self.shared.handoff.missed_writes);
+        let mut down = peers.values().filter(|peer| !peer.up);
+        if down.any(|keeper| keeper.keeps_for().any(|owner| owner == node)) {
+            return true;
+        }
+        if node != self.shared.me {
+            return peers.get(&node).is_some_and(|peer| peer.is_catching_up(now));
+        }
+        let is_down = |keeper| !peers.get(&keeper).is_some_and(|peer| peer.up);
+        missed.is_catching_up(now) || missed.lacks_of(is_down).is_some_and(|owed| !owed.is_empty())
     }
 
     pub(super) fn publish_metrics(&self) {
@@ -246,6 +261,8 @@ impl Node {
         metrics.peers_connected.set(connected as f64);
         metrics.link_lag_seconds.set(self.link_lag().as_secs_f64());
         metrics.link_kept_deletes.set(self.shared.gc.progress.kept().values().sum::<u64>() as f64);
+        metrics.state_forked.set(f64::from(u8::from(self.fork().is_some())));
+        metrics.voter_unconfirmed.set(f64::from(u8::from(self.safeguards.current().is_unconfirmed)));
         metrics.watched_keys.set(self.shared.requests.watches.count() as f64);
         metrics.mailbox_jobs.set(self.shared.host.queued() as f64);
         if let Some(topology) = self.shared.topology() {

@@ -51,6 +51,32 @@ pub(crate) struct LinkAgree {
     pub(crate) items: Vec<OverItem>,
 }
 
+/// Asks a cluster that has offered a link whether its data can be merged with the requester's.
+#[message(id = 52, reply = LinkChecked, crate = rondel_proto, released = none)]
+pub(crate) struct LinkCheck {
+    /// Proves the secret of the offer. See [`JoinSecret::proof`].
+    pub(crate) proof: [u8; 32],
+    /// See [`Carries::provenance`](super::Carries::provenance).
+    pub(crate) provenance: Vec<u8>,
+}
+
+/// The reply to [`LinkCheck`].
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct LinkChecked {
+    pub(crate) provenance: Vec<u8>,
+    /// Why the link must not be made.
+    pub(crate) hazard: Option<String>,
+}
+
+/// Tells a linked cluster the sender's current lineage and nodes.
+#[message(id = 53, crate = rondel_proto, released = none)]
+pub(crate) struct LinkAddresses {
+    pub(crate) lineage: Lineage,
+    /// See [`JoinSecret::proof`].
+    pub(crate) proof: [u8; 32],
+    pub(crate) doors: Vec<LinkDoor>,
+}
+
 /// An item that is over.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct OverItem {

@@ -21,7 +21,11 @@ mod window;
 pub use scope::Travels;
 
 use crate::sequence::PropertySet;
-use std::sync::{Arc, OnceLock, Weak};
+use futures_util::future::BoxFuture;
+use std::{
+    future::ready,
+    sync::{Arc, OnceLock, Weak},
+};
 
 /// What a program says of its data, so that core can carry it from one cluster to another.
 pub trait Carries: Send + Sync + 'static {
@@ -73,6 +77,24 @@ pub trait Carries: Send + Sync + 'static {
     fn replaces(&self, service: &str, name: &str, sets: [&PropertySet; 2]) -> bool {
         let _ = (service, name, sets);
         false
+    }
+
+    /// Describes where this cluster's data has come from, in at most 60 KiB, for the other cluster's
+    /// [`check_provenance`](Self::check_provenance). An error is a sentence for the operator, and prevents the link.
+    fn provenance(&self) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(ready(Ok(Vec::new())))
+    }
+
+    /// Checks, before a link is made, that merging the other cluster's data into this one corrupts nothing. Both clusters
+    /// call it. `theirs` is `None` if the other cluster runs an earlier release, which checks nothing. An error is a sentence
+    /// for the operator, and prevents the link.
+    fn check_provenance<'a>(
+        &'a self,
+        ours: &'a [u8],
+        theirs: Option<&'a [u8]>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let _ = (ours, theirs);
+        Box::pin(ready(Ok(())))
     }
 
     /// How many slots hold a key of a service here; none if that can't be said yet, or it is no key. Such a row is fetched

@@ -122,7 +122,7 @@ impl Other {
     }
 
     /// Sends one node of it a message with this cluster's name and the proof of the secret.
-    pub(super) async fn request(
+    pub(crate) async fn request(
         &self,
         door: &LinkDoor,
         message: u16,
@@ -131,6 +131,7 @@ impl Other {
     ) -> Outcome {
         let topology = self.shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let addr = door.addr.parse().map_err(|bad| Failure::because(FailureCode::Unreachable, bad))?;
+        check_family(self.shared.bulk.local_addr(), addr)?;
         let me =
             topology.members.get(&self.shared.me).ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let body = body(topology.lineage, self.secret.proof(&me.fingerprint));
@@ -170,6 +171,21 @@ impl Other {
         }
         Err(last)
     }
+}
+
+/// Checks that a socket bound to `local` can send to `remote`. Only `[::]` serves both address families.
+fn check_family(local: SocketAddr, remote: SocketAddr) -> Result<(), Failure> {
+    let family = |addr: SocketAddr| if addr.ip().to_canonical().is_ipv4() { "IPv4" } else { "IPv6" };
+    if family(local) == family(remote) || local.is_ipv6() && local.ip().is_unspecified() {
+        return Ok(());
+    }
+    let why = format!(
+        "{remote} is an {} address, and this node listens on {local}, which is {}. Use one address family in both clusters, or \
+         bind `listen.bulk` to [::] on all nodes",
+        family(remote),
+        family(local)
+    );
+    Err(Failure::because(FailureCode::Unreachable, why))
 }
 
 /// An answer to another question than the one that was asked.
@@ -584,4 +600,23 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) fn is_ring(map: &LinkMap) -> bool {
     Bits::of_count(1u32.checked_shl(map.bits.into()).unwrap_or(0))
         .is_ok_and(|bits| bits.count() == map.owners.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_dual_stack_socket_reaches_the_other_address_family() {
+        let check = |local: &str, remote: &str| check_family(local.parse().unwrap(), remote.parse().unwrap());
+        for (local, remote) in
+            [("0.0.0.0:1", "192.0.2.1:2"), ("[::1]:1", "[2001:db8::1]:2"), ("[::]:1", "192.0.2.1:2")]
+        {
+            assert!(check(local, remote).is_ok(), "{local} to {remote}");
+        }
+        for (local, remote) in [("0.0.0.0:1", "[2001:db8::1]:2"), ("[::1]:1", "192.0.2.1:2")] {
+            let error = check(local, remote).unwrap_err().to_string();
+            assert!(error.contains("IPv4") && error.contains("IPv6"), "{error}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use crate::{
     topology::Topology,
     vnode::{
         host::core_message,
-        missed::{Keeps, Round},
+        missed::{Down, Keeps, Round},
     },
 };
 use bytes::Bytes;
@@ -172,7 +172,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let answers: BTreeMap<NodeId, Option<Keeps>> = join_all(asked).await.into_iter().collect();
         let all_said = answers.values().all(Option::is_some);
         let was_in_doubt = shared.handoff.missed_writes.to_compare().is_none();
-        shared.handoff.missed_writes.heard(round, &answers, shared.env.now());
+        let down = peers.iter().filter(|(_, peer)| !peer.up).map(|(node, peer)| Down {
+            node: *node,
+            since: peer.down_since,
+            may_keep_hints: peer.services.is_none() || peer.keeps_for().any(|owner| owner == shared.me),
+        });
+        shared.handoff.missed_writes.heard(round, &answers, &down.collect::<Vec<_>>(), shared.env.now());
         if was_in_doubt && shared.handoff.missed_writes.to_compare().is_some() {
             shared.anti_entropy.comparisons.ask(None);
         }

@@ -41,10 +41,8 @@ pub enum LearnError {
         /// The last one that is there.
         have: Epoch,
     },
-    /// Two histories of one lineage: one of them is not true. The node must stop.
-    #[error(
-        "the decided sequence has forked at epoch {epoch}: stop this node and find out which history is true"
-    )]
+    /// Two histories of one lineage: one of them is not true. The node must decide nothing more.
+    #[error("the decided sequence has forked at epoch {epoch}")]
     Fork {
         /// Where they differ, or a little later.
         epoch: Epoch,
@@ -78,6 +76,15 @@ impl Chain {
 
     pub(super) fn epoch(&self) -> Epoch {
         self.state.epoch
+    }
+
+    /// The root of the state at an epoch, if the entries in memory reach back to it.
+    pub(super) fn root_at(&self, epoch: Epoch) -> Option<Root> {
+        match self.epoch().0.checked_sub(epoch.0)? {
+            0 => Some(self.root),
+            1 => Some(self.state.parent),
+            _ => self.entries.iter().find(|entry| entry.epoch.0 == epoch.0 + 1).map(|entry| entry.parent),
+        }
     }
 
     /// What someone lacks who has everything up to `have`.

@@ -12,6 +12,7 @@ mod acceptor;
 mod change;
 mod entry;
 pub mod file;
+mod fork;
 mod layouts;
 mod learner;
 mod message;
@@ -36,6 +37,7 @@ pub use change::{FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORM
 pub(crate) use entry::AnyDelta;
 pub use entry::{Delta, DeltaRecord, Entry, Refusal, SetAddress, SetStore};
 pub use file::DecidedFile;
+pub use fork::Difference;
 pub use learner::{CATCHUP_ENTRIES_MAX, Catchup, LearnError};
 pub use message::{
     Accept, AcceptReply, Decided, DecidedReply, Prepare, PrepareReply, Refused, Reply, Request, StatePull,
@@ -47,6 +49,7 @@ pub(crate) use properties::{CHANGED_MEANWHILE, Seen};
 pub use proposer::Proposal;
 pub(crate) use proposer::Wanted;
 pub(crate) use recovery::Recovery;
+pub(crate) use replica::Voting;
 pub use replica::{Effect, Replica, Report};
 pub use state::{
     Ancestor, ChangeId, DecidedState, KeyRouting, Member, MemberStatus, PropertySet, RECENT_CHANGES_MAX,

@@ -55,6 +55,10 @@ impl DecidedState {
         self.staged_of(FORMER).filter_map(|staged| read(&staged.body).ok())
     }
 
+    pub(super) fn add_former(&mut self, former: &Member) {
+        self.staged.push(Staged { change: self.change, kind: FORMER, body: former.encode().to_vec() });
+    }
+
     /// Forgets a former member.
     pub(super) fn strike_off(&mut self, node: NodeId) {
         let is_other =
@@ -288,7 +292,7 @@ impl DecidedState {
         }
         self.topology.members.retain(|member| member.node != gone);
         if self.format >= FORMAT_OF_FORMERS {
-            self.staged.push(Staged { change: self.change, kind: FORMER, body: former.encode().to_vec() });
+            self.add_former(&former);
         }
         Ok(())
     }

@@ -41,6 +41,11 @@ impl PropertySet {
         self.n_val == 0
     }
 
+    /// The content of a set that holds one number.
+    pub(crate) fn number(&self) -> Option<u64> {
+        Some(u64::from_le_bytes(*self.properties.first_chunk()?))
+    }
+
     pub(crate) fn hash(&self) -> [u8; 32] {
         blake3::hash(&self.encode()).into()
     }

@@ -68,6 +68,8 @@ pub(super) struct Attempt {
     base: Arc<DecidedState>,
     parent: Root,
     ballot: Ballot,
+    /// Both phases need all voters instead of a majority.
+    is_unanimous: bool,
     phase: Phase,
 }
 
@@ -80,8 +82,13 @@ pub(super) enum Promised {
 }
 
 impl Attempt {
-    pub(super) fn new(base: Arc<DecidedState>, parent: Root, ballot: Ballot) -> Self {
-        Self { base, parent, ballot, phase: Phase::Promising(BTreeMap::new()) }
+    pub(super) fn new(base: Arc<DecidedState>, parent: Root, ballot: Ballot, is_unanimous: bool) -> Self {
+        Self { base, parent, ballot, is_unanimous, phase: Phase::Promising(BTreeMap::new()) }
+    }
+
+    /// The attempt's ballot, if it needs all voters.
+    pub(super) fn unanimous_ballot(&self) -> Option<Ballot> {
+        self.is_unanimous.then_some(self.ballot)
     }
 
     /// The state that the entry follows.
@@ -134,7 +141,7 @@ impl Attempt {
         }
         let Phase::Promising(promises) = &mut self.phase else { return None };
         promises.insert(from, accepted);
-        if !self.base.is_majority(promises.len()) {
+        if !is_quorum(&self.base, self.is_unanimous, promises.len()) {
             return None;
         }
         let highest = promises.values().flatten().max_by_key(|accepted| accepted.ballot);
@@ -158,7 +165,7 @@ impl Attempt {
         }
         let Phase::Accepting { entry, after, accepted_by } = &mut self.phase else { return None };
         accepted_by.insert(from);
-        if !self.base.is_majority(accepted_by.len()) {
+        if !is_quorum(&self.base, self.is_unanimous, accepted_by.len()) {
             return None;
         }
         let decided = (entry.clone(), Arc::clone(after));
@@ -212,4 +219,8 @@ impl Attempt {
         let votes = self.base.voters.iter().any(|voter| voter.node == from);
         votes && epoch == self.epoch() && ballot == self.ballot
     }
+}
+
+fn is_quorum(base: &DecidedState, is_unanimous: bool, votes: usize) -> bool {
+    if is_unanimous { votes == base.voters.len() } else { base.is_majority(votes) }
 }

@@ -1,7 +1,7 @@
 //! A new lineage for the members that are left, when most of those that decide are gone for good (docs/protocols.md §3).
 //!
 //! Nobody can tell what the lost voters had decided last. So nothing goes on in their name: the survivors' state begins
-//! another sequence, and a node that follows the old one is refused.
+//! another sequence. A node that follows the old one adopts it if it has decided nothing that the survivors lack.
 
 use super::state::{Ancestor, ChangeId, DecidedState, RECENT_CHANGES_MAX, Root, VOTERS_MAX};
 use rondel_proto::{

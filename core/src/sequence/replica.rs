@@ -74,10 +74,22 @@ pub enum Report {
 #[error("{GOALS_MAX} changes of the cluster wait already: try again later")]
 pub struct Busy;
 
+/// The ballots in which a replica takes part as a voter. It learns entries in any case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Voting {
+    Always,
+    /// Only those that need all voters: the replica may have forgotten promises, which the other voters remember.
+    IfUnanimous,
+    Never,
+}
+
 /// A node's part in the sequence.
 #[derive(Debug)]
 pub struct Replica {
     acceptor: Acceptor,
+    voting: Voting,
+    /// The change whose ballots need all voters.
+    unanimous: Option<ChangeId>,
     start_nonce: u64,
     round: u64,
     /// The first one is being worked at.
@@ -96,6 +108,8 @@ impl Replica {
     pub fn new(record: Record, start_nonce: u64) -> Self {
         Self {
             acceptor: Acceptor::new(record),
+            voting: Voting::Always,
+            unanimous: None,
             start_nonce,
             round: 0,
             goals: VecDeque::new(),
@@ -116,6 +130,30 @@ impl Replica {
     #[must_use]
     pub fn root(&self) -> super::Root {
         self.acceptor.chain().root()
+    }
+
+    /// The root of the state at an epoch, if it is still known.
+    pub(crate) fn root_at(&self, epoch: Epoch) -> Option<super::Root> {
+        self.acceptor.chain().root_at(epoch)
+    }
+
+    pub(crate) fn set_voting(&mut self, voting: Voting) {
+        self.voting = voting;
+    }
+
+    /// Makes the ballots for a change, which is proposed next, need all voters.
+    pub(crate) fn require_unanimity(&mut self, change: ChangeId) {
+        self.unanimous = Some(change);
+    }
+
+    /// Whether a request of this replica belongs to a ballot that needs all voters.
+    pub(crate) fn is_unanimous(&self, request: &Request) -> bool {
+        let ballot = match request {
+            Request::Prepare(prepare) => prepare.ballot,
+            Request::Accept(accept) => accept.ballot,
+            Request::Decided(_) => return false,
+        };
+        self.attempt.as_ref().and_then(Attempt::unanimous_ballot) == Some(ballot)
     }
 
     /// Who takes part here.
@@ -180,8 +218,17 @@ impl Replica {
 
     /// Takes a request of another node. The reply may leave when the effects have been carried out.
     pub fn on_request(&mut self, request: Request) -> (Vec<Effect>, Reply) {
+        self.on_request_of_ballot(request, false)
+    }
+
+    /// As [`Replica::on_request`], where the sender has said whether its ballot needs all voters.
+    pub(crate) fn on_request_of_ballot(
+        &mut self,
+        request: Request,
+        is_unanimous: bool,
+    ) -> (Vec<Effect>, Reply) {
         let mut out = Vec::new();
-        let reply = self.serve(request, &mut out);
+        let reply = self.serve(request, is_unanimous, &mut out);
         self.answer_own_requests(&mut out);
         (out, reply)
     }
@@ -244,7 +291,8 @@ impl Replica {
         let heard = self.acceptor.promised().map_or(0, |ballot| ballot.round);
         self.round = self.round.max(heard) + 1;
         let ballot = Ballot { round: self.round, node: self.me().node, nonce: self.start_nonce };
-        let attempt = Attempt::new(Arc::clone(self.state()), self.root(), ballot);
+        let is_unanimous = self.unanimous == self.working_at();
+        let attempt = Attempt::new(Arc::clone(self.state()), self.root(), ballot, is_unanimous);
         let prepare = Request::Prepare(attempt.prepare());
         for voter in attempt.voters() {
             self.send(voter, prepare.clone(), out);
@@ -268,16 +316,20 @@ impl Replica {
     /// Answers what the node has asked of itself, until it asks no more.
     fn answer_own_requests(&mut self, out: &mut Vec<Effect>) {
         while let Some(request) = self.loopback.pop_front() {
-            let reply = self.serve(request, out);
+            let is_unanimous = self.is_unanimous(&request);
+            let reply = self.serve(request, is_unanimous, out);
             self.take_reply(self.me().node, reply, out);
         }
     }
 
-    fn serve(&mut self, request: Request, out: &mut Vec<Effect>) -> Reply {
+    fn serve(&mut self, request: Request, is_unanimous: bool, out: &mut Vec<Effect>) -> Reply {
         if self.stopped.is_some() {
             return self.refuse_for_good(&request);
         }
+        let votes = self.voting == Voting::Always || self.voting == Voting::IfUnanimous && is_unanimous;
         let reply = match request {
+            Request::Prepare(_) if !votes => Reply::Prepare(PrepareReply::Refused(Refused::NotVoter)),
+            Request::Accept(_) if !votes => Reply::Accept(AcceptReply::Refused(Refused::NotVoter)),
             Request::Prepare(prepare) => Reply::Prepare(self.acceptor.prepare(&prepare)),
             Request::Accept(accept) => Reply::Accept(self.acceptor.accept(accept)),
             Request::Decided(decided) => {

@@ -344,6 +344,8 @@ pub(super) struct Ended {
     pub(super) why: String,
     /// Somebody answered who is not whom this node looks for: it will not get better by itself.
     pub(super) distrust: bool,
+    /// The right node has answered, and follows another lineage.
+    pub(super) is_other_lineage: bool,
 }
 
 type Stream = (SendStream, RecvStream);
@@ -351,7 +353,7 @@ type Stream = (SendStream, RecvStream);
 /// Dials and serves a link until it ends.
 pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) -> Ended {
     let dialled = shared.env.timeout(shared.config.connect_timeout, dial(shared, link, target)).await;
-    let mut distrust = false;
+    let (mut distrust, mut is_other_lineage) = (false, false);
     let why = match dialled.unwrap_or(Err(DialError::Slow)) {
         Ok((connection, _)) if link.ended() => {
             connection.close(close::NORMAL.into(), b"no longer wanted");
@@ -366,6 +368,7 @@ pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) 
         }
         Err(error) => {
             distrust = error.is_distrust();
+            is_other_lineage = matches!(error, DialError::Refused(Refusal::OtherLineage { .. }));
             error.to_string()
         }
     };
@@ -376,7 +379,7 @@ pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) 
         tracing::debug!(class, %addr, why, "a connection could not be made, or a visit is over");
     }
     link.end(close::NORMAL, &why);
-    Ended { why, distrust }
+    Ended { why, distrust, is_other_lineage }
 }
 
 async fn dial(shared: &Shared, link: &Link, target: Target) -> Result<(Connection, Vec<Stream>), DialError> {

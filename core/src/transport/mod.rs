@@ -310,6 +310,12 @@ impl Transport {
         peers.iter().filter(|remote| remote.is_estranged()).map(|remote| remote.node).collect()
     }
 
+    /// Peers that answer, and follow another lineage.
+    pub(crate) fn on_other_lineage(&self) -> Vec<NodeId> {
+        let peers = self.0.shared.peers.all();
+        peers.iter().filter(|remote| remote.is_on_other_lineage()).map(|remote| remote.node).collect()
+    }
+
     /// Takes no new requests, waits up to `drain` for those in flight, and closes all connections once the answers
     /// have reached the peers (which may take a quarter of a second longer).
     pub async fn close(&self, drain: Duration) {

@@ -208,6 +208,8 @@ struct RemoteState {
     why: String,
     /// That somebody else answers at its address has been told.
     told: bool,
+    /// The last connection was refused because the peer follows another lineage.
+    is_other_lineage: bool,
     rng: Rng,
 }
 
@@ -221,6 +223,7 @@ impl Remote {
             not_before: None,
             why: String::new(),
             told: false,
+            is_other_lineage: false,
             rng,
         };
         Self {
@@ -299,7 +302,7 @@ impl Remote {
     }
 
     /// A link has ended: the next one waits a while, the longer the more of them have failed in a row.
-    fn lost(&self, shared: &Shared, link: &Arc<Link>, Ended { why, distrust }: Ended) {
+    fn lost(&self, shared: &Shared, link: &Arc<Link>, Ended { why, distrust, is_other_lineage }: Ended) {
         shared.remove_link(link);
         let now = shared.env.now();
         let mut state = lock(&self.state);
@@ -314,13 +317,16 @@ impl Remote {
         let backoff = min.saturating_mul(1 << (state.attempts - 1).min(16)).min(max);
         state.not_before = Some(now + state.rng.between(backoff / 2, backoff));
         let told = std::mem::replace(&mut state.told, distrust);
-        if distrust && !told {
+        state.is_other_lineage = is_other_lineage;
+        if is_other_lineage && !told {
+            tracing::warn!(class = shared.config.class, node = %self.node, why, "this node or a member has missed a recovery");
+        } else if distrust && !told {
             tracing::warn!(
                 class = shared.config.class,
                 node = %self.node,
                 addr = %state.at.addr,
                 why,
-                "a member can't be reached, because somebody else answers at its address, or it follows another cluster: \
+                "a member can't be reached, because somebody else answers at its address: \
                  see which process listens there, and start the member with the data directory that it joined with"
             );
         }
@@ -375,6 +381,10 @@ impl Remote {
         has_failed_lately
             && state.attempts >= IN_A_ROW
             && !state.link.as_ref().is_some_and(|link| link.connected())
+    }
+
+    pub(super) fn is_on_other_lineage(&self) -> bool {
+        self.is_estranged() && lock(&self.state).is_other_lineage
     }
 
     /// Whether somebody else answers at its address, or it follows another cluster.

@@ -68,6 +68,8 @@ pub(crate) mod core_message {
     pub(crate) const HAND_OVER: u16 = 0xFF0A;
     /// Fewer slots hold an item than before. See `request::fewer`.
     pub(crate) const LOWER: u16 = 0xFF0B;
+    /// Which of some keys an owner has no row of. See `handoff::load`.
+    pub(crate) const ABSENT: u16 = 0xFF0C;
 
     /// How many items there are of some families. See `request::totals`.
     pub(crate) const TOTALS: u16 = 0xFF20;
@@ -77,7 +79,7 @@ pub(crate) mod core_message {
     /// Which keys are written. See `request::watch`.
     pub(crate) const LISTEN: u16 = 0xFF30;
 
-    pub(crate) const ALL: [(u16, &str); 15] = [
+    pub(crate) const ALL: [(u16, &str); 16] = [
         (ABSORB, "absorb"),
         (FETCH, "fetch"),
         (SCAN, "scan"),
@@ -90,6 +92,7 @@ pub(crate) mod core_message {
         (KEPT, "kept"),
         (HAND_OVER, "hand-over"),
         (LOWER, "lower"),
+        (ABSENT, "absent"),
         (TOTALS, "totals"),
         (QUERY_SINCE, "query-since"),
         (LISTEN, "listen"),

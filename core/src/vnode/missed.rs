@@ -8,16 +8,19 @@
 //! Who keeps hints can lose them. So a node that somebody took for down, or that hears that somebody may have lost
 //! hints, also says that it is *uncompared*, until its partitions have been compared with all other owners that are up.
 //!
+//! A member that is down cannot be asked. While two or more are, a write may exist only on them. The node then *presumes*
+//! hints on each of them that it has not heard since its absence, unless gossip says that the member had none for it.
+//!
 //! And what a member had under way when it ended, only those have that acknowledged it. Reads find that, as they ask
 //! more than one owner; listings hear until the same comparison that this node may lack it.
 
 use crate::{
-    mutant::{HealMutant, Mutants},
+    mutant::{HealMutant, Mutants, RecoveryMutant},
     ring::Arcs,
 };
 use rondel_proto::id::NodeId;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -31,6 +34,10 @@ const STILL_MAX: Duration = Duration::from_secs(1);
 /// A write that began while its coordinator took this node for down may leave its hint with somebody who has answered
 /// already. The coordinator answers last then, and the second time that hint is there.
 const ROUNDS: u8 = 2;
+/// An acknowledged write is on this many nodes, so fewer members that are down cannot hide it.
+const HIDING_MIN: usize = 2;
+/// For at most this long after an absence, hints for this node are put down to that absence.
+const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct Missed {
@@ -45,6 +52,8 @@ pub(crate) struct Missed {
     known: Mutex<Known>,
     /// Whether everybody's hints are all that this node looks for.
     trusts_hints: bool,
+    /// Whether members that are down are taken to keep nothing.
+    trusts_silence: bool,
     /// Woken when there is something to ask.
     pub(crate) doubted: Notify,
 }
@@ -68,6 +77,46 @@ struct Known {
     ended: u64,
     /// Where it has not been compared since, and they own slots.
     unreached: Arcs,
+    /// The last absence, until it is known that no member that is down hides a write from it.
+    unsettled: Option<Unsettled>,
+    /// Members that are down, and may keep hints for this node anywhere.
+    presumed: BTreeSet<NodeId>,
+    /// When the last absence ended, until its hints have arrived.
+    back_at: Option<Instant>,
+}
+
+/// An absence during which members that are down now may have taken writes.
+#[derive(Debug, Default)]
+struct Unsettled {
+    /// The members that have said since what they keep.
+    answered: BTreeSet<NodeId>,
+    /// When this node went on after it had stood still. Gossip from before says nothing of that time.
+    resumed_at: Option<Instant>,
+}
+
+/// A member that is down.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Down {
+    pub(crate) node: NodeId,
+    /// When this node saw it go down.
+    pub(crate) since: Option<Instant>,
+    /// Its last gossip named hints for this node, or no member that is up remembers any gossip of it.
+    pub(crate) may_keep_hints: bool,
+}
+
+impl Known {
+    /// What each member keeps or is presumed to keep.
+    fn owed(&self) -> impl Iterator<Item = (NodeId, Owed)> {
+        let named = self.kept.iter().filter(|(node, _)| !self.presumed.contains(node));
+        let shared = |node| self.kept.get(node).map_or(Arcs::NONE, |owed| owed.shared);
+        let presumed =
+            self.presumed.iter().map(move |node| (*node, Owed { arcs: Arcs::ALL, shared: shared(node) }));
+        named.map(|(node, owed)| (*node, *owed)).chain(presumed)
+    }
+
+    fn is_behind(&self) -> bool {
+        self.rounds_due > 0 || self.owed().next().is_some()
+    }
 }
 
 /// What members keep for this node.
@@ -127,8 +176,22 @@ impl Missed {
         let uncompared = if first_run || trusts_hints { Arcs::NONE } else { Arcs::ALL };
         let (since, sure_at, kept) = (now, now, BTreeMap::new());
         let (absences, ended, unreached) = (0, 0, Arcs::NONE);
-        let known =
-            Known { rounds_due, doubts: 0, since, sure_at, kept, absences, uncompared, ended, unreached };
+        let (unsettled, back_at) = (!first_run).then(|| (Unsettled::default(), now)).unzip();
+        let presumed = BTreeSet::new();
+        let known = Known {
+            rounds_due,
+            doubts: 0,
+            since,
+            sure_at,
+            kept,
+            absences,
+            uncompared,
+            ended,
+            unreached,
+            unsettled,
+            presumed,
+            back_at,
+        };
         Self {
             is_clear: AtomicBool::new(first_run),
             is_behind: AtomicBool::new(!first_run),
@@ -137,6 +200,7 @@ impl Missed {
             ran_ms: AtomicU64::new(0),
             known: Mutex::new(known),
             trusts_hints,
+            trusts_silence: trusts_hints || mutants.has_recovery(RecoveryMutant::TrustSilentMembers),
             doubted: Notify::new(),
         }
     }
@@ -146,7 +210,7 @@ impl Missed {
         let mut known = self.lock();
         known.doubts += 1;
         (known.rounds_due, known.since) = (ROUNDS, now);
-        self.publish(&known);
+        self.publish(&mut known);
         self.doubted.notify_one();
     }
 
@@ -154,7 +218,7 @@ impl Missed {
     pub(crate) fn lost_a_keeper(&self) {
         let mut known = self.lock();
         self.be_uncompared(&mut known);
-        self.publish(&known);
+        self.publish(&mut known);
     }
 
     /// A member that owns slots there was started anew, and has forgotten whom its writes had not reached.
@@ -185,6 +249,11 @@ impl Missed {
     pub(crate) fn tick(&self, now: Instant) {
         if self.has_stood_still(now) {
             self.doubt(now);
+            let mut known = self.lock();
+            // An earlier absence that is still unsettled keeps its beginning.
+            let unsettled = known.unsettled.get_or_insert_default();
+            unsettled.answered.clear();
+            unsettled.resumed_at.get_or_insert(now);
         }
         self.ran_ms.store(self.ms(now), Ordering::Release);
     }
@@ -205,12 +274,14 @@ impl Missed {
             return None;
         }
         let known = self.lock();
-        let kept = || known.kept.iter().filter(|(_, owed)| owed.arcs.overlaps(at));
+        let kept = || known.owed().filter(|(_, owed)| owed.arcs.overlaps(at));
         let lack = Lack {
             is_unsure: stood_still || known.rounds_due > 0,
             is_uncompared: known.uncompared.overlaps(at),
-            keepers: kept().map(|(node, _)| *node).collect(),
-            is_alone: kept().next().is_some() && !kept().any(|(_, owed)| owed.shared.overlaps(at)),
+            keepers: kept().map(|(node, _)| node).collect(),
+            is_alone: known.presumed.is_empty()
+                && kept().next().is_some()
+                && !kept().any(|(_, owed)| owed.shared.overlaps(at)),
         };
         (lack != Lack::default()).then_some(lack)
     }
@@ -228,6 +299,11 @@ impl Missed {
         self.is_behind.load(Ordering::Acquire)
     }
 
+    /// Whether hints from an absence of this node are still arriving.
+    pub(crate) fn is_catching_up(&self, now: Instant) -> bool {
+        self.lock().back_at.is_some_and(|back| now < back + CATCH_UP_MAX)
+    }
+
     /// Whether this node does not know yet what it lacks.
     pub(crate) fn is_unsure(&self) -> bool {
         self.lock().rounds_due > 0
@@ -236,8 +312,8 @@ impl Missed {
     /// What members keep for it that can't hand it over now. `None` if it does not know yet.
     pub(crate) fn lacks_of(&self, is_away: impl Fn(NodeId) -> bool) -> Option<BTreeMap<NodeId, Owed>> {
         let known = self.lock();
-        let away = known.kept.iter().filter(|(keeper, _)| is_away(**keeper));
-        (known.rounds_due == 0).then(|| away.map(|(keeper, owed)| (*keeper, *owed)).collect())
+        let away = known.owed().filter(|(keeper, _)| is_away(*keeper));
+        (known.rounds_due == 0).then(|| away.collect())
     }
 
     /// Where it has not been compared with all other owners since it was away.
@@ -259,7 +335,7 @@ impl Missed {
         let mut known = self.lock();
         if known.absences == since.absences {
             known.uncompared = known.uncompared.and(except);
-            self.publish(&known);
+            self.publish(&mut known);
         }
         if known.ended == since.ended {
             known.unreached = known.unreached.and(except);
@@ -269,16 +345,26 @@ impl Missed {
     /// What is to be asked now, if anything.
     pub(crate) fn round(&self) -> Option<Round> {
         let known = self.lock();
-        let ask = known.rounds_due > 0 || !known.kept.is_empty();
-        ask.then_some(Round { doubts: known.doubts, since: known.since })
+        known.is_behind().then_some(Round { doubts: known.doubts, since: known.since })
     }
 
-    /// Takes what all members that are up have answered; nothing from those that did not.
-    pub(crate) fn heard(&self, round: Round, answers: &BTreeMap<NodeId, Option<Keeps>>, now: Instant) {
+    /// Takes what all members that are up have answered; nothing from those that did not. `down` are all others.
+    pub(crate) fn heard(
+        &self,
+        round: Round,
+        answers: &BTreeMap<NodeId, Option<Keeps>>,
+        down: &[Down],
+        now: Instant,
+    ) {
         let mut known = self.lock();
         let sure_for = now.saturating_duration_since(known.sure_at);
         if answers.values().flatten().any(|keeps| keeps.up_for.is_some_and(|up_for| up_for <= sure_for)) {
             self.be_uncompared(&mut known);
+            known.unsettled.get_or_insert_default().answered.clear();
+            known.back_at = Some(now);
+        }
+        if round.doubts == known.doubts {
+            self.presume(&mut known, answers, down);
         }
         for (node, keeps) in answers {
             match keeps {
@@ -296,18 +382,45 @@ impl Missed {
                 known.sure_at = now;
             }
         }
-        self.publish(&known);
+        self.publish(&mut known);
+    }
+
+    fn presume(&self, known: &mut Known, answers: &BTreeMap<NodeId, Option<Keeps>>, down: &[Down]) {
+        let Some(Unsettled { answered, resumed_at }) =
+            known.unsettled.as_mut().filter(|_| !self.trusts_silence)
+        else {
+            return;
+        };
+        answered.extend(answers.iter().filter(|(_, keeps)| keeps.is_some()).map(|(node, _)| *node));
+        let may_keep = |down: &&Down| {
+            let was_up_before_the_stall = resumed_at.is_some() && down.since >= *resumed_at;
+            !answered.contains(&down.node) && (down.may_keep_hints || was_up_before_the_stall)
+        };
+        let keepers = down.iter().filter(may_keep).map(|down| down.node);
+        let mut presumed: BTreeSet<NodeId> = keepers.filter(|_| down.len() >= HIDING_MIN).collect();
+        // A member that is back counts until it has answered.
+        presumed.extend(known.presumed.iter().filter(|node| matches!(answers.get(node), Some(None))));
+        if !known.presumed.is_subset(&presumed) {
+            // The member that is back may have the write as an owner, without a hint.
+            self.be_uncompared(known);
+        }
+        known.presumed = presumed;
     }
 
     /// Forgets what was said by nodes that are no members any more.
     pub(crate) fn set_members(&self, members: &[NodeId]) {
         let mut known = self.lock();
         known.kept.retain(|node, _| members.contains(node));
-        self.publish(&known);
+        known.presumed.retain(|node| members.contains(node));
+        self.publish(&mut known);
     }
 
-    fn publish(&self, known: &Known) {
-        let is_behind = known.rounds_due > 0 || !known.kept.is_empty();
+    fn publish(&self, known: &mut Known) {
+        let is_behind = known.is_behind();
+        if !is_behind {
+            known.back_at = None;
+            known.unsettled.take_if(|_| known.uncompared.is_empty());
+        }
         self.is_behind.store(is_behind, Ordering::Release);
         self.is_clear.store(!is_behind && known.uncompared.is_empty(), Ordering::Release);
     }
@@ -337,7 +450,7 @@ mod tests {
 
     fn hears(missed: &Missed, answers: [Option<Keeps>; 2]) {
         let round = missed.round().expect("there is something to ask");
-        missed.heard(round, &(1..).map(NodeId).zip(answers).collect(), now());
+        missed.heard(round, &(1..).map(NodeId).zip(answers).collect(), &[], now());
     }
 
     #[test]
@@ -354,7 +467,7 @@ mod tests {
         let asked_before = missed.round().unwrap();
         missed.doubt(now);
         for _ in 0..3 {
-            missed.heard(asked_before, &BTreeMap::from([(NodeId(1), NOTHING)]), now);
+            missed.heard(asked_before, &BTreeMap::from([(NodeId(1), NOTHING)]), &[], now);
         }
         assert!(is_unsure(), "they were asked before the last doubt");
         hears(&missed, [NOTHING, NOTHING]);
@@ -424,7 +537,7 @@ mod tests {
             |partition| missed.lacks(arcs(partition), began).is_some_and(|it| it.is_uncompared);
         let hears = |up_for, seconds| {
             let answers = BTreeMap::from([(NodeId(1), Some(Keeps { up_for, ..NOTHING.unwrap() }))]);
-            missed.heard(missed.round().unwrap(), &answers, began + Duration::from_secs(seconds));
+            missed.heard(missed.round().unwrap(), &answers, &[], began + Duration::from_secs(seconds));
         };
         missed.doubt(began);
         hears(Some(Duration::from_secs(11)), 10);
@@ -444,6 +557,28 @@ mod tests {
         assert!(missed.to_compare().is_none() && missed.lacks(arcs(3), began).is_none());
         missed.lost_a_keeper();
         assert!(is_uncompared(0) && missed.to_compare().is_some(), "there is no doubt");
+    }
+
+    #[test]
+    fn two_members_that_are_down_may_hide_a_write_from_an_owner_that_was_away() {
+        let now = now();
+        let down = |node, may_keep_hints| Down { node: NodeId(node), since: Some(now), may_keep_hints };
+        let keepers_after = |missed: &Missed, down: &[Down]| {
+            missed.doubt(now);
+            for _ in 0..ROUNDS {
+                missed.heard(missed.round().unwrap(), &BTreeMap::from([(NodeId(1), NOTHING)]), down, now);
+            }
+            missed.to_compare().into_iter().for_each(|absence| missed.compared(absence, Arcs::NONE));
+            missed.lacks(arcs(0), now).map(|lack| lack.keepers).unwrap_or_default()
+        };
+        let restarted = || Missed::new(now, false, Mutants::default());
+        let both = [down(2, true), down(3, false)];
+        assert_eq!(keepers_after(&restarted(), &both), [NodeId(2)]);
+        assert_eq!(keepers_after(&restarted(), &[down(2, false), down(3, false)]), []);
+        assert_eq!(keepers_after(&Missed::new(now, true, Mutants::default()), &both), []);
+        let settled = restarted();
+        assert_eq!(keepers_after(&settled, &both[..1]), []);
+        assert_eq!(keepers_after(&settled, &both), [], "it was compared with the second copy in time");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::{
     handoff::turn,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Occupant, Partition},
-    store::{Admission, Peek, StoreError},
+    store::{Admission, Peek, RowKey, StoreError},
     topology::Topology,
     vnode::{
         SlotOf,
@@ -179,7 +179,7 @@ impl Delivery {
             {
                 match copies.next().flatten() {
                     Some(copy) => {
-                        put(&mut body, &hint, &copy);
+                        put(&mut body, &hint.item, copy.n, &copy.item);
                         message.push((hint, copy));
                     }
                     None => alone.push(hint),
@@ -241,22 +241,22 @@ impl Delivery {
 }
 
 /// Position, lengths of key and of what follows it, key, n_val class, item.
-fn put(out: &mut BytesMut, hint: &Hint, copy: &Copy) {
-    let key = &hint.item.key;
-    out.reserve(ENTRY_BYTES + key.len() + 1 + copy.item.len());
-    out.put_u64_le(hint.item.position.0);
+pub(in crate::handoff) fn put(out: &mut BytesMut, at: &RowKey, n: u8, item: &[u8]) {
+    let key = &at.key;
+    out.reserve(ENTRY_BYTES + key.len() + 1 + item.len());
+    out.put_u64_le(at.position.0);
     out.put_u16_le(u16::try_from(key.len()).expect("keys are bounded where they enter"));
-    out.put_u32_le(u32::try_from(1 + copy.item.len()).expect("items are bounded where they enter"));
+    out.put_u32_le(u32::try_from(1 + item.len()).expect("items are bounded where they enter"));
     out.put_slice(key);
-    out.put_u8(copy.n);
-    out.put_slice(&copy.item);
+    out.put_u8(n);
+    out.put_slice(item);
 }
 
 /// An entry before its key.
 const ENTRY_BYTES: usize = 8 + 2 + 4;
 
 /// Position, key, and what absorbing takes. They are copied: rows stay for longer than a message.
-fn take(body: &mut Bytes) -> Option<(Position, Bytes, Bytes)> {
+pub(in crate::handoff) fn take(body: &mut Bytes) -> Option<(Position, Bytes, Bytes)> {
     let (position, key) = (Position(body.try_get_u64_le().ok()?), usize::from(body.try_get_u16_le().ok()?));
     let item = usize::try_from(body.try_get_u32_le().ok()?).ok()?;
     if item == 0 || body.len() < key.checked_add(item)? {
@@ -305,18 +305,14 @@ pub(crate) async fn serve(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        store::RowKey,
-        vnode::{Digest, service::items_table},
-    };
+    use crate::vnode::service::items_table;
 
     #[test]
     fn items_are_read_as_they_were_written_and_nonsense_is_refused() {
         let item = RowKey { table: items_table(7), position: Position(9), key: Bytes::from_static(b"key") };
-        let hint = Hint { row: item.clone(), value: Bytes::new(), slot: 1, item };
         let mut body = BytesMut::new();
         for text in [&b"item"[..], b""] {
-            put(&mut body, &hint, &Copy { n: 3, item: Bytes::copy_from_slice(text), digest: Digest(0) });
+            put(&mut body, &item, 3, text);
         }
         let mut read = body.clone().freeze();
         let of = |item: &'static [u8]| (Position(9), Bytes::from_static(b"key"), Bytes::from_static(item));

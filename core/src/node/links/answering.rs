@@ -66,6 +66,14 @@ impl Node {
         Ok(LinkAgreed { yes }.encode())
     }
 
+    pub(super) fn check_age(&self, offer: &LinkRecord) -> Result<(), Failure> {
+        match u128::from(self.shared.env.unix_ms().saturating_sub(offer.offered_ms)) > OFFERED_FOR.as_millis()
+        {
+            true => Err(refused("the offer is more than a day old: make a new one")),
+            false => Ok(()),
+        }
+    }
+
     async fn taken_up(
         self: &Arc<Self>,
         name: &str,
@@ -73,10 +81,7 @@ impl Node {
         secret: JoinSecret,
         with: LinkedCluster,
     ) -> Result<(), Failure> {
-        let now_ms = self.shared.env.unix_ms();
-        if u128::from(now_ms.saturating_sub(offer.offered_ms)) > OFFERED_FOR.as_millis() {
-            return Err(refused("the offer is more than a day old: make a new one"));
-        }
+        self.check_age(offer)?;
         if let Some((name, _)) = self.links().iter().find(|(_, link)| link.is_with(with.lineage)) {
             return Err(refused(&format!("it has a link to this cluster already, `{name}`")));
         }
@@ -172,6 +177,6 @@ impl Node {
     }
 }
 
-fn refused(why: &str) -> Failure {
+pub(super) fn refused(why: &str) -> Failure {
     Failure::because(FailureCode::Refused, why)
 }

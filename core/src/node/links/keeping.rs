@@ -4,7 +4,6 @@ use super::{LinkStatus, LinkWay};
 use crate::{
     node::{ChangeError, Cluster, Node},
     replication::{
-        giving::first_up,
         live,
         message::{LinkAnswer, LinkDoor, LinkMap, LinkQuestion, hash_of},
         record::{LinkRecord, LinkedCluster, Terms},
@@ -12,10 +11,11 @@ use crate::{
         taking::{Other, Taker, Tally, is_ring, odd},
     },
     reply::{Failure, FailureCode},
+    ring::REPLICAS_MAX,
     sequence::PropertySet,
     topology::{LINK_TERMS, Topology},
 };
-use futures_util::future::{BoxFuture, join, select};
+use futures_util::future::{BoxFuture, join, join3, select};
 use rondel_proto::{message, wire};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,6 +63,19 @@ pub(in crate::node) struct LinkNotes {
     kept: BTreeMap<String, u64>,
     /// What operators should know.
     remarks: BTreeMap<String, Vec<String>>,
+}
+
+impl Cluster {
+    /// The [remarks](LinkStatus::remarks) that this node has on links, each with the link's name. Unlike
+    /// [`Cluster::links`], this asks no other node.
+    #[must_use]
+    pub fn link_remarks(&self) -> Vec<(String, String)> {
+        let remarks = lock(&self.0.links.remarks);
+        remarks
+            .iter()
+            .flat_map(|(link, remarks)| remarks.iter().map(|it| (link.clone(), it.clone())))
+            .collect()
+    }
 }
 
 impl Node {
@@ -142,7 +155,7 @@ impl Node {
                     }
                 }
             };
-            join(rounds, live::take(&taker)).await;
+            join3(rounds, live::take(&taker), self.announce_addresses(name, &taker.other)).await;
         })
     }
 
@@ -161,9 +174,7 @@ impl Node {
         // Whoever has answered last answers again, and one that is down costs time.
         let doors: Vec<LinkDoor> = known.best.take().into_iter().chain(doors).collect();
         let (door, map) = map_of(taker, &doors, known.map.take()).await?;
-        let first = topology.placement().iter().next().map(|(partition, _)| partition);
-        let speaks = first.and_then(|first| first_up(&self.shared, topology, first));
-        if speaks == Some(self.shared.me) {
+        if self.speaks_for_links(topology) {
             if map.doors != with.doors || map.cluster != with.cluster {
                 let learnt = self.learn_doors(name, with.lineage, &map.cluster, &map.doors).await;
                 learnt.map_err(|error| Failure::because(FailureCode::NotReady, error))?;
@@ -186,6 +197,15 @@ impl Node {
         };
         known.map = Some(map);
         Ok(is_alike)
+    }
+
+    /// Whether this is the one node that exchanges settings and addresses with linked clusters.
+    pub(super) fn speaks_for_links(&self, topology: &Topology) -> bool {
+        let first = topology.placement().iter().next().map(|(_, slots)| slots);
+        let (peers, me) = (self.shared.peers(), self.shared.me);
+        let mut owners = first.iter().flat_map(|slots| slots.owners(REPLICAS_MAX)).map(|owner| owner.node);
+        self.answers_members()
+            && owners.find(|node| *node == me || peers.get(node).is_some_and(|it| it.up)) == Some(me)
     }
 
     /// Makes the property sets that are missing here, such as bucket types. What is here stays, but for drafts; gives what

@@ -3,7 +3,9 @@
 //! A link is a property set of core's own on both sides, with a secret that both know. An offer is one whose other side is
 //! not known yet.
 
+mod addresses;
 mod answering;
+mod checking;
 mod keeping;
 
 pub(super) use keeping::{AskLinkNotes, AskLinks};
@@ -104,6 +106,17 @@ pub enum LinkError {
     /// It could not be decided.
     #[error(transparent)]
     Change(#[from] ChangeError),
+}
+
+impl LinkError {
+    /// The error for a request that the other cluster has refused, or that none of its `doors` has answered.
+    fn of_request(failure: &Failure, doors: &[LinkDoor]) -> Self {
+        if failure.code == FailureCode::Refused {
+            return Self::Refused(String::from_utf8_lossy(&failure.detail).into_owned());
+        }
+        let doors = doors.iter().map(|door| door.addr.as_str()).collect::<Vec<_>>().join(", ");
+        Self::NoAnswer { doors, last: failure.to_string() }
+    }
 }
 
 /// Which way data goes over a link.
@@ -314,21 +327,26 @@ impl Cluster {
     /// Takes up what another cluster has offered.
     ///
     /// # Errors
-    /// [`LinkError`]; there is no link. [`LinkError::Before`] if these clusters had one that has ended.
+    /// [`LinkError`]; there is no link. [`LinkError::Before`] if these clusters had one that has ended;
+    /// [`ChangeError::Refused`] if [`Carries::check_provenance`] finds the link unsafe.
     pub async fn accept_link(&self, name: &str, token: &str) -> Result<(), LinkError> {
         let (_, offered) = LinkOffer::read(token)?;
         match self.properties_of(ENDED_LINKS).current().get(&set_of(offered.lineage())) {
             Some(_) => Err(LinkError::Before),
-            None => self.accept_link_again(name, token).await,
+            None => self.take_up_link(name, token, true).await,
         }
     }
 
-    /// As [`Cluster::accept_link`], also where an earlier link to the same cluster has ended. What one of the two has
-    /// deleted since may come back from the other then.
+    /// As [`Cluster::accept_link`], without its safety checks. Keys that one of the two clusters has deleted may come back
+    /// from the other, and restored counters may count twice.
     ///
     /// # Errors
     /// [`LinkError`]; there is no link.
     pub async fn accept_link_again(&self, name: &str, token: &str) -> Result<(), LinkError> {
+        self.take_up_link(name, token, false).await
+    }
+
+    async fn take_up_link(&self, name: &str, token: &str, is_checked: bool) -> Result<(), LinkError> {
         let (node, topology) = (&self.0, self.0.topology_for_links()?);
         check_name(name)?;
         let (offer, token) = LinkOffer::read(token)?;
@@ -343,6 +361,9 @@ impl Cluster {
         let doors = token.doors().iter();
         let doors: Vec<LinkDoor> =
             doors.map(|door| LinkDoor { addr: door.addr.clone(), fingerprint: door.fingerprint }).collect();
+        if is_checked {
+            node.check_link(&token, &doors).await?;
+        }
         // The token may be seen by others: from now on another secret holds.
         let secret = JoinSecret::draw(&node.shared.env);
         let with = LinkedCluster { lineage: token.lineage(), cluster: String::new(), doors: doors.clone() };
@@ -370,13 +391,7 @@ impl Cluster {
             Err(failure) => failure,
         };
         node.drop_link(name).await?;
-        Err(match failure.code {
-            FailureCode::Refused => LinkError::Refused(String::from_utf8_lossy(&failure.detail).into_owned()),
-            _ => {
-                let doors = doors.iter().map(|door| door.addr.as_str()).collect::<Vec<_>>().join(", ");
-                LinkError::NoAnswer { doors, last: failure.to_string() }
-            }
-        })
+        Err(LinkError::of_request(&failure, &doors))
     }
 
     /// Ends a link, here and on the other side. Gives whether that one has heard of it.

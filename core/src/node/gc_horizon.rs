@@ -1,0 +1,33 @@
+//! Gets the [garbage collection horizon](crate::gc::horizon) decided.
+
+use super::{ChangeError, Cluster, Node};
+use crate::{gc::horizon, sequence::PropertySet, topology::GC_HORIZON};
+use std::sync::{Arc, atomic::Ordering};
+
+impl Cluster {
+    /// The time, in milliseconds since 1970, after which the cluster has forgotten no delete and no overwritten version; 0
+    /// if it has never collected any. Data from before that time may bring deleted keys back when it is merged in.
+    #[must_use]
+    pub fn collected_until_ms(&self) -> u64 {
+        horizon::current_ms(&self.0.shared)
+    }
+}
+
+impl Node {
+    /// Proposes the horizon that garbage collection waits for, for as long as the node runs.
+    pub(super) async fn run_gc_horizon(self: Arc<Self>) {
+        let (service, name) = GC_HORIZON;
+        let properties = Cluster(self.clone()).properties_of(service);
+        loop {
+            self.shared.gc.horizon_wanted.notified().await;
+            let wanted_ms = self.shared.gc.wanted_horizon_ms.load(Ordering::Relaxed);
+            let advanced = |held: Option<&PropertySet>| {
+                let ms = held.and_then(PropertySet::number).unwrap_or(0).max(wanted_ms);
+                Ok::<_, ChangeError>(Some(PropertySet::new(1, ms.to_le_bytes().to_vec())))
+            };
+            if let Err(error) = properties.change(name, advanced).await {
+                tracing::debug!(%error, "tombstones stay, since the garbage collection horizon cannot be decided");
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Tells a linked cluster where this cluster's nodes are, also while the link is paused.
+//!
+//! A cluster otherwise learns addresses only from answers to its own requests. It would lose track of the other cluster if
+//! all nodes there were replaced during a pause or an outage.
+
+use super::answering::refused;
+use crate::{
+    node::{ChangeError, Node},
+    replication::{
+        message::{LinkAddresses, LinkDoor},
+        record::{LinkRecord, LinkedCluster, doors_of},
+        taking::Other,
+    },
+    reply::{Failure, FailureCode, Outcome},
+    sequence::PropertySet,
+    transport::PeerInfo,
+};
+use rondel_proto::{Message as _, Wire as _, id::Lineage};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Unchanged addresses are sent again, in case an older announcement has overtaken the last one.
+const REPEAT_EVERY: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Announces the addresses over the link `name` whenever they change. Never returns.
+    pub(super) async fn announce_addresses(self: &Arc<Self>, name: &str, other: &Other) {
+        let mut announced: Option<((Lineage, Vec<LinkDoor>), Instant)> = None;
+        loop {
+            self.shared.env.sleep(LOOK_EVERY).await;
+            let Some(topology) = self.shared.topology().filter(|topology| self.speaks_for_links(topology))
+            else {
+                continue;
+            };
+            let (current, now) = ((topology.lineage, doors_of(&topology)), self.shared.env.now());
+            if announced.as_ref().is_some_and(|(known, at)| *known == current && now < *at + REPEAT_EVERY) {
+                continue;
+            }
+            let theirs = self.links().remove(name).and_then(|link| link.with).map(|with| with.doors);
+            for door in theirs.iter().flatten() {
+                let body =
+                    |lineage, proof| LinkAddresses { lineage, proof, doors: current.1.clone() }.encode();
+                let code =
+                    other.request(door, LinkAddresses::ID, DEADLINE, body).await.err().map(|it| it.code);
+                if matches!(code, None | Some(FailureCode::Unsupported | FailureCode::Refused)) {
+                    announced = Some((current, now));
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Records the addresses of a linked cluster, and its lineage, which changes when that cluster is recovered.
+    pub(in crate::node) async fn on_link_addresses(
+        self: &Arc<Self>,
+        from: &PeerInfo,
+        told: LinkAddresses,
+    ) -> Outcome {
+        if !self.answers_members() {
+            return Err(Failure::new(FailureCode::NotServing));
+        }
+        let is_proved =
+            |link: &LinkRecord| link.with.is_some() && link.secret.is_proved(&told.proof, &from.fingerprint);
+        let link = self.links().into_iter().find(|(_, link)| is_proved(link));
+        let (name, _) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
+        let update = |held: Option<&PropertySet>| {
+            let Some(mut link) = held.and_then(LinkRecord::of).filter(is_proved) else {
+                return Ok(held.cloned());
+            };
+            link.with = link.with.map(|with| LinkedCluster {
+                lineage: told.lineage,
+                doors: told.doors.clone(),
+                ..with
+            });
+            Ok::<_, ChangeError>(Some(link.to_set()))
+        };
+        let updated = self.link_records().change(&name, update).await;
+        updated.map(|()| ().encode()).map_err(|error| Failure::because(FailureCode::NotReady, error))
+    }
+}

@@ -1,0 +1,87 @@
+//! The safety check before two clusters are linked. Each side describes the origin of its data, and judges the other's
+//! description: see [`Carries::provenance`](crate::node::Carries::provenance).
+
+use super::{ENDED_LINKS, LinkError, answering::refused};
+use crate::{
+    membership::JoinToken,
+    mutant::RecoveryMutant,
+    node::{ChangeError, Cluster, Node, control::owned},
+    replication::{
+        message::{LinkCheck, LinkChecked, LinkDoor},
+        record::LinkRecord,
+        taking::Other,
+    },
+    reply::{Failure, FailureCode, Outcome},
+    transport::PeerInfo,
+};
+use rondel_proto::{Message as _, Wire as _, id::Lineage};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// The other cluster scans a sample of its data before it answers.
+const DEADLINE: Duration = Duration::from_secs(20);
+
+impl Cluster {
+    /// The lineages under which this cluster's data may have been backed up: its own, those from before a recovery, and
+    /// those of the clusters to which it is or was linked.
+    pub async fn related_lineages(&self) -> BTreeSet<Lineage> {
+        let (node, state) = (&self.0, self.0.sequence.state().await);
+        let mut related = BTreeSet::from([state.lineage]);
+        related.extend(state.ancestor.iter().map(|ancestor| ancestor.lineage));
+        related.extend(&node.safeguards.current().earlier_lineages);
+        related.extend(node.links().into_values().filter_map(|link| Some(link.with?.lineage)));
+        let ended = self.properties_of(ENDED_LINKS).current();
+        related.extend(ended.iter().filter_map(|(name, _)| u128::from_str_radix(name, 16).ok()).map(Lineage));
+        related
+    }
+}
+
+impl Node {
+    /// Checks that this cluster's data can be merged with that of the cluster that has issued `token`.
+    pub(super) async fn check_link(&self, token: &JoinToken, doors: &[LinkDoor]) -> Result<(), LinkError> {
+        let is_skipped = self.shared.mutants.has_recovery(RecoveryMutant::LinkUnchecked);
+        let Some(carries) = self.links.carries.get().filter(|_| !is_skipped) else { return Ok(()) };
+        let unsafe_link = |why: String| LinkError::Change(ChangeError::Refused(why));
+        let ours = carries.provenance().await.map_err(unsafe_link)?;
+        let (other, mut last) =
+            (Other::new(&self.shared, token.secret()), Failure::new(FailureCode::Unreachable));
+        for door in doors {
+            let check = |_, proof| LinkCheck { proof, provenance: ours.clone() }.encode();
+            let theirs = match other.request(door, LinkCheck::ID, DEADLINE, check).await.and_then(owned) {
+                Ok(LinkChecked { hazard: Some(hazard), .. }) => return Err(unsafe_link(hazard)),
+                Ok(LinkChecked { provenance, .. }) => Some(provenance),
+                Err(failure) if failure.code == FailureCode::Unsupported => None,
+                Err(failure) if failure.code == FailureCode::Refused => {
+                    return Err(LinkError::of_request(&failure, doors));
+                }
+                Err(failure) => {
+                    last = failure;
+                    continue;
+                }
+            };
+            return carries.check_provenance(&ours, theirs.as_deref()).await.map_err(unsafe_link);
+        }
+        Err(LinkError::of_request(&last, doors))
+    }
+
+    /// Answers a cluster that is about to accept an offer.
+    pub(in crate::node) async fn on_link_check(
+        self: &Arc<Self>,
+        from: &PeerInfo,
+        check: LinkCheck,
+    ) -> Outcome {
+        let carries = self.links.carries.get().filter(|_| self.answers_members());
+        let carries = carries.ok_or_else(|| Failure::new(FailureCode::NotServing))?;
+        let is_proved =
+            |link: &LinkRecord| link.with.is_none() && link.secret.is_proved(&check.proof, &from.fingerprint);
+        let offer = self.links().into_values().find(is_proved);
+        self.check_age(&offer.ok_or_else(|| refused("there is no such offer, or it was taken up already"))?)?;
+        let checked = match carries.provenance().await {
+            Ok(provenance) => {
+                let hazard = carries.check_provenance(&provenance, Some(&check.provenance)).await.err();
+                LinkChecked { provenance, hazard }
+            }
+            Err(why) => LinkChecked { provenance: Vec::new(), hazard: Some(why) },
+        };
+        Ok(checked.encode())
+    }
+}

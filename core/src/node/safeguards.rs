@@ -1,0 +1,110 @@
+//! What a node must remember across restarts so that it does no harm to consensus: that its data directory was rolled
+//! back, and that the cluster's state has forked.
+//!
+//! The file exists only once there is something to remember.
+
+use super::{Node, StartError, status::DIRECTORY_FAILED};
+use crate::{
+    durable::Durable,
+    env::Env,
+    membership::{DataDir, DataDirError},
+    sequence::DecidedState,
+};
+use rondel_proto::{
+    id::{Lineage, NodeId},
+    wire,
+};
+use std::sync::Arc;
+use tokio::sync::{Mutex, watch};
+
+/// The content of the file.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(PartialEq, Eq, Default)]
+pub(super) struct Safeguards {
+    /// The node may have forgotten votes, and has not yet seen an entry of its own decided.
+    pub(super) is_unconfirmed: bool,
+    /// Void once the node follows another lineage than the fork's.
+    pub(super) fork: Option<KnownFork>,
+    /// The lineages that the node has followed before. Its configuration may have a join token of any of them.
+    pub(super) earlier_lineages: Vec<Lineage>,
+}
+
+/// A fork that only an operator can end.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(PartialEq, Eq)]
+pub(super) struct KnownFork {
+    /// The lineage of this node's branch.
+    pub(super) lineage: Lineage,
+    /// The last known states of the members on other branches; empty if none of them has answered yet.
+    pub(super) branches: Vec<Branch>,
+    /// Why this node must not serve meanwhile.
+    pub(super) withdrawal: Option<String>,
+}
+
+/// A decided state, and the nodes that have it.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(PartialEq, Eq)]
+pub(super) struct Branch {
+    pub(super) nodes: Vec<NodeId>,
+    pub(super) state: DecidedState,
+}
+
+/// The safeguards of a running node.
+pub(super) struct SafeguardsFile {
+    current: watch::Sender<Arc<Safeguards>>,
+    writing: Mutex<()>,
+}
+
+impl SafeguardsFile {
+    pub(super) async fn open(env: &Env, data: &DataDir) -> Result<Self, StartError> {
+        let (disk, path) = (data.disk(), data.safeguards_path());
+        let open = move || Durable::open(disk, &path).map_err(|error| DataDirError::of_file(&path, error));
+        let kept: Safeguards = env.block(open).await??.map(|(_, kept)| kept).unwrap_or_default();
+        Ok(Self { current: watch::Sender::new(Arc::new(kept)), writing: Mutex::default() })
+    }
+
+    pub(super) fn current(&self) -> Arc<Safeguards> {
+        self.current.borrow().clone()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Safeguards>> {
+        self.current.subscribe()
+    }
+}
+
+impl Safeguards {
+    pub(super) fn fork_in(&self, lineage: Lineage) -> Option<&KnownFork> {
+        self.fork.as_ref().filter(|fork| fork.lineage == lineage)
+    }
+}
+
+impl Node {
+    /// Changes the safeguards at once in memory, and then on disk. Returns false if the disk has failed: the node has
+    /// withdrawn then.
+    pub(super) async fn change_safeguards(&self, change: impl FnOnce(&mut Safeguards)) -> bool {
+        let is_changed = self.safeguards.current.send_if_modified(|current| {
+            let before = current.clone();
+            change(Arc::make_mut(current));
+            *current != before
+        });
+        // An unchanged record waits too, since another task may still be writing the same change.
+        let _writing = self.safeguards.writing.lock().await;
+        if !is_changed {
+            return true;
+        }
+        let written = self.write_durably(|| {
+            let (disk, path, record) =
+                (self.data.disk(), self.data.safeguards_path(), self.safeguards.current());
+            move || {
+                Durable::create(disk, &path, &*record)
+                    .map(drop)
+                    .map_err(|error| DataDirError::of_file(&path, error))
+            }
+        });
+        let written = written.await;
+        if let Ok(Err(error)) = &written {
+            self.fail(&format!("{DIRECTORY_FAILED}: {error}"));
+        }
+        matches!(written, Ok(Ok(())))
+    }
+}
