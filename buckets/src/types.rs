@@ -435,7 +435,9 @@ impl Buckets {
             let rest = DecidedProps { least_n_val, most_n_val, ..DecidedProps::default() };
             // A link copies every set that is missing, so an empty set must stay in place of the removed one.
             let is_linked = held.is_some() && self.cluster.has_links();
-            let is_any = least_n_val.is_some() || most_n_val.is_some() || is_linked;
+            // A TTL deletes data, so it must not return through a later link either, to a restored cluster for instance.
+            let had_ttl = decided.change.on(&of_type.props).ttl != of_type.props.ttl;
+            let is_any = least_n_val.is_some() || most_n_val.is_some() || is_linked || had_ttl;
             Ok::<_, PropsError>(is_any.then(|| rest.write(n_val)))
         };
         self.properties.change(&bucket_name(bucket), to).await

@@ -1,11 +1,11 @@
 //! Restores an object from a backup in one idempotent write (docs/protocols.md §7).
 //!
 //! The requester builds the object, and the coordinator merges it as a replica would. The object either keeps its history
-//! (dots, version vector and timestamps), or supersedes what a quorum holds under dots that every requester derives alike.
+//! (dots, version vector and timestamps), or supersedes what a quorum holds under an actor that every requester derives alike.
 //! In both cases a repeated or delayed restore adds no sibling.
 
 use crate::{
-    client::Client,
+    client::{Client, plain},
     error::PutError,
     get::GetOptions,
     object::{self, Object, Sibling, latest, view},
@@ -13,9 +13,9 @@ use crate::{
     vnode::KvVnode,
 };
 use bytes::Bytes;
-use rondel_buckets::{Bucket, NameError, Writes, parts};
+use rondel_buckets::{Bucket, NameError, Props, Reads, Writes, parts};
 use rondel_core::{
-    causal::{Dot, Entries as _, Hlc},
+    causal::{Dot, Entries as _, Hlc, VersionVector},
     message,
     proto::{
         Msg,
@@ -24,6 +24,7 @@ use rondel_core::{
     request::{Options, RequestError},
     vnode::{Ctx, Handle, Held, Merged, Refusal, Registry},
 };
+use std::sync::LazyLock;
 
 /// The outcome of restoring a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +115,48 @@ impl Client {
         self.restore_as(History::Keep, row, object, replace, is_trial).await
     }
 
+    /// The fast path of [`Client::restore_with_history`]: merges in batches those objects whose keys the cluster has never
+    /// known. Returns the outcome of each row, or `None` if it must be restored by itself.
+    pub async fn restore_absent(&self, rows: &[(Bytes, Bytes)]) -> Vec<Option<Restored>> {
+        let loadable = |(index, (row, object)): (usize, &(Bytes, Bytes))| {
+            let props =
+                self.buckets.props(&bucket_of(row).ok()?.0).ok().filter(|props| plain(props).is_ok())?;
+            let object = Msg::<Object>::from_bytes(object.clone()).ok()?;
+            let has_value = !self.values_of(&object, Some(&props)).is_empty();
+            let outcome = if has_value { Restored::Done } else { Restored::Nothing };
+            Some(((index, outcome), (row.clone(), props.n_val, object)))
+        };
+        let (outcomes, items): (Vec<_>, Vec<_>) = rows.iter().enumerate().filter_map(loadable).unzip();
+        let mut restored = vec![None; rows.len()];
+        for ((index, outcome), is_loaded) in outcomes.into_iter().zip(self.service.load_absent(&items).await)
+        {
+            restored[index] = is_loaded.then_some(outcome);
+        }
+        restored
+    }
+
+    /// Returns the version vector of a row, deleted or not; `None` if the cluster has no such row or bucket type.
+    ///
+    /// # Errors
+    /// [`RequestError`]: no quorum has answered.
+    pub async fn version_vector(&self, row: &[u8]) -> Result<Option<VersionVector>, RequestError> {
+        let Some(props) = bucket_of(row).ok().and_then(|(bucket, _)| self.buckets.props(&bucket).ok()) else {
+            return Ok(None);
+        };
+        let found = self.service.read(row).options(Reads::default().of_core(&props)?).await?;
+        Ok(found.item.map(|object| object.vector.to_vector()))
+    }
+
+    /// The values that a reader would see in an object, newest first.
+    fn values_of(&self, object: &Msg<Object>, props: Option<&Props>) -> Vec<Sibling> {
+        let mut values = view(object, self.now_ms());
+        if props.is_some_and(|props| !props.keeps_siblings()) {
+            values.truncate(1);
+        }
+        values.retain(|sibling| !sibling.is_deleted());
+        values
+    }
+
     async fn restore_as(
         &self,
         history: History,
@@ -122,16 +165,11 @@ impl Client {
         replace: bool,
         is_trial: bool,
     ) -> Result<Restored, PutError> {
-        let [kind, name, key] = parts(row).ok_or(NameError::EmptyKey)?;
-        let bucket = Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name))?;
+        let (bucket, key) = bucket_of(row)?;
         let backup =
             Msg::<Object>::from_bytes(object).map_err(|bad| RequestError::Refused(bad.to_string()))?;
-        let mut values = view(&backup, self.now_ms());
         let props = self.buckets.props(&bucket);
-        if props.as_ref().is_ok_and(|props| !props.keeps_siblings()) {
-            values.truncate(1);
-        }
-        values.retain(|sibling| !sibling.is_deleted());
+        let values = self.values_of(&backup, props.as_deref().ok());
         let outcome = if values.is_empty() { Restored::Nothing } else { Restored::Done };
         if values.is_empty() && (is_trial || history == History::Rewrite) {
             return Ok(outcome);
@@ -144,13 +182,12 @@ impl Client {
 
         let read = self.read(&bucket, key, &GetOptions::default()).await.map_err(read_failed)?;
         let (held, has_value) = (read.object(), read.fetched(true).is_some_and(|found| !found.is_deleted()));
-        if values.is_empty() && held.is_some() {
-            return Ok(outcome);
-        }
-        if has_value && !replace {
-            return Ok(Restored::Stays);
-        }
-        if is_trial {
+        let stays = has_value && !replace;
+        let outcome = if stays && !values.is_empty() { Restored::Stays } else { outcome };
+        // An earlier attempt may have reached only some replicas, so the backup's own object is written again.
+        let is_repeated = history == History::Keep
+            && held.is_some_and(|held| held.vector.to_vector() == backup.vector.to_vector());
+        if is_trial || !is_repeated && (stays || values.is_empty() && held.is_some()) {
             return Ok(outcome);
         }
         let keeps_history =
@@ -165,21 +202,47 @@ impl Client {
     }
 }
 
+fn bucket_of(row: &[u8]) -> Result<(Bucket, &[u8]), NameError> {
+    let [kind, name, key] = parts(row).ok_or(NameError::EmptyKey)?;
+    Ok((Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name))?, key))
+}
+
+impl Object {
+    /// Returns the version vector of an encoded object if a restore has written it under new dots. Such an object may share
+    /// no history with the original.
+    #[must_use]
+    pub fn rewritten_by_restore(object: &Bytes) -> Option<VersionVector> {
+        // Earlier releases restored with puts. Where the key was unknown, their request ids end with the hash of nothing.
+        static OLD_MARK: LazyLock<u128> = LazyLock::new(|| u128::from(first_u64(blake3::hash(b"")) >> 16));
+        let object = Msg::<Self>::from_bytes(object.clone()).ok()?;
+        let vector = object.vector.to_vector();
+        let is_old_restore = |request: u128| request % (1 << 48) == *OLD_MARK;
+        let is_rewritten = vector.iter().any(|(actor, _)| actor.birth == 0)
+            || object.siblings.iter().any(|sibling| is_old_restore(sibling.request.0.to_native()));
+        is_rewritten.then_some(vector)
+    }
+}
+
+fn first_u64(hash: blake3::Hash) -> u64 {
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}
+
 /// Returns an object with `values` (newest first) that supersedes `held`.
 ///
-/// The actor follows from the values, and the counters from how often `held` has seen them restored. So two requesters
-/// that have not heard of each other issue the same dots for the same values.
+/// The actor follows from the values, so of two requesters that have not heard of each other the later one supersedes the
+/// earlier. The counters follow from the time, so no tombstone of an earlier restore covers them, even if the quorum has
+/// collected it and another replica has not.
 fn superseding(held: Option<&Msg<Object>>, values: Vec<Sibling>, now_ms: u64) -> Object {
     let mut hasher = blake3::Hasher::new_derive_key("rondel 2: the actor of a restored object");
     for value in &values {
         hasher.update(value.vtag().as_bytes()).update(&value.content_hash);
     }
-    let incarnation =
-        u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"));
+    let incarnation = first_u64(hasher.finalize());
     // No store's actor has the birth 0.
     let actor = Actor { incarnation: Incarnation(incarnation), birth: 0 };
     let mut vector = held.map(|held| held.vector.to_vector()).unwrap_or_default();
-    let (counter, time) = (vector.get(actor), held.map_or(0, |held| latest(held).0).max(now_ms << 16));
+    let time = held.map_or(0, |held| latest(held).0).max(now_ms << 16);
+    let counter = vector.get(actor).max(now_ms << 16);
     let renamed = |(value, step): (Sibling, u64)| Sibling {
         dot: Dot { actor, counter: counter + step },
         hlc: Hlc(time + step),

@@ -4,12 +4,15 @@
 //! Rows travel in frames, from a node to the command that keeps them, in the files that it writes, and back.
 
 mod old_writes;
+mod origin;
 mod rows;
 
+pub(crate) use origin::Origin;
 pub use rows::{Gap, Rows};
 
 use crate::services::{BackupMode, BucketService, RestoreOptions, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use old_writes::OldWrites;
 use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set, unescaped};
 use rondel_core::{
@@ -32,6 +35,8 @@ const SERVICE_MARKER: [u8; 2] = [0, 0];
 const ACCESS: &str = "access";
 /// Of the settings of `access`: whether security is on is decided anew in each cluster.
 const SWITCH: &str = "switch";
+/// The number of rows that are restored at once, where each needs a request of its own.
+const RESTORED_AT_ONCE: usize = 64;
 
 /// What a row holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -335,6 +340,47 @@ impl Backups {
             self.old_writes.announce().await?;
         }
         service.restore(key, row.item, options).await
+    }
+
+    /// Restores many rows, and returns the outcome of each. With [`RestoreOptions::keep_history`], those whose keys the
+    /// cluster has never known are merged in batches.
+    pub async fn restore_all(
+        &self,
+        rows: &[Row],
+        options: RestoreOptions,
+    ) -> Vec<Result<Restored, RestoreError>> {
+        let mut outcomes: Vec<Option<Result<Restored, RestoreError>>> = rows.iter().map(|_| None).collect();
+        for service in self.registry.all().filter(|_| options.keep_history && !options.dry_run) {
+            let of_service = |(index, row): (usize, &Row)| {
+                let (name, key) = row.service_and_key();
+                let is_of_service = row.holds != Holds::AsBefore && name == service.name().as_bytes();
+                is_of_service.then(|| (index, (row.row.slice_ref(key), row.item.clone())))
+            };
+            let (indexes, own): (Vec<usize>, Vec<_>) = rows.iter().enumerate().filter_map(of_service).unzip();
+            if !own.is_empty() && self.old_writes.announce().await.is_ok() {
+                for (index, outcome) in indexes.into_iter().zip(service.restore_absent(&own).await) {
+                    outcomes[index] = outcome.map(Ok);
+                }
+            }
+        }
+        let left: Vec<usize> = (0..rows.len()).filter(|index| outcomes[*index].is_none()).collect();
+        let restore = |index: usize| {
+            async move { (index, self.restore_with(rows[index].clone(), options).await) }.boxed()
+        };
+        let mut restored = stream::iter(left).map(restore).buffer_unordered(RESTORED_AT_ONCE);
+        while let Some((index, outcome)) = restored.next().await {
+            outcomes[index] = Some(outcome);
+        }
+        outcomes.into_iter().flatten().collect()
+    }
+
+    /// Records that a backup of the cluster `lineage` ([`Settings::lineage`]), begun at `began_ms`, is about to be restored
+    /// here. A link between this cluster and that one's relatives is refused later if it would bring deleted keys back.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub async fn record_origin(&self, lineage: &str, began_ms: u64) -> Result<(), ChangeError> {
+        Origin::record(self.registry.cluster(), lineage, began_ms).await
     }
 
     /// When the oldest of the writes was made that have come since a time, long after they were made; none if there was

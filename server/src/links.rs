@@ -1,7 +1,11 @@
 //! What links to other clusters must know of buckets: a key belongs to as many slots as its bucket has copies here, and the
 //! types and properties of buckets are made where they are missing.
 
+mod provenance;
+
 use crate::services::ServiceRegistry;
+use futures_util::future::BoxFuture;
+use provenance::Provenance;
 use rondel_buckets::{
     Bucket, DEFAULT_TYPE, Props, Repl, SERVICE, data_type_of, escaped, is_active, is_default_type, parts,
     type_of_set, unescaped,
@@ -21,13 +25,16 @@ pub struct CarriesBuckets {
     client: Client,
     /// The names of the replicated services.
     services: Vec<&'static str>,
+    /// Without it, links are made without a check of restored data.
+    registry: Option<ServiceRegistry>,
 }
 
 impl CarriesBuckets {
-    /// Carries objects and data types. [`CarriesBuckets::from_registry`] carries further services.
+    /// Carries objects and data types. [`CarriesBuckets::from_registry`] carries further services, and refuses
+    /// links that are unsafe after a restore.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self { client, services: vec![KvVnode::NAME, DtVnode::NAME] }
+        Self { client, services: vec![KvVnode::NAME, DtVnode::NAME], registry: None }
     }
 
     /// Carries the rows of the registered services that
@@ -35,7 +42,8 @@ impl CarriesBuckets {
     #[must_use]
     pub fn from_registry(registry: &ServiceRegistry) -> Self {
         let replicated = registry.all().filter(|service| service.replicates_across_clusters());
-        Self { client: registry.kv().clone(), services: replicated.map(|service| service.name()).collect() }
+        let services = replicated.map(|service| service.name()).collect();
+        Self { client: registry.kv().clone(), services, registry: Some(registry.clone()) }
     }
 
     fn props(&self, key: &[u8]) -> Option<Arc<Props>> {
@@ -103,6 +111,26 @@ impl Carries for CarriesBuckets {
     /// A type that is in use there, and was only created here: no bucket can have it yet.
     fn replaces(&self, _service: &str, _name: &str, sets: [&PropertySet; 2]) -> bool {
         sets.map(is_active) == [false, true]
+    }
+
+    fn provenance(&self) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async move {
+            let Some(registry) = &self.registry else { return Ok(Vec::new()) };
+            serde_json::to_vec(&Provenance::of(registry).await?).map_err(|error| error.to_string())
+        })
+    }
+
+    fn check_provenance<'a>(
+        &'a self,
+        ours: &'a [u8],
+        theirs: Option<&'a [u8]>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let Some(registry) = &self.registry else { return Ok(()) };
+            // A cluster that describes nothing checks nothing either, like an earlier release.
+            let read = |json: &[u8]| serde_json::from_slice::<Provenance>(json).ok();
+            read(ours).unwrap_or_default().check(theirs.and_then(read).as_ref(), registry).await
+        })
     }
 
     fn slots(&self, _service: &str, key: &[u8]) -> Option<u8> {

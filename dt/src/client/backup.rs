@@ -3,12 +3,12 @@
 use super::{Client, UpdateError};
 use crate::{
     command::{MergeBackup, Restore, RestoreReply, Whole},
-    facts::Facts,
+    facts::{self, Facts},
     key::Key,
 };
 use bytes::Bytes;
 use rondel_core::{
-    causal::Entries as _,
+    causal::{Dot, Entries as _, VersionVector},
     proto::Msg,
     request::{Options, RequestError, Rows},
 };
@@ -51,19 +51,37 @@ impl Client {
         (replace, is_trial): (bool, bool),
         (reads, writes): (Options, Options),
     ) -> Result<Option<bool>, UpdateError> {
-        let old = Msg::<Facts>::from_bytes(value).map_err(|bad| RequestError::Refused(bad.to_string()))?;
-        if old.facts.is_empty() {
+        let backup = decode(value)?;
+        if backup.facts.is_empty() {
             return Ok(None);
         }
-        let found = self.service.read(key.row()).options(reads).await?.item;
-        if found.as_ref().is_some_and(|found| !found.facts.is_empty()) && !replace {
+        let held = self.service.read(key.row()).options(reads).await?.item;
+        self.supersede(key, (&backup, held), (replace, is_trial), writes).await
+    }
+
+    /// Restores a value under a new dot, which supersedes what a quorum holds.
+    async fn supersede(
+        &self,
+        key: &Key,
+        (backup, held): (&Msg<Facts>, Option<Msg<Facts>>),
+        (replace, is_trial): (bool, bool),
+        writes: Options,
+    ) -> Result<Option<bool>, UpdateError> {
+        if backup.facts.is_empty() {
+            return Ok(None);
+        }
+        if held.as_ref().is_some_and(|held| !held.facts.is_empty()) && !replace {
             return Ok(Some(false));
         }
         if is_trial {
             return Ok(Some(true));
         }
-        let seen = found.map(|found| found.vector.to_vector()).unwrap_or_default();
-        let restore = Restore { seen, facts: old.to_owned(), replace };
+        let (facts, mut seen) =
+            (backup.to_owned(), held.map(|held| held.vector.to_vector()).unwrap_or_default());
+        // The dot follows from the time, so the removal of an earlier restore does not cover it, even if the quorum has
+        // collected that removal and another replica has not.
+        seen.add(Dot { counter: self.cluster.env().unix_ms(), ..facts::restoring(&facts, &seen) });
+        let restore = Restore { seen, facts, replace };
         // Carried out by a second replica as well, it says the same.
         let options = Options { retry_elsewhere: true, ..writes };
         match self.service.update(key.row(), restore).options(options).await {
@@ -86,22 +104,66 @@ impl Client {
         (replace, is_trial): (bool, bool),
         (reads, writes): (Options, Options),
     ) -> Result<Option<bool>, UpdateError> {
-        let backup =
-            Msg::<Facts>::from_bytes(value.clone()).map_err(|bad| RequestError::Refused(bad.to_string()))?;
+        let backup = decode(value)?;
         let has_value = !backup.facts.is_empty();
-        let held = self.service.read(key.row()).options(reads.clone()).await?.item;
-        let keeps_history = held.is_none_or(|held| {
-            has_value && (replace || held.facts.is_empty()) && backup.vector.descends(&held.vector)
+        let held = self.service.read(key.row()).options(reads).await?.item;
+        let stays = !replace && held.as_ref().is_some_and(|held| !held.facts.is_empty());
+        let keeps_history = held.as_ref().is_none_or(|held| {
+            // An earlier attempt may have reached only some replicas, so the backup's own value is written again.
+            let is_repeated = backup.vector.to_vector() == held.vector.to_vector()
+                && backup.facts.len() == held.facts.len();
+            is_repeated || has_value && !stays && backup.vector.descends(&held.vector)
         });
         if is_trial || !keeps_history {
-            return self.restore(key, value, (replace, is_trial), (reads, writes)).await;
+            return self.supersede(key, (&backup, held), (replace, is_trial), writes).await;
         }
         let merge = MergeBackup { facts: backup.to_owned(), replace };
         let options = Options { retry_elsewhere: true, ..writes };
         match self.service.update(key.row(), merge).options(options).await {
-            Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(has_value.then_some(true)),
+            Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(has_value.then_some(!stays)),
             Ok(RestoreReply::Stays) => Ok(has_value.then_some(false)),
             Err(error) => Err(error.into()),
         }
     }
+
+    /// The fast path of [`Client::restore_with_history`]: merges in batches those values whose keys the cluster has never
+    /// known. Each comes with its row and its number of replicas. Returns whether each was a value rather than the record
+    /// of a removed one, or `None` if it must be restored by itself.
+    pub async fn restore_absent(&self, rows: &[(Bytes, u8, Bytes)]) -> Vec<Option<bool>> {
+        let loadable = |(index, (row, n, value)): (usize, &(Bytes, u8, Bytes))| {
+            Some((index, (row.clone(), *n, decode(value.clone()).ok()?)))
+        };
+        let (indexes, items): (Vec<_>, Vec<_>) = rows.iter().enumerate().filter_map(loadable).unzip();
+        let (loaded, mut restored) = (self.service.load_absent(&items).await, vec![None; rows.len()]);
+        for ((index, (_, _, value)), is_loaded) in indexes.into_iter().zip(&items).zip(loaded) {
+            restored[index] = is_loaded.then_some(!value.facts.is_empty());
+        }
+        restored
+    }
+
+    /// Returns the version vector of a key, whether or not its value was removed; `None` if the cluster has no such row.
+    ///
+    /// # Errors
+    /// [`RequestError`]: no quorum has answered.
+    pub async fn version_vector(
+        &self,
+        key: &Key,
+        reads: Options,
+    ) -> Result<Option<VersionVector>, RequestError> {
+        Ok(self.service.read(key.row()).options(reads).await?.item.map(|held| held.vector.to_vector()))
+    }
+
+    /// Returns the version vector of an encoded value if a restore has written it under a new dot. Such a value may share
+    /// no history with the original.
+    #[must_use]
+    pub fn rewritten_by_restore(value: &Bytes) -> Option<VersionVector> {
+        let vector = decode(value.clone()).ok()?.vector.to_vector();
+        // Only the actors of restores have the birth 0.
+        let is_rewritten = vector.iter().any(|(actor, _)| actor.birth == 0);
+        is_rewritten.then_some(vector)
+    }
+}
+
+fn decode(value: Bytes) -> Result<Msg<Facts>, RequestError> {
+    Msg::from_bytes(value).map_err(|bad| RequestError::Refused(bad.to_string()))
 }

@@ -9,6 +9,7 @@ use futures_util::{future::BoxFuture, stream};
 use rondel_buckets::{Buckets, parts};
 use rondel_core::{
     Cluster,
+    causal::VersionVector,
     request::{IndexPage, IndexQuery, RequestError, Total},
     vnode::Vnode as _,
 };
@@ -17,6 +18,7 @@ use rondel_kv::{
     Bucket, DEFAULT_TYPE, DataType, GetError, ListError, ListOptions, NameError, Props, PropsError, Reads,
     Restored, Writes,
 };
+use std::sync::Arc;
 
 /// Serves the buckets that have a data type, and the counters of the default bucket type.
 #[derive(Clone)]
@@ -45,6 +47,13 @@ impl DataTypes {
             (None, Some(before)) => Ok(self.client.fetch(key, kind, before).await?),
             (found, _) => Ok(found),
         }
+    }
+
+    /// The key of a row and its bucket's properties; `None` if the row is malformed, or its bucket type is unknown.
+    fn key_of(&self, row: &[u8]) -> Option<(Key, Arc<Props>)> {
+        let [kind, name, key] = parts(row)?;
+        let bucket = Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name)).ok()?;
+        Some((Key::new(kind, name, key).ok()?, self.buckets.props(&bucket).ok()?))
     }
 
     async fn restore_row(
@@ -120,6 +129,31 @@ impl BucketService for DataTypes {
         options: RestoreOptions,
     ) -> BoxFuture<'_, Result<Restored, RestoreError>> {
         Box::pin(self.restore_row(row, item, options))
+    }
+
+    fn restore_absent<'a>(&'a self, rows: &'a [(Bytes, Bytes)]) -> BoxFuture<'a, Vec<Option<Restored>>> {
+        Box::pin(async move {
+            // Core loads no item with zero replicas, so the row's own restore reports what is wrong with it.
+            let n_val = |row: &Bytes| self.key_of(row).map_or(0, |(_, props)| props.n_val);
+            let rows: Vec<_> =
+                rows.iter().map(|(row, value)| (row.clone(), n_val(row), value.clone())).collect();
+            let outcome = |has_value| if has_value { Restored::Done } else { Restored::Nothing };
+            self.client.restore_absent(&rows).await.into_iter().map(|loaded| loaded.map(outcome)).collect()
+        })
+    }
+
+    fn rewritten_by_restore(&self, item: &Bytes) -> Option<VersionVector> {
+        Client::rewritten_by_restore(item)
+    }
+
+    fn version_vector<'a>(
+        &'a self,
+        row: &'a [u8],
+    ) -> BoxFuture<'a, Result<Option<VersionVector>, RequestError>> {
+        Box::pin(async move {
+            let Some((key, props)) = self.key_of(row) else { return Ok(None) };
+            self.client.version_vector(&key, Reads::default().of_core(&props)?).await
+        })
     }
 
     fn contains<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8], reads: Reads) -> BoxFuture<'a, bool> {

@@ -16,7 +16,10 @@ pub(crate) use registry::{KV_RANK, Registered};
 use crate::backup::RestoreError;
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use rondel_core::request::{IndexPage, IndexQuery, RequestError, Total};
+use rondel_core::{
+    causal::VersionVector,
+    request::{IndexPage, IndexQuery, RequestError, Total},
+};
 use rondel_kv::{Bucket, ListError, ListOptions, Props, Reads, Restored};
 use std::future::ready;
 
@@ -103,6 +106,28 @@ pub trait BucketService: Send + Sync + 'static {
         item: Bytes,
         options: RestoreOptions,
     ) -> BoxFuture<'_, Result<Restored, RestoreError>>;
+
+    /// Restores, with their history and in batches, those of the rows whose keys the cluster has never known. **Must**
+    /// return one entry per row: its outcome, or `None` to leave it to [`restore`](Self::restore), as the default does.
+    fn restore_absent<'a>(&'a self, rows: &'a [(Bytes, Bytes)]) -> BoxFuture<'a, Vec<Option<Restored>>> {
+        Box::pin(ready(vec![None; rows.len()]))
+    }
+
+    /// Returns the version vector of an item if a restore has written it under new dots. Two clusters are not linked if the
+    /// other one has the same key with an unrelated [`version_vector`](Self::version_vector).
+    fn rewritten_by_restore(&self, item: &Bytes) -> Option<VersionVector> {
+        let _ = item;
+        None
+    }
+
+    /// Reads the version vector of a row, deleted or not. `None` if there is no such row, or the service has no vectors.
+    fn version_vector<'a>(
+        &'a self,
+        row: &'a [u8],
+    ) -> BoxFuture<'a, Result<Option<VersionVector>, RequestError>> {
+        let _ = row;
+        Box::pin(ready(Ok(None)))
+    }
 
     /// Returns whether a read with the quorums `reads` finds the key; false if the read fails.
     ///

@@ -5,10 +5,13 @@ use crate::backup::RestoreError;
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream};
 use rondel_core::{
+    causal::VersionVector,
     request::{IndexPage, IndexQuery, RequestError, Total},
     vnode::Vnode as _,
 };
-use rondel_kv::{Bucket, Client, GetOptions, Indexed as _, KvVnode, ListOptions, Props, Reads, Restored};
+use rondel_kv::{
+    Bucket, Client, GetOptions, Indexed as _, KvVnode, ListOptions, Object, Props, Reads, Restored,
+};
 
 /// Serves the buckets that have no data type.
 pub(super) struct Objects(pub(super) Client);
@@ -60,6 +63,21 @@ impl BucketService for Objects {
                 false => self.0.restore(&row, item, replace, dry_run).await?,
             })
         })
+    }
+
+    fn restore_absent<'a>(&'a self, rows: &'a [(Bytes, Bytes)]) -> BoxFuture<'a, Vec<Option<Restored>>> {
+        Box::pin(self.0.restore_absent(rows))
+    }
+
+    fn rewritten_by_restore(&self, item: &Bytes) -> Option<VersionVector> {
+        Object::rewritten_by_restore(item)
+    }
+
+    fn version_vector<'a>(
+        &'a self,
+        row: &'a [u8],
+    ) -> BoxFuture<'a, Result<Option<VersionVector>, RequestError>> {
+        Box::pin(self.0.version_vector(row))
     }
 
     fn contains<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8], reads: Reads) -> BoxFuture<'a, bool> {

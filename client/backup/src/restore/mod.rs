@@ -14,8 +14,9 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hyper::StatusCode;
 use merge::ChainMerge;
-use rondel_admin::api::backup::{Members, Tally, Trial};
+use rondel_admin::api::backup::{Members, Origin, Tally, Trial};
 use rondel_server::backup::{Gap, Row, Setting, Settings};
 use std::{pin::pin, time::Duration};
 use upload::Batches;
@@ -174,6 +175,9 @@ async fn restore_rows(
     on_event: &mut impl FnMut(RestoreEvent),
 ) -> Result<(Tally, usize), RestoreError> {
     let keep_history = !is_own_backup(cluster, &chain[0]).await?;
+    if keep_history && !options.dry_run {
+        record_origin(cluster, &chain[0]).await?;
+    }
     let mode = Trial { replace: options.replace, dry_run: options.dry_run, keep_history };
     let (mut tally, mut refused) = (Tally::default(), 0);
     let mut merge = ChainMerge::default();
@@ -200,6 +204,17 @@ async fn restore_rows(
     match merge.unresolved_references() {
         0 => Ok((tally, refused)),
         missing => Err(RestoreError::MissingValues(missing)),
+    }
+}
+
+/// Tells the cluster whose backup it gets, so that it can refuse an unsafe link later.
+async fn record_origin(cluster: &Cluster<'_>, manifest: &Manifest) -> Result<(), ClusterError> {
+    let origin = Origin { lineage: manifest.lineage.clone(), began_ms: manifest.began_ms };
+    match cluster.post::<serde_json::Value>("/v1/backup/origin", &origin).await {
+        Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
+            Err(ClusterError::EarlierRelease(address))
+        }
+        recorded => recorded.map(drop),
     }
 }
 
