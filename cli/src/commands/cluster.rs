@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use rondel_admin::{
     api::cluster::{self as api, Commit, Members, Plan, Recovered, Token, Wish},
+    api::forks::{self, ForkResolution},
     client::Answer,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -46,11 +47,25 @@ pub(crate) enum Command {
     Forget(Forget),
     /// Let the nodes that are left decide again, when most of those that vote are gone for good
     Recover(Recover),
+    /// End a fork of the cluster state: keep one node's users, bucket types and members, and list what is dropped
+    ResolveFork(ResolveFork),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ResolveFork {
+    /// The node whose state the cluster keeps
+    #[arg(long, value_name = "NODE")]
+    keep: String,
+    /// List what would be dropped, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    hosts: AdminHosts,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Recover {
-    /// The nodes that do not answer are gone for good, and never start again with their data
+    /// The nodes that do not answer are gone for good; the changes that only they have decided are lost
     #[arg(long)]
     r#unsafe: bool,
     #[command(flatten)]
@@ -213,6 +228,10 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             }
             Command::Recover(Recover { r#unsafe: true, hosts }) => {
                 Ok(output.report(&change::<Recovered>(&hosts, "/v1/cluster/recover", &json!({})).await?)?)
+            }
+            Command::ResolveFork(ResolveFork { keep, dry_run, hosts }) => {
+                let request = forks::ResolveFork { keep, dry_run };
+                Ok(output.report(&change::<ForkResolution>(&hosts, "/v1/cluster/resolve-fork", &request).await?)?)
             }
             Command::Recover(_) => Err(failure(
                 "this is only for a cluster that has lost most of the nodes that vote, for good: what they decided last, and \

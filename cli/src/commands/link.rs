@@ -126,7 +126,7 @@ struct Accept {
     name: String,
     /// The token, or @FILE with it
     token: String,
-    /// Though an earlier link between the two has ended. What one of them has deleted since may come back from the other
+    /// Skip the safety checks after an earlier link or a restore. Deleted keys may come back, and restored counters may double
     #[arg(long)]
     again: bool,
     #[command(flatten)]

@@ -56,10 +56,14 @@ impl Report for Recovered {
         if self.lost.is_empty() {
             return Ok(());
         }
-        writeln!(out, "Never start these again with the data that they had: {}", self.lost.join(", "))?;
         writeln!(
             out,
-            "Now take them out: `rondel cluster leave NODE --force`, or `rondel cluster replace NODE NEW --force`, then \
+            "These did not answer: {}. One that returns with its data rejoins, or says why not",
+            self.lost.join(", ")
+        )?;
+        writeln!(
+            out,
+            "Take out those that are gone for good: `rondel cluster leave NODE --force`, or `rondel cluster replace NODE NEW --force`, then \
              `rondel cluster plan`"
         )
     }

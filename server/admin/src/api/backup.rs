@@ -89,6 +89,15 @@ pub struct Members {
     pub away: BTreeSet<String>,
 }
 
+/// The body of `POST /v1/backup/origin`, which precedes the rows of another cluster's backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The lineage of the cluster that was backed up.
+    pub lineage: String,
+    /// When the backup began, in milliseconds since 1970.
+    pub began_ms: u64,
+}
+
 /// The query of `POST /v1/backup/rows`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {

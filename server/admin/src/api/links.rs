@@ -128,7 +128,8 @@ pub struct Accept {
     pub name: String,
     /// The token of the other cluster's offer.
     pub token: String,
-    /// Whether to accept although an earlier link between the clusters has ended. Keys deleted since may reappear.
+    /// Whether to accept although an earlier link between the clusters has ended, or one of them holds restored data that
+    /// is unsafe to merge. Deleted keys may reappear.
     #[serde(default)]
     pub again: bool,
 }

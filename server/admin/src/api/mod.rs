@@ -6,6 +6,7 @@
 pub mod backup;
 pub mod bucket_types;
 pub mod cluster;
+pub mod forks;
 pub mod links;
 pub mod quotas;
 pub mod repair;

@@ -52,6 +52,15 @@ pub struct NodeStatus {
     /// Configured settings that the cluster has decided differently, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overruled: Vec<String>,
+    /// Set while the node knows of a fork of the cluster's state: the members that it has found on other branches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forked_from: Option<Vec<String>>,
+    /// Whether the node abstains from consensus because its data directory was rolled back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
+    /// Bucket types that differ from a linked cluster's, one sentence each. Only one node of a cluster compares them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_remarks: Vec<String>,
     /// Load and resources. Absent just after a start, and from older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<Vitals>,
@@ -91,6 +100,9 @@ pub struct Connection {
     /// Whether another node answers at the peer's address, or the peer follows another cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub estranged: bool,
+    /// Whether the peer is estranged because either it or this node has missed a recovery.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_lineage: bool,
     /// The peer's address for bulk transfers, if connections to it keep failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_transfers_at: Option<String>,
@@ -217,7 +229,9 @@ pub struct Health {
 impl Status {
     /// Merges another node's view. Its report on itself overrides gossip. A node of another cluster is ignored.
     pub fn merge(&mut self, other: &Self) {
-        if other.cluster.lineage != self.cluster.lineage {
+        let is_forked_member =
+            other.node.forked_from.is_some() && self.members.iter().any(|it| it.id == other.node.id);
+        if other.cluster.lineage != self.cluster.lineage && !is_forked_member {
             return;
         }
         let member = self.members.iter_mut().find(|member| member.id == other.node.id);

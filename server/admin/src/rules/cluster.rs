@@ -1,7 +1,7 @@
 //! What is wrong with the cluster as a whole.
 
 use super::{
-    Finding, MAJORITY_DOWN,
+    Finding, MAJORITY_DOWN, STATE_FORKED,
     Severity::{Critical, Note, Warning},
 };
 use crate::api::status::{NodeStatus, Status};
@@ -19,6 +19,16 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             "start the others, with the same `cluster.founders`",
         ));
     }
+    found.extend(fork(speaking));
+    let remarks: BTreeSet<&String> = speaking.iter().flat_map(|node| &node.link_remarks).collect();
+    found.extend(remarks.into_iter().map(|remark| {
+        Finding::new(
+            (Warning, "link-types-differ"),
+            remark,
+            "The link copies the data of the type, and clients of the other cluster cannot read it.",
+            "a type's `datatype` cannot change: create a new type alike in both clusters, and move the data there",
+        )
+    }));
     if let Some(trouble) = &cluster.trouble {
         found.push(Finding::new(
             (Critical, MAJORITY_DOWN),
@@ -58,6 +68,21 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         ));
     }
     found
+}
+
+fn fork(speaking: &[&NodeStatus]) -> Option<Finding> {
+    let (name, others) = speaking.iter().find_map(|node| Some((&node.name, node.forked_from.as_ref()?)))?;
+    let mut others = others.clone();
+    others.sort();
+    let others =
+        if others.is_empty() { "a member that does not answer now".to_owned() } else { others.join(", ") };
+    Some(Finding::new(
+        (Critical, STATE_FORKED),
+        format!("the cluster state has forked: {name} has other changes than {others}"),
+        "Nodes may disagree on users, bucket types and members. A data directory was rolled back, or a recovery has missed changes.",
+        "keep all data directories. `rondel cluster resolve-fork --keep NODE --dry-run` lists what keeping a node's state would \
+         drop; run it without `--dry-run` for the state that you want",
+    ))
 }
 
 /// A change that somebody has begun.

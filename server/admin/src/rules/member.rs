@@ -25,6 +25,10 @@ pub(super) fn findings(
     let connections = || speaking.iter().flat_map(|node| &node.connections);
     let found = if let Some(trouble) = &member.trouble {
         vec![withdrawn(name, trouble, own)]
+    } else if member.state == DOWN && connections().any(|to| to.member == *name && to.other_lineage) {
+        let is_forked =
+            speaking.iter().flat_map(|node| &node.forked_from).any(|others| others.contains(name));
+        (!is_forked).then(|| other_lineage(name)).into_iter().collect()
     } else if member.state == DOWN && connections().any(|to| to.member == *name && to.estranged) {
         vec![address_taken(member)]
     } else if member.state == DOWN {
@@ -57,6 +61,15 @@ fn down(name: &str) -> Finding {
     );
     let why = "It does not answer, or does not serve. The other members stand in for it.";
     Finding::new((Critical, "node-down"), format!("{name} is down"), why, remedy)
+}
+
+fn other_lineage(name: &str) -> Finding {
+    Finding::new(
+        (Critical, "other-lineage"),
+        format!("{name} runs, and is on the other side of a `cluster recover`"),
+        "The two sides exchange no data. A node of this release that has missed the recovery rejoins within seconds.",
+        "keep its data directory; if this lasts, upgrade the node, and see what `rondel doctor` finds there",
+    )
 }
 
 /// Its process may run, and be as sound as ever.

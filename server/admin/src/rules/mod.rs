@@ -12,6 +12,8 @@ use std::fmt;
 
 /// The rule that finds that nobody can change the cluster.
 pub(crate) const MAJORITY_DOWN: &str = "majority-down";
+/// The rule that finds that members disagree on the cluster's state.
+pub(crate) const STATE_FORKED: &str = "state-forked";
 /// The replication lag threshold for nodes that report none, as older releases do.
 pub(crate) const LINK_LAG_MAX_S_DEFAULT: u64 = 60;
 
@@ -176,6 +178,33 @@ mod tests {
     }
 
     #[test]
+    fn a_member_on_another_branch_is_neither_dead_nor_an_impostor() {
+        let mut status = sound();
+        status.members[1].state = "down".into();
+        let (member, estranged, other_lineage) = ("node2".into(), true, true);
+        status.node.connections.push(Connection {
+            member,
+            estranged,
+            other_lineage,
+            ..Connection::default()
+        });
+        assert_eq!(rules(&status), ["other-lineage"]);
+        status.node.forked_from = Some(vec!["node2".into()]);
+        let found = findings(&status);
+        assert_eq!(rules(&status), ["state-forked"]);
+        assert!(found[0].what.contains("node1") && found[0].what.contains("node2"), "{found:?}");
+    }
+
+    #[test]
+    fn an_unconfirmed_voter_and_a_type_that_differs_across_a_link_need_attention() {
+        let mut status = sound();
+        (status.node.unconfirmed, status.node.link_remarks) =
+            (true, vec!["the bucket type t differs".into()]);
+        assert_eq!(rules(&status), ["link-types-differ", "votes-unconfirmed"]);
+        assert!(findings(&status).iter().all(|finding| finding.severity < Severity::Note));
+    }
+
+    #[test]
     fn a_firewall_that_lets_no_transfers_pass_is_named_once() {
         let mut status = sound();
         status.members[1].behind = true;
@@ -313,7 +342,7 @@ mod tests {
         let named =
             sources.iter().flat_map(|source| severities.map(|severity| source.split(severity).skip(1)));
         let mut names: Vec<&str> = named.flatten().filter_map(|rest| rest.split('"').next()).collect();
-        names.push(MAJORITY_DOWN);
+        names.extend([MAJORITY_DOWN, STATE_FORKED]);
         assert!(names.len() > 30, "{names:?}");
         let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
         assert!(missing.is_empty(), "docs/operations.md does not list {missing:?}");

@@ -40,6 +40,15 @@ pub(super) fn findings(
         let remedy = "wait, and look at the other members; its log has more";
         found.push(Finding::new((Critical, "does-not-serve"), format!("{name} does not serve"), why, remedy));
     }
+    if node.unconfirmed && !has_withdrawn {
+        found.push(Finding::new(
+            (Warning, "votes-unconfirmed"),
+            format!("{name} does not vote, since its data directory was rolled back"),
+            "It may have forgotten votes. It serves data, and counts as a voter that is down until all voters, or a majority \
+             without it, are up.",
+            "start the voters that are down; if they are gone for good: `rondel cluster recover --unsafe`",
+        ));
+    }
     found.extend(of_store(name, &node.store));
     found.extend(node.vitals.iter().filter(|_| !is_full(node)).flat_map(|vitals| of_disk(name, vitals)));
     found.extend(of_hints(node, members, speaking));

@@ -6,7 +6,7 @@ use super::{
     gate::{Gate, Resources},
     node::NodeAdmin,
 };
-use crate::api::backup::{Adopted, Belated, Members, Notice, RowsQuery, Since, Taken, Trial, Within};
+use crate::api::backup::{Adopted, Belated, Members, Notice, Origin, RowsQuery, Since, Taken, Trial, Within};
 use axum::{
     Json, Router,
     body::{Body, to_bytes},
@@ -16,12 +16,12 @@ use axum::{
     routing::{get, post},
 };
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::stream;
 use rondel_access::Permission::Administer;
 use rondel_core::{env::Env, request::RequestError};
 use rondel_kv::Restored;
 use rondel_server::{
-    backup::{Backups, Frame, RestoreError, Row, Rows, Settings},
+    backup::{Backups, Frame, Row, Rows, Settings},
     services::RestoreOptions,
 };
 use std::{io, sync::Arc, time::Duration};
@@ -32,8 +32,6 @@ const PIECE_BYTES: usize = 256 << 10;
 const PIECE_EVERY: Duration = Duration::from_secs(5);
 /// The most bytes of rows that are brought back in one request; a single row may have more.
 const REQUEST_BYTES_MAX: usize = 96 << 20;
-/// Rows that are brought back at once.
-const AT_ONCE: usize = 64;
 
 /// The resources.
 pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
@@ -46,6 +44,7 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/rows", post(restore))
         // Earlier releases ignore `keep_history`, and lack this route. So a client that depends on it posts here.
         .route(Administer, "/v1/backup/history", post(restore))
+        .route(Administer, "/v1/backup/origin", post(origin))
         .with_state(node)
 }
 
@@ -70,6 +69,15 @@ async fn adopt(
 ) -> Answer<Adopted> {
     let (backups, Json(Settings { sets, .. })) = (backups(&node)?, settings?);
     Ok(Json(Adopted { new: backups.adopt(&sets).await? }))
+}
+
+async fn origin(
+    State(node): State<Arc<NodeAdmin>>,
+    origin: Result<Json<Origin>, JsonRejection>,
+) -> Answer<serde_json::Value> {
+    let (backups, Json(Origin { lineage, began_ms })) = (backups(&node)?, origin?);
+    backups.record_origin(&lineage, began_ms).await?;
+    Ok(Json(serde_json::json!({})))
 }
 
 async fn belated(
@@ -169,13 +177,8 @@ async fn restore(
     }
     let mut options = RestoreOptions::default();
     (options.replace, options.dry_run, options.keep_history) = (replace, dry_run, keep_history);
-    let (backups, names): (&Backups, Vec<String>) = (&backups, rows.iter().map(Row::told).collect());
-    let restored = stream::iter(rows.into_iter().enumerate())
-        .map(|(at, row)| async move { (at, backups.restore_with(row, options).await) }.boxed())
-        .buffer_unordered(AT_ONCE);
-    let restored: Vec<(usize, Result<Restored, RestoreError>)> = restored.collect().await;
     let mut taken = Taken::default();
-    for (at, restored) in restored {
+    for (at, restored) in backups.restore_all(&rows, options).await.into_iter().enumerate() {
         match restored {
             Ok(Restored::Done) => taken.tally.restored += 1,
             Ok(Restored::Stays) => taken.tally.stayed += 1,
@@ -184,7 +187,7 @@ async fn restore(
                 taken.left.insert(at);
                 taken.why = Some(error.to_string());
             }
-            Err(error) => taken.refused.push(format!("{}: {error}", names[at])),
+            Err(error) => taken.refused.push(format!("{}: {error}", rows[at].told())),
         }
     }
     Ok(Json(taken))

@@ -45,6 +45,7 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/cluster/token", post(token))
         .route(Operate, "/v1/cluster/forget", post(forget))
         .route(Operate, "/v1/cluster/recover", post(recover))
+        .route(Administer, "/v1/cluster/resolve-fork", post(super::forks::resolve))
         .route(View, "/v1/ring", get(ring))
         .route(View, "/v1/history", get(history))
         .route(View, "/v1/transfers", get(transfers))
@@ -129,7 +130,7 @@ async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
         .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     let staged = cluster.staged().await.iter().map(|wish| names.told(wish)).collect();
-    let trouble = warnings::majority_lost(&cluster.status(), &now.voters);
+    let trouble = warnings::majority_lost(cluster);
     let removed = cluster.removed().await.into_iter().map(|member| member.name).collect();
     Ok(Json(Members { epoch: now.epoch.0, members, staged, removed, trouble }))
 }
@@ -174,7 +175,7 @@ async fn commit(
 
 /// While nothing can be decided, that is what to know, whatever else is in the way.
 fn refused(cluster: &Cluster, error: ChangeError) -> Refused {
-    let trouble = warnings::majority_lost(&cluster.status(), &cluster.members().borrow().voters);
+    let trouble = warnings::majority_lost(cluster);
     trouble.map_or_else(|| error.into(), |why| ChangeError::Undecided(why).into())
 }
 
@@ -298,7 +299,7 @@ impl Names {
         member.map_or_else(|| node.to_string(), |member| member.name.clone())
     }
 
-    fn node(&self, name: &str) -> Result<NodeId, Refused> {
+    pub(super) fn node(&self, name: &str) -> Result<NodeId, Refused> {
         let member = self.0.iter().find(|member| member.name == name || member.node.to_string() == name);
         member.map(|member| member.node).ok_or_else(|| {
             let names: Vec<&str> = self.0.iter().map(|member| member.name.as_str()).collect();

@@ -17,7 +17,7 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::Permission::{Administer, View};
-use rondel_core::node::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
+use rondel_core::node::{ChangeError, LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 use rondel_server::links::has_type;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -38,6 +38,9 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
 impl From<LinkError> for Refused {
     fn from(error: LinkError) -> Self {
         let (status, advice) = match error {
+            LinkError::Change(ChangeError::Refused(_)) => {
+                (StatusCode::CONFLICT, "no link was made or changed")
+            }
             LinkError::Change(change) => return change.into(),
             LinkError::Part(_) => {
                 (StatusCode::BAD_REQUEST, "name a bucket type, or a type and a bucket as TYPE/BUCKET")

@@ -6,6 +6,7 @@ mod admin;
 mod backup;
 mod bucket_types;
 mod cluster;
+mod forks;
 pub(crate) mod gate;
 mod hints;
 mod links;

@@ -156,7 +156,17 @@ impl NodeAdmin {
                 to.no_transfers_at = Some(of.bulk_addr.clone());
             }
         }
-        told.cluster.trouble = warnings::majority_lost(&known, &members.voters);
+        let names = Names::of_members(cluster);
+        for name in cluster.on_other_lineage().into_iter().map(|node| names.of(node)) {
+            told.node.connections.iter_mut().for_each(|to| to.other_lineage |= to.member == name);
+        }
+        told.node.forked_from =
+            cluster.fork().map(|fork| fork.others.iter().map(|node| names.of(*node)).collect());
+        told.node.unconfirmed = cluster.is_unconfirmed();
+        let remarks = cluster.link_remarks().into_iter();
+        told.node.link_remarks =
+            remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
+        told.cluster.trouble = warnings::majority_lost(cluster);
         told.node.vitals = Some(self.watch.vitals()).filter(|vitals| vitals.processors > 0);
         let joining: Vec<String> = members
             .members
@@ -345,10 +355,14 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
                     received_bytes: peer.received_bytes,
                     failures: peer.failures,
                     estranged: estranged.contains(&peer.node),
+                    other_lineage: false,
                     no_transfers_at: None,
                 })
                 .collect(),
             overruled: Vec::new(),
+            forked_from: None,
+            unconfirmed: false,
+            link_remarks: Vec::new(),
             vitals: None,
         },
         cluster: ClusterStatus {

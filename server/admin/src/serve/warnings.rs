@@ -2,9 +2,10 @@
 
 use crate::{
     api::status::Status,
-    rules::{self, Finding, MAJORITY_DOWN},
+    rules::{self, Finding, MAJORITY_DOWN, STATE_FORKED},
 };
 use rondel_core::{
+    Cluster,
     node::{MemberState, NodeStatus},
     proto::id::NodeId,
 };
@@ -13,14 +14,22 @@ use rondel_core::{
 /// cluster. A probe of one node need not know of the others.
 pub(super) fn of(told: &Status) -> Vec<String> {
     let concerns = |finding: &Finding| {
-        finding.node.as_ref().map_or(finding.rule == MAJORITY_DOWN, |node| *node == told.node.name)
+        finding
+            .node
+            .as_ref()
+            .map_or([MAJORITY_DOWN, STATE_FORKED].contains(&&*finding.rule), |node| *node == told.node.name)
     };
     let findings = rules::findings(told).into_iter().filter(concerns);
     findings.map(|Finding { what, why, .. }| format!("{what}: {}", why.trim_end_matches('.'))).collect()
 }
 
 /// What is said while most of those that decide changes of the cluster, the `voters`, are down.
-pub(super) fn majority_lost(status: &NodeStatus, voters: &[NodeId]) -> Option<String> {
+pub(super) fn majority_lost(cluster: &Cluster) -> Option<String> {
+    // The missing voters may run, on another branch. A recovery would only add a third.
+    if cluster.fork().is_some() || !cluster.on_other_lineage().is_empty() {
+        return None;
+    }
+    let (status, voters) = (&cluster.status(), &cluster.members().borrow().voters.clone());
     let name_of = |node: &NodeId| {
         let member = status.members.iter().find(|member| member.node == *node);
         member.map_or_else(|| node.to_string(), |member| member.name.clone())
