@@ -35,6 +35,7 @@ tests:
       - { series: 'rondel_core_exchanged_rows_total{job="rondel", instance="b"}', values: 0x204 0+30x10 300x266 }
       - { series: 'rondel_core_compared_partitions_total{job="rondel", instance="a"}', values: 0+60x480 }
       - { series: 'rondel_core_clock_behind_seconds{job="rondel", instance="a"}', values: -0.3x480 }
+      - { series: 'rondel_core_state_forked{job="rondel", instance="a"}', values: 0x480 }
       - { series: 'rondel_core_foreign_dots_total{job="rondel", instance="a"}', values: 0x480 }
       - { series: 'rondel_core_link_lag_seconds{job="rondel", instance="a"}', values: 3x200 70x10 3x270 }
       - { series: 'rondel_cli_certificate_expires_seconds{job="rondel", instance="a"}', values: 2000000-15x480 }
@@ -113,6 +114,31 @@ tests:
           - { labels: '{alertname="RondelMajorityDown", job="2, 1 down"}', value: 1 }
           - { labels: '{alertname="RondelMajorityDown", job="4, 2 down"}', value: 1 }
           - { labels: '{alertname="RondelMajorityDown", job="9, 3 down"}', value: 1 }
+
+  - name: the state has forked, so a node withdraws and counts the others as down, until the fork is resolved
+    interval: 15s
+    input_series:
+      - { series: 'rondel_core_state_forked{job="rondel", instance="a"}', values: 1x200 0x40 }
+      - { series: 'rondel_core_state_forked{job="rondel", instance="b"}', values: 1x200 0x40 }
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 0x200 1x40 }
+      - { series: 'rondel_serving{job="rondel", instance="b"}', values: 1x240 }
+      - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x240 }
+      - { series: 'rondel_voters_down{job="rondel", instance="a"}', values: 2x200 0x40 }
+      - { series: 'rondel_hints_kept{job="rondel", instance="b", member="a"}', values: 0+100x200 0x40 }
+    alert_rule_test:
+      - alertname: RondelStateForked
+        eval_time: 90s
+        exp_alerts:
+          - exp_labels: { severity: critical, job: rondel }
+            exp_annotations:
+              summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
+              description: 2 of the nodes of rondel know of a fork of the cluster state.
+              runbook: docs/operations.md#the-cluster-state-has-forked
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: [{ labels: '{alertname="RondelStateForked"}', value: 1 }]
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 55m, exp_samples: [] }
 
   - name: two of three nodes are down, so writes fail, and those for them wait
     interval: 15s

@@ -5,7 +5,7 @@
 # warning:  the cluster copes, and has less in reserve; act on the same day
 #
 # One cause fires one alert: the others are silent while it does. Beside it, RondelRequestsFail tells that clients get errors,
-# unless the other one is critical, too.
+# unless the other one is critical, too. A fork silences neither RondelRequestsFail nor RondelNoNodeServes.
 #
 # The targets of one cluster are one job, and its name begins with `rondel`. Tests:
 #
@@ -23,12 +23,22 @@ groups:
           description: No node of {{ $labels.job }} serves clients.
           runbook: docs/operations.md#a-node-does-not-serve
 
+      # Members on another branch count as down, and some withdraw. Starting them or a recovery would not help.
+      - alert: RondelStateForked
+        expr: sum by (job) (rondel_core_state_forked) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
+          description: "{{ $value }} of the nodes of {{ $labels.job }} know of a fork of the cluster state."
+          runbook: docs/operations.md#the-cluster-state-has-forked
+
       # Of one or two members one decides, of three or four three, and of more five. Half of them are enough to stop changes.
       - alert: RondelMajorityDown
         expr: |
           max by (job) (
             rondel_voters_down >= 1 + (rondel_core_members >= bool 3) + (rondel_core_members >= bool 5)
-          ) unless on (job) ALERTS{alertname="RondelNoNodeServes", alertstate="firing"}
+          ) unless on (job) ALERTS{alertname=~"RondelNoNodeServes|RondelStateForked", alertstate="firing"}
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -40,7 +50,7 @@ groups:
         expr: |
           (up{job=~"rondel.*"} == 0 or rondel_serving == 0)
             unless on (job, instance) rondel_core_store_failed == 1
-            unless on (job) ALERTS{alertname=~"RondelNoNodeServes|RondelMajorityDown", alertstate="firing"}
+            unless on (job) ALERTS{alertname=~"RondelNoNodeServes|RondelStateForked|RondelMajorityDown", alertstate="firing"}
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -152,7 +162,7 @@ groups:
           sum by (job, member) (rondel_hints_kept) > 100
             and sum by (job, member) (delta(rondel_hints_kept[10m])) >= 0
             unless on (job) ALERTS{
-              alertname=~"RondelNoNodeServes|RondelMajorityDown|RondelNodeDoesNotServe|RondelStoreStopped|RondelDiskFull",
+              alertname=~"RondelNoNodeServes|RondelStateForked|RondelMajorityDown|RondelNodeDoesNotServe|RondelStoreStopped|RondelDiskFull",
               alertstate="firing"
             }
         for: 30m
