@@ -437,7 +437,8 @@ impl Buckets {
             let is_linked = held.is_some() && self.cluster.has_links();
             // A TTL deletes data, so it must not return through a later link either, to a restored cluster for instance.
             let had_ttl = decided.change.on(&of_type.props).ttl != of_type.props.ttl;
-            let is_any = least_n_val.is_some() || most_n_val.is_some() || is_linked || had_ttl;
+            let is_marker = held.is_some() && decided == DecidedProps::default();
+            let is_any = least_n_val.is_some() || most_n_val.is_some() || is_linked || had_ttl || is_marker;
             Ok::<_, PropsError>(is_any.then(|| rest.write(n_val)))
         };
         self.properties.change(&bucket_name(bucket), to).await

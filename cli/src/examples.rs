@@ -32,6 +32,7 @@ rondel cluster zone node2 east
 rondel cluster replicas 5
 rondel cluster forget node3
 rondel cluster recover --unsafe
+rondel cluster resolve-fork --keep node1 --dry-run
 rondel transfers --wait
 rondel transfers --limit 16
 rondel repair status

@@ -17,7 +17,7 @@ use old_writes::OldWrites;
 use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set, unescaped};
 use rondel_core::{
     Cluster,
-    node::{ChangeError, Properties},
+    node::{ChangeError, LinkStatus, LinkWay, Properties},
     request::RequestError,
     sequence::PropertySet,
     vnode::Vnode as _,
@@ -374,8 +374,19 @@ impl Backups {
         outcomes.into_iter().flatten().collect()
     }
 
-    /// Records that a backup of the cluster `lineage` ([`Settings::lineage`]), begun at `began_ms`, is about to be restored
-    /// here. A link between this cluster and that one's relatives is refused later if it would bring deleted keys back.
+    /// The time up to which this cluster has the writes of all clusters that replicate to it, in milliseconds since 1970. A
+    /// backup that begins now may lack their later deletes.
+    pub async fn synced_ms(&self) -> u64 {
+        let cluster = self.registry.cluster();
+        let now_ms = cluster.env().unix_ms();
+        let links = if cluster.has_links() { cluster.links().await } else { Vec::new() };
+        let incoming = links.iter().filter(|link| link.cluster.is_some() && link.way != LinkWay::Gives);
+        let lag_ms = |link: &LinkStatus| link.lag.and_then(|lag| u64::try_from(lag.as_millis()).ok());
+        now_ms.saturating_sub(incoming.map(|link| lag_ms(link).unwrap_or(now_ms)).max().unwrap_or(0))
+    }
+
+    /// Records that a backup of the cluster `lineage` ([`Settings::lineage`]), complete up to `began_ms` (see
+    /// [`Backups::synced_ms`]), is about to be restored here. A link between this cluster and that one's relatives is refused later if it would bring deleted keys back.
     ///
     /// # Errors
     /// [`ChangeError`].

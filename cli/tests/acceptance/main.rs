@@ -29,6 +29,7 @@ mod members;
 mod metrics;
 mod python_client;
 mod quotas;
+mod recovery;
 mod released;
 mod repair;
 mod riak_clients;

@@ -11,6 +11,8 @@ use std::{error::Error, time::Duration};
 
 /// The route of the cluster's bucket types, properties and users.
 pub(crate) const SETTINGS_PATH: &str = "/v1/backup/settings";
+/// The route that gives and records the origin of a backup.
+pub(crate) const ORIGIN_PATH: &str = "/v1/backup/origin";
 
 /// The cluster to back up, or to restore into.
 pub struct Cluster<'a> {

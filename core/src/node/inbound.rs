@@ -8,6 +8,7 @@ use super::{
     forks::AskState,
     handlers::{self, ServiceRequest},
     proposing::{Propose, strikes_off},
+    returning::AskReaped,
 };
 use crate::{
     reply::{Failure, FailureCode, ReplyTo},
@@ -98,7 +99,7 @@ impl Node {
         };
         let is_control = head.service == control_code();
         let may = match head.message {
-            StatePull::ID | AskState::ID if is_control => true,
+            StatePull::ID | AskState::ID | AskReaped::ID if is_control => true,
             Propose::ID if is_control => strikes_off(body, from.node),
             core_message::ABSORB | core_message::HAND_OVER | core_message::COMPARE => !is_control,
             _ => false,

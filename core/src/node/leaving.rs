@@ -77,6 +77,13 @@ impl Node {
                 if !state.formers().any(|former| former.occupant() == self.occupant()) {
                     return;
                 }
+                if self.shared.gc.progress.is_in_doubt() {
+                    self.ask_in_doubt().await;
+                }
+                // The rows of an old copy may include keys whose tombstones were collected.
+                if self.shared.gc.progress.is_old_copy() || self.franchise.is_duplicate() {
+                    return;
+                }
                 self.shared.lifecycle.is_handing_over.store(true, Ordering::Relaxed);
                 self.shared.handoff.hints_due.notify_one();
                 if self.keeps_nothing().await.unwrap_or(false) {

@@ -97,6 +97,7 @@ impl Node {
                 Err(failure) if failure.code == FailureCode::Unsupported => {}
                 Err(_) => return None,
             }
+            self.franchise.set_vouched_for();
             Some(member)
         });
         past.heard.extend(join_all(asking).await.into_iter().flatten());
@@ -106,7 +107,9 @@ impl Node {
     async fn fill_what_is_missing(&self, past: &mut LookBack, topology: &Topology) {
         let Some(before) = self.shared.durable.batches_before() else { return };
         let me = topology.me();
-        let told = self.shared.gc.progress.reached().before(me.store, self.data.boot_number());
+        // While this run has said nothing, all that others know is of other runs, also of one with the same number.
+        let boot = if self.health.listens() { u64::MAX } else { self.data.boot_number() };
+        let told = self.shared.gc.progress.reached().before(me.store, boot);
         let had = told.max(self.health.batches_before());
         let lead = self.lead.load(Ordering::Relaxed);
         let has = before + lead;

@@ -218,9 +218,16 @@ impl Node {
                 _ => false,
             })
         };
+        // Forced removals are staged one by one, so the members that a recovery has lost must not block each other's.
+        let removes_by_force = state.topology.members.iter().any(goes);
+        let is_lost = |member: &Member| {
+            state.ancestor.as_ref().is_some_and(|ancestor| !ancestor.survivors.contains(&member.node))
+        };
         let facts = self.health.facts();
-        let reads = |member: &&Member| {
-            member.node == self.shared.me || facts.get(&member.node).is_some_and(|facts| facts.format >= to)
+        let reads = |member: &&Member| match facts.get(&member.node) {
+            _ if member.node == self.shared.me => true,
+            Some(facts) => facts.format >= to,
+            None => removes_by_force && is_lost(member),
         };
         let old: Vec<&str> = state
             .topology

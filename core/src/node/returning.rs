@@ -103,6 +103,7 @@ impl Node {
         let Some(topology) = self.shared.topology() else { return };
         let Some(heard) = self.ask_of_removals(&topology).await else { return };
         if self.is_older_than(&topology, &heard) {
+            self.become_unconfirmed().await;
             self.shared.gc.progress.note_old_copy();
         } else {
             self.learn_removals(&topology, &heard);

@@ -43,11 +43,17 @@ pub(super) struct Franchise {
     is_checked: watch::Sender<bool>,
     /// Another process uses this node's identity.
     is_duplicate: AtomicBool,
+    /// A member has answered that check, or none was needed.
+    is_vouched_for: AtomicBool,
 }
 
 impl Franchise {
     pub(super) fn new(needs_check: bool) -> Self {
-        Self { is_checked: watch::Sender::new(!needs_check), is_duplicate: AtomicBool::new(false) }
+        Self {
+            is_checked: watch::Sender::new(!needs_check),
+            is_duplicate: AtomicBool::new(false),
+            is_vouched_for: AtomicBool::new(!needs_check),
+        }
     }
 
     pub(super) fn set_checked(&self) {
@@ -56,6 +62,18 @@ impl Franchise {
 
     pub(super) fn set_duplicate(&self) {
         self.is_duplicate.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_duplicate(&self) -> bool {
+        self.is_duplicate.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_vouched_for(&self) {
+        self.is_vouched_for.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_vouched_for(&self) -> bool {
+        self.is_vouched_for.load(Ordering::Relaxed)
     }
 }
 
@@ -76,7 +94,7 @@ impl Node {
             Voting::Never
         } else if self.shared.mutants.has_recovery(RecoveryMutant::VoteWhenRolledBack) {
             Voting::Always
-        } else if !*franchise.is_checked.borrow() || franchise.is_duplicate.load(Ordering::Relaxed) {
+        } else if !*franchise.is_checked.borrow() || franchise.is_duplicate() {
             Voting::Never
         } else if safeguards.is_unconfirmed {
             Voting::IfUnanimous

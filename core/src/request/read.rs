@@ -20,7 +20,7 @@ use crate::{
     ring::{ActiveList, Use},
     store::RowKey,
     topology::Topology,
-    vnode::{Digest, Lack, fence::newer_ver, fetch, former, host::core_message},
+    vnode::{Digest, Lack, Settled, fence::newer_ver, fetch, former, host::core_message},
 };
 use bytes::{Buf, Bytes};
 use consult::{Consulted, Trust};
@@ -139,6 +139,8 @@ struct Asked {
     counted: bool,
     /// The tally knows of its answer.
     told: bool,
+    /// How much its answer says, once it has given one.
+    trust: Option<Trust>,
     /// Its store has lost rows there that have not all come back.
     in_gap: bool,
     /// What else it may lack.
@@ -218,6 +220,9 @@ impl Reading {
                 ReadVerdict::Found(_) if self.tally.is_settled_for() && self.has_lost_one_that_is_up() => {
                     return Err(self.unmet(OWNER_LOST));
                 }
+                ReadVerdict::Found(_) if !self.awaits_item() && self.has_only_a_stale_tombstone() => {
+                    return Err(self.unmet(Unmet::Slots { need: self.spec.quorum.need, have: 0 }));
+                }
                 ReadVerdict::Found(achieved) if !self.awaits_item() => {
                     return Ok(self.found(achieved));
                 }
@@ -241,6 +246,20 @@ impl Reading {
                 Err(_) => self.hedge_late(),
             }
         }
+    }
+
+    /// Whether the merged item is deleted or expired, and only members that are down can tell whether it was written again.
+    /// Like "nothing" from such owners, that is no answer.
+    fn has_only_a_stale_tombstone(&self) -> bool {
+        let trusts = || self.asked.iter().filter(|asked| asked.owned != 0).filter_map(|asked| asked.trust);
+        let is_deleted = |(item, _): &(Bytes, Digest)| {
+            let settled = &self.shared.host.services[self.spec.service].settled;
+            matches!(settled(item, self.shared.env.unix_ms()), Settled::Nothing)
+        };
+        self.tally.is_settled_for()
+            && trusts().any(|trust| trust == Trust::Lacking)
+            && !trusts().any(|trust| matches!(trust, Trust::Full | Trust::Uncompared))
+            && self.merged.as_ref().is_some_and(is_deleted)
     }
 
     /// Whether one of these owners has been seen to be down since it was asked.
@@ -399,7 +418,7 @@ impl Reading {
                 ReplicaState::Waiting => continue,
                 ReplicaState::Holds(_) if !counted => continue,
                 ReplicaState::Failed | ReplicaState::Lost => Answer::Failed,
-                ReplicaState::Absent | ReplicaState::Holds(_) => match (state, self.trust(index)) {
+                ReplicaState::Absent | ReplicaState::Holds(_) => match (state, self.note_trust(index)) {
                     (_, Trust::NotYet) => continue,
                     (ReplicaState::Absent, _) if in_gap => Answer::NotFound(Absence::InGap),
                     (ReplicaState::Absent, Trust::Full) => Answer::NotFound(Absence::Sure),
@@ -415,6 +434,12 @@ impl Reading {
             self.asked[index].told = true;
             self.tally.answered(ask, answer);
         }
+    }
+
+    fn note_trust(&mut self, index: usize) -> Trust {
+        let trust = self.trust(index);
+        self.asked[index].trust = Some(trust);
+        trust
     }
 
     /// The item of a replica that has not said anything yet: probably what the others hold.
@@ -547,6 +572,7 @@ impl Asked {
             hedged: false,
             counted: false,
             told: false,
+            trust: None,
             in_gap: false,
             lack: Lack::default(),
             heard_after: BTreeSet::new(),

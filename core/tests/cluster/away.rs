@@ -3,7 +3,7 @@
 use crate::counter::{Add, Count, Total};
 use futures_util::future::join_all;
 use rondel_core::{
-    mutant::{HealMutant, Mutant, Mutants},
+    mutant::{HealMutant, Mutant, Mutants, RecoveryMutant},
     sequence::Wish,
     testing::{Shape, Sim, TestCluster},
     vnode::Storage,
@@ -85,6 +85,36 @@ fn two_that_hung_find_what_the_third_took_alone() {
     assert_eq!(missing_after_a_pause(4, Mutants::default()), [0, 0, 0]);
     let broken = missing_after_a_pause(4, Mutants::only(Mutant::TrustReturned));
     assert!(broken.iter().any(|missing| *missing > 0), "the switch works: {broken:?}");
+}
+
+/// The number of acknowledged keys that read as absent after one half of the nodes has taken them and failed, and the
+/// other half has returned.
+fn missing_after_racks_fail_in_turn(mutants: Mutants) -> usize {
+    let sim = Sim::new(7);
+    let cluster = counters(&sim, Shape::of(6), mutants);
+    sim.run_until(async {
+        let wait = || sim.sleep(Duration::from_secs(12));
+        cluster.form().await;
+        wait().await;
+        (0..3).for_each(|node| cluster.kill(node));
+        wait().await;
+        count_all(&cluster, 5).await;
+        (3..6).for_each(|node| cluster.kill(node));
+        (0..3).for_each(|node| cluster.start(node));
+        wait().await;
+        let counts = cluster.node(0).await.table::<Count>();
+        let totals = join_all((0..KEYS).map(async |key| counts.get(format!("key-{key}"), Total).await)).await;
+        (3..6).for_each(|node| cluster.start(node));
+        wait().await;
+        assert_eq!(not_found(&cluster, 0).await, 0, "all nodes are back");
+        totals.into_iter().filter(|total| *total == Ok(0)).count()
+    })
+}
+
+#[test]
+fn a_key_on_a_rack_that_is_down_is_not_reported_absent() {
+    assert_eq!(missing_after_racks_fail_in_turn(Mutants::default()), 0);
+    assert!(missing_after_racks_fail_in_turn(Mutants::only_recovery(RecoveryMutant::TrustSilentMembers)) > 0);
 }
 
 /// Stand-ins without a slot take the writes, and all owners come back at once.

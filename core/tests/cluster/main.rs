@@ -7,6 +7,7 @@ mod durable;
 mod ending;
 mod events;
 mod first_owner;
+mod forks;
 mod indexes;
 mod layouts;
 mod messages;

@@ -5,9 +5,9 @@
 
 use crate::{backup::Origin, services::ServiceRegistry};
 use futures_util::StreamExt as _;
-use rondel_core::{causal::VersionVector, request::RequestError};
+use rondel_core::causal::VersionVector;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 /// How far the clocks of two nodes may differ.
 const CLOCK_SKEW_MAX_MS: u64 = 600_000;
@@ -20,7 +20,7 @@ const SUSPECT_BYTES_MAX: usize = 1_500;
 
 /// How the errors end that make a link unsafe.
 const SAFE_WAY: &str = "Start a new, empty cluster in place of the restored one, and link that: the link copies the data. \
-                        `--again` links the two in spite of this";
+                        Then restore only what the link does not carry. `--again` links the two in spite of this";
 
 /// Where a cluster's data has come from. It travels as JSON, to which later releases may add fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl Provenance {
             collected_until_ms: cluster.collected_until_ms(),
             grace_period_ms: u64::try_from(cluster.reap_after().as_millis()).unwrap_or(u64::MAX),
             restores,
-            suspects: sample(registry).await.map_err(|error| unchecked(&error))?,
+            suspects: sample(registry).await?,
         })
     }
 
@@ -112,16 +112,19 @@ impl Provenance {
 }
 
 /// Rows are scanned in the order of their hashes, so the first ones are a random sample.
-async fn sample(registry: &ServiceRegistry) -> Result<Vec<Suspect>, RequestError> {
+async fn sample(registry: &ServiceRegistry) -> Result<Vec<Suspect>, String> {
     let (env, mut suspects) = (registry.cluster().env(), Vec::new());
     for service in registry.all().filter(|service| service.replicates_across_clusters()) {
-        let (mut pages, until) = (service.back_up(1, 0)?, env.now() + SAMPLE_WITHIN);
+        let (mut pages, until) =
+            (service.back_up(1, 0).map_err(|error| unchecked(&error))?, env.now() + SAMPLE_WITHIN);
         let (mut rows, mut found) = (0, Vec::new());
-        while rows < SAMPLE_ROWS_MAX
-            && found.len() < SUSPECTS_MAX
-            && let Ok(Some(page)) = env.timeout_at(until, pages.next()).await
-        {
-            for (row, item) in page? {
+        while rows < SAMPLE_ROWS_MAX && found.len() < SUSPECTS_MAX {
+            let page = match env.timeout_at(until, pages.next()).await {
+                Ok(Some(page)) => page.map_err(|error| unchecked(&error))?,
+                Err(_) if rows == 0 => return Err(unchecked(&"the scan has timed out")),
+                Ok(None) | Err(_) => break,
+            };
+            for (row, item) in page {
                 rows += 1;
                 let Some(vector) = service.rewritten_by_restore(&item) else { continue };
                 let suspect =
@@ -139,7 +142,7 @@ fn actors(vector: &VersionVector) -> BTreeSet<(u64, u64)> {
     vector.iter().map(|(actor, _)| (actor.incarnation.0, actor.birth)).collect()
 }
 
-fn unchecked(error: &RequestError) -> String {
+fn unchecked(error: &impl Display) -> String {
     format!("one of the clusters cannot read its data to check that the link is safe: {error}")
 }
 

@@ -143,6 +143,7 @@ mod tests {
             cluster: "c".to_owned(),
             lineage: "l".to_owned(),
             began_ms,
+            synced_ms: None,
             after: None,
             members: BTreeSet::new(),
             away: Some(BTreeSet::new()),

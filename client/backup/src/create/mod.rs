@@ -8,11 +8,12 @@ mod download;
 
 use crate::{
     Cluster, ClusterError, Summary,
-    cluster::SETTINGS_PATH,
+    cluster::{ORIGIN_PATH, SETTINGS_PATH},
     directory::{Directory, DirectoryError, FORMAT, Manifest, name_at},
     runtime,
 };
-use rondel_admin::api::backup::Members;
+use hyper::StatusCode;
+use rondel_admin::api::backup::{Members, Origin};
 use rondel_server::backup::{Gap, Settings};
 use std::time::Duration;
 
@@ -95,6 +96,7 @@ pub async fn create(
 ) -> Result<CreateReport, CreateError> {
     let started = runtime::now();
     let (name, settings) = begin(directory, cluster).await?;
+    let synced_ms = synced_ms(cluster).await?.filter(|synced_ms| *synced_ms < settings.now_ms);
     let base =
         if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
     let (files, gaps) = download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
@@ -115,6 +117,7 @@ pub async fn create(
         cluster: settings.cluster.clone(),
         lineage: settings.lineage.clone(),
         began_ms: settings.now_ms,
+        synced_ms,
         after,
         members,
         away,
@@ -127,6 +130,14 @@ pub async fn create(
     let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);
     let removed = directory.remove_before(settings.now_ms.saturating_sub(keep_ms));
     Ok(CreateReport { name, summary: Summary::of(&manifest), removed })
+}
+
+/// The time up to which the cluster has the writes of linked clusters; `None` if it runs an earlier release.
+async fn synced_ms(cluster: &Cluster<'_>) -> Result<Option<u64>, ClusterError> {
+    match cluster.get::<Origin>(ORIGIN_PATH).await {
+        Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+        origin => Ok(Some(origin?.began_ms)),
+    }
 }
 
 /// Sets [`Gap::has_rows`] where the newest backup without gaps has rows, which the unreachable nodes may hold alone.

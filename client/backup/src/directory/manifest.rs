@@ -27,6 +27,9 @@ pub(crate) struct Manifest {
     pub(crate) lineage: String,
     /// The backup has every write that was acknowledged before this time, in milliseconds since the Unix epoch.
     pub(crate) began_ms: u64,
+    /// The backup has the writes of linked clusters only up to this earlier time. `None` if no link was lagging, or unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) synced_ms: Option<u64>,
     /// The name of the backup on which this one builds, if this one is incremental.
     pub(crate) after: Option<String>,
     /// The ids of the cluster's members; empty if unknown.

@@ -24,6 +24,7 @@ pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, row
         cluster: "c".into(),
         lineage: "l".into(),
         began_ms,
+        synced_ms: None,
         after: after.map(|at| at.to_string()),
         members: BTreeSet::new(),
         away: None,

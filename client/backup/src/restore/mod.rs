@@ -9,7 +9,7 @@ mod upload;
 
 use crate::{
     Cluster, ClusterError,
-    cluster::SETTINGS_PATH,
+    cluster::{ORIGIN_PATH, SETTINGS_PATH},
     directory::{Directory, DirectoryError, Manifest},
 };
 use bytes::Bytes;
@@ -209,8 +209,9 @@ async fn restore_rows(
 
 /// Tells the cluster whose backup it gets, so that it can refuse an unsafe link later.
 async fn record_origin(cluster: &Cluster<'_>, manifest: &Manifest) -> Result<(), ClusterError> {
-    let origin = Origin { lineage: manifest.lineage.clone(), began_ms: manifest.began_ms };
-    match cluster.post::<serde_json::Value>("/v1/backup/origin", &origin).await {
+    let began_ms = manifest.synced_ms.unwrap_or(manifest.began_ms);
+    let origin = Origin { lineage: manifest.lineage.clone(), began_ms };
+    match cluster.post::<serde_json::Value>(ORIGIN_PATH, &origin).await {
         Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
             Err(ClusterError::EarlierRelease(address))
         }

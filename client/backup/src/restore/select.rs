@@ -52,6 +52,7 @@ mod tests {
                 cluster: "c".into(),
                 lineage: lineage.into(),
                 began_ms,
+                synced_ms: None,
                 after: None,
                 members: members.iter().map(|id| (*id).to_owned()).collect(),
                 away: None,

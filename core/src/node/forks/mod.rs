@@ -207,9 +207,10 @@ impl Node {
         let is_with_us =
             |node: NodeId| survey.answers.get(&node).is_some_and(|it| !own.conflicts_with(&it.state));
         let has_voters = own.is_majority(own.voters.iter().filter(|voter| is_with_us(voter.node)).count());
+        let safeguards = self.safeguards.current();
+        let is_new = |lineage| lineage != own.lineage && !safeguards.earlier_lineages.contains(&lineage);
         let has_left_us = |branch: &&Branch| {
-            let Some(ancestor) =
-                branch.state.ancestor.as_ref().filter(|_| branch.state.lineage != own.lineage)
+            let Some(ancestor) = branch.state.ancestor.as_ref().filter(|_| is_new(branch.state.lineage))
             else {
                 return false;
             };
@@ -227,8 +228,13 @@ impl Node {
             }
         } else if branches.iter().any(|branch| branch.state.lineage == own.lineage) {
             let members = &own.topology.members;
-            let is_majority =
-                2 * members.iter().filter(|member| is_with_us(member.node)).count() > members.len();
+            // A member that has only what the branches share counts for none of them.
+            let has_chosen = |node: &NodeId| {
+                let state = survey.answers.get(node).map(|answer| &answer.state);
+                state.is_some_and(|state| branches.iter().all(|branch| branch.state.conflicts_with(state)))
+            };
+            let with_us = members.iter().filter(|member| is_with_us(member.node) && has_chosen(&member.node));
+            let is_majority = 2 * with_us.count() > members.len();
             let has_other_ring =
                 |branches: &[Branch]| branches.iter().any(|branch| !own.has_ring_of(&branch.state));
             // The majority is counted once, so that a restart of one of its members does not stop the others.
@@ -238,7 +244,7 @@ impl Node {
             self.record_fork(&own, branches, is_outvoted.then_some(OUTVOTED)).await;
         } else if survey.is_refused {
             let is_left_behind = |(lineage, epoch): (&Lineage, &Epoch)| {
-                let is_unseen = states().all(|state| state.lineage != *lineage);
+                let is_unseen = is_new(*lineage) && states().all(|state| state.lineage != *lineage);
                 is_unseen
                     && (own.is_left_behind_by(*lineage, *epoch) || own.ancestor.is_none() && !has_voters)
             };
@@ -280,6 +286,11 @@ impl Node {
             if let Some(topology) = self.shared.topology() {
                 self.take_for_a_gap(&topology).await;
             }
+        }
+        // This node may have voted in that lineage, and been rolled back to a disk from before it.
+        let may_have_voted = successor.is_voter(self.occupant()) && !self.franchise.is_vouched_for();
+        if may_have_voted && !self.become_unconfirmed().await {
+            return false;
         }
         tracing::warn!(from = %own.lineage, to = %successor.lineage, "this node adopts the state of another lineage");
         let is_adopted = self.sequence.replace(self, own, successor).await.is_ok();

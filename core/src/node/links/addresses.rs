@@ -3,9 +3,9 @@
 //! A cluster otherwise learns addresses only from answers to its own requests. It would lose track of the other cluster if
 //! all nodes there were replaced during a pause or an outage.
 
-use super::answering::refused;
+use super::{EARLIER_LINEAGES, answering::refused, set_of};
 use crate::{
-    node::{ChangeError, Node},
+    node::{ChangeError, Cluster, Node},
     replication::{
         message::{LinkAddresses, LinkDoor},
         record::{LinkRecord, LinkedCluster, doors_of},
@@ -66,7 +66,13 @@ impl Node {
         let is_proved =
             |link: &LinkRecord| link.with.is_some() && link.secret.is_proved(&told.proof, &from.fingerprint);
         let link = self.links().into_iter().find(|(_, link)| is_proved(link));
-        let (name, _) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
+        let (name, link) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
+        let undecided = |error: ChangeError| Failure::because(FailureCode::NotReady, error);
+        if let Some(earlier) = link.with.map(|with| with.lineage).filter(|known| *known != told.lineage) {
+            let lineages = Cluster(self.clone()).properties_of(EARLIER_LINEAGES);
+            let note = |_: Option<&PropertySet>| Ok(Some(PropertySet::new(1, vec![1])));
+            lineages.change(&set_of(earlier), note).await.map_err(undecided)?;
+        }
         let update = |held: Option<&PropertySet>| {
             let Some(mut link) = held.and_then(LinkRecord::of).filter(is_proved) else {
                 return Ok(held.cloned());
@@ -79,6 +85,6 @@ impl Node {
             Ok::<_, ChangeError>(Some(link.to_set()))
         };
         let updated = self.link_records().change(&name, update).await;
-        updated.map(|()| ().encode()).map_err(|error| Failure::because(FailureCode::NotReady, error))
+        updated.map(|()| ().encode()).map_err(undecided)
     }
 }

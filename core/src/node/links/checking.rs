@@ -1,7 +1,7 @@
 //! The safety check before two clusters are linked. Each side describes the origin of its data, and judges the other's
 //! description: see [`Carries::provenance`](crate::node::Carries::provenance).
 
-use super::{ENDED_LINKS, LinkError, answering::refused};
+use super::{EARLIER_LINEAGES, ENDED_LINKS, LinkError, answering::refused};
 use crate::{
     membership::JoinToken,
     mutant::RecoveryMutant,
@@ -29,8 +29,10 @@ impl Cluster {
         related.extend(state.ancestor.iter().map(|ancestor| ancestor.lineage));
         related.extend(&node.safeguards.current().earlier_lineages);
         related.extend(node.links().into_values().filter_map(|link| Some(link.with?.lineage)));
-        let ended = self.properties_of(ENDED_LINKS).current();
-        related.extend(ended.iter().filter_map(|(name, _)| u128::from_str_radix(name, 16).ok()).map(Lineage));
+        for sets in [ENDED_LINKS, EARLIER_LINEAGES].map(|service| self.properties_of(service).current()) {
+            related
+                .extend(sets.iter().filter_map(|(name, _)| u128::from_str_radix(name, 16).ok()).map(Lineage));
+        }
         related
     }
 }
@@ -44,12 +46,16 @@ impl Node {
         let ours = carries.provenance().await.map_err(unsafe_link)?;
         let (other, mut last) =
             (Other::new(&self.shared, token.secret()), Failure::new(FailureCode::Unreachable));
+        let mut has_earlier_release = false;
         for door in doors {
             let check = |_, proof| LinkCheck { proof, provenance: ours.clone() }.encode();
             let theirs = match other.request(door, LinkCheck::ID, DEADLINE, check).await.and_then(owned) {
                 Ok(LinkChecked { hazard: Some(hazard), .. }) => return Err(unsafe_link(hazard)),
-                Ok(LinkChecked { provenance, .. }) => Some(provenance),
-                Err(failure) if failure.code == FailureCode::Unsupported => None,
+                Ok(LinkChecked { provenance, .. }) => provenance,
+                Err(failure) if failure.code == FailureCode::Unsupported => {
+                    has_earlier_release = true;
+                    continue;
+                }
                 Err(failure) if failure.code == FailureCode::Refused => {
                     return Err(LinkError::of_request(&failure, doors));
                 }
@@ -58,9 +64,12 @@ impl Node {
                     continue;
                 }
             };
-            return carries.check_provenance(&ours, theirs.as_deref()).await.map_err(unsafe_link);
+            return carries.check_provenance(&ours, Some(&theirs)).await.map_err(unsafe_link);
         }
-        Err(LinkError::of_request(&last, doors))
+        match has_earlier_release {
+            true => carries.check_provenance(&ours, None).await.map_err(unsafe_link),
+            false => Err(LinkError::of_request(&last, doors)),
+        }
     }
 
     /// Answers a cluster that is about to accept an offer.

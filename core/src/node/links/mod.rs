@@ -45,6 +45,8 @@ const PART_BYTES_MAX: usize = 4_096;
 const CHECK_BYTES: usize = 4;
 /// The clusters to which there was a link, by their lineage.
 const ENDED_LINKS: &str = "rondel-ended-links";
+/// The service of the property sets that name the lineages which linked clusters had before a recovery.
+const EARLIER_LINEAGES: &str = "rondel-earlier-lineages";
 /// How long a node waits before it tries again to have its address decided.
 const TELL_AGAIN: Duration = Duration::from_secs(2);
 

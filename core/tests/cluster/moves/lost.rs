@@ -236,6 +236,15 @@ fn a_lost_node_that_was_ahead_of_the_survivor_withdraws() {
         let why = cluster.refusal(0).expect("it must not acknowledge writes alone");
         assert!(why.contains("recovered while this node was away"), "{why}");
         assert_eq!(cluster.refusal(2), None);
+
+        let survivor = cluster.node(2).await;
+        let resolution = survivor.resolve_fork(survivor.node(), false).await.unwrap();
+        let dropped = resolution.dropped.iter().flat_map(|branch| &branch.differences);
+        assert_eq!(dropped.filter(|difference| difference.name.starts_with("test/")).count(), 3);
+        assert_eq!(resolution.to_restart, [TestCluster::name_of(0)]);
+        cluster.restart(0);
+        sim.sleep(Duration::from_secs(20)).await;
+        assert_eq!((cluster.refusal(0), cluster.seen_up_by(0)), (None, vec![0, 2]));
     });
 }
 
@@ -266,7 +275,52 @@ async fn most_voters_and_the_others(cluster: &TestCluster) -> (Numbered, Numbere
     (lost, left)
 }
 
-/// It has said that it goes along, and hangs when it is to do so. Left behind, it would withdraw for good.
+/// Node 2 takes writes alone, and is frozen while node 1 recovers the cluster. Node 0 is lost for good.
+async fn recover_without_a_frozen_survivor(cluster: &TestCluster) {
+    let wait = || cluster.control().sleep(Duration::from_secs(15));
+    cluster.form().await;
+    wait().await;
+    [0, 1].into_iter().for_each(|node| cluster.kill(node));
+    wait().await;
+    add(cluster, 2, 0..60).await;
+    cluster.pause(2);
+    cluster.start(1);
+    wait().await;
+    cluster.node(1).await.recover().await.unwrap();
+}
+
+#[test]
+fn a_survivor_that_was_frozen_during_a_recovery_hands_over_its_keys() {
+    for is_removed in [false, true] {
+        let sim = Sim::new(36);
+        let cluster = counters(&sim, 3);
+        sim.run_until(async {
+            recover_without_a_frozen_survivor(&cluster).await;
+            let operator = cluster.node(1).await;
+            let members = operator.members().borrow().members.clone();
+            let removed = if is_removed { &[0, 2][..] } else { &[0] };
+            for name in removed.iter().map(|node| TestCluster::name_of(*node)) {
+                let node = members.iter().find(|member| member.name == name).unwrap().node;
+                operator.stage(Wish::Leave { node, forced: true }).await.unwrap();
+            }
+            operator.commit(Some(operator.plan().await.unwrap().id)).await.unwrap();
+            cluster.give_up(0);
+            cluster.resume(2);
+            sim.sleep(Duration::from_secs(90)).await;
+            assert_eq!(cluster.refusal(2).is_some(), is_removed, "{:?}", cluster.refusal(2));
+            cluster.kill(2);
+            sim.sleep(Duration::from_secs(15)).await;
+            let counts = operator.table::<Count>();
+            for key in 0..60 {
+                let total = counts.get(format!("key-{key}"), Total).need(Need::Count(1)).await;
+                assert_eq!(total, Ok(1), "key {key}, removed: {is_removed}");
+            }
+        });
+        assert_eq!(sim.panicked_work(), 0);
+    }
+}
+
+/// The survivor has agreed to the recovery, and hangs before it adopts the new lineage.
 #[test]
 fn a_survivor_that_hangs_is_waited_for() {
     let sim = Sim::new(28);
@@ -345,11 +399,13 @@ fn those_that_are_left_decide_again_when_most_voters_are_gone() {
         sim.sleep(Duration::from_secs(5)).await;
         add(&cluster, left[1].0, 0..60).await;
 
-        // One of the lost runs again: it must not acknowledge anything on its own.
+        // A lost node that is not ahead of the survivors rejoins them.
         cluster.start(lost[0].0);
         sim.sleep(Duration::from_secs(15)).await;
-        let why = cluster.refusal(lost[0].0).expect("it does not serve");
-        assert!(why.contains("recovered while this node was away"), "{why}");
+        assert_eq!(cluster.refusal(lost[0].0), None);
+        assert_eq!(cluster.seen_up_by(lost[0].0).len(), 3);
+        cluster.kill(lost[0].0);
+        sim.sleep(Duration::from_secs(15)).await;
 
         for (new, (old, of_old)) in (4..).zip(&lost) {
             cluster.give_up(*old);

@@ -89,7 +89,8 @@ pub struct Members {
     pub away: BTreeSet<String>,
 }
 
-/// The body of `POST /v1/backup/origin`, which precedes the rows of another cluster's backup.
+/// The body of `POST /v1/backup/origin`, which precedes the rows of another cluster's backup. `GET` returns the
+/// origin of a backup that begins now; its time allows for the lag of links.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The lineage of the cluster that was backed up.

@@ -44,6 +44,7 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/rows", post(restore))
         // Earlier releases ignore `keep_history`, and lack this route. So a client that depends on it posts here.
         .route(Administer, "/v1/backup/history", post(restore))
+        .route(Administer, "/v1/backup/origin", get(own_origin))
         .route(Administer, "/v1/backup/origin", post(origin))
         .with_state(node)
 }
@@ -69,6 +70,11 @@ async fn adopt(
 ) -> Answer<Adopted> {
     let (backups, Json(Settings { sets, .. })) = (backups(&node)?, settings?);
     Ok(Json(Adopted { new: backups.adopt(&sets).await? }))
+}
+
+async fn own_origin(State(node): State<Arc<NodeAdmin>>) -> Answer<Origin> {
+    let backups = backups(&node)?;
+    Ok(Json(Origin { lineage: backups.settings().lineage, began_ms: backups.synced_ms().await }))
 }
 
 async fn origin(

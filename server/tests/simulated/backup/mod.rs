@@ -1,11 +1,13 @@
 //! Backups of simulated clusters with buckets of different `n_val` and TTL, restored into the same, a new and a linked
 //! cluster.
 
+mod links;
+
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use rondel_core::{
     Cluster,
-    node::{Builder, LinkOffer, MemberState},
+    node::{Builder, LinkOffer, MemberState, NodeConfig},
     testing::{Shape, Sim, TestCluster},
 };
 use rondel_dt::{DtVnode, Key};
@@ -16,7 +18,7 @@ use rondel_kv::{
 use rondel_server::{
     backup::{Backups, Row, Rows},
     links::CarriesBuckets,
-    services::RestoreOptions,
+    services::{RestoreOptions, ServiceRegistry},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -219,10 +221,18 @@ struct Node {
 
 impl Node {
     async fn of(cluster: &TestCluster, index: usize) -> Self {
-        let cluster = cluster.node(cluster.nodes()[index]).await;
+        Self::on(cluster.node(cluster.nodes()[index]).await)
+    }
+
+    fn on(cluster: Cluster) -> Self {
         let kv = Client::new(&cluster, Config::default());
         let dt = rondel_dt::Client::new(&cluster, rondel_dt::Config::default());
         Self { backups: Backups::new(&cluster, kv.clone()), cluster, kv, dt }
+    }
+
+    fn keep_links(&self) {
+        let registry = ServiceRegistry::new(&self.cluster, self.kv.clone());
+        self.cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
     }
 
     async fn set_props(&self, name: &'static str, property: &str, value: &str) {
@@ -260,8 +270,7 @@ impl Node {
     async fn restore(&self, rows: &[Row], replace: bool, keep_history: bool) -> Vec<Restored> {
         let mut options = RestoreOptions::default();
         (options.replace, options.keep_history) = (replace, keep_history);
-        let outcomes = join_all(rows.iter().map(|row| self.backups.restore_with(row.clone(), options))).await;
-        outcomes.into_iter().map(Result::unwrap).collect()
+        self.backups.restore_all(rows, options).await.into_iter().map(Result::unwrap).collect()
     }
 }
 
@@ -273,27 +282,40 @@ async fn all(rows: &mut Rows) -> Vec<Row> {
     all
 }
 
-/// Links two clusters, and waits until they are equal.
-async fn link(one: &TestCluster, other: &TestCluster) {
+/// Starts cross-cluster replication on all nodes, and returns the token that `one` offers.
+async fn offer(one: &TestCluster, other: &TestCluster) -> String {
     for cluster in [one, other] {
         for index in 0..cluster.nodes().len() {
-            let node = Node::of(cluster, index).await;
-            node.cluster.keep_links(Arc::new(CarriesBuckets::new(node.kv)));
+            Node::of(cluster, index).await.keep_links();
         }
     }
-    let token = Node::of(one, 0).await.cluster.offer_link_of("other", &LinkOffer::default()).await.unwrap();
+    Node::of(one, 0).await.cluster.offer_link_of("other", &LinkOffer::default()).await.unwrap()
+}
+
+/// Links two clusters, and waits until they are equal.
+async fn link(one: &TestCluster, other: &TestCluster) {
+    let token = offer(one, other).await;
     Node::of(other, 0).await.cluster.accept_link("one", &token).await.unwrap();
     one.control().sleep(SETTLE).await;
 }
 
 /// Runs a test on `N` clusters of three nodes in one simulation.
 fn with_clusters<const N: usize>(seed: u64, test: impl AsyncFnOnce(&[TestCluster; N])) {
+    with_configured_clusters(seed, |_| (), test);
+}
+
+fn with_configured_clusters<const N: usize>(
+    seed: u64,
+    configure: fn(&mut NodeConfig),
+    test: impl AsyncFnOnce(&[TestCluster; N]),
+) {
     let sim = Sim::new(seed);
     let services =
         |builder: Builder| builder.service::<KvVnode>(VnodeConfig::default()).service::<DtVnode>(());
     let mut first_numbers = (0..).step_by(100);
     let clusters = [(); N].map(|()| {
-        TestCluster::new(&sim, Shape::of(3), services).numbered_from(first_numbers.next().unwrap())
+        TestCluster::with_config(&sim, Shape::of(3), services, move |_, config| configure(config))
+            .numbered_from(first_numbers.next().unwrap())
     });
     sim.run_until(async {
         join_all(clusters.iter().map(TestCluster::form)).await;
