@@ -55,7 +55,7 @@ fn a_fork_after_an_unnoticed_rollback_is_reported_and_resolved() {
     is_reported();
     run_at(&dev, "node3", &["security", "add-user", "cy"]).fails(1, &["has forked"]);
 
-    dev.members(&["resolve-fork", "--keep", "node9"]).fails(1, &["node9"]);
+    dev.members(&["resolve-fork", "--keep", "node9"]).fails(4, &["node9"]);
     let planned = dev.members(&["resolve-fork", "--keep", "node1", "--dry-run"]).ok();
     assert!(planned.contains("bob: only on the dropped branch"), "{planned}");
     assert!(planned.contains("nothing was changed"), "{planned}");

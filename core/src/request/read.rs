@@ -71,7 +71,26 @@ impl RawFound {
 pub(crate) async fn read(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
+    spec: ReadSpec,
+) -> Result<RawFound, RequestError> {
+    read_then(shared, topology, spec, Reading::repair_in_background).await
+}
+
+/// Reads an item that may have fewer replicas than `spec` says. Read repair would copy it to slots that later writes and
+/// deletes do not reach.
+pub(crate) async fn read_without_repair(
+    shared: &Arc<Shared>,
+    topology: &Arc<Topology>,
+    spec: ReadSpec,
+) -> Result<RawFound, RequestError> {
+    read_then(shared, topology, spec, drop).await
+}
+
+async fn read_then(
+    shared: &Arc<Shared>,
+    topology: &Arc<Topology>,
     mut spec: ReadSpec,
+    finish: fn(Reading),
 ) -> Result<RawFound, RequestError> {
     let (mut topology, partition) = (topology.clone(), topology.partition(spec.at.position));
     spec.service = former::in_use(&shared.host.services, &topology, spec.service);
@@ -102,7 +121,7 @@ pub(crate) async fn read(
         reading = Reading { merged, known, ..again };
         found = reading.run().await;
     }
-    reading.repair_in_background();
+    finish(reading);
     found
 }
 

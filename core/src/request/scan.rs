@@ -270,7 +270,7 @@ impl Scan {
             rule: ReadRule { notfound_ok: true, basic_quorum: false },
             deadline: self.shared.env.now() + PAGE_DEADLINE,
         };
-        let found = read::read(&self.shared, &self.topology(), spec).await;
+        let found = read::read_without_repair(&self.shared, &self.topology(), spec).await;
         let found = found.map_err(|error| Failure::because(FailureCode::NotReady, error))?;
         let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
         let item = found.shown(&self.shared);

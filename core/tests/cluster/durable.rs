@@ -270,15 +270,18 @@ fn a_store_that_fails_after_its_word_for_memory_is_no_durable_copy() {
 
 #[test]
 fn more_durable_copies_than_answers_may_be_asked_for_but_not_more_than_there_are() {
-    // A seed under which no sync stalls: with these disks it would take longer than any update waits.
     let sim = Sim::new(81);
     let cluster = cluster(&sim, None);
     sim.run_until(async {
         cluster.form().await;
-        let counts = counters(&cluster, 0, &[1, 2]).await;
+        let counts = counters(&cluster, 0, &[]).await;
         let update = || counts.update(KEY, Add { amount: 5 }).need(Need::Count(1));
+        update().durable(Need::All).await.unwrap();
+        [1, 2].into_iter().for_each(|node| cluster.control().disk(node).set_slowness(SLOW));
         assert!(time(&cluster, update()).await < SOON);
-        assert!(time(&cluster, update().durable(Need::All)).await > SOON);
+        let env = cluster.node(0).await.env().clone();
+        let waited = env.timeout(SOON, update().durable(Need::All).into_future()).await;
+        assert!(waited.is_err(), "it waits for the slow disks");
         let refused = update().durable(Need::Count(4)).await.unwrap_err();
         assert_eq!(refused, RequestError::Unsatisfiable { asked: 4, n: 3 });
     });

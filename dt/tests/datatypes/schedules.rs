@@ -159,6 +159,8 @@ fn a_set_that_was_deleted_leaves_nothing_behind() {
     };
     let rows = outcome_with(3, reaping, |cluster| async move {
         let set = client(&cluster, 0).await.set(Key::new("sets", "b", "k").unwrap());
+        // A delete without a context removes only what its coordinator has.
+        let set = set.with_options(all_replicas());
         set.add(["a", "b"]).await.unwrap();
         let key = Key::new("sets", "b", "k").unwrap();
         client(&cluster, 1).await.delete(&key, UpdateOptions::default()).await.unwrap();

@@ -9,6 +9,7 @@ use rondel_core::{
     Cluster,
     node::{Builder, LinkOffer, MemberState, NodeConfig},
     testing::{Shape, Sim, TestCluster},
+    vnode::Vnode as _,
 };
 use rondel_dt::{DtVnode, Key};
 use rondel_kv::{
@@ -194,6 +195,12 @@ fn a_bucket_with_one_replica_neither_hides_nor_blocks_the_other_buckets() {
         let mut rows = node.backups.rows(0).with_gaps();
         let found = all(&mut rows).await;
         assert_eq!((count(&found, "orders"), count(&found, "cache"), rows.gaps().len()), (30, 30, 0));
+
+        cluster.settle().await.unwrap();
+        let stored =
+            join_all((0..3).map(|node| cluster.rows(node))).await.into_iter().flat_map(Result::unwrap);
+        let objects = stored.filter(|row| row.service == KvVnode::NAME).count();
+        assert_eq!(objects, 3 * 30 + 30, "the backups have made no further replica of the cache");
     });
 }
 
