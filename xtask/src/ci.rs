@@ -18,6 +18,7 @@ const SINGLE_SEEDS: u64 = 100;
 /// Any 136 consecutive seeds have every pair of faults once.
 const PAIR_SEEDS: u64 = 136;
 const LINK_SEEDS: u64 = 20;
+const RECOVERY_SEEDS: u64 = 12;
 
 /// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.
 const STEP_TIMEOUT: Duration = Duration::from_mins(40);
@@ -88,6 +89,7 @@ fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         (Kind::Single, first + test::SEEDS..first + SINGLE_SEEDS),
         (Kind::Pairs, first..first + PAIR_SEEDS),
         (Kind::Links, first..first + LINK_SEEDS),
+        (Kind::Recovery, first..first + RECOVERY_SEEDS),
     ] {
         steps.push(test::simulation(&format!("seeds-{}", kind.name()), built, kind.sweep(seeds))?);
     }

@@ -25,16 +25,19 @@ pub(crate) enum Kind {
     Pairs,
     /// Several clusters with replication between them.
     Links,
+    /// Backups, restores, voter rollback and recovery.
+    Recovery,
 }
 
 impl Kind {
-    const ALL: [Self; 3] = [Self::Single, Self::Pairs, Self::Links];
+    const ALL: [Self; 4] = [Self::Single, Self::Pairs, Self::Links, Self::Recovery];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Single => "single",
             Self::Pairs => "pairs",
             Self::Links => "links",
+            Self::Recovery => "recovery",
         }
     }
 

@@ -13,8 +13,12 @@ use xtask::cargo::cargo;
 pub(super) const SINGLE_SEEDS: u64 = 1_000;
 
 /// The sweeps, each as its kind, its number of seeds, and the seeds of one step. A step takes a few minutes.
-const SWEEPS: [(Kind, u64, u64); 3] =
-    [(Kind::Single, SINGLE_SEEDS, 100), (Kind::Pairs, 408, 68), (Kind::Links, 100, 20)];
+const SWEEPS: [(Kind, u64, u64); 4] = [
+    (Kind::Single, SINGLE_SEEDS, 100),
+    (Kind::Pairs, 408, 68),
+    (Kind::Links, 100, 20),
+    (Kind::Recovery, 300, 100),
+];
 
 /// The release from which a cluster is upgraded.
 const PREVIOUS_RELEASE: &str = "cfab08f";

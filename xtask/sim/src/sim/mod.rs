@@ -13,6 +13,7 @@ mod log;
 mod operator;
 mod pairs;
 mod plan;
+mod recovery;
 mod run;
 mod sweep;
 mod tally;
@@ -68,6 +69,9 @@ pub(crate) struct Options {
     /// In each run there are several clusters, with links between them
     #[arg(long, conflicts_with = "pairs")]
     links: bool,
+    /// Each run combines backups, restores, voter rollback and recovery
+    #[arg(long, conflicts_with_all = ["pairs", "links"])]
+    recovery: bool,
     /// Begin no more runs after so many failures
     #[arg(long, default_value_t = FAILURES_MAX)]
     failures: usize,
@@ -85,19 +89,38 @@ pub(crate) struct Options {
 impl Options {
     /// What a seed is.
     fn draw(&self) -> fn(u64) -> Plan {
-        match (self.pairs, self.links) {
-            (true, _) => pairs::draw,
-            (_, true) => linked::draw,
+        self.draw_for(self.mutant.as_deref())
+    }
+
+    /// What a seed is under a mutant, which may change the workload.
+    fn draw_for(&self, mutant: Option<&str>) -> fn(u64) -> Plan {
+        match (self.pairs, self.links, self.recovery) {
+            (true, ..) => pairs::draw,
+            (_, true, _) => linked::draw,
+            (.., true) if mutant == Some(recovery::OLD_RESTORE) => recovery::draw_with_old_restore,
+            (.., true) => recovery::draw,
             _ => Plan::draw,
         }
     }
 
     /// The flag that selects this kind of run, without its dashes.
     fn kind(&self) -> Option<&'static str> {
-        match (self.pairs, self.links) {
-            (true, _) => Some("pairs"),
-            (_, true) => Some("links"),
+        match (self.pairs, self.links, self.recovery) {
+            (true, ..) => Some("pairs"),
+            (_, true, _) => Some("links"),
+            (.., true) => Some("recovery"),
             _ => None,
+        }
+    }
+
+    /// The mutants that this kind of run must catch, by name.
+    fn known_mutants(&self) -> Vec<(&'static str, Mutants)> {
+        if self.recovery {
+            recovery::MUTANTS.map(|(mutant, name)| (name, Mutants::only_recovery(mutant))).into()
+        } else if self.links {
+            OF_LINKS.map(|(mutant, name)| (name, Mutants::only_heal(mutant))).into()
+        } else {
+            Mutant::ALL.map(|(mutant, name)| (name, Mutants::only(mutant))).into()
         }
     }
 }
@@ -109,9 +132,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         panic::set_hook(Box::new(|_| ()));
     }
     if options.mutants {
-        return all_mutants();
+        return all_mutants(options);
     }
-    let mutants = options.mutant.as_deref().map(|name| mutants_of(name, options.links));
+    let mutants = options.mutant.as_deref().map(|name| mutants_of(name, options));
     let mutants = mutants.transpose()?.unwrap_or_default();
     match options.seed {
         Some(seed) => one(options, seed, mutants),
@@ -126,19 +149,14 @@ const OF_LINKS: [(HealMutant, &str); 3] = [
     (HealMutant::AskNeighboursOnly, "ask-neighbours-only"),
 ];
 
-fn mutants_of(name: &str, of_links: bool) -> anyhow::Result<Mutants> {
-    let between = OF_LINKS.into_iter().map(|(mutant, name)| (name, Mutants::only_heal(mutant)));
-    let known: Vec<_> = if of_links { between.collect() } else { known_mutants().collect() };
+fn mutants_of(name: &str, options: &Options) -> anyhow::Result<Mutants> {
+    let known = options.known_mutants();
     let found = known.iter().find(|(known, _)| *known == name).copied();
     let (_, mutants) = found.with_context(|| {
         let names: Vec<_> = known.iter().map(|(name, _)| *name).collect();
         format!("there is no mutant `{name}`; there are {}", names.join(", "))
     })?;
     Ok(mutants)
-}
-
-fn known_mutants() -> impl Iterator<Item = (&'static str, Mutants)> {
-    Mutant::ALL.into_iter().map(|(mutant, name)| (name, Mutants::only(mutant)))
 }
 
 fn one(options: &Options, seed: u64, mutants: Mutants) -> anyhow::Result<()> {
@@ -215,11 +233,11 @@ fn keep(plan: &Plan, kind: Option<&str>, folder: &Path) -> anyhow::Result<PathBu
     Ok(path)
 }
 
-fn all_mutants() -> anyhow::Result<()> {
+fn all_mutants(options: &Options) -> anyhow::Result<()> {
     let mut missed = Vec::new();
-    for (name, mutants) in known_mutants() {
-        let limits =
-            sweep::Limits { from: 0, runs: MUTANT_RUNS, seconds: None, failures_max: 1, draw: Plan::draw };
+    for (name, mutants) in options.known_mutants() {
+        let draw = options.draw_for(Some(name));
+        let limits = sweep::Limits { from: 0, runs: MUTANT_RUNS, seconds: None, failures_max: 1, draw };
         let swept = sweep::sweep(&limits, mutants, &|_| ());
         match swept.failed.first() {
             Some((plan, report)) => {

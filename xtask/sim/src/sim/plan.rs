@@ -4,6 +4,7 @@ use super::{
     linked::Linked,
     operator::{self, Change, Kind},
     pairs::Pair,
+    recovery::Recovery,
     run::REAP_AFTER,
     theme,
 };
@@ -75,6 +76,8 @@ pub(crate) struct Plan {
     pub(crate) pair: Option<Pair>,
     /// The clusters, in a run with several.
     pub(crate) linked: Option<Linked>,
+    /// The episodes, in a run about backups and recovery.
+    pub(crate) recovery: Option<Recovery>,
 }
 
 /// How likely each operation is: what is left are reads.
@@ -129,6 +132,7 @@ impl Plan {
             theme: "",
             pair: None,
             linked: None,
+            recovery: None,
             homes: nodes,
             one_for_all: [0.0, 0.0, 0.3][rng.index(3)],
             plain: [0.0, 0.0, 0.5, 0.9][rng.index(4)],
@@ -218,6 +222,9 @@ fn link(rng: &mut Rng) -> Link {
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, shape, clients, keys_hot, keys_cold, .. } = self;
+        if let Some(recovery) = &self.recovery {
+            return write!(out, "seed {seed}: {recovery}");
+        }
         if let Some(linked) = &self.linked {
             return write!(out, "seed {seed}: {linked}");
         }

@@ -7,6 +7,7 @@ use super::{
     linked, operator,
     pairs::{self, Answers, Course},
     plan::{FAULTS, Plan},
+    recovery,
     tally::{self, Tally},
     value,
 };
@@ -80,6 +81,9 @@ pub(crate) fn run(plan: &Plan, mutants: Mutants, log: Option<Box<dyn io::Write +
     let record = Record::default();
     let course = Arc::<Mutex<Course>>::default();
     let played = catch_unwind(AssertUnwindSafe(|| {
+        if let Some(recovery) = &plan.recovery {
+            return sim.run_until(recovery::play(&sim, recovery, mutants, &course));
+        }
         if let Some(linked) = &plan.linked {
             return sim.run_until(linked::play(&sim, linked, mutants, &course));
         }
