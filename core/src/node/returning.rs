@@ -101,6 +101,10 @@ impl Node {
     /// any.
     pub(super) async fn ask_in_doubt(&self) {
         let Some(topology) = self.shared.topology() else { return };
+        if topology.members.keys().all(|node| *node == self.shared.me) {
+            // No member is left to ask, and the removed ones must be able to hand over their data.
+            return self.shared.gc.progress.set_in_doubt(false);
+        }
         let Some(heard) = self.ask_of_removals(&topology).await else { return };
         if self.is_older_than(&topology, &heard) {
             self.become_unconfirmed().await;

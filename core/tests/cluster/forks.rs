@@ -82,6 +82,8 @@ async fn roll_back_a_voter(cluster: &TestCluster, is_witnessed: bool) {
     count_all(cluster, 0).await;
     settle(cluster).await;
     if is_witnessed {
+        // Long enough for node 2 to write what it has heard to its disk.
+        cluster.control().sleep(Duration::from_secs(120)).await;
         cluster.kill(2);
         settle(cluster).await;
     }

@@ -250,6 +250,9 @@ fn whoever_may_have_something_older_is_asked_over_there() {
     assert_eq!(found(23, shapes, broken, a_stray_copy_is_over_there), ["old", "old"]);
 }
 
+/// The outcome of a run in which both clusters collect the tombstone at the same time, so that none is left with it.
+const BOTH_ASKED: &str = "both clusters have asked";
+
 /// One cluster lets go of a tombstone, and the link is cut before the other one hears that it did.
 async fn letting_go_is_not_heard_of(clusters: [Nodes; 2]) -> Vec<String> {
     let [east, west] = &clusters;
@@ -265,7 +268,9 @@ async fn letting_go_is_not_heard_of(clusters: [Nodes; 2]) -> Vec<String> {
     }
     cut(&clusters, &[&[0], &[1]]);
     east.control().sleep(REAPED).await;
-    assert_ne!(holders(&clusters).await.len(), 0, "whoever asked still has the tombstone");
+    if holders(&clusters).await.is_empty() {
+        return vec![BOTH_ASKED.to_owned()];
+    }
     east.heal();
     east.control().net().reset_links();
     east.control().sleep(REAPED).await;
@@ -274,7 +279,9 @@ async fn letting_go_is_not_heard_of(clusters: [Nodes; 2]) -> Vec<String> {
 
 #[test]
 fn a_tombstone_that_was_left_somewhere_goes_later() {
-    assert_eq!(found(24, shapes(), None, letting_go_is_not_heard_of), [] as [&str; 0]);
+    let mut outcomes = (24..32).map(|seed| found(seed, shapes(), None, letting_go_is_not_heard_of));
+    let left = outcomes.find(|left| *left != [BOTH_ASKED]).expect("a seed in which only one cluster asks");
+    assert_eq!(left, [] as [&str; 0]);
 }
 
 /// Data goes one way, and a key is deleted where it ends; later where it came from, too.

@@ -3,7 +3,7 @@
 
 use crate::harness::{Nodes, all, alone_texts, bucket, put, texts, with_mutants, with_stores};
 use rondel_core::{
-    mutant::{Mutant, Mutants},
+    mutant::{Mutant, Mutants, RecoveryMutant},
     store::StoreConfig,
     testing::Spoil,
 };
@@ -154,10 +154,12 @@ fn alone(mutants: Mutants) -> (usize, usize) {
 
 #[test]
 fn what_is_absent_in_a_gap_is_unknown() {
-    let (absent, unknown) = alone(Mutants::default());
+    // With two members down, the node would refuse for that reason alone.
+    let trusting = Mutants::only_recovery(RecoveryMutant::TrustSilentMembers);
+    let (absent, unknown) = alone(trusting);
     assert_eq!(absent, 0);
     assert!(unknown > 10, "{unknown}");
-    let (absent, _) = alone(Mutants::only(Mutant::GapAsEmpty));
+    let (absent, _) = alone(trusting.and(Mutants::only(Mutant::GapAsEmpty)));
     assert!(absent > 10, "{absent}");
 }
 

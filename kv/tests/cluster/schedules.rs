@@ -149,13 +149,14 @@ fn a_young_cluster_under_load_says_of_a_key_that_it_is_not_there(seed: u64, coun
                 }
             });
         }
-        let owner = nodes.owners_of(position())[0];
         let (mut round, mut all_behind) = (0, 0);
         while round < 40 || all_behind < 4 {
             assert!(round < 400, "it is another schedule: somebody always had all that there is");
             nodes.control().sleep(Duration::from_millis(100)).await;
-            let status = nodes.running(owner).unwrap().status();
-            all_behind += usize::from(status.members.iter().all(|member| member.behind));
+            let statuses: Vec<_> = (0..count).map(|node| nodes.running(node).unwrap().status()).collect();
+            let hints = || statuses.iter().flat_map(|status| &status.hints).filter(|(_, kept)| *kept > 0);
+            let is_owed = |node| hints().any(|(owed, _)| *owed == node);
+            all_behind += usize::from(statuses[0].members.iter().all(|member| is_owed(member.node)));
             let read = clients[round % clients.len()].get(&bucket(), b"k", GetOptions::default()).await;
             assert_eq!(read.unwrap(), None, "seed {seed}, round {round}");
             round += 1;

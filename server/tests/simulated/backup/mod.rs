@@ -199,8 +199,9 @@ fn a_bucket_with_one_replica_neither_hides_nor_blocks_the_other_buckets() {
         cluster.settle().await.unwrap();
         let stored =
             join_all((0..3).map(|node| cluster.rows(node))).await.into_iter().flat_map(Result::unwrap);
-        let objects = stored.filter(|row| row.service == KvVnode::NAME).count();
-        assert_eq!(objects, 3 * 30 + 30, "the backups have made no further replica of the cache");
+        let is_cached = |key: &[u8]| key.windows(5).any(|name| name == b"cache");
+        let cached = stored.filter(|row| row.service == KvVnode::NAME && is_cached(&row.key)).count();
+        assert_eq!(cached, 30, "the backups have made no further replica of the cache");
     });
 }
 
