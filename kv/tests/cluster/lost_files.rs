@@ -154,6 +154,7 @@ fn alone(mutants: Mutants) -> (usize, usize) {
 
 #[test]
 fn what_is_absent_in_a_gap_is_unknown() {
+    assert_eq!(alone(Mutants::default()).0, 0);
     // With two members down, the node would refuse for that reason alone.
     let trusting = Mutants::only_recovery(RecoveryMutant::TrustSilentMembers);
     let (absent, unknown) = alone(trusting);
