@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The property set with the ids of the changes that resolutions have dropped, oldest first.
 const DROPPED: &str = "rondel-forks/dropped";
-/// A node whose last change is no longer among so many needs a resolution of its own.
+/// A node whose last change is older than this many dropped changes needs a resolution of its own.
 const DROPPED_MAX: usize = 1_024;
 
 /// One thing in which a dropped branch differs from the kept one.

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 /// How far the clocks of two nodes may differ.
 const CLOCK_SKEW_MAX_MS: u64 = 600_000;
-/// Of each service, so many rows are sampled, or as many as can be read in that time.
+/// The sample of each service ends at this many rows, or at the timeout.
 const SAMPLE_ROWS_MAX: usize = 10_000;
 const SAMPLE_WITHIN: Duration = Duration::from_secs(4);
 /// These bounds keep a [`Provenance`] within one message.

@@ -275,7 +275,7 @@ async fn most_voters_and_the_others(cluster: &TestCluster) -> (Numbered, Numbere
     (lost, left)
 }
 
-/// Node 2 takes writes alone, and is frozen while node 1 recovers the cluster. Node 0 is lost for good.
+/// Node 2 takes writes alone, and is frozen while node 1 recovers the cluster. Node 0 never returns.
 async fn recover_without_a_frozen_survivor(cluster: &TestCluster) {
     let wait = || cluster.control().sleep(Duration::from_secs(15));
     cluster.form().await;
