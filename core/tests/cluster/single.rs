@@ -68,6 +68,7 @@ fn nothing_of_a_node_that_keeps_links_is_left_when_it_is_gone() {
 
 /// With a real runtime: a thread that outlives it panics over its timers.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "lists threads in /proc")]
 fn a_node_that_has_stopped_leaves_no_lane() {
     let lanes = || {
         let threads = fs::read_dir("/proc/self/task").unwrap().flatten();

@@ -6,10 +6,7 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
 };
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -18,7 +15,10 @@ use tokio::{
 #[cfg(target_os = "linux")]
 use {
     rustix::io::{Errno, ReadWriteFlags, preadv2},
-    std::io::IoSliceMut,
+    std::{
+        io::IoSliceMut,
+        sync::atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 /// The file that marks a directory as taken. It stays when the lock is released: removing it would let two
@@ -31,7 +31,11 @@ pub(super) struct FileSystem;
 
 impl Disk for FileSystem {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(OpenFile { file: open(path, create)?, never_now: AtomicBool::new(false) }))
+        Ok(Arc::new(OpenFile {
+            file: open(path, create)?,
+            #[cfg(target_os = "linux")]
+            never_now: AtomicBool::new(false),
+        }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -106,6 +110,7 @@ fn write_back(file: &fs::File) -> io::Result<()> {
 struct OpenFile {
     file: fs::File,
     /// The file system can't say what it has in memory.
+    #[cfg(target_os = "linux")]
     never_now: AtomicBool,
 }
 
