@@ -32,7 +32,8 @@ pub struct BadArchive {
     label = "not a wire type",
     note = "if `{Self}` is your type, put `#[wire]` on its definition, or `#[message(..)]` if it is a request",
     note = "of the standard library, numbers, `bool`, `char`, `String`, `Vec`, `Option`, `Result`, `Box`, arrays, `BTreeMap` \
-            and tuples of two or three can travel; a hash map or set has no fixed order: use a `BTreeMap`"
+            and tuples of two or three can travel; a hash map or set has no fixed order: use a `BTreeMap`",
+    note = "`usize` and `isize` differ between machines: use `u64` or `i64`"
 )]
 pub trait Wire: Schema + Sized + Send + Sync + 'static {
     /// The archived form, read in place.

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
     label = "not a wire type",
     note = "if `{Self}` is your type, put `#[wire]` on its definition",
     note = "of the standard library, numbers, `bool`, `char`, `String`, `Vec`, `Option`, `Result`, `Box`, arrays, `BTreeMap` \
-            and tuples of two or three can travel; a hash map or set has no fixed order: use a `BTreeMap`"
+            and tuples of two or three can travel; a hash map or set has no fixed order: use a `BTreeMap`",
+    note = "`usize` and `isize` differ between machines: use `u64` or `i64`"
 )]
 pub trait Schema {
     /// The released hash: FNV-1a over the definition's tokens, mixed with the released hashes of its field types.

@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, btree_map};
     message = "core does not know how to merge two `{Self}` that were changed at the same time",
     note = "if the newer one is to win, make it a `Latest<{Self}>`; if the greater one, a `Greatest<{Self}>`",
     note = "to count, use a `Counter`; for a collection, `Items` or a `BTreeMap`",
+    note = "the values in a collection must merge too, as in `Items<Latest<String>>`",
     note = "if `{Self}` is a struct of yours, put `#[derive(Mergeable)]` on it"
 )]
 pub trait Mergeable {

@@ -1,11 +1,17 @@
 //! What `#[table]` and `#[vnode]` have in common: methods that become messages, and a trait by which others call them.
 
+use crate::types::{arguments, borrowed, is_named};
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
 use syn::{
-    Attribute, Error, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Pat,
-    PathArguments, Result, ReturnType, Type, Visibility, ext::IdentExt as _,
+    Attribute, Error, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt, LitStr, Pat, Result, ReturnType,
+    Type, Visibility, ext::IdentExt as _,
 };
+
+/// The attributes that make a method a request, in a table or in a vnode.
+const KINDS: [&str; 4] = ["update", "read", "wake", "ask"];
+/// Message numbers from this one on belong to core.
+pub(crate) const FIRST_RESERVED_NUMBER: u16 = 0xFF00;
 
 /// A method that is a request.
 pub(crate) struct Call {
@@ -29,6 +35,25 @@ pub(crate) struct Calls {
     /// The type.
     pub(crate) of: Ident,
     pub(crate) all: Vec<Call>,
+}
+
+/// Parses the `impl` block under `#[attribute]`.
+pub(crate) fn impl_block(item: TokenStream, attribute: &str) -> Result<ItemImpl> {
+    match syn::parse2(item)? {
+        syn::Item::Impl(block) => Ok(block),
+        _ => {
+            let why =
+                format!("`#[{attribute}]` goes on the `impl` block that has the requests, not on the type");
+            Err(Error::new(Span::call_site(), why))
+        }
+    }
+}
+
+/// Parses the name in `#[attribute("name")]`.
+pub(crate) fn parse_name(input: syn::parse::ParseStream<'_>, attribute: &str) -> Result<LitStr> {
+    input.parse().map_err(|error| {
+        Error::new(error.span(), format!("give it a name in quotes, as in `#[{attribute}(\"visits\")]`"))
+    })
 }
 
 /// The service's name: `#[table("count")]`.
@@ -63,8 +88,9 @@ impl Calls {
         for item in &mut block.items {
             let ImplItem::Fn(method) = item else { continue };
             let place = method.attrs.iter().position(|it| kinds.iter().any(|kind| it.path().is_ident(kind)));
-            let Some(place) = place else { continue };
-            let attribute = method.attrs.remove(place);
+            let attribute = place.map(|place| method.attrs.remove(place));
+            check_no_other_kind(method, kinds)?;
+            let Some(attribute) = attribute else { continue };
             let call = Call::of(method, &attribute)?;
             if call.number.is_some() && call.message() == of {
                 let why = format!("its message would be called `{of}`, as the type is: take another name");
@@ -163,11 +189,12 @@ impl Call {
         }
         let (mut args, mut takes_ctx) = (Vec::new(), false);
         while let Some(FnArg::Typed(arg)) = inputs.next() {
-            if inputs.peek().is_none() && kind != "read" && is_ctx(&arg.ty) {
+            if is_ctx(&arg.ty) {
+                check_ctx(arg, &kind, inputs.peek().is_none())?;
                 takes_ctx = true;
                 break;
             }
-            if let Type::Reference(by) = &*arg.ty {
+            if let Some(by) = reference_in(&arg.ty) {
                 let why =
                     "the value travels to another node: take it whole, such as `String` in place of `&str`";
                 return Err(Error::new_spanned(by, why));
@@ -187,7 +214,7 @@ impl Call {
             ReturnType::Default => syn::parse_quote! { () },
             ReturnType::Type(_, given) => (**given).clone(),
         };
-        if let Type::Reference(by) = &given {
+        if let Some(by) = reference_in(&given) {
             let why = "the answer outlives the entry: give it whole, such as `String` in place of `&str`";
             return Err(Error::new_spanned(by, why));
         }
@@ -249,31 +276,65 @@ impl Call {
     }
 }
 
-fn number_of(attribute: &Attribute, kind: &str) -> Result<LitInt> {
-    attribute.parse_args::<LitInt>().map_err(|_| {
-        let why = format!("write `#[{kind}(1)]`: the number that this request keeps on the wire for ever");
-        Error::new_spanned(attribute, why)
-    })
+/// Refuses a request attribute that is left on `method` after its own was taken off.
+fn check_no_other_kind(method: &ImplItemFn, allowed: &[&str]) -> Result<()> {
+    for attribute in &method.attrs {
+        let why = match KINDS.into_iter().find(|kind| attribute.path().is_ident(kind)) {
+            None => continue,
+            Some(kind) if allowed.contains(&kind) => "a method is one request: keep one of its attributes",
+            Some("ask") => "`#[ask]` is for a `#[vnode]`: in a table, use `#[read]` or `#[update(1)]`",
+            Some(_) => "a `#[vnode]` stores nothing: use `#[ask(1)]`, or make this a `#[table]`",
+        };
+        return Err(Error::new_spanned(attribute, why));
+    }
+    Ok(())
 }
 
+fn number_of(attribute: &Attribute, kind: &str) -> Result<LitInt> {
+    let number = attribute.parse_args::<LitInt>().map_err(|_| {
+        let why = format!("write `#[{kind}(1)]`: the number that this request keeps on the wire for ever");
+        Error::new_spanned(attribute, why)
+    })?;
+    if !number.base10_parse::<u16>().is_ok_and(|number| number < FIRST_RESERVED_NUMBER) {
+        return Err(Error::new_spanned(number, format!("take a number below {FIRST_RESERVED_NUMBER}")));
+    }
+    Ok(number)
+}
+
+/// Whether `ty` is meant to be the context. A plain `Ctx` without arguments may be a type of the application.
 fn is_ctx(ty: &Type) -> bool {
-    let Type::Reference(by) = ty else { return false };
-    matches!(&*by.elem, Type::Path(path) if path.path.segments.last().is_some_and(|last| last.ident == "Ctx"))
+    match ty {
+        Type::Reference(by) => is_named(&by.elem, "Ctx"),
+        _ => is_named(ty, "Ctx") && !arguments(ty).is_empty(),
+    }
+}
+
+fn check_ctx(arg: &syn::PatType, kind: &str, is_last: bool) -> Result<()> {
+    let why = if kind == "read" {
+        "a `#[read]` has no context, since it runs on the node that asks: remove this parameter and pass what it needs, \
+         such as the time, as an argument; or make the method an `#[update(1)]`"
+    } else if !matches!(*arg.ty, Type::Reference(_)) {
+        "take the context by reference: put `&mut` before `Ctx`"
+    } else if !is_last {
+        "the context is the last parameter: move it to the end"
+    } else {
+        return Ok(());
+    };
+    Err(Error::new_spanned(arg, why))
+}
+
+/// Returns the reference that keeps a value of `ty` from being sent or returned.
+fn reference_in(ty: &Type) -> Option<&Type> {
+    if matches!(ty, Type::Reference(_)) { Some(ty) } else { borrowed(ty) }
 }
 
 /// `T` of a `Result<T, error>`; of any `Result` if no error is named.
 fn result_of(ty: &Type, error: Option<&str>) -> Option<Type> {
-    let Type::Path(path) = ty else { return None };
-    let last = path.path.segments.last().filter(|last| last.ident == "Result")?;
-    let PathArguments::AngleBracketed(of) = &last.arguments else { return None };
-    let types: Vec<&Type> = of
-        .args
-        .iter()
-        .filter_map(|arg| if let GenericArgument::Type(ty) = arg { Some(ty) } else { None })
-        .collect();
-    let names = |ty: &Type, name: &str| matches!(ty, Type::Path(path) if path.path.segments.last().is_some_and(|last| last.ident == name));
-    match (types.as_slice(), error) {
-        ([value, found], Some(error)) if names(found, error) => Some((*value).clone()),
+    if !is_named(ty, "Result") {
+        return None;
+    }
+    match (arguments(ty).as_slice(), error) {
+        ([value, found], Some(error)) if is_named(found, error) => Some((*value).clone()),
         ([value, ..], None) => Some((*value).clone()),
         _ => None,
     }
@@ -281,7 +342,8 @@ fn result_of(ty: &Type, error: Option<&str>) -> Option<Type> {
 
 #[cfg(test)]
 mod tests {
-    use super::Calls;
+    use super::{Calls, impl_block};
+    use quote::quote;
     use syn::{ItemImpl, parse_quote};
 
     fn mistake(mut block: ItemImpl) -> String {
@@ -320,5 +382,36 @@ mod tests {
             impl Count { #[update(1)] fn add(&mut self, by: u64, ctx: &mut Ctx<Self>) -> u64 { by } #[read] fn all(&self) {} }
         };
         assert_eq!(mistake(right), "");
+    }
+
+    #[test]
+    fn common_slips_in_a_signature_name_their_fix() {
+        for (method, fix) in [
+            (quote! { #[read] fn due(&self, ctx: &mut Ctx<Self>) {} }, "remove this parameter"),
+            (quote! { #[update(1)] fn add(&mut self, ctx: Ctx<Self>) {} }, "put `&mut` before `Ctx`"),
+            (quote! { #[update(1)] fn add(&mut self, ctx: &mut Ctx<Self>, by: u8) {} }, "move it to the end"),
+            (quote! { #[update(1)] fn add(&mut self, tags: Vec<(u8, &str)>) {} }, "take it whole"),
+            (quote! { #[read] fn name(&self) -> Option<&str> { None } }, "give it whole"),
+            (quote! { #[update(65280)] fn add(&mut self) {} }, "a number below 65280"),
+            (quote! { #[update(70000)] fn add(&mut self) {} }, "a number below 65280"),
+            (quote! { #[update(1)] #[read] fn add(&self) {} }, "keep one of its attributes"),
+            (quote! { #[ask(1)] fn add(&self) {} }, "use `#[read]` or `#[update(1)]`"),
+        ] {
+            let said = mistake(parse_quote! { impl Count { #method } });
+            assert!(said.contains(fix), "{method}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_static_reference_in_a_read_and_an_own_type_named_ctx_are_accepted() {
+        let block =
+            parse_quote! { impl Count { #[read] fn unit(&self, of: Ctx) -> Option<&'static str> { None } } };
+        assert_eq!(mistake(block), "");
+    }
+
+    #[test]
+    fn an_attribute_on_the_type_is_sent_to_the_impl_block() {
+        let error = impl_block(quote! { struct Count; }, "table").map(drop).unwrap_err();
+        assert!(error.to_string().contains("goes on the `impl` block"), "{error}");
     }
 }

@@ -8,6 +8,7 @@ mod calls;
 mod mergeable;
 mod shape;
 mod table;
+mod types;
 mod vnode;
 
 use proc_macro::TokenStream;
@@ -18,6 +19,7 @@ use syn::{
     ext::IdentExt as _,
     parse::{Parse, ParseStream},
     parse_macro_input,
+    punctuated::Punctuated,
     spanned::Spanned as _,
 };
 
@@ -61,8 +63,8 @@ pub fn message(attribute: TokenStream, item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as table::TableArgs);
-    let block = parse_macro_input!(block as syn::ItemImpl);
-    table::expand(&args, block).unwrap_or_else(syn::Error::into_compile_error).into()
+    let block = calls::impl_block(block.into(), "table");
+    block.and_then(|block| table::expand(&args, block)).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
 /// Makes the methods of an `impl` the requests of a service that stores nothing: `#[vnode("ping")]`.
@@ -71,9 +73,10 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
 /// fields says how it begins: `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>`.
 #[proc_macro_attribute]
 pub fn vnode(name: TokenStream, block: TokenStream) -> TokenStream {
-    let name = parse_macro_input!(name as syn::LitStr);
-    let block = parse_macro_input!(block as syn::ItemImpl);
-    vnode::expand(&name, block).unwrap_or_else(syn::Error::into_compile_error).into()
+    let parse_name = |input: ParseStream<'_>| calls::parse_name(input, "vnode");
+    let name = parse_macro_input!(name with parse_name);
+    let block = calls::impl_block(block.into(), "vnode");
+    block.and_then(|block| vnode::expand(&name, block)).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
 /// Merges a struct field by field, each of which must be `Mergeable`: see `rondel_core::merge`.
@@ -166,7 +169,7 @@ impl Parse for MessageArgs {
                 "#[message] needs `id = <number>`: the number that this message keeps on the wire for ever",
             )
         })?;
-        if id.base10_parse::<u16>().is_ok_and(|id| id >= 0xFF00) {
+        if id.base10_parse::<u16>().is_ok_and(|id| id >= calls::FIRST_RESERVED_NUMBER) {
             return Err(syn::Error::new(id.span(), "message ids from 0xFF00 on belong to rondel-core"));
         }
         Ok(Self { id, reply: reply.unwrap_or_else(|| syn::parse_quote!(())), write, wire })
@@ -216,6 +219,7 @@ fn expand_wire(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream>
     if let Some(parameter) = generics_of(item).params.first() {
         return Err(syn::Error::new_spanned(parameter, "wire types are concrete: no generic parameters"));
     }
+    check_derives(item)?;
     let krate = &args.krate;
     let fields = field_types(item);
     let shape = shape::of(item);
@@ -254,6 +258,24 @@ fn expand_wire(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream>
         #[rkyv(crate = #rkyv, derive(Debug))]
         #item
     })
+}
+
+/// Refuses a derive that `#[wire]` adds itself. The compiler would only report conflicting implementations.
+fn check_derives(item: &Item) -> Result<()> {
+    let attributes = match item {
+        Item::Struct(item) => &item.attrs,
+        Item::Enum(item) => &item.attrs,
+        _ => return Ok(()),
+    };
+    for derive in attributes.iter().filter(|attribute| attribute.path().is_ident("derive")) {
+        for path in derive.parse_args_with(Punctuated::<Path, Token![,]>::parse_terminated)? {
+            if let Some(name) = ["Debug", "Clone"].into_iter().find(|name| path.is_ident(name)) {
+                let why = format!("a wire type derives `{name}` already: remove it here");
+                return Err(syn::Error::new_spanned(path, why));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The same tokens, as if they stood elsewhere in the source.
@@ -320,6 +342,14 @@ fn strip_attributes(item: &mut Item) {
 mod tests {
     use super::{WireArgs, default_crate, expand_wire};
     use syn::parse_quote;
+
+    #[test]
+    fn a_derive_that_wire_adds_itself_is_to_be_removed() {
+        let args = WireArgs { krate: default_crate(), released: None };
+        let error =
+            expand_wire(&args, &parse_quote! { #[derive(Default, Clone)] struct Count; }).unwrap_err();
+        assert_eq!(error.to_string(), "a wire type derives `Clone` already: remove it here");
+    }
 
     #[test]
     fn the_first_thing_to_check_is_that_the_fields_can_travel() {

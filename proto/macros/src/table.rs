@@ -1,6 +1,6 @@
 //! `#[table("name")]`: an `impl` block whose methods are the requests of a table.
 
-use crate::calls::{Call, Calls, check_name};
+use crate::calls::{Call, Calls, check_name, parse_name};
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
 use syn::{
@@ -19,7 +19,7 @@ pub(crate) struct TableArgs {
 
 impl Parse for TableArgs {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
-        let (name, mut by_first_owner) = (input.parse()?, false);
+        let (name, mut by_first_owner) = (parse_name(input, "table")?, false);
         while !input.is_empty() {
             input.parse::<Token![,]>()?;
             if input.is_empty() {
@@ -76,7 +76,13 @@ pub(crate) fn expand(args: &TableArgs, mut block: ItemImpl) -> Result<TokenStrea
     let calls_trait = format_ident!("{of}Calls");
     let updates = calls.all.iter().filter(|call| call.number.is_some()).chain(&wake);
     let updates = updates.map(|call| update_of(of, call));
+    // The compiler reports in source order. Without this check, its first advice on a type that lacks `#[wire]` is to
+    // derive `Clone`.
     Ok(quote! {
+        const _: () = {
+            trait __TableEntry: #core::proto::Schema {}
+            impl __TableEntry for #of {}
+        };
         #block
         #declared
         const _: () = {
@@ -223,6 +229,22 @@ mod tests {
     fn mistake(block: ItemImpl) -> String {
         let args: TableArgs = parse_quote! { "rents", by_first_owner };
         expand(&args, block).err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn the_first_thing_to_check_is_that_the_entry_is_a_wire_type() {
+        let block = parse_quote! { impl Rent { #[read] fn all(&self) {} } };
+        let code = expand(&parse_quote! { "rents" }, block).expect("a table").to_string();
+        let [check, entry] = ["proto :: Schema", "table :: Entry for"].map(|part| code.find(part));
+        assert!(check.is_some() && check < entry, "{code}");
+    }
+
+    #[test]
+    fn a_table_without_a_quoted_name_is_shown_one() {
+        for args in [quote::quote! {}, quote::quote! { rents }] {
+            let error = syn::parse2::<TableArgs>(args).err().expect("an error").to_string();
+            assert!(error.contains(r#"`#[table("visits")]`"#), "{error}");
+        }
     }
 
     #[test]
