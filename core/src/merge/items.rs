@@ -20,6 +20,18 @@ use std::{fmt, str::FromStr};
 /// A change leaves a value of its own in place of those that it has seen. Of two at once both values stay, and are merged
 /// when somebody reads the item. If they were merged when they are stored, a removal that has seen one of the two would
 /// end differently depending on which came first.
+///
+/// `T` must be [`Mergeable`] too. For plain values use `Items<Latest<String>>`.
+///
+/// # Updates that name an item need `by_first_owner`
+///
+/// An update runs on one replica, and sees only the items that have reached it. An [`add`](Self::add) is acknowledged once a
+/// quorum has it, so the next update may run on a replica that still lacks the item, even while nothing fails. There
+/// [`remove`](Self::remove) returns `false`, [`update`](Self::update) returns `None`, and the item stays as it is.
+///
+/// If clients pass an [`Id`] from one request to the next, declare the table `#[table("queue", by_first_owner)]`. Each
+/// update then sees all that were acknowledged before it, except for some seconds after a failure and during a network
+/// partition. To be sure even then, follow a `false` with a `#[read]`, and repeat the removal while the item is there.
 #[derive(Debug, Clone, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 #[rkyv(crate = rkyv)]
 pub struct Items<T> {
@@ -50,7 +62,8 @@ impl<T: Mergeable + Clone> Items<T> {
         Ok(Id(dot))
     }
 
-    /// Changes an item, and gives what `change` gives; none if there is no such item here.
+    /// Changes an item, and gives what `change` gives; none if this replica does not have it
+    /// ([why it may not](Self#updates-that-name-an-item-need-by_first_owner)).
     ///
     /// # Errors
     /// Those of `change`, and of [`Ctx::dot`]. The item stays as it was.
@@ -84,7 +97,8 @@ impl<T: Mergeable + Clone> Items<T> {
 }
 
 impl<T> Items<T> {
-    /// Removes an item. Whether it was here.
+    /// Removes an item, and returns whether this replica had it. After `false`, the item may still exist on others: see
+    /// [what updates need](Self#updates-that-name-an-item-need-by_first_owner).
     ///
     /// # Errors
     /// Those of [`Ctx::actor`]: a removal is a change, and needs a coordinator.

@@ -42,6 +42,11 @@ impl Jobs {
         Ok(job.get().copied())
     }
 
+    #[update(3)]
+    fn finish(&mut self, id: Id, ctx: &mut Ctx<Self>) -> Result<bool, Refusal> {
+        self.waiting.remove(id, ctx)
+    }
+
     #[read]
     fn waiting(&self) -> u32 {
         self.waiting.iter().map(|_| 1).sum()
@@ -380,4 +385,25 @@ fn while_nothing_happens_a_key_is_read_once() {
         }
         assert!(took[1..].iter().all(|later| *later < took[0]), "{took:?}");
     });
+}
+
+#[test]
+fn a_removal_through_another_node_always_finds_an_acknowledged_item_only_by_the_first_owner() {
+    let left_over = |by_first_owner: bool| {
+        let sim = Sim::new(1);
+        let cluster = cluster(&sim, 3, Mutants::default());
+        sim.run_until(async {
+            cluster.form().await;
+            for job in 0..300 {
+                let add = cluster.node(job % 3).await.table::<Jobs>().add("mail", job);
+                let id = if by_first_owner { add.by_first_owner() } else { add }.await.unwrap();
+                let finish = cluster.node((job + 1) % 3).await.table::<Jobs>().finish("mail", id);
+                if by_first_owner { finish.by_first_owner() } else { finish }.await.unwrap();
+            }
+            cluster.settle().await.unwrap();
+            cluster.node(0).await.table::<Jobs>().waiting("mail").await.unwrap()
+        })
+    };
+    assert_ne!(left_over(false), 0, "no removal has overtaken its item");
+    assert_eq!(left_over(true), 0);
 }
