@@ -44,6 +44,8 @@ pub(super) struct Life {
     fault: watch::Sender<Option<String>>,
     /// The others have taken it out while it was away.
     is_removed: watch::Sender<bool>,
+    /// After its removal, it has given the members what they still wait for.
+    has_handed_over: watch::Sender<bool>,
     /// What it does of its own accord has begun.
     works: AtomicBool,
     /// It was told to stop.
@@ -78,6 +80,19 @@ impl Life {
             }
             is_first
         })
+    }
+}
+
+impl super::Cluster {
+    /// Waits until a node that was removed by force has given the members the writes that only it has. Returns at once on
+    /// any other node.
+    ///
+    /// A program that exits when [`serving`](Self::serving) fails should wait for this first.
+    pub async fn handed_over(&self) {
+        let life = &self.0.life;
+        if *life.is_removed.borrow() {
+            until(&life.has_handed_over, |is_done| *is_done).await;
+        }
     }
 }
 
@@ -180,6 +195,7 @@ impl Node {
         self.shared.peers.gossip_due.notify_one();
         until(&self.life.is_removed, |is_removed| *is_removed).await;
         self.hand_over().await;
+        self.life.has_handed_over.send_replace(true);
         pending().await
     }
 
