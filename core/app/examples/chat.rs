@@ -81,7 +81,7 @@ async fn serve(node: Running) -> Result<()> {
 }
 
 fn main() -> ExitCode {
-    app().table::<Room>(Durable).run(serve)
+    app().args(&["ROOM", "NAME"]).table::<Room>(Durable).run(serve)
 }
 
 #[cfg(test)]

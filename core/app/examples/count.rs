@@ -50,5 +50,5 @@ async fn serve(node: Running) -> Result<()> {
 }
 
 fn main() -> ExitCode {
-    app().table::<Count>(Durable).run(serve)
+    app().args(&[]).table::<Count>(Durable).run(serve)
 }

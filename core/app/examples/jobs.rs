@@ -40,7 +40,8 @@ struct Queue {
     jobs: Items<Job>,
 }
 
-/// One node at a time runs all updates: so no two workers get one job, unless nodes fail.
+/// One node at a time runs all updates. So, unless nodes fail, no two workers get one job, and `hold` and `done` find the job
+/// that `take` has given out.
 #[table("jobs", by_first_owner)]
 impl Queue {
     #[update(1)]
@@ -172,7 +173,7 @@ async fn serve(node: Running) -> Result<()> {
 }
 
 fn main() -> ExitCode {
-    app().table::<Queue>(Durable).run(serve)
+    app().args(&[]).table::<Queue>(Durable).run(serve)
 }
 
 #[cfg(test)]

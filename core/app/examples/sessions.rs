@@ -28,7 +28,8 @@ struct Session {
     over_ms: Greatest<u64>,
 }
 
-#[table("sessions")]
+/// One node runs all updates of a session, so `touch` sees an acknowledged `begin` or `end` through whichever node it comes.
+#[table("sessions", by_first_owner)]
 impl Session {
     fn ends_ms(&self) -> Option<u64> {
         match *self.over_ms.get() {
@@ -89,7 +90,7 @@ async fn serve(node: Running) -> Result<()> {
 }
 
 fn main() -> ExitCode {
-    app().table::<Session>(Memory).run(serve)
+    app().args(&["ADDRESS"]).table::<Session>(Memory).run(serve)
 }
 
 #[cfg(test)]
@@ -97,6 +98,21 @@ mod tests {
     use super::*;
     use rondel_core::testing::{Shape, Sim, TestCluster};
     use std::time::Duration;
+
+    #[test]
+    fn a_session_is_found_through_another_node_as_soon_as_it_has_begun() {
+        let sim = Sim::new(1);
+        let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.table::<Session>(Memory));
+        sim.run_until(async {
+            cluster.form().await;
+            for number in 0..300 {
+                let id = number.to_string();
+                cluster.node(number % 3).await.table::<Session>().begin(&id, "ann".into()).await.unwrap();
+                let sessions = cluster.node((number + 1) % 3).await.table::<Session>();
+                assert_eq!(sessions.touch(&id).await.as_deref(), Ok("ann"), "session {id}");
+            }
+        });
+    }
 
     #[test]
     fn a_session_lasts_while_it_is_used_and_survives_the_loss_of_each_node() {

@@ -1,5 +1,6 @@
 //! What a program tells its surroundings: `/metrics`, `/live`, `/ready` and `/status`.
 
+use crate::program::Program;
 use axum::{Router, http::StatusCode, http::header::CONTENT_TYPE, response::IntoResponse, routing::get};
 use metrics_exporter_prometheus::PrometheusHandle;
 use rondel_core::{
@@ -13,13 +14,18 @@ use std::sync::{
 };
 
 /// A node from its first moment on, when there is little to tell.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Told {
+    pub(crate) program: Program,
     pub(crate) cluster: Arc<OnceLock<Cluster>>,
     pub(crate) is_stopping: Arc<AtomicBool>,
 }
 
 impl Told {
+    pub(crate) fn new(program: Program) -> Self {
+        Self { program, cluster: Arc::default(), is_stopping: Arc::default() }
+    }
+
     /// Why requests had better go elsewhere, if so.
     pub(crate) fn unready(&self) -> Option<String> {
         if self.is_stopping.load(Ordering::Relaxed) {
@@ -28,7 +34,7 @@ impl Told {
         let Some(cluster) = self.cluster.get() else { return Some("it is starting".into()) };
         let state = cluster.state();
         let state = state.borrow();
-        (*state != NodeState::Serving).then(|| said(&state))
+        (*state != NodeState::Serving).then(|| self.program.reword(&said(&state)))
     }
 
     fn status(&self) -> Value {
@@ -41,12 +47,12 @@ impl Told {
                 "state": state_of(member.state),
                 "slots": member.slots,
                 "hints": member.hints,
-                "trouble": member.trouble,
+                "trouble": member.trouble.map(|trouble| self.program.reword(&trouble)),
             })
         });
         json!({
             "name": name,
-            "state": said(&state),
+            "state": self.program.reword(&said(&state)),
             "cluster": cluster,
             "members": members.collect::<Vec<_>>(),
             "hints": hints.into_iter().map(|(_, count)| count).sum::<u64>(),

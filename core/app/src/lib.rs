@@ -23,7 +23,7 @@
 //! }
 //!
 //! fn main() -> ExitCode {
-//!     app().table::<Count>(Durable).run(async |node| {
+//!     app().args(&[]).table::<Count>(Durable).run(async |node| {
 //!         let counts = node.table::<Count>();
 //!         counts.add("visits", 1).await?;
 //!         println!("{}", counts.total("visits").await?);
@@ -38,17 +38,21 @@
 //! count --data a --found 3                    prints the token with which others join
 //! count --data b --port 7410 --join TOKEN     7410 for requests, 7411 for transfers, 7412 for HTTP
 //! count --data a token | status | commit | leave    asks the node that runs there
+//! count --data a cluster --help               lists the commands that remove, replace and recover members
 //! ```
 //!
 //! Core itself prints nothing, reads no environment and ends no process. Whoever wants another frame builds it on
 //! [`Cluster::builder`](rondel_core::Cluster::builder).
 
+mod commands;
 mod http;
 #[doc(hidden)]
 pub mod log_filter;
+mod program;
 mod run;
 mod settings;
 mod socket;
+mod text_file;
 
 pub use run::Running;
 
@@ -73,6 +77,8 @@ pub type Result<T = (), E = BoxError> = std::result::Result<T, E>;
 pub struct App {
     /// How the node is set up; from the command line if not given.
     config: Option<NodeConfig>,
+    /// The names of the program's own arguments, if it has declared them.
+    args: Option<Vec<String>>,
     parts: Vec<Box<dyn FnOnce(Builder) -> Builder>>,
 }
 
@@ -85,13 +91,22 @@ impl std::fmt::Debug for App {
 /// A program that takes its settings from its command line, from its environment, and from the file that `--config` names;
 /// in this order.
 pub fn app() -> App {
-    App { config: None, parts: Vec::new() }
+    App { config: None, args: None, parts: Vec::new() }
 }
 
 impl App {
     /// A program whose node is set up like this. It reads no command line.
     pub fn of(config: NodeConfig) -> Self {
-        Self { config: Some(config), parts: Vec::new() }
+        Self { config: Some(config), args: None, parts: Vec::new() }
+    }
+
+    /// Declares the program's own arguments ([`Running::args`]): `&["ROOM", "NAME"]`, or `&[]` for none.
+    ///
+    /// Any other number of arguments is then an error before the node starts, so a mistyped command cannot found a cluster.
+    /// Without a declaration, only arguments that resemble a command are refused.
+    pub fn args(mut self, names: &[&str]) -> Self {
+        self.args = Some(names.iter().map(ToString::to_string).collect());
+        self
     }
 
     /// Adds a table.

@@ -2,12 +2,20 @@
 
 use crate::{
     App, Result,
+    commands::{Command, slips},
     http::{self, Told},
-    settings::{Settings, Unread},
+    program::{LogWriter, Program},
+    settings::{Settings, Unread, is_member},
     socket,
 };
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
-use rondel_core::{Cluster, env::Env, node::NodeState, vnode::BoxError};
+use rondel_core::{
+    Cluster,
+    env::Env,
+    membership::forming::JoinRefusal,
+    node::{JoinError, NodeState, StartError},
+    vnode::BoxError,
+};
 use std::{
     io::{IsTerminal as _, Write as _},
     net::SocketAddr,
@@ -26,6 +34,8 @@ use tokio::{
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 /// How long the others may take to remove a node that has given everything away.
 const REMOVED_WITHIN: Duration = Duration::from_secs(60);
+/// How often a node that has withdrawn for a fork checks whether it is resolved.
+const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The bounds of latencies, in seconds.
 const SECONDS: [f64; 12] = [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
 /// The bounds of everything else.
@@ -100,25 +110,30 @@ impl App {
     }
 
     async fn go(self, serve: impl AsyncFnOnce(Running) -> Result<()>) -> Result<End> {
+        let program = program();
+        // A program that reads no command line gets no arguments to check.
+        let declared_args = self.args.as_deref().filter(|_| self.config.is_none());
         let settings = match self.config {
-            Some(node) => Settings { node, http: None, log: "info".into(), words: Vec::new() },
-            None => match Settings::read(std::env::args_os()) {
+            Some(node) => Settings::of(node),
+            None => match Settings::read(&program, declared_args, std::env::args_os()) {
                 Ok(settings) => settings,
                 Err(Unread::Usage(error)) => return Ok(End::Usage(error)),
                 Err(Unread::Value(error)) => return Err(error),
             },
         };
-        if let [word] = settings.words.as_slice()
-            && socket::WORDS.contains(&word.as_str())
-        {
-            let answer = socket::say(&settings.node.data_dir, word).await?;
-            std::io::stdout().write_all(answer.as_bytes())?;
+        let env = Env::production();
+        if settings.has_command() {
+            if let Err(error) = Command::of(&program, &settings.words) {
+                return Ok(End::Usage(error));
+            }
+            let output = socket::send(&env, &settings.node.data_dir, &settings.words).await?;
+            std::io::stdout().write_all(output.as_bytes())?;
             return Ok(End::Done);
         }
-        log(&settings.log)?;
+        check_args(&program, declared_args, &settings).await?;
+        log(&program, &settings.log)?;
         let mut signals = Signals::new()?;
-        let env = Env::production();
-        let (told, recorder) = (Told::default(), Arc::new(recorder()?));
+        let (told, recorder) = (Told::new(program.clone()), Arc::new(recorder()?));
         if let Some(at) = settings.http {
             open(&env, at, http::routes(&told, recorder.handle())).await?;
         }
@@ -128,11 +143,11 @@ impl App {
         let cluster = tokio::select! {
             biased;
             () = signals.next() => return Ok(End::Done),
-            started = builder.start() => started?,
+            started = builder.start() => started.map_err(|error| with_advice(&program, error))?,
         };
         let _ = told.cluster.set(cluster.clone());
         if let Err(error) = socket::listen(&env, &dir, &told) {
-            tracing::warn!(%error, "`token`, `status`, `commit` and `leave` can't reach this node: its directory takes no socket");
+            tracing::warn!(%error, "commands can't reach this node: its directory takes no socket");
         }
         if let Some(token) = cluster.join_token() {
             tracing::info!("others join with --join {token}");
@@ -144,12 +159,57 @@ impl App {
             () = signals.next() => Some(Ok(())),
             serves = cluster.serving() => match serves {
                 Ok(()) => served(&env, &running, &told, &stop, &mut signals, serve).await,
-                Err(why) => Some(Err(why.into())),
+                Err(why) => {
+                    tokio::select! {
+                        () = signals.next() => {}
+                        () = until_dispensable(&cluster) => {}
+                    }
+                    Some(Err(why.into()))
+                }
             },
         };
         let Some(outcome) = outcome else { return Err("ended at once, by a second signal".into()) };
         cluster.shutdown().await;
         outcome.map(|()| End::Done)
+    }
+}
+
+fn program() -> Program {
+    Program::at(std::env::args_os().next())
+}
+
+/// Refuses arguments that are probably a mistyped command, before the node writes anything.
+async fn check_args(program: &Program, declared: Option<&[String]>, settings: &Settings) -> Result<()> {
+    if let Some(declared) = declared {
+        slips::check_count(program, declared, &settings.words)?;
+    }
+    if !settings.are_words_escaped
+        && let Err(slip) = slips::check_resemblance(program, &settings.words)
+    {
+        // A member that is stopped founds nothing, and must start with the arguments that it always had.
+        let dir = &settings.node.data_dir;
+        if !is_member(dir) || socket::is_listening(dir).await {
+            return Err(slip.into());
+        }
+    }
+    Ok(())
+}
+
+/// Names the command that prints a token, where a new one is the remedy.
+fn with_advice(program: &Program, error: StartError) -> BoxError {
+    match error {
+        StartError::Join(JoinError::Refused(
+            JoinRefusal::WrongSecret | JoinRefusal::WrongLineage | JoinRefusal::Taken { .. },
+        )) => format!("{error}. `{program} --data DIR token` on a member prints a new token").into(),
+        _ => error.into(),
+    }
+}
+
+/// Waits while the cluster needs a node that will not serve: for the writes that only it has, or to resolve a fork.
+async fn until_dispensable(cluster: &Cluster) {
+    cluster.handed_over().await;
+    while cluster.fork().is_some() {
+        cluster.env().sleep(FORK_CHECK_INTERVAL).await;
     }
 }
 
@@ -203,7 +263,7 @@ async fn has_run_short(node: &Running) {
 }
 
 fn failed(error: &BoxError) -> ExitCode {
-    let _ = writeln!(std::io::stderr(), "error: {error}");
+    let _ = writeln!(std::io::stderr(), "error: {}", program().reword(&error.to_string()));
     ExitCode::FAILURE
 }
 
@@ -228,10 +288,12 @@ impl Signals {
     }
 }
 
-fn log(filter: &str) -> Result<()> {
+fn log(program: &Program, filter: &str) -> Result<()> {
     let filter = tracing_subscriber::EnvFilter::try_new(crate::log_filter::with_aliases(filter, &[]))
         .map_err(|error| format!("--log is `{filter}`: {error}; say error, warn, info or debug"))?;
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let program = program.clone();
+    let logs =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || LogWriter(program.clone()));
     // Reporting a failed write on standard error would panic once the terminal has hung up.
     let logs = logs.log_internal_errors(false);
     // A program that has set up logs of its own keeps them.

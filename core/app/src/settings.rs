@@ -1,5 +1,6 @@
 //! The settings of a program: its command line, then its environment, then the file that `--config` names.
 
+use crate::{commands, program::Program, text_file};
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 use rondel_core::{
     membership::JoinToken,
@@ -8,7 +9,7 @@ use rondel_core::{
 };
 use std::{
     collections::BTreeMap,
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     fmt::Display,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
@@ -17,6 +18,9 @@ use std::{
 
 /// The port for requests where none is named. The two after it are those for transfers and for HTTP.
 const PORT: u16 = 7400;
+
+/// The file that marks a data directory as that of a member.
+const DECIDED_FILE: &str = "decided";
 
 /// Name, what it takes, and what it is for.
 const SETTINGS: [(&str, &str, &str); 11] = [
@@ -30,7 +34,7 @@ const SETTINGS: [(&str, &str, &str); 11] = [
     ),
     ("advertise", "IP", "Where others look for it, if that differs from --listen"),
     ("found", "NODES", "Found a cluster that serves once so many nodes are there [default: 1]"),
-    ("join", "TOKEN", "Join the cluster that has printed this token"),
+    ("join", "TOKEN", "Join the cluster that has printed this token; @FILE reads it from a file"),
     ("zone", "ZONE", "What fails together with this node, such as its rack"),
     ("http", "IP:PORT", "Metrics and health; `off` for none [default: 127.0.0.1, two ports above --port]"),
     ("log", "LEVEL", "error, warn, info, debug, or a filter as in RUST_LOG [default: info]"),
@@ -43,8 +47,10 @@ pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
     pub(crate) http: Option<SocketAddr>,
     pub(crate) log: String,
-    /// What stood there besides flags.
+    /// The words besides the flags above: a command, or the program's own arguments.
     pub(crate) words: Vec<String>,
+    /// Whether `--` precedes the words, which makes them the program's own.
+    pub(crate) are_words_escaped: bool,
 }
 
 /// Where settings come from, each by its name.
@@ -70,22 +76,79 @@ impl<E: Into<BoxError>> From<E> for Unread {
 }
 
 impl Settings {
-    pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Result<Self, Unread> {
+    /// The settings of a program that reads no command line.
+    pub(crate) fn of(node: NodeConfig) -> Self {
+        Self { node, http: None, log: "info".into(), words: Vec::new(), are_words_escaped: false }
+    }
+
+    /// Reads a command line. `own_args` names the arguments that the program has declared, for the help.
+    pub(crate) fn read(
+        program: &Program,
+        own_args: Option<&[String]>,
+        args: impl IntoIterator<Item = OsString>,
+    ) -> Result<Self, Unread> {
         let odd = |arg: OsString| format!("`{}` is no text: it has bytes that are not UTF-8", arg.display());
         let args: Vec<String> =
             args.into_iter().map(|arg| arg.into_string().map_err(odd)).collect::<Result<_, _>>()?;
-        let program = args.first().and_then(|path| Path::new(path).file_stem());
-        let program = program.map_or_else(|| "node".into(), OsStr::to_string_lossy).into_owned();
-        let matches = command(&program).try_get_matches_from(args).map_err(Unread::Usage)?;
+        let CommandLine { flags, words, are_words_escaped } = CommandLine::split(args);
+        let matches = command(program, own_args).try_get_matches_from(flags).map_err(Unread::Usage)?;
         let file_name = matches.get_one::<String>("config").cloned().unwrap_or_default();
+        if file_name.is_empty() && matches.value_source("config") == Some(ValueSource::CommandLine) {
+            return Err("--config is empty: name a file, or leave the flag out".into());
+        }
         let file = if file_name.is_empty() { BTreeMap::new() } else { read_file(&file_name)? };
-        Ok(Layers { matches, file, file_name }.settings(&program)?)
+        let settings = Layers { matches, file, file_name }.settings(program)?;
+        Ok(Self { words, are_words_escaped, ..settings })
+    }
+
+    /// Whether the words are a command to the running node.
+    pub(crate) fn has_command(&self) -> bool {
+        !self.are_words_escaped && commands::Command::is_meant_by(&self.words)
     }
 }
 
-/// The command line. Its texts live as long as the process, as clap wants it.
-fn command(program: &str) -> Command {
-    let program: &'static str = program.to_owned().leak();
+/// Whether a data directory belongs to a cluster already.
+pub(crate) fn is_member(dir: &Path) -> bool {
+    dir.join(DECIDED_FILE).exists()
+}
+
+/// A command line in two parts, since the node's flags may stand before, within and after a command that has its own.
+#[derive(Default)]
+struct CommandLine {
+    /// The program's path, and the node's flags with their values.
+    flags: Vec<String>,
+    words: Vec<String>,
+    are_words_escaped: bool,
+}
+
+impl CommandLine {
+    fn split(args: Vec<String>) -> Self {
+        let mut args = args.into_iter();
+        let mut line = Self { flags: args.next().into_iter().collect(), ..Self::default() };
+        while let Some(arg) = args.next() {
+            let name = arg.strip_prefix("--").and_then(|flag| flag.split('=').next());
+            let is_setting = SETTINGS.iter().any(|(setting, _, _)| name == Some(setting));
+            let is_in_command = line.words.first().is_some_and(|word| word == commands::GROUP);
+            if is_setting {
+                let value = if arg.contains('=') { None } else { args.next() };
+                line.flags.extend([arg].into_iter().chain(value));
+            } else if arg == "--" {
+                line.are_words_escaped = line.words.is_empty();
+                line.words.extend(is_in_command.then_some(arg).into_iter().chain(args.by_ref()));
+            } else if arg.starts_with('-') && arg != "-" && !is_in_command {
+                // Help, or an unknown flag for clap to report.
+                line.flags.push(arg);
+            } else {
+                line.words.push(arg);
+            }
+        }
+        line
+    }
+}
+
+/// The node's flags. Their texts live as long as the process, as clap wants it.
+fn command(program: &Program, own_args: Option<&[String]>) -> Command {
+    let program: &'static str = program.to_string().leak();
     let prefix: String = program
         .chars()
         .map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_uppercase() } else { '_' })
@@ -94,19 +157,15 @@ fn command(program: &str) -> Command {
         let variable: &'static str = format!("{prefix}_{}", name.to_ascii_uppercase()).leak();
         Arg::new(name).long(name).value_name(value).help(help).env(variable).hide_env_values(true)
     });
-    let words = Arg::new("words").num_args(0..).value_name("WORD").help(
-        "`token`, `status`, `commit` or `leave` asks the node that runs on --data; other words are the program's own",
-    );
-    Command::new(program).args(flags).arg(words)
+    let own_args = own_args.map_or_else(|| "[ARG]...".to_owned(), |names| names.join(" "));
+    let starts = format!("{program} [OPTIONS] {own_args}");
+    let usage = format!("{}\n       {program} [OPTIONS] COMMAND", starts.trim_end());
+    Command::new(program).args(flags).override_usage(usage).after_help(commands::Command::summary())
 }
 
 fn read_file(name: &str) -> Result<BTreeMap<String, String>, BoxError> {
-    let text = std::fs::read_to_string(name).map_err(|error| format!("cannot read {name}: {error}"))?;
-    // Editors on Windows put a mark before the text.
-    let table: toml::Table = text
-        .trim_start_matches('\u{feff}')
-        .parse()
-        .map_err(|error| format!("{name} is no TOML file: {error}"))?;
+    let table: toml::Table =
+        text_file::read(name)?.parse().map_err(|error| format!("{name} is no TOML file: {error}"))?;
     table
         .into_iter()
         .map(|(key, value)| {
@@ -145,7 +204,22 @@ impl Layers {
         self.given(name).map(parse).transpose()
     }
 
-    fn settings(&self, program: &str) -> Result<Settings, BoxError> {
+    /// The token of `--join`. A member needs none, so its token file may be gone.
+    fn join_token(&self, dir: &Path) -> Result<Option<JoinToken>, BoxError> {
+        let Some((value, place)) = self.given("join") else { return Ok(None) };
+        let Some(path) = value.strip_prefix('@') else {
+            // `--join "$(cat FILE)"` keeps the file's byte-order mark.
+            let token = value.trim_start_matches('\u{feff}').parse();
+            return Ok(Some(token.map_err(|error| format!("{place} is `{value}`: {error}"))?));
+        };
+        if is_member(dir) && !Path::new(path).exists() {
+            return Ok(None);
+        }
+        let text = text_file::read(path).map_err(|error| format!("{place}: {error}"))?;
+        Ok(Some(text.parse().map_err(|error| format!("{place}: {path}: {error}"))?))
+    }
+
+    fn settings(&self, program: &Program) -> Result<Settings, BoxError> {
         let port = self.parsed::<u16>("port")?.unwrap_or(PORT);
         let after = |more: u16| match port {
             // The system chooses each.
@@ -178,13 +252,13 @@ impl Layers {
         if let Some((zone, _)) = self.given("zone") {
             zone.clone_into(&mut node.zone);
         }
-        node.origin = match (self.parsed::<JoinToken>("join")?, self.parsed::<u16>("found")?) {
+        node.origin = match (self.join_token(&node.data_dir)?, self.parsed::<u16>("found")?) {
             (Some(_), Some(_)) => {
                 return Err("a node joins a cluster or founds one: leave out --join or --found".into());
             }
             (Some(token), None) => Origin::Join(token),
             (None, found) => Origin::Found(Founding {
-                cluster: program.to_owned(),
+                cluster: program.to_string(),
                 founders: found.unwrap_or(1),
                 ..Founding::default()
             }),
@@ -194,9 +268,8 @@ impl Layers {
             Some(_) => self.parsed::<SocketAddr>("http")?,
             None => Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), after(2)?)),
         };
-        let words = self.matches.get_many::<String>("words").into_iter().flatten().cloned().collect();
         let log = self.given("log").map_or("info", |(log, _)| log).to_owned();
-        Ok(Settings { node, http, log, words })
+        Ok(Settings { http, log, ..Settings::of(node) })
     }
 }
 
@@ -205,11 +278,10 @@ mod tests {
     use super::*;
 
     fn read(args: &[&str]) -> Result<Settings, String> {
-        Settings::read(["/usr/bin/count"].iter().chain(args).map(OsString::from)).map_err(|unread| {
-            match unread {
-                Unread::Usage(error) => error.to_string(),
-                Unread::Value(error) => error.to_string(),
-            }
+        let args = ["/usr/bin/count"].iter().chain(args).map(OsString::from);
+        Settings::read(&Program::at(Some("count")), None, args).map_err(|unread| match unread {
+            Unread::Usage(error) => error.to_string(),
+            Unread::Value(error) => error.to_string(),
         })
     }
 
@@ -232,6 +304,32 @@ mod tests {
     }
 
     #[test]
+    fn the_flags_of_the_node_may_stand_anywhere_in_a_command() {
+        let settings = read(&["cluster", "--port=7500", "leave", "b", "--data", "a", "--force"]).unwrap();
+        assert!(settings.has_command() && settings.node.data_dir.ends_with("a"));
+        assert_eq!(settings.node.listen.port(), 7500);
+        assert_eq!(settings.words, ["cluster", "leave", "b", "--force"]);
+    }
+
+    #[test]
+    fn words_after_two_dashes_and_shortcuts_with_arguments_are_the_programs_own() {
+        for (args, words) in
+            [(&["--", "cluster", "--data"][..], ["cluster", "--data"]), (&["leave", "ann"], ["leave", "ann"])]
+        {
+            let settings = read(args).unwrap();
+            assert!(!settings.has_command(), "{args:?}");
+            assert_eq!(settings.words, words);
+        }
+    }
+
+    #[test]
+    fn a_member_starts_without_its_token_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(DECIDED_FILE), "").unwrap();
+        read(&["--data", dir.path().to_str().unwrap(), "--join", "@/nowhere"]).unwrap();
+    }
+
+    #[test]
     fn what_can_not_be_used_is_named_with_its_place() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "ports = 7500").unwrap();
@@ -243,6 +341,9 @@ mod tests {
             (&["--join", "abc", "--listen", "0.0.0.0"], "--advertise"),
             (&["--config", path], "`ports` is no setting"),
             (&["--config", "/nowhere"], "cannot read /nowhere"),
+            (&["--config", ""], "--config is empty"),
+            (&["--join", "@/nowhere"], "--join: cannot read /nowhere"),
+            (&["leave", "--force"], "--force"),
             (&["--prot", "1"], "--port"),
         ] {
             let error = read(args).unwrap_err();

@@ -1,70 +1,89 @@
-//! A word to the node that runs on a data directory: by a socket there, which only its user can open.
+//! Carries a command to the node that runs on a data directory, over a Unix socket there that only its user can open.
+//!
+//! A request is a single word, or a JSON array of words. The answer is the text to print. Single words stay bare so that
+//! the shortcuts work between the builds before and after an upgrade.
 
-use crate::http::{Told, state_of};
-use rondel_core::{
-    Cluster,
-    env::Env,
-    node::{NodeStatus, PlanView},
-    sequence::Wish,
-    vnode::BoxError,
+use crate::{
+    Result,
+    commands::{Command, execute},
+    http::Told,
+    program::Program,
 };
+use rondel_core::env::Env;
 use std::{
-    fmt::Write as _,
     io,
+    os::unix::{fs::PermissionsExt as _, net::SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
+use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
 };
 
-/// Words that go to a running node.
-pub(crate) const WORDS: [&str; 4] = ["token", "status", "commit", "leave"];
-/// What precedes the answer to a word that was refused.
+const SOCKET_FILE: &str = "app.sock";
+/// Precedes the answer to a command that failed.
 const REFUSED: &str = "refused: ";
-/// How long a word may take to arrive.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The longest word.
-const WORD_BYTES_MAX: u64 = 64;
+/// Part of the answer of a build that knows only the shortcuts.
+const OF_EARLIER_BUILD: &str = "is not known; there are token, status, commit, leave";
+/// How long a request may take to arrive.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than the slowest command, a recovery, can take.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Room for several names of members, which have 64 bytes at most.
+const REQUEST_BYTES_MAX: u64 = 4096;
 
-fn path_in(dir: &Path) -> PathBuf {
-    dir.join("app.sock")
-}
-
-/// Says a word to the node that runs on `dir`, and gives its answer.
-pub(crate) async fn say(dir: &Path, word: &str) -> Result<String, BoxError> {
-    let mut stream = UnixStream::connect(path_in(dir)).await.map_err(|error| {
-        format!("no node answers in {}: it does not run, or waits for its cluster ({error})", dir.display())
+/// Sends a command to the node that runs on `dir`, and returns its output.
+pub(crate) async fn send(env: &Env, dir: &Path, words: &[String]) -> Result<String> {
+    let request = match words {
+        [word] => word.clone(),
+        _ => serde_json::to_string(words)?,
+    };
+    if request.len() as u64 > REQUEST_BYTES_MAX {
+        return Err(format!("a command has {REQUEST_BYTES_MAX} bytes at most").into());
+    }
+    let mut stream = connect(dir).await.map_err(|error| {
+        let advice = match error.kind() {
+            io::ErrorKind::PermissionDenied => "run the command as the user that owns the directory",
+            _ => "check --data, and that the node runs and has joined its cluster",
+        };
+        format!("no node answers in {}: {advice} ({error})", dir.display())
     })?;
-    stream.write_all(word.as_bytes()).await?;
-    stream.shutdown().await?;
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
+    let exchange = async {
+        stream.write_all(request.as_bytes()).await?;
+        stream.shutdown().await?;
+        stream.read_to_string(&mut answer).await
+    };
+    let is_complete = matches!(env.timeout(ANSWER_TIMEOUT, exchange).await, Ok(Ok(1..)));
     match answer.strip_prefix(REFUSED) {
+        Some(why) if why.contains(OF_EARLIER_BUILD) => {
+            Err("the node runs an earlier build, which lacks this command: restart it with this one".into())
+        }
         Some(why) => Err(why.trim_end().into()),
-        None => Ok(answer),
+        None if is_complete => Ok(answer),
+        None => Err("the node has ended or hangs, and may or may not have carried out the command: check on another member".into()),
     }
 }
 
-/// Listens for words. The node holds its directory: a socket that is there is what an earlier run has left.
+/// Whether a node listens in `dir`.
+pub(crate) async fn is_listening(dir: &Path) -> bool {
+    connect(dir).await.is_ok()
+}
+
+/// Serves commands. The caller has locked the directory, so an existing socket is left from an earlier run.
 pub(crate) fn listen(env: &Env, dir: &Path, told: &Told) -> io::Result<()> {
-    let path = path_in(dir);
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(&path)?;
-    std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+    let listener = bind(dir)?;
     let (own, told) = (env.clone(), told.clone());
-    env.spawn("words", async move {
+    env.spawn("commands", async move {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let (env, told) = (own.clone(), told.clone());
-                    own.spawn("word", async move {
+                    own.spawn("command", async move {
                         if let Err(error) = answer(&env, &told, stream).await {
-                            tracing::debug!(%error, "a word has not been answered");
+                            tracing::debug!(%error, "a command has not been answered");
                         }
                     });
                 }
@@ -78,52 +97,91 @@ pub(crate) fn listen(env: &Env, dir: &Path, told: &Told) -> io::Result<()> {
     Ok(())
 }
 
-async fn answer(env: &Env, told: &Told, mut stream: UnixStream) -> Result<(), BoxError> {
-    let mut word = String::new();
-    env.timeout(PATIENCE, (&mut stream).take(WORD_BYTES_MAX).read_to_string(&mut word)).await??;
-    let answer = match told.cluster.get() {
-        Some(cluster) => obey(cluster, word.trim()).await,
-        None => Err("the node is starting: try again in a moment".into()),
+async fn answer(env: &Env, told: &Told, mut stream: UnixStream) -> Result<()> {
+    let mut request = String::new();
+    env.timeout(REQUEST_TIMEOUT, (&mut stream).take(REQUEST_BYTES_MAX).read_to_string(&mut request))
+        .await??;
+    let output = async {
+        let cluster = told.cluster.get().ok_or("the node is starting: try again in a moment")?;
+        execute(cluster, &told.program, parse(&told.program, &request)?).await
     };
-    let answer = answer.unwrap_or_else(|error| format!("{REFUSED}{error}\n"));
-    stream.write_all(answer.as_bytes()).await?;
-    Ok(())
+    let answer = output.await.unwrap_or_else(|error| format!("{REFUSED}{error}\n"));
+    Ok(stream.write_all(told.program.reword(&answer).as_bytes()).await?)
 }
 
-async fn obey(cluster: &Cluster, word: &str) -> Result<String, BoxError> {
-    match word {
-        "token" => Ok(match cluster.join_token() {
-            Some(token) => token,
-            None => cluster.new_join_token().await?,
-        } + "\n"),
-        "status" => Ok(status(&cluster.status())),
-        "commit" => {
-            let plan = cluster.plan().await?;
-            cluster.commit(Some(plan.id)).await?;
-            Ok(moving(&plan))
+fn parse(program: &Program, request: &str) -> Result<Command> {
+    let words = serde_json::from_str(request).unwrap_or_else(|_| vec![request.trim().to_owned()]);
+    Ok(Command::of(program, &words)?)
+}
+
+fn bind(dir: &Path) -> io::Result<UnixListener> {
+    let socket = SocketPath::new(dir)?;
+    match std::fs::remove_file(&socket.path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(&socket.path)?;
+    std::fs::set_permissions(&socket.path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+async fn connect(dir: &Path) -> io::Result<UnixStream> {
+    let socket = SocketPath::new(dir)?;
+    UnixStream::connect(&socket.path).await
+}
+
+/// A path to the socket that fits into a socket address, which has 104 bytes on macOS and 108 on Linux.
+struct SocketPath {
+    path: PathBuf,
+    /// Holds a symbolic link to a data directory whose own path is too long.
+    _link_dir: Option<TempDir>,
+}
+
+impl SocketPath {
+    fn new(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(SOCKET_FILE);
+        if SocketAddr::from_pathname(&path).is_ok() {
+            return Ok(Self { path, _link_dir: None });
         }
-        "leave" => {
-            cluster.stage(Wish::Leave { node: cluster.node(), forced: false }).await?;
-            let plan = cluster.plan().await?;
-            cluster.commit(Some(plan.id)).await?;
-            Ok(format!("{}then this node ends, and its directory can go\n", moving(&plan)))
-        }
-        other => Err(format!("`{other}` is not known; there are {}", WORDS.join(", ")).into()),
+        let link_dir =
+            tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir()?;
+        let link = link_dir.path().join("d");
+        std::os::unix::fs::symlink(std::path::absolute(dir)?, &link)?;
+        Ok(Self { path: link.join(SOCKET_FILE), _link_dir: Some(link_dir) })
     }
 }
 
-fn moving(plan: &PlanView) -> String {
-    format!("{} slots change hands, {} MiB in all\n", plan.moves, plan.bytes >> 20)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn status(status: &NodeStatus) -> String {
-    let mut text = format!("{}: {}\n", status.name, crate::http::said(&status.state));
-    let width = status.members.iter().map(|member| member.name.chars().count()).max().unwrap_or(0);
-    for member in &status.members {
-        let (name, state, slots) = (&member.name, state_of(member.state), member.slots);
-        let trouble = member.trouble.as_deref().unwrap_or_default();
-        let line = format!("{name:width$}  {state:7}  {slots:4} slots  {trouble}");
-        let _ = writeln!(text, "{}", line.trim_end());
+    /// Returns the outcome of `status` at a node in `dir` that writes `answer` and closes the connection.
+    async fn status_answered_with(dir: &Path, answer: &str) -> Result<String> {
+        let listener = bind(dir).unwrap();
+        let node = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = String::new();
+            stream.read_to_string(&mut request).await.unwrap();
+            assert_eq!(request, "status");
+            stream.write_all(answer.as_bytes()).await.unwrap();
+        };
+        let (env, words) = (Env::production(), ["status".to_owned()]);
+        tokio::join!(send(&env, dir, &words), node).0
     }
-    text
+
+    #[tokio::test]
+    async fn a_directory_with_a_path_too_long_for_a_socket_address_is_reached() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("d".repeat(200));
+        std::fs::create_dir(&dir).unwrap();
+        assert_eq!(status_answered_with(&dir, "fine\n").await.unwrap(), "fine\n");
+        assert!(dir.join(SOCKET_FILE).exists());
+    }
+
+    #[tokio::test]
+    async fn a_node_that_ends_without_an_answer_is_no_success() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = status_answered_with(dir.path(), "").await.unwrap_err();
+        assert!(error.to_string().contains("may or may not"), "{error}");
+    }
 }

@@ -33,9 +33,9 @@ const BLOCKS_PER_RUN: u32 = 64;
 /// How a process is started, now and again.
 pub(crate) struct Start {
     example: &'static str,
-    data: PathBuf,
+    pub(crate) data: PathBuf,
     port: u16,
-    origin: [String; 2],
+    pub(crate) origin: [String; 2],
     /// The words of the program itself.
     words: Vec<String>,
 }
@@ -120,22 +120,30 @@ impl Start {
         Node { child, stdin, stdout }
     }
 
-    /// What the node on this directory answers to a word, once it does.
-    pub(crate) async fn say(&self, word: &str) -> String {
+    /// The member's name, which is its address.
+    pub(crate) fn name(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    /// Runs the program once on this directory, and returns its output, or its error output if it fails.
+    pub(crate) async fn try_say(&self, line: &str) -> Result<String, String> {
+        let mut command = Command::new(built(self.example));
+        command.arg("--data").arg(&self.data).args(["--port", &self.port.to_string()]);
+        let said =
+            within_deadline(line, command.args(line.split(' ')).kill_on_drop(true).output()).await.unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if said.status.success() { Ok(text(said.stdout)) } else { Err(text(said.stderr)) }
+    }
+
+    /// What the node on this directory answers to a command, once it does.
+    pub(crate) async fn say(&self, line: &str) -> String {
         let env = Env::production();
         let until = env.now() + DEADLINE;
         loop {
-            let said = Command::new(built(self.example))
-                .arg("--data")
-                .arg(&self.data)
-                .arg(word)
-                .output()
-                .await
-                .unwrap();
-            if said.status.success() {
-                return String::from_utf8(said.stdout).unwrap();
+            match self.try_say(line).await {
+                Ok(output) => return output,
+                Err(error) => assert!(env.now() < until, "`{line}`: {error}"),
             }
-            assert!(env.now() < until, "`{word}`: {}", String::from_utf8_lossy(&said.stderr));
             env.sleep(LOOK_EVERY).await;
         }
     }

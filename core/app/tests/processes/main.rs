@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod harness;
+mod members;
 
 use harness::{LOOK_EVERY, Node, Start, Status, http, reserve_ports, within_deadline};
 use rondel_core::env::Env;

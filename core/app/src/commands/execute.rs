@@ -1,0 +1,218 @@
+//! Carries out a command on the running node, and returns the text to print.
+
+use super::{ClusterCommand, Command, report};
+use crate::{Result, program::Program};
+use rondel_core::{
+    Cluster,
+    node::{ChangeError, MemberState, PlanView},
+    proto::id::NodeId,
+    sequence::{ChangeId, Member, Wish},
+};
+
+/// Returns the output of `command`. Output and errors may still name commands of `rondel`.
+pub(crate) async fn execute(cluster: &Cluster, program: &Program, command: Command) -> Result<String> {
+    let executor = Executor { cluster, program };
+    executor.run(command).await.map_err(|error| match error.downcast_ref::<ChangeError>() {
+        Some(_) => match report::lost_majority(cluster, program) {
+            Some(advice) => format!("{error}\n{advice}").into(),
+            None => error,
+        },
+        None => error,
+    })
+}
+
+struct Executor<'a> {
+    cluster: &'a Cluster,
+    program: &'a Program,
+}
+
+impl Executor<'_> {
+    async fn run(&self, command: Command) -> Result<String> {
+        match command {
+            Command::Status => Ok(report::status(self.cluster, self.program)),
+            Command::Token => self.token().await,
+            Command::Commit => Ok(self.committed(&self.plan_and_commit().await?)),
+            Command::Leave => self.leave_itself().await,
+            Command::Cluster(command) => self.run_on_members(command).await,
+        }
+    }
+
+    async fn run_on_members(&self, command: ClusterCommand) -> Result<String> {
+        let Self { cluster, program } = *self;
+        match command {
+            ClusterCommand::Members => Ok(report::members(cluster, program).await),
+            ClusterCommand::Token => self.token().await,
+            ClusterCommand::Plan => {
+                let plan = cluster.plan().await?;
+                let (moves, id) = (report::plan(&plan), plan.id);
+                Ok(format!("{moves}nothing has changed yet: `{program} cluster commit {id}` does it\n"))
+            }
+            ClusterCommand::Commit { plan } => self.commit(plan).await,
+            ClusterCommand::Clear => {
+                let staged = cluster.staged().await.len();
+                // Also with none: this node may not have learnt the latest change yet.
+                cluster.clear_staged().await?;
+                Ok(format!("nothing is staged now; changes discarded: {staged}\n"))
+            }
+            ClusterCommand::Leave { node, force: forced } => {
+                self.stage(Wish::Leave { node: self.member(&node)?, forced }).await
+            }
+            ClusterCommand::Replace { old, new, force: forced } => {
+                self.stage(Wish::Replace { old: self.member(&old)?, new: self.member(&new)?, forced }).await
+            }
+            ClusterCommand::Capacity { node, capacity } => {
+                self.stage(Wish::SetCapacity { node: self.member(&node)?, capacity }).await
+            }
+            ClusterCommand::Zone { node, zone } => {
+                self.stage(Wish::SetZone { node: self.member(&node)?, zone }).await
+            }
+            ClusterCommand::Replicas { replicas } => self.stage(Wish::SetReplicas { replicas }).await,
+            ClusterCommand::Forget { node } => {
+                cluster.forget_removed(find(&cluster.removed().await, &node, "removed member")?).await?;
+                Ok(format!("the cluster no longer waits for the data of {node}\n"))
+            }
+            ClusterCommand::Recover { is_confirmed: false } => Err(
+                "this is only for a cluster that has lost most of its voters for good: their latest decisions, and writes \
+                 that only they had, are lost. If they can come back, start them; if not, add --unsafe"
+                    .into(),
+            ),
+            ClusterCommand::Recover { is_confirmed: true } => {
+                Ok(report::recovered(cluster, program, &cluster.recover().await?))
+            }
+            ClusterCommand::ResolveFork { keep, dry_run } => {
+                let resolution = cluster.resolve_fork(self.member(&keep)?, dry_run).await?;
+                Ok(report::fork_resolution(&keep, dry_run, &resolution))
+            }
+            ClusterCommand::SetAside { restore, discard } => self.set_aside(restore, discard).await,
+        }
+    }
+
+    async fn token(&self) -> Result<String> {
+        // The founders' token ends at the first commit, and never lets a wiped node take its old place.
+        if self.cluster.status().cluster.is_some() {
+            return Ok(self.cluster.new_join_token().await? + "\n");
+        }
+        // A new token would shut out the founders that are still to come.
+        let token = self.cluster.join_token();
+        Ok(token.ok_or("the cluster is still forming: ask the node that was started with --found")? + "\n")
+    }
+
+    async fn stage(&self, wish: Wish) -> Result<String> {
+        let Self { cluster, program } = *self;
+        cluster.stage(wish.clone()).await?;
+        let change = report::wish(&report::Names::of(cluster), &wish);
+        if !cluster.staged().await.contains(&wish) {
+            return Ok(format!("this is so already, and the staged change is withdrawn: {change}\n"));
+        }
+        let warning = self.warning(&wish).unwrap_or_default();
+        Ok(format!(
+            "staged: {change}\n{warning}`{program} cluster plan` shows what would move, and `{program} cluster commit` does it\n"
+        ))
+    }
+
+    /// Returns a line of warning if `--force` does not fit the state of the member that leaves.
+    fn warning(&self, wish: &Wish) -> Option<String> {
+        let (Wish::Leave { node, forced } | Wish::Replace { old: node, forced, .. }) = wish else {
+            return None;
+        };
+        let member = self.cluster.status().members.into_iter().find(|member| member.node == *node)?;
+        let problem = match (member.state, forced) {
+            (MemberState::Up, true) => "is up: without --force it hands over its data first",
+            (MemberState::Down, false) => {
+                "is down, and cannot leave until it is back: if it is gone for good, add --force"
+            }
+            _ => return None,
+        };
+        Some(format!("warning: {} {problem}\n", member.name))
+    }
+
+    async fn commit(&self, id: Option<ChangeId>) -> Result<String> {
+        let Self { cluster, program } = *self;
+        let plan = cluster.planned().await.filter(|plan| id.is_none_or(|id| id == plan.id));
+        let plan = plan.ok_or_else(|| {
+            format!("there is no such plan, or the cluster has changed since: run `{program} cluster plan`")
+        })?;
+        cluster.commit(Some(plan.id)).await?;
+        Ok(self.committed(&plan))
+    }
+
+    async fn plan_and_commit(&self) -> Result<PlanView, ChangeError> {
+        let plan = self.cluster.plan().await?;
+        self.cluster.commit(Some(plan.id)).await?;
+        Ok(plan)
+    }
+
+    fn committed(&self, plan: &PlanView) -> String {
+        format!("{}committed: `{} cluster members` shows the progress\n", report::plan(plan), self.program)
+    }
+
+    /// Lets this node leave, without committing other staged changes or leaving its own behind.
+    async fn leave_itself(&self) -> Result<String> {
+        let Self { cluster, program } = *self;
+        let leave = Wish::Leave { node: cluster.node(), forced: false };
+        if cluster.staged().await.iter().any(|staged| *staged != leave) {
+            return Err(format!(
+                "other changes are staged, and would be committed too: see `{program} cluster plan`, and commit or clear \
+                 them first"
+            )
+            .into());
+        }
+        cluster.stage(leave.clone()).await?;
+        match self.plan_and_commit().await {
+            Ok(plan) => {
+                Ok(format!("{}then this node ends, and its directory can go\n", self.committed(&plan)))
+            }
+            Err(error) => {
+                let is_withdrawn = matches!(error, ChangeError::Refused(_))
+                    && cluster.staged().await == [leave]
+                    && cluster.clear_staged().await.is_ok();
+                if is_withdrawn {
+                    return Err(error.into());
+                }
+                Err(format!("{error}\nthe leave may still be staged: see `{program} cluster members`").into())
+            }
+        }
+    }
+
+    async fn set_aside(&self, restore: bool, discard: bool) -> Result<String> {
+        let (counts, outcome) = match (restore, discard) {
+            (true, _) => (self.cluster.restore_set_aside().await, "restored"),
+            (_, true) => (self.cluster.discard_set_aside().await, "discarded"),
+            _ => (self.cluster.set_aside().await, "set aside"),
+        };
+        let members = self.cluster.members().borrow().members.clone();
+        let line = |member: &Member| match counts.get(&member.node) {
+            Some(count) => format!("{}: {count} items {outcome}\n", member.name),
+            None => format!("{}: no answer\n", member.name),
+        };
+        let lines: String = members.iter().map(line).collect();
+        if members.iter().all(|member| counts.contains_key(&member.node)) {
+            return Ok(lines);
+        }
+        Err(format!("not all members have answered: start them, and repeat the command\n{lines}").into())
+    }
+
+    fn member(&self, name: &str) -> Result<NodeId> {
+        find(&self.cluster.members().borrow().members, name, "member")
+    }
+}
+
+/// Finds a member by its name or id. `kind` says in errors what `members` are.
+fn find(members: &[Member], name: &str, kind: &str) -> Result<NodeId> {
+    let is_meant = |member: &&Member| member.name == name || member.node.to_string() == name;
+    let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
+    match members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+        [member] => Ok(member.node),
+        [] => {
+            let names = list(members.iter().map(|member| member.name.clone()).collect());
+            Err(format!("there is no {kind} `{name}`; there are: {names}").into())
+        }
+        ref several => {
+            let ids = list(several.iter().map(|member| member.node.to_string()).collect());
+            Err(format!("more than one {kind} is called `{name}`; give one of these ids: {ids}").into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+//! The commands on simulated clusters.
+
+use super::*;
+use rondel_core::{
+    prelude::*,
+    testing::{Shape, Sim, TestCluster},
+};
+use std::time::Duration;
+
+/// Long enough for every member to see that a killed node is down.
+const DETECTION: Duration = Duration::from_secs(15);
+
+#[wire]
+#[derive(Default, Mergeable)]
+struct Count {
+    total: Counter,
+}
+
+#[table("count")]
+impl Count {
+    #[update(1)]
+    fn add(&mut self, ctx: &mut Ctx<Self>) -> Result<u64, Refusal> {
+        self.total.add(1, ctx)
+    }
+}
+
+fn simulate(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster)) {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::new(&sim, Shape::of(nodes), |node| node.table::<Count>(Durable));
+    sim.run_until(async {
+        cluster.form().await;
+        scenario(&cluster).await;
+    });
+}
+
+/// Runs a command line on node 0.
+async fn run(cluster: &TestCluster, line: &str) -> Result<String, String> {
+    let program = Program::at(Some("count"));
+    let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+    let command = Command::of(&program, &words).map_err(|error| error.to_string())?;
+    let output = execute(&cluster.node(0).await, &program, command).await;
+    output.map_err(|error| program.reword(&error.to_string()))
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no `{part}` in:\n{text}");
+}
+
+#[test]
+fn a_founder_draws_a_new_token_once_its_cluster_is_formed() {
+    simulate(3, async |cluster| {
+        let of_founders = cluster.node(0).await.join_token().unwrap();
+        assert_ne!(run(cluster, "token").await.unwrap().trim(), of_founders);
+    });
+}
+
+#[test]
+fn a_refused_leave_is_not_left_staged_for_the_next_commit() {
+    simulate(3, async |cluster| {
+        assert_has(&run(cluster, "leave").await.unwrap_err(), "2 members would be left");
+        assert_has(
+            &run(cluster, "commit").await.unwrap_err(),
+            "nothing to plan: let a node join (`count cluster token`)",
+        );
+    });
+}
+
+#[test]
+fn leave_does_not_commit_the_forced_removal_of_another_member() {
+    simulate(5, async |cluster| {
+        assert_has(&run(cluster, "cluster leave node-4 --force").await.unwrap(), "warning: node-4 is up");
+        assert_has(&run(cluster, "leave").await.unwrap_err(), "other changes are staged");
+        assert_has(&run(cluster, "cluster clear").await.unwrap(), "discarded: 1");
+        assert_has(&run(cluster, "leave").await.unwrap(), "this node ends");
+    });
+}
+
+#[test]
+fn only_a_current_plan_is_committed_and_a_withdrawn_change_is_not_reported_as_staged() {
+    simulate(3, async |cluster| {
+        assert_has(
+            &run(cluster, "cluster zone node-1 east").await.unwrap(),
+            "staged: node-1 moves to zone east",
+        );
+        run(cluster, "cluster plan").await.unwrap();
+        run(cluster, "cluster capacity node-1 200").await.unwrap();
+        assert_has(&run(cluster, "cluster commit").await.unwrap_err(), "run `count cluster plan`");
+        assert_has(&run(cluster, "cluster capacity node-1 100").await.unwrap(), "withdrawn");
+        run(cluster, "cluster plan").await.unwrap();
+        assert_has(&run(cluster, "cluster commit 1234").await.unwrap_err(), "no such plan");
+        run(cluster, "cluster commit").await.unwrap();
+        let members = run(cluster, "cluster members").await.unwrap();
+        assert!(members.contains("east") && !members.contains("staged"), "{members}");
+    });
+}
+
+#[test]
+fn commands_that_have_nothing_to_do_fail() {
+    simulate(3, async |cluster| {
+        for (line, error) in [
+            ("cluster leave nobody", "there is no member `nobody`; there are: node-"),
+            ("cluster forget node-1", "there is no removed member `node-1`; there are: none"),
+            ("cluster capacity node-1 0", "1..=1000000"),
+            ("cluster replicas 3", "already"),
+            ("cluster recover", "add --unsafe"),
+            ("cluster recover --unsafe", "`count cluster leave NODE --force`"),
+            ("cluster resolve-fork --keep node-1", "no fork"),
+        ] {
+            assert_has(&run(cluster, line).await.unwrap_err(), error);
+        }
+    });
+}
+
+#[test]
+fn a_dead_member_is_replaced_by_force() {
+    simulate(3, async |cluster| {
+        cluster.kill(2);
+        cluster.control().sleep(DETECTION).await;
+        assert_has(&run(cluster, "cluster set-aside --restore").await.unwrap_err(), "node-2: no answer");
+        cluster.join(3).await;
+        assert_has(&run(cluster, "cluster replace node-2 node-3").await.unwrap(), "add --force");
+        run(cluster, "cluster replace node-2 node-3 --force").await.unwrap();
+        assert_has(&run(cluster, "commit").await.unwrap(), "node-3 replaces node-2, by force");
+        assert_has(&run(cluster, "cluster members").await.unwrap(), "`count cluster forget node-2`");
+        run(cluster, "cluster forget node-2").await.unwrap();
+        assert!(!run(cluster, "cluster members").await.unwrap().contains("node-2"));
+    });
+}
+
+#[test]
+fn the_last_voter_recovers_and_removes_the_lost_ones() {
+    simulate(3, async |cluster| {
+        cluster.settle().await.unwrap();
+        cluster.kill(1);
+        cluster.kill(2);
+        cluster.control().sleep(DETECTION).await;
+        let refusal = run(cluster, "cluster leave node-1 --force").await.unwrap_err();
+        assert_has(&refusal, "`count cluster recover --unsafe`");
+        let recovered = run(cluster, "cluster recover --unsafe").await.unwrap();
+        for lost in ["node-1", "node-2"] {
+            assert_has(&recovered, &format!("`count cluster leave {lost} --force`"));
+            run(cluster, &format!("cluster leave {lost} --force")).await.unwrap();
+        }
+        run(cluster, "commit").await.unwrap();
+        assert_eq!(cluster.node(0).await.members().borrow().members.len(), 1);
+    });
+}

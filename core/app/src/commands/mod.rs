@@ -1,0 +1,156 @@
+//! The commands that operate on a running node: their syntax, and which words of a command line are meant as one.
+//!
+//! All commands but four shortcuts stand under `cluster`, so that they take no words from a program's own arguments.
+
+mod execute;
+mod report;
+pub(crate) mod slips;
+
+pub(crate) use execute::execute;
+
+use crate::program::Program;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, value_parser};
+use rondel_core::sequence::ChangeId;
+
+/// The first word of all commands that are not shortcuts.
+pub(crate) const GROUP: &str = "cluster";
+/// Commands of one word. With more words after them, they are the program's own arguments.
+const SHORTCUTS: [&str; 4] = ["token", "status", "commit", "leave"];
+/// The same bound as in `rondel cluster capacity`.
+const CAPACITY_MAX: i64 = 1_000_000;
+
+/// Asks the node that runs on --data
+#[derive(Parser, Debug, PartialEq, Eq)]
+#[command(no_binary_name = true)]
+pub(crate) enum Command {
+    /// Show the state of each node
+    Status,
+    /// Print a token with which a node can join
+    Token,
+    /// Plan and commit in one step
+    Commit,
+    /// Hand over this node's data, and end it
+    Leave,
+    /// List, remove, replace and recover members: see `cluster --help`
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+}
+
+#[derive(Subcommand, Debug, PartialEq, Eq)]
+pub(crate) enum ClusterCommand {
+    /// List the members, the slots that are moving, and the staged changes
+    #[command(visible_alias = "status")]
+    Members,
+    /// Print a token for `--join`. The previous token becomes invalid
+    Token,
+    /// Show what the staged changes and the nodes that have joined would move
+    Plan,
+    /// Carry out the plan, unless the cluster has changed since it was made
+    Commit {
+        /// The plan's name [default: the latest plan]
+        #[arg(value_parser = plan_id)]
+        plan: Option<ChangeId>,
+    },
+    /// Discard all staged changes
+    Clear,
+    /// Stage that a member hands over its data and leaves
+    Leave {
+        /// The member's name or id
+        node: String,
+        /// The member is gone for good: refill from the other replicas. Writes that only it had are lost
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stage that one member takes over all slots of another, which leaves
+    Replace {
+        /// The member that leaves
+        old: String,
+        /// The member that takes its place
+        new: String,
+        /// The old member is gone for good: refill from the other replicas. Writes that only it had are lost
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stage another share of the data for a member
+    Capacity {
+        /// The member's name or id
+        node: String,
+        /// Relative to the others: 200 is twice the default
+        #[arg(value_parser = value_parser!(u32).range(1..=CAPACITY_MAX))]
+        capacity: u32,
+    },
+    /// Stage another zone for a member
+    Zone {
+        /// The member's name or id
+        node: String,
+        /// What fails together with the member, such as its rack
+        zone: String,
+    },
+    /// Stage more replicas of everything. The number can never be lowered
+    Replicas {
+        /// The new number of replicas
+        replicas: u8,
+    },
+    /// Stop waiting for the data of a member that was removed by force
+    Forget {
+        /// The removed member's name or id
+        node: String,
+    },
+    /// Restore consensus after most voters are gone for good
+    Recover {
+        /// Confirm that the members that do not answer are gone for good
+        #[arg(long = "unsafe")]
+        is_confirmed: bool,
+    },
+    /// End a fork of the cluster state by keeping one member's branch
+    ResolveFork {
+        /// The member whose state the cluster keeps
+        #[arg(long, value_name = "NODE")]
+        keep: String,
+        /// List what would be dropped, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Count the items that nodes with an outdated data directory have set aside
+    SetAside {
+        /// The items were written: bring them back
+        #[arg(long, conflicts_with = "discard")]
+        restore: bool,
+        /// The items were deleted: drop them for good
+        #[arg(long)]
+        discard: bool,
+    },
+}
+
+impl Command {
+    /// Whether the words of a command line are a command, rather than the program's own arguments.
+    pub(crate) fn is_meant_by(words: &[String]) -> bool {
+        match words {
+            [word] if SHORTCUTS.contains(&word.as_str()) => true,
+            _ => words.first().is_some_and(|word| word == GROUP),
+        }
+    }
+
+    /// The commands, as the program's help lists them.
+    pub(crate) fn summary() -> String {
+        let line = |command: &clap::Command| {
+            format!("\n  {:8} {}", command.get_name(), command.get_about().cloned().unwrap_or_default())
+        };
+        let lines: String = Self::command().get_subcommands().map(line).collect();
+        format!("Commands, for the node that runs on --data:{lines}")
+    }
+
+    /// Parses a command. The error may also be the help that was asked for.
+    pub(crate) fn of(program: &Program, words: &[String]) -> Result<Self, clap::Error> {
+        let syntax = Self::command().bin_name(program.to_string());
+        Self::from_arg_matches(&syntax.try_get_matches_from(words)?)
+    }
+}
+
+fn cluster_syntax() -> clap::Command {
+    ClusterCommand::augment_subcommands(clap::Command::new(GROUP))
+}
+
+fn plan_id(text: &str) -> Result<ChangeId, &'static str> {
+    u128::from_str_radix(text, 16).map(ChangeId).map_err(|_| "give the name that `plan` has shown, or none")
+}

@@ -1,0 +1,201 @@
+//! The output of the commands, as text for a terminal.
+
+use crate::{
+    http::{said, state_of},
+    program::Program,
+};
+use rondel_core::{
+    Cluster,
+    node::{ForkResolution, MemberState, PlanView, Recovered},
+    proto::id::NodeId,
+    sequence::Wish,
+};
+use std::{collections::BTreeMap, fmt::Write as _};
+
+/// The members' names by their ids.
+pub(super) struct Names(BTreeMap<NodeId, String>);
+
+impl Names {
+    pub(super) fn of(cluster: &Cluster) -> Self {
+        Self(
+            cluster
+                .members()
+                .borrow()
+                .members
+                .iter()
+                .map(|member| (member.node, member.name.clone()))
+                .collect(),
+        )
+    }
+
+    fn get(&self, node: NodeId) -> String {
+        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
+    }
+}
+
+/// This node's state, and a line for each member.
+pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
+    let status = cluster.status();
+    let mut text = format!("{}: {}\n", status.name, said(&status.state));
+    let width = status.members.iter().map(|member| member.name.chars().count()).max().unwrap_or(0);
+    for member in &status.members {
+        let (name, state, slots) = (&member.name, state_of(member.state), member.slots);
+        let trouble = member.trouble.as_deref().unwrap_or_default();
+        let line = format!("{name:width$}  {state:7}  {slots:4} slots  {trouble}");
+        let _ = writeln!(text, "{}", line.trim_end());
+    }
+    text + &alerts(cluster, program)
+}
+
+/// A table of the members, followed by staged changes and removed members.
+pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
+    let transfers = cluster.transfers().await;
+    let (decided, seen) = (cluster.members().borrow().clone(), cluster.status().members);
+    let rows = decided.members.iter().map(|member| {
+        let seen = seen.iter().find(|seen| seen.node == member.node);
+        let count =
+            |slots: &BTreeMap<NodeId, usize>| slots.get(&member.node).copied().unwrap_or(0).to_string();
+        [
+            member.name.clone(),
+            member.status.to_string(),
+            seen.map_or("-", |seen| state_of(seen.state)).to_owned(),
+            member.zone.clone(),
+            member.capacity.to_string(),
+            if decided.voters.contains(&member.node) { "yes" } else { "no" }.to_owned(),
+            seen.map_or(0, |seen| seen.slots).to_string(),
+            count(&transfers.arriving),
+            count(&transfers.leaving),
+        ]
+    });
+    let head = ["NAME", "STATUS", "STATE", "ZONE", "CAPACITY", "VOTER", "SLOTS", "ARRIVING", "LEAVING"];
+    let (mut text, names) = (table(head, rows.collect()), Names::of(cluster));
+    for staged in cluster.staged().await {
+        let _ = writeln!(text, "staged: {}", wish(&names, &staged));
+    }
+    for removed in cluster.removed().await {
+        let _ = writeln!(
+            text,
+            "removed: {0} may still bring writes, and tombstones stay until it has; if its disk is lost, run \
+             `{program} cluster forget {0}`",
+            removed.name
+        );
+    }
+    text + &alerts(cluster, program)
+}
+
+/// What a plan changes.
+pub(super) fn plan(plan: &PlanView) -> String {
+    let names = Names(plan.members.iter().map(|member| (member.node, member.name.clone())).collect());
+    let mut text: String = plan.wishes.iter().map(|staged| wish(&names, staged) + "\n").collect();
+    let rows = plan.members.iter().map(|member| {
+        [
+            member.name.clone(),
+            member.zone.clone(),
+            member.slots_before.to_string(),
+            member.slots_after.to_string(),
+        ]
+    });
+    text += &table(["NAME", "ZONE", "SLOTS NOW", "SLOTS AFTER"], rows.collect());
+    let _ = writeln!(text, "{} slots change hands, {} MiB in all", plan.moves, plan.bytes >> 20);
+    if plan.under_replicated > 0 {
+        let (partitions, replicas) = (plan.under_replicated, plan.replicas);
+        let _ = writeln!(text, "warning: {partitions} partitions will be on fewer than {replicas} nodes");
+    }
+    if plan.sharing_zones > 0 {
+        let _ =
+            writeln!(text, "warning: {} partitions will have two replicas in one zone", plan.sharing_zones);
+    }
+    text
+}
+
+/// A staged change in one line.
+pub(super) fn wish(names: &Names, wish: &Wish) -> String {
+    let how = |forced: &bool| if *forced { ", by force" } else { "" };
+    match wish {
+        Wish::Leave { node, forced } => format!("{} leaves{}", names.get(*node), how(forced)),
+        Wish::Replace { old, new, forced } => {
+            format!("{} replaces {}{}", names.get(*new), names.get(*old), how(forced))
+        }
+        Wish::SetCapacity { node, capacity } => format!("{} has capacity {capacity}", names.get(*node)),
+        Wish::SetZone { node, zone } => format!("{} moves to zone {zone}", names.get(*node)),
+        Wish::SetReplicas { replicas } => format!("the cluster keeps {replicas} replicas"),
+    }
+}
+
+/// The survivors of a recovery, and the commands that remove the other members.
+pub(super) fn recovered(cluster: &Cluster, program: &Program, recovered: &Recovered) -> String {
+    let names = Names::of(cluster);
+    let survivors: Vec<String> = recovered.survivors.iter().map(|node| names.get(*node)).collect();
+    let mut text = format!("the cluster decides again, with {}\n", survivors.join(", "));
+    for lost in recovered.lost.iter().map(|node| names.get(*node)) {
+        let _ =
+            writeln!(text, "{lost} did not answer: remove it with `{program} cluster leave {lost} --force`");
+    }
+    text
+}
+
+/// What the resolution of a fork drops, and which nodes still need attention.
+pub(super) fn fork_resolution(kept: &str, is_dry_run: bool, resolution: &ForkResolution) -> String {
+    let tense = if is_dry_run { "would be" } else { "was" };
+    let mut text = format!("the branch of {kept} {tense} kept\n");
+    for branch in &resolution.dropped {
+        let (nodes, entries) = (branch.nodes.join(", "), branch.entries);
+        let _ = writeln!(text, "the branch of {nodes} {tense} dropped, with {entries} decided changes");
+        for difference in &branch.differences {
+            let _ = writeln!(text, "  it differs in {}", difference.name);
+        }
+    }
+    for node in &resolution.to_restart {
+        let _ = writeln!(text, "{node} has withdrawn from service: restart it");
+    }
+    for node in &resolution.pending {
+        let _ =
+            writeln!(text, "{node} has not confirmed: it adopts the kept branch when it reaches the others");
+    }
+    text
+}
+
+/// Returns advice if too few voters are up to decide anything.
+pub(super) fn lost_majority(cluster: &Cluster, program: &Program) -> Option<String> {
+    // The missing voters may run on another branch. A recovery would only add a third.
+    if cluster.fork().is_some() || !cluster.on_other_lineage().is_empty() {
+        return None;
+    }
+    let voters = cluster.members().borrow().voters.clone();
+    let members = cluster.status().members.into_iter();
+    let down = members.filter(|member| member.state == MemberState::Down && voters.contains(&member.node));
+    let down: Vec<String> = down.map(|member| member.name).collect();
+    (!down.is_empty() && 2 * down.len() >= voters.len()).then(|| {
+        format!(
+            "{} of {} voters are down ({}), so the members cannot be changed: start them, or, if they are gone for good, \
+             run `{program} cluster recover --unsafe`",
+            down.len(),
+            voters.len(),
+            down.join(", ")
+        )
+    })
+}
+
+/// A line for the condition that blocks all changes, if there is one.
+fn alerts(cluster: &Cluster, program: &Program) -> String {
+    if cluster.fork().is_some() {
+        return format!(
+            "the cluster state has forked: see `{program} cluster resolve-fork --keep NODE --dry-run`\n"
+        );
+    }
+    lost_majority(cluster, program).map(|advice| advice + "\n").unwrap_or_default()
+}
+
+/// Aligns `rows` under `head`, sorted by their first column.
+fn table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) -> String {
+    rows.sort();
+    rows.insert(0, head.map(str::to_owned));
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let cells: Vec<String> =
+            row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        format!("{}\n", cells.join("  ").trim_end())
+    };
+    rows.iter().map(line).collect()
+}

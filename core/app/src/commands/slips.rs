@@ -1,0 +1,100 @@
+//! Recognises mistyped commands, before they start a node that founds a new cluster.
+//!
+//! Words that are no command are the program's own arguments. A program that has declared those gets an exact check. For
+//! any other, only a resemblance to a command is evidence of a slip.
+
+use super::{GROUP, SHORTCUTS, cluster_syntax};
+use crate::program::Program;
+
+/// Checks the number of `words` against the arguments that the program has declared.
+pub(crate) fn check_count(program: &Program, declared: &[String], words: &[String]) -> Result<(), String> {
+    if words.len() == declared.len() {
+        return Ok(());
+    }
+    let takes = if declared.is_empty() { "no arguments".to_owned() } else { declared.join(" ") };
+    let advice = match resembled(words) {
+        Some(command) => format!("did you mean `{program} {command}`?"),
+        None => format!("see `{program} --help`"),
+    };
+    Err(match words {
+        [] => format!("{program} needs {takes}: {advice}"),
+        _ => format!("`{}` is no command, and {program} takes {takes}: {advice}", words.join(" ")),
+    })
+}
+
+/// Refuses `words` that resemble a command.
+pub(crate) fn check_resemblance(program: &Program, words: &[String]) -> Result<(), String> {
+    let Some(command) = resembled(words) else { return Ok(()) };
+    Err(format!(
+        "`{}` is no command: did you mean `{program} {command}`? To start a node with it as the program's own arguments, \
+         put `--` before it",
+        words.join(" ")
+    ))
+}
+
+/// Returns the command that `words` were probably meant to be.
+fn resembled(words: &[String]) -> Option<String> {
+    let (first, rest) = words.split_first()?;
+    let first = first.to_lowercase();
+    let followed_by_rest = |command: String| rest.iter().fold(command, |all, word| format!("{all} {word}"));
+    if is_near(&first, GROUP) {
+        return Some(followed_by_rest(GROUP.to_owned()));
+    }
+    if let Some(shortcut) = SHORTCUTS.into_iter().find(|name| rest.is_empty() && is_near(&first, name)) {
+        return Some(shortcut.to_owned());
+    }
+    if first == "help" && rest.is_empty() {
+        return Some("--help".to_owned());
+    }
+    let syntax = cluster_syntax();
+    let command = syntax.get_subcommands().find(|command| {
+        is_near(&first, command.get_name()) && rest.len() <= command.get_positionals().count()
+    })?;
+    Some(followed_by_rest(format!("{GROUP} {}", command.get_name())))
+}
+
+/// Whether `word` is within one typing error of `name`, or two of a long one.
+fn is_near(word: &str, name: &str) -> bool {
+    let errors_max = if name.len() > 6 { 2 } else { 1 };
+    word.len() <= 2 * name.len() && strsim::osa_distance(word, name) <= errors_max
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_mistyped_or_incomplete_command_is_recognised() {
+        for (typed, meant) in [
+            ("statsu", "status"),
+            ("Token", "token"),
+            ("comit", "commit"),
+            ("clsuter plan", "cluster plan"),
+            ("members", "cluster members"),
+            ("leave b", "cluster leave b"),
+            ("help", "--help"),
+        ] {
+            assert_eq!(resembled(&words(typed)).as_deref(), Some(meant), "{typed}");
+        }
+    }
+
+    #[test]
+    fn ordinary_arguments_resemble_no_command() {
+        for own in ["", "kitchen ann", "127.0.0.1:8000", "serve", "start", "taken ann", "plan ann"] {
+            assert_eq!(resembled(&words(own)), None, "{own}");
+        }
+    }
+
+    #[test]
+    fn declared_arguments_are_counted() {
+        let check =
+            |declared, given| check_count(&Program::at(Some("chat")), &words(declared), &words(given));
+        assert_eq!(check("ROOM NAME", "kitchen ann"), Ok(()));
+        assert_eq!(check("ROOM NAME", "").unwrap_err(), "chat needs ROOM NAME: see `chat --help`");
+        assert!(check("", "remove b").unwrap_err().contains("takes no arguments"));
+    }
+}
