@@ -1,10 +1,8 @@
-//! The client's end of TLS, for Protocol Buffers and for whoever speaks HTTP to a node.
+//! The client's end of TLS, for Protocol Buffers and for HTTP.
 
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
-};
-use std::{fmt, io, sync::Arc};
+use rondel_pki::{PemFile, PkiError};
+use rustls::{ClientConfig, pki_types::ServerName, sign::SingleCertAndKey};
+use std::{io, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
@@ -13,39 +11,34 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 #[error("{0}")]
 pub struct BadCertificate(String);
 
-/// Trusts servers whom `authorities` know, and shows a certificate of one's own, if there is one: with its key, all in
-/// PEM.
+/// Returns a configuration that trusts the certificate `authorities`, and presents the certificate and key in `own`.
+///
+/// Both are PEM, in UTF-8 or UTF-16. `authorities` may also hold revocation lists, or a server's self-signed certificate.
 ///
 /// # Errors
-/// [`BadCertificate`].
+/// A block of either is corrupt or unsupported, or a certificate or the key is missing.
 pub fn client_config(authorities: &[u8], own: Option<&[u8]>) -> Result<Arc<ClientConfig>, BadCertificate> {
-    let bad = |error: &dyn fmt::Display| BadCertificate(error.to_string());
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authorities) {
-        roots.add(certificate.map_err(|error| bad(&error))?).map_err(|error| bad(&error))?;
-    }
-    if roots.is_empty() {
-        return Err(BadCertificate("there is no certificate (PEM) of an authority".to_owned()));
-    }
     #[expect(
         deprecated,
         reason = "what has post-quantum algorithms needs more than a C compiler to be built"
     )]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
+    let verifier = PemFile::parse(authorities)
+        .and_then(|trusted| rondel_pki::server_verifier(&trusted, provider.clone()))
+        .map_err(|error| BadCertificate(format!("the file of the authorities: {error}")))?;
+    let config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(|error| bad(&error))?
-        .with_root_certificates(roots);
-    let config = match own {
-        None => config.with_no_client_auth(),
-        Some(own) => {
-            let chain = CertificateDer::pem_slice_iter(own).collect::<Result<Vec<_>, _>>();
-            let key = PrivateKeyDer::from_pem_slice(own).map_err(|error| bad(&error))?;
-            let config = config.with_client_auth_cert(chain.map_err(|error| bad(&error))?, key);
-            config.map_err(|error| bad(&error))?
-        }
+        .map_err(|error| BadCertificate(error.to_string()))?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    let Some(own) = own else { return Ok(Arc::new(config.with_no_client_auth())) };
+    let load = || -> Result<_, PkiError> {
+        let file = PemFile::parse(own)?;
+        rondel_pki::certified_key(file.certificates()?, file.private_key()?, &provider)
     };
-    Ok(Arc::new(config))
+    let identity =
+        load().map_err(|error| BadCertificate(format!("the file of the user's certificate: {error}")))?;
+    Ok(Arc::new(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
 }
 
 /// Begins TLS with the server at `host:port`.
@@ -60,5 +53,9 @@ pub async fn connect(
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let host = ServerName::try_from(host).map_err(io::Error::other)?;
-    TlsConnector::from(config).connect(host, stream).await
+    let connected = TlsConnector::from(config).connect(host, stream).await;
+    connected.map_err(|error| match rondel_pki::handshake_advice(&error) {
+        Some(advice) => io::Error::new(error.kind(), format!("{error}: {advice}")),
+        None => error,
+    })
 }

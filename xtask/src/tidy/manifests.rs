@@ -6,9 +6,10 @@ use std::path::Path;
 use toml::Table;
 
 /// Each package that is bound, and what it may use of ours.
-const MAY_USE: [(&str, &[&str]); 12] = [
+const MAY_USE: [(&str, &[&str]); 13] = [
     ("rondel-macros", &[]),
     ("rondel-proto", &["rondel-macros", "rondel-proto"]),
+    ("rondel-pki", &[]),
     ("rondel-env", &[]),
     ("rondel-sim", &["rondel-env"]),
     ("rondel-store", &["rondel-proto", "rondel-env", "rondel-sim", "rondel-store"]),
@@ -28,10 +29,11 @@ const MAY_USE: [(&str, &[&str]); 12] = [
             "rondel-buckets",
             "rondel-core",
             "rondel-proto",
+            "rondel-pki",
             "rondel-client",
         ],
     ),
-    ("rondel-client", &["rondel-proto"]),
+    ("rondel-client", &["rondel-pki", "rondel-proto"]),
 ];
 
 /// What does I/O or runs tasks, and so is not for the protocol crates.
@@ -57,7 +59,7 @@ pub(super) fn check(path: &Path, text: &str) -> anyhow::Result<Vec<Finding>> {
             }
         }
     }
-    if matches!(name, "rondel-proto" | "rondel-macros") {
+    if matches!(name, "rondel-proto" | "rondel-macros" | "rondel-pki") {
         for dependency in dependencies(&manifest).filter(|name| RUNTIMES.contains(name)) {
             complain(dependency, format!("I1: {name} depends on {dependency}; it does no I/O"));
         }
