@@ -5,17 +5,15 @@
 use crate::{
     Access,
     directory::{
-        ALL, AUTHORITY, Authority, GUEST, Proof, Role, SWITCH, Security, role_name, roles, switch, switched,
+        ALL, AUTHORITY, Authority, GUEST, Proof, Role, SWITCH, Security, created_s, role_name, roles, switch,
+        switched,
     },
     grants::Target,
     password::{self, PASSWORD_BYTES_MAX},
     permission::Permission,
 };
 use ipnet::IpNet;
-use rondel_core::{
-    node::{ChangeError, MemberState},
-    sequence::PropertySet,
-};
+use rondel_core::{node::ChangeError, sequence::PropertySet};
 use std::collections::BTreeMap;
 
 /// The longest name of a user or a group.
@@ -99,6 +97,8 @@ impl Wanted<'_> {
     fn set(&self, role: &mut Role) {
         if let Some(password) = &self.password {
             role.password = Some(password.clone()).filter(|hash| !hash.is_empty());
+            // Earlier releases stored `Password=…` as an option, in clear text.
+            role.options.retain(|name, _| !name.eq_ignore_ascii_case("password"));
         }
         if let Some(groups) = &self.groups {
             role.groups.clone_from(groups);
@@ -127,12 +127,13 @@ impl Access {
     pub async fn add(&self, name: &str, is_group: bool, change: &Change) -> Result<(), AccessError> {
         check_name(name)?;
         let mut wanted = Role { id: self.0.cluster.env().random_u64(), is_group, ..Role::default() };
-        self.wanted(is_group, change).await?.set(&mut wanted);
+        self.wanted(is_group, change, None).await?.set(&mut wanted);
+        let created_s = Some(self.0.cluster.env().unix_time().as_secs());
         let to = |held: Option<&PropertySet>| match held.map(Role::read) {
             // It is the same try, made again.
-            Some(held) if held.id == wanted.id => Ok(Some(wanted.write())),
+            Some(held) if held.id == wanted.id => Ok(Some(wanted.write(created_s))),
             Some(held) => Err(AccessError::Taken { name: name.to_owned(), is_group: held.is_group }),
-            None => Ok(Some(wanted.write())),
+            None => Ok(Some(wanted.write(created_s))),
         };
         self.0.properties.change(&role_name(name), to).await
     }
@@ -144,7 +145,7 @@ impl Access {
     pub async fn alter(&self, name: &str, is_group: bool, change: &Change) -> Result<(), AccessError> {
         let unknown = || AccessError::Unknown(kind(is_group), name.to_owned());
         let held = self.roles().remove(name).filter(|role| role.is_group == is_group).ok_or_else(unknown)?;
-        let wanted = self.wanted(is_group, change).await?;
+        let wanted = self.wanted(is_group, change, held.password.as_deref()).await?;
         self.change(name, |role| {
             if role.id != held.id {
                 return Err(unknown());
@@ -155,12 +156,25 @@ impl Access {
         .await
     }
 
-    async fn wanted<'a>(&self, is_group: bool, change: &'a Change) -> Result<Wanted<'a>, AccessError> {
+    /// Resolves a change. `hash` is that of the user's current password.
+    async fn wanted<'a>(
+        &self,
+        is_group: bool,
+        change: &'a Change,
+        hash: Option<&str>,
+    ) -> Result<Wanted<'a>, AccessError> {
         let password = match change.password.as_deref() {
             None => None,
             Some(_) if is_group => return Err(AccessError::PasswordOfGroup),
             Some("") => Some(String::new()),
             Some(password) if password.len() > PASSWORD_BYTES_MAX => return Err(AccessError::LongPassword),
+            // A new hash would end the user's sessions each time that a provisioning script sets the same password.
+            Some(password)
+                if hash.is_some()
+                    && self.0.passwords.is_right(hash, password.as_bytes()).await == Ok(true) =>
+            {
+                hash.map(str::to_owned)
+            }
             Some(password) => {
                 let ends = || ChangeError::Undecided("the node is stopping; nothing has changed".to_owned());
                 Some(password::hash(self.0.cluster.env(), password).await.ok_or_else(ends)?)
@@ -184,7 +198,9 @@ impl Access {
             Some(role) if role.is_group == is_group && !is_reserved(name) => Ok(None),
             _ => Err(AccessError::Unknown(kind(is_group), name.to_owned())),
         };
-        self.0.properties.change(&role_name(name), to).await
+        self.0.properties.change(&role_name(name), to).await?;
+        self.forget_revocations(name).await;
+        Ok(())
     }
 
     /// Allows users and groups something.
@@ -260,8 +276,13 @@ impl Access {
     /// Turns security on. Guests may do what they did before, unless it is `closed` at once. One that is closed stays so.
     ///
     /// # Errors
-    /// [`AccessError::Change`]: a member runs a release that would go on to serve everybody, or nothing can be decided.
+    /// [`AccessError::Down`] if security is to be `closed` while a member is down; [`close`](Self::close) can override
+    /// that. [`AccessError::Change`]: a member runs a release that would go on to serve everybody, or nothing can be
+    /// decided.
     pub async fn enable(&self, closed: bool) -> Result<(), AccessError> {
+        if closed && self.directory().security != Security::Closed {
+            self.check_members_up()?;
+        }
         self.0.cluster.exclude_earlier_releases().await?;
         self.0.noted.clear();
         let is_closed =
@@ -281,13 +302,7 @@ impl Access {
             return Err(AccessError::Off);
         }
         if !anyway {
-            let status = self.0.cluster.status();
-            let down = status.members.into_iter().filter(|member| member.state == MemberState::Down);
-            let mut down: Vec<String> = down.map(|member| member.name).collect();
-            down.sort();
-            if !down.is_empty() {
-                return Err(AccessError::Down(down));
-            }
+            self.check_members_up()?;
             if !self.would_refuse().is_empty() {
                 return Err(AccessError::WouldRefuse);
             }
@@ -331,9 +346,14 @@ impl Access {
             let role = held.map(Role::read).or(everybodys);
             let mut role = role.ok_or_else(|| AccessError::Unknown("user or group", name.to_owned()))?;
             to(&mut role)?;
-            Ok(Some(role.write()))
+            Ok(Some(role.write(held.and_then(created_s))))
         };
         self.0.properties.change(&role_name(name), to).await
+    }
+
+    fn check_members_up(&self) -> Result<(), AccessError> {
+        let down = self.members_down();
+        if down.is_empty() { Ok(()) } else { Err(AccessError::Down(down)) }
     }
 
     /// Before anything is changed.

@@ -4,9 +4,11 @@
 //! somebody who gets the same name later has none of it.
 
 use crate::{
+    certificates::CertificatePolicy,
     grants::Grants,
     permission::{On, Permission},
     quotas::{self, Quotas},
+    who::{Credential, Session},
 };
 use ipnet::IpNet;
 use rondel_core::{node::PropertySets, sequence::PropertySet};
@@ -91,9 +93,27 @@ impl Role {
         serde_json::from_slice(&set.properties).unwrap_or_default()
     }
 
-    pub(crate) fn write(&self) -> PropertySet {
-        PropertySet::new(1, serde_json::to_vec(self).expect("names and numbers become JSON"))
+    /// Encodes the role with the time of its creation, in seconds since 1970.
+    pub(crate) fn write(&self, created_s: Option<u64>) -> PropertySet {
+        #[derive(Serialize)]
+        struct Stored<'a> {
+            #[serde(flatten)]
+            role: &'a Role,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            created_s: Option<u64>,
+        }
+        let stored = Stored { role: self, created_s };
+        PropertySet::new(1, serde_json::to_vec(&stored).expect("names and numbers become JSON"))
     }
+}
+
+/// Returns when the role in a set was created. Earlier releases do not record it.
+pub(crate) fn created_s(set: &PropertySet) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Stored {
+        created_s: Option<u64>,
+    }
+    serde_json::from_slice::<Stored>(&set.properties).ok()?.created_s
 }
 
 /// The name of the set of a user or a group.
@@ -129,8 +149,9 @@ pub(crate) struct Person {
     pub(crate) password: Option<Arc<str>>,
     /// Its own, those of its groups, and what everybody has.
     grants: Grants,
-    /// Its own, those of its groups, and those of all.
-    sources: Vec<Source>,
+    /// The sources of the user, its groups and `all`. `None` while the cluster has no source for any role.
+    sources: Option<Vec<Source>>,
+    pub(crate) certificates: CertificatePolicy,
 }
 
 /// How somebody may log in from a network.
@@ -158,17 +179,37 @@ impl Person {
         self.grants.allow(permission, on)
     }
 
-    /// How it may log in from an address: by the narrowest network that has it, its own before those of its groups, and
-    /// these before those of all. Of groups that differ, each will do; and where nobody has said anything of sources,
-    /// password and certificate.
-    pub(crate) fn proofs(&self, from: IpAddr) -> Vec<Proof> {
-        if self.sources.is_empty() {
-            return vec![Proof::Certificate, Proof::Password];
-        }
-        let around = || self.sources.iter().filter(|source| source.network.contains(&from));
+    /// Whether the user may log in by `proof` from an address.
+    ///
+    /// The narrowest network that contains the address decides. For equal networks the user's own source comes before
+    /// those of its groups, any of which suffices, and those before the source of `all`.
+    pub(crate) fn allows(&self, proof: Proof, from: IpAddr) -> bool {
+        let Some(sources) = &self.sources else { return proof != Proof::Trust };
+        let matching = || sources.iter().filter(|source| source.network.contains(&from));
         let rank = |source: &Source| (source.network.prefix_len(), source.of);
-        let counts = around().map(rank).max();
-        around().filter(|source| Some(rank(source)) == counts).map(|source| source.proof).collect()
+        let best = matching().map(rank).max();
+        matching().any(|source| Some(rank(source)) == best && source.proof == proof)
+    }
+
+    /// Whether a credential would log the user in from an address now.
+    pub(crate) fn accepts(&self, credential: &Credential, from: IpAddr) -> bool {
+        let is_proved = match credential {
+            Credential::None => false,
+            Credential::Password(hash) => {
+                self.password.as_ref() == Some(hash) && self.allows(Proof::Password, from)
+            }
+            Credential::Certificate(certificate) => {
+                certificate.user() == &*self.name
+                    && self.certificates.accepts(certificate)
+                    && self.allows(Proof::Certificate, from)
+            }
+        };
+        is_proved || self.allows(Proof::Trust, from)
+    }
+
+    /// Whether the cluster has sources, and none applies to the user.
+    pub(crate) fn has_no_source(&self) -> bool {
+        self.sources.as_ref().is_some_and(Vec::is_empty)
     }
 }
 
@@ -187,6 +228,7 @@ impl Directory {
         let roles = roles(&source);
         let mut guest = Grants::default();
         roles.get(GUEST).iter().for_each(|role| guest.add(&role.grants));
+        let has_sources = has_sources(&roles);
         let person = |name: &str, role: &Role| {
             let (groups, all) = (groups_of(&roles, role), roles.get(ALL));
             let groups: Vec<&Role> = groups.into_iter().filter_map(|name| roles.get(name)).collect();
@@ -196,8 +238,14 @@ impl Directory {
             let of_groups = groups.into_iter().flat_map(|group| sources(Whose::Group, group));
             let of_all = all.into_iter().flat_map(|all| sources(Whose::All, all));
             let sources = sources(Whose::User, role).chain(of_groups).chain(of_all).collect();
-            let password = role.password.as_deref().map(Arc::from);
-            Person { name: name.into(), id: role.id, password, grants, sources }
+            Person {
+                name: name.into(),
+                id: role.id,
+                password: role.password.as_deref().map(Arc::from),
+                grants,
+                sources: has_sources.then_some(sources),
+                certificates: CertificatePolicy::read(&source, name, role.id),
+            }
         };
         let people = roles.iter().filter(|(_, role)| !role.is_group);
         let people = people.map(|(name, role)| (Arc::from(name.as_str()), person(name, role))).collect();
@@ -213,6 +261,16 @@ impl Directory {
         self.people.get(name)
     }
 
+    pub(crate) fn people(&self) -> impl Iterator<Item = &Person> {
+        self.people.values()
+    }
+
+    /// Returns the user of a session, unless the user, the credential or the source has been revoked since the login.
+    pub(crate) fn person_of(&self, session: &Session) -> Option<&Person> {
+        let person = self.person(&session.name)?;
+        (person.id == session.id && person.accepts(&session.credential, session.from)).then_some(person)
+    }
+
     pub(crate) fn guest_may(&self, permission: Permission, on: On<'_>) -> bool {
         self.guest.allow(permission, on)
     }
@@ -224,8 +282,13 @@ pub(crate) fn roles(sets: &PropertySets) -> BTreeMap<String, Role> {
     named.map(|(name, set)| (name.to_owned(), Role::read(set))).collect()
 }
 
-/// The groups that somebody belongs to, with those that these belong to.
-fn groups_of<'a>(roles: &'a BTreeMap<String, Role>, role: &'a Role) -> BTreeSet<&'a str> {
+/// Whether any role has a source. Those of `guest`, which earlier releases accepted, never had an effect.
+pub(crate) fn has_sources(roles: &BTreeMap<String, Role>) -> bool {
+    roles.iter().any(|(name, role)| name != GUEST && !role.sources.is_empty())
+}
+
+/// The groups that a role belongs to, directly or through other groups.
+pub(crate) fn groups_of<'a>(roles: &'a BTreeMap<String, Role>, role: &'a Role) -> BTreeSet<&'a str> {
     let (mut seen, mut left) = (BTreeSet::new(), vec![role]);
     while let Some(role) = left.pop() {
         for (name, id) in &role.groups {

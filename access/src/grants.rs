@@ -46,6 +46,33 @@ impl Target {
         }
     }
 
+    /// Parses `any`, `TYPE` or `TYPE/BUCKET` as listings and denials print them: the former percent-encode names, and the
+    /// latter use backslash escapes. Other text stands for itself.
+    ///
+    /// # Errors
+    /// A name is empty or too long.
+    pub fn parse(text: &str) -> Result<Self, NameError> {
+        let decode = |name: &str| {
+            let listed = unescaped(name).filter(|bytes| name.contains('%') && escaped(bytes) == name);
+            listed.or_else(|| without_backslashes(name)).unwrap_or_else(|| name.to_owned().into())
+        };
+        match text.split_once('/') {
+            Some((kind, name)) => Bucket::typed(decode(kind), decode(name)).map(Self::Bucket),
+            None if text == ANY || text.is_empty() => Self::of(text, None),
+            None => Ok(Self::Type(decode(text))),
+        }
+    }
+
+    /// Whether a grant on this target applies to everything in `other`.
+    #[must_use]
+    pub fn contains(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Any, _) => true,
+            (Self::Type(kind), Self::Bucket(bucket)) => kind == bucket.kind(),
+            _ => self == other,
+        }
+    }
+
     /// As it is kept.
     pub(crate) fn read(text: &str) -> Option<Self> {
         match text.split_once('/') {
@@ -54,6 +81,25 @@ impl Target {
             None => unescaped(text).map(Self::Type),
         }
     }
+}
+
+/// Reverses `escape_ascii`.
+fn without_backslashes(text: &str) -> Option<Bytes> {
+    let (mut bytes, mut name) = (text.bytes(), Vec::new());
+    while let Some(byte) = bytes.next() {
+        name.push(match byte {
+            b'\\' => match bytes.next()? {
+                b'x' => u8::from_str_radix(str::from_utf8(&[bytes.next()?, bytes.next()?]).ok()?, 16).ok()?,
+                b'n' => b'\n',
+                b'r' => b'\r',
+                b't' => b'\t',
+                literal @ (b'\\' | b'\'' | b'"') => literal,
+                _ => return None,
+            },
+            byte => byte,
+        });
+    }
+    Some(name.into())
 }
 
 impl From<On<'_>> for Target {
@@ -122,6 +168,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    const ODD_NAME: &str = r#"(%2F|%|/|\\|\\x41|x|ä|"|\n| |a){1,5}"#;
+
     fn target() -> impl Strategy<Value = Target> {
         let name = prop::collection::vec(any::<u8>(), 1..4);
         prop_oneof![
@@ -165,6 +213,15 @@ mod tests {
         #[test]
         fn what_a_grant_is_about_comes_back(target in target()) {
             prop_assert_eq!(Target::read(&target.to_string()), Some(target));
+        }
+
+        #[test]
+        fn a_bucket_is_parsed_as_listings_and_denials_print_it(kind in ODD_NAME, name in ODD_NAME) {
+            let bucket = Bucket::typed(kind, name).unwrap();
+            let target = Target::Bucket(bucket.clone());
+            for printed in [target.to_string(), On::Bucket(&bucket).to_string()] {
+                prop_assert_eq!(&Target::parse(&printed).unwrap(), &target, "{}", printed);
+            }
         }
     }
 

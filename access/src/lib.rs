@@ -4,23 +4,28 @@
 //! all nodes when the command returns. The node that a client asks checks the request: members trust each other.
 
 mod bills;
+mod certificates;
 mod changes;
 mod demand;
 mod directory;
 mod grants;
+mod login;
 mod month;
 mod noted;
 mod password;
 mod patience;
 mod permission;
 mod quotas;
+mod review;
 mod who;
 
 pub use bills::{Asked, Bills, Line, Used};
+pub use certificates::{CertificateStamp, ClientCertificate, Fingerprint, Issuer};
 pub use changes::{AccessError, Change};
 pub use demand::{Demand, DemandVnode, Demands, Told};
 pub use directory::{Authority, Proof, Role, Security};
 pub use grants::Target;
+pub use login::LoginAttempt;
 pub use month::{Month, NoMonth};
 pub use noted::WouldRefuse;
 pub use permission::{On, Permission, UnknownPermission};
@@ -37,7 +42,7 @@ use rondel_core::{
     node::{Builder, Properties},
     vnode::Storage,
 };
-use std::{fmt, net::IpAddr, sync::Arc};
+use std::{fmt, sync::Arc};
 use tokio::sync::Semaphore;
 use who::Kind;
 
@@ -142,7 +147,7 @@ impl Access {
         }
         let person = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => return Ok(()),
-            Some(Kind::User { name, id }) => directory.person(name).filter(|person| person.id == *id),
+            Some(Kind::User(session)) => directory.person_of(session),
             None => None,
         };
         for &permission in needs {
@@ -170,7 +175,7 @@ impl Access {
         let directory = self.directory();
         let is_known = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => true,
-            Some(Kind::User { name, id }) => directory.person(name).is_some_and(|person| person.id == *id),
+            Some(Kind::User(session)) => directory.person_of(session).is_some(),
             None => false,
         };
         match self.security_of(&directory) {
@@ -199,81 +204,6 @@ impl Access {
             }
         };
         requests.into_iter().filter(|request| !is_granted(request)).collect()
-    }
-
-    /// Logs somebody in. `certificate` is the name in the client's certificate, if he has shown one.
-    ///
-    /// # Errors
-    /// [`LoginError`], after some time if there were wrong passwords before.
-    pub async fn log_in(
-        &self,
-        name: &str,
-        password: &[u8],
-        from: IpAddr,
-        certificate: Option<&str>,
-    ) -> Result<Login, LoginError> {
-        self.try_log_in(name, password, from, certificate, true).await
-    }
-
-    /// As [`Access::log_in`], but whoever would have to wait since there were wrong passwords before hears so at once.
-    ///
-    /// # Errors
-    /// [`LoginError`]: [`LoginError::Busy`] if he would have to wait.
-    pub async fn log_in_at_once(
-        &self,
-        name: &str,
-        password: &[u8],
-        from: IpAddr,
-        certificate: Option<&str>,
-    ) -> Result<Login, LoginError> {
-        self.try_log_in(name, password, from, certificate, false).await
-    }
-
-    async fn try_log_in(
-        &self,
-        name: &str,
-        password: &[u8],
-        from: IpAddr,
-        certificate: Option<&str>,
-        waits: bool,
-    ) -> Result<Login, LoginError> {
-        let directory = self.directory();
-        let person = directory.person(name);
-        let login = |person: &Person| Login(Kind::User { name: person.name.clone(), id: person.id });
-        let proofs = person.map(|person| person.proofs(from)).unwrap_or_default();
-        if let Some(person) = person {
-            let has_certificate = proofs.contains(&Proof::Certificate) && certificate == Some(name);
-            if proofs.contains(&Proof::Trust) || has_certificate {
-                return Ok(login(person));
-            }
-        }
-        let hash = person.filter(|_| proofs.contains(&Proof::Password)).and_then(|it| it.password.as_deref());
-        // Whoever has worked here all the time is not held up by others who try his name.
-        if let Some(person) =
-            person.filter(|_| hash.is_some_and(|hash| self.0.passwords.remembers(hash, password)))
-        {
-            return Ok(login(person));
-        }
-        let who = self.0.patience.who(name, from);
-        if !waits && self.0.patience.has_to_wait(who) {
-            return Err(LoginError::Busy);
-        }
-        let wait = self.0.patience.wait(who).ok_or(LoginError::Busy)?;
-        if !wait.is_zero() {
-            let _place = self.0.waiting.try_acquire().map_err(|_| LoginError::Busy)?;
-            self.0.cluster.env().sleep(wait).await;
-        }
-        let is_right = self.0.passwords.is_right(hash, password).await.map_err(|_| LoginError::Busy)?;
-        match person.filter(|_| is_right) {
-            Some(person) => {
-                self.0.patience.was_right(who);
-                Ok(login(person))
-            }
-            None => {
-                self.0.patience.was_wrong(who);
-                Err(LoginError::Wrong)
-            }
-        }
     }
 }
 

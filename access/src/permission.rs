@@ -1,5 +1,6 @@
 //! What somebody may be allowed to do, by Riak's names, and on what.
 
+use crate::grants::Target;
 use rondel_buckets::Bucket;
 use std::{fmt, str::FromStr};
 
@@ -53,6 +54,18 @@ impl Permission {
     pub(crate) fn is_for_open_guests(self) -> bool {
         self != Self::Administer
     }
+
+    /// Whether a grant on `target` can allow any request. Some permissions are checked only on types or on the cluster.
+    #[must_use]
+    pub fn applies_to(self, target: &Target) -> bool {
+        match self {
+            Self::View | Self::Operate | Self::Administer => *target == Target::Any,
+            Self::ListBuckets | Self::GetBucketType | Self::SetBucketType => {
+                !matches!(target, Target::Bucket(_))
+            }
+            _ => true,
+        }
+    }
 }
 
 impl fmt::Display for Permission {
@@ -70,7 +83,7 @@ impl FromStr for Permission {
     type Err = UnknownPermission;
 
     fn from_str(word: &str) -> Result<Self, UnknownPermission> {
-        let known = Self::ALL.iter().find(|permission| permission.word() == word);
+        let known = Self::ALL.iter().find(|permission| permission.word().eq_ignore_ascii_case(word));
         known.copied().ok_or_else(|| UnknownPermission(word.to_owned()))
     }
 }
@@ -112,10 +125,16 @@ impl fmt::Display for On<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cluster => out.write_str("any"),
-            Self::Type(name) => write!(out, "{}", name.escape_ascii()),
-            Self::Bucket(it) => write!(out, "{}/{}", it.kind().escape_ascii(), it.name().escape_ascii()),
+            Self::Type(name) => out.write_str(&printed(name).replace('/', "\\x2f")),
+            Self::Bucket(it) => write!(out, "{}/{}", On::Type(it.kind()), printed(it.name())),
         }
     }
+}
+
+/// Escapes a name for a denial. `%` is escaped too, so that [`Target::parse`](crate::Target::parse) can tell this form
+/// from the percent-encoded one.
+fn printed(name: &[u8]) -> String {
+    name.escape_ascii().to_string().replace('%', "\\x25")
 }
 
 #[cfg(test)]

@@ -1,7 +1,11 @@
 //! Who asks, and why somebody may not.
 
-use crate::permission::Permission;
-use std::{fmt, net::SocketAddr, sync::Arc};
+use crate::{certificates::ClientCertificate, permission::Permission};
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 /// Who asks for something.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +35,7 @@ impl Who {
     #[must_use]
     pub fn name(&self) -> Option<&Arc<str>> {
         match &self.login.as_ref()?.0 {
-            Kind::User { name, .. } => Some(name),
+            Kind::User(session) => Some(&session.name),
             Kind::Machine => None,
         }
     }
@@ -52,12 +56,38 @@ pub struct Login(pub(crate) Kind);
 
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
-    User {
-        name: Arc<str>,
-        /// Another user may get the name while the client is connected.
-        id: u64,
-    },
+    User(Arc<Session>),
     Machine,
+}
+
+/// How a user has logged in. Every request checks it against the current directory, so revocation reaches open connections.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) name: Arc<str>,
+    /// Distinguishes the user from a later user of the same name.
+    pub(crate) id: u64,
+    pub(crate) from: IpAddr,
+    pub(crate) credential: Credential,
+}
+
+/// What a client has proved at login.
+#[derive(Clone)]
+pub(crate) enum Credential {
+    /// Nothing: the client's network was trusted.
+    None,
+    /// The password with this hash.
+    Password(Arc<str>),
+    Certificate(Arc<ClientCertificate>),
+}
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::None => "None",
+            Self::Password(_) => "Password",
+            Self::Certificate(_) => "Certificate",
+        })
+    }
 }
 
 /// Somebody may not do what he has asked for. The words are Riak's.

@@ -17,7 +17,9 @@ use crate::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
 use metrics::NoopRecorder;
-use rondel_access::{Access, Asked, Denied, LoginError, Month, On, Permission, Security, Who};
+use rondel_access::{
+    Access, Asked, ClientCertificate, Denied, LoginAttempt, LoginError, Month, On, Permission, Security, Who,
+};
 use rondel_core::{Cluster, env::Env, request::RequestError};
 use std::{net::SocketAddr, sync::Arc};
 
@@ -134,21 +136,46 @@ impl Guard {
     /// A client that has not logged in.
     #[must_use]
     pub fn guest(&self, line: &Line, from: Option<SocketAddr>) -> Who {
-        let is_near = |from: SocketAddr| {
-            let from = from.ip().to_canonical();
-            self.plain_from.iter().any(|network| network.contains(&from))
-        };
-        Who { from, is_private: line.is_tls() || from.is_some_and(is_near), login: None }
+        Who { from, is_private: line.is_tls() || self.allows_plain_login(from), login: None }
     }
 
-    /// Who sends a request over HTTP, by its header `Authorization` or the name in the certificate of its connection.
+    /// Whether a client at this address may log in without TLS.
+    #[must_use]
+    pub fn allows_plain_login(&self, from: Option<SocketAddr>) -> bool {
+        from.is_some_and(|from| {
+            self.plain_from.iter().any(|network| network.contains(&from.ip().to_canonical()))
+        })
+    }
+
+    /// Whether a client has logged in, and that login has been revoked since.
+    #[must_use]
+    pub fn is_revoked(&self, who: &Who) -> bool {
+        self.access.as_ref().is_some_and(|access| access.is_revoked(who))
+    }
+
+    /// As [`authenticate_request`](Self::authenticate_request), with only the name in the client's certificate.
     ///
     /// # Errors
     /// [`LoginError`].
+    #[deprecated(note = "this ignores the revocation of certificates; use `authenticate_request`")]
     pub async fn who(
         &self,
         guest: &Who,
         certificate: Option<&str>,
+        authorization: Option<&[u8]>,
+    ) -> Result<Who, LoginError> {
+        self.authenticate_request(guest, certificate.map(ClientCertificate::named).as_ref(), authorization)
+            .await
+    }
+
+    /// Authenticates an HTTP request by its `Authorization` header, or else by the certificate of its connection.
+    ///
+    /// # Errors
+    /// [`LoginError`].
+    pub async fn authenticate_request(
+        &self,
+        guest: &Who,
+        certificate: Option<&Arc<ClientCertificate>>,
         authorization: Option<&[u8]>,
     ) -> Result<Who, LoginError> {
         let security = self.security();
@@ -162,7 +189,7 @@ impl Guard {
                 self.try_log_in(guest, &name, &password, certificate, !is_open).await
             }
             (Some(None), _) => Err(LoginError::Wrong),
-            (None, Some(name)) => self.try_log_in(guest, name, b"", certificate, !is_open).await,
+            (None, Some(shown)) => self.try_log_in(guest, shown.user(), b"", certificate, !is_open).await,
             (None, None) => return Ok(guest.clone()),
         };
         match outcome {
@@ -225,10 +252,25 @@ impl Guard {
         }
     }
 
-    /// A client that says who it is. `certificate` is the name in that of its connection.
+    /// Logs a connection in as the user `name`, by its password or by the connection's certificate.
     ///
     /// # Errors
     /// [`LoginError`].
+    pub async fn authenticate(
+        &self,
+        guest: &Who,
+        name: &str,
+        password: &[u8],
+        certificate: Option<&Arc<ClientCertificate>>,
+    ) -> Result<Who, LoginError> {
+        self.try_log_in(guest, name, password, certificate, true).await
+    }
+
+    /// As [`authenticate`](Self::authenticate), with only the name in the client's certificate.
+    ///
+    /// # Errors
+    /// [`LoginError`].
+    #[deprecated(note = "this ignores the revocation of certificates; use `authenticate`")]
     pub async fn log_in(
         &self,
         guest: &Who,
@@ -236,7 +278,7 @@ impl Guard {
         password: &[u8],
         certificate: Option<&str>,
     ) -> Result<Who, LoginError> {
-        self.try_log_in(guest, name, password, certificate, true).await
+        self.authenticate(guest, name, password, certificate.map(ClientCertificate::named).as_ref()).await
     }
 
     /// `waits` says whether somebody is held up who has brought wrong passwords before, or refused at once.
@@ -245,15 +287,13 @@ impl Guard {
         guest: &Who,
         name: &str,
         password: &[u8],
-        certificate: Option<&str>,
+        certificate: Option<&Arc<ClientCertificate>>,
         waits: bool,
     ) -> Result<Who, LoginError> {
         let (Some(access), Some(from)) = (&self.access, guest.from) else { return Err(LoginError::Wrong) };
-        let from = from.ip().to_canonical();
-        let login = match waits {
-            true => access.log_in(name, password, from, certificate).await,
-            false => access.log_in_at_once(name, password, from, certificate).await,
-        };
+        let mut attempt = LoginAttempt::new(name, password, from.ip().to_canonical());
+        (attempt.certificate, attempt.waits) = (certificate, waits);
+        let login = access.authenticate(attempt).await;
         let more = login.is_err().then(|| name.chars().take(NOTED_CHARS_MAX).collect::<String>().into());
         let who = Who { login: login.as_ref().ok().cloned(), ..guest.clone() };
         let result = if login.is_ok() { "ok" } else { "denied" };

@@ -129,8 +129,12 @@ fn until_security_is_closed_whoever_sends_an_old_password_is_a_guest_at_once() {
         access.enable(false).await.unwrap();
         let client = Who { from: Some(([10, 0, 0, 1], 1).into()), is_private: true, login: None };
         let said = format!("Basic {}", BASE64_STANDARD.encode("ann:old"));
-        let user =
-            async || guard.who(&client, None, Some(said.as_bytes())).await.map(|who| who.user().is_some());
+        let user = async || {
+            guard
+                .authenticate_request(&client, None, Some(said.as_bytes()))
+                .await
+                .map(|who| who.user().is_some())
+        };
         assert_eq!(user().await, Ok(false));
         let began = node.env().now();
         for _ in 0..100 {

@@ -110,6 +110,10 @@ impl StartingNode {
             started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
         let (client, registry) = services::start(&cluster, &config);
         let access = Access::new(&cluster, config.security_required);
+        // TLS must recognize the cluster's certificates before the first login. `keep` reports any error.
+        if let Some(authority) = access.authority() {
+            let _ = tls.trust(&authority);
+        }
         let guard = Guard::new(&env, access.clone(), tls.clone(), self.audit, &config.plain_from)
             .with_registry(&registry);
         let mut parts =

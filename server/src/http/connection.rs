@@ -34,7 +34,7 @@ pub(super) async fn converse(http: Arc<Http>, stream: Stream, mut stop: watch::R
         },
         _ = stop.wait_for(|&stop| stop) => return,
     };
-    let met = Met { guest: http.guard.guest(&line, from), certificate: line.certificate() };
+    let met = Met { guest: http.guard.guest(&line, from), certificate: line.client_certificate().cloned() };
     let mut stream = Impatient::new(line, &http.env, limits.transfer);
     let service = service_fn(|request| {
         let (http, met) = (Arc::clone(&http), met.clone());

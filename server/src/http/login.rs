@@ -3,20 +3,20 @@
 use super::refusal::Refusal;
 use crate::guard::Guard;
 use axum::http::{HeaderMap, StatusCode, header};
-use rondel_access::{LoginError, Who};
+use rondel_access::{ClientCertificate, LoginError, Who};
 use std::sync::Arc;
 
 /// A client, as its connection shows it.
 #[derive(Clone)]
 pub(super) struct Met {
     pub(super) guest: Who,
-    pub(super) certificate: Option<Arc<str>>,
+    pub(super) certificate: Option<Arc<ClientCertificate>>,
 }
 
 /// Who sends a request with these headers.
 pub(super) async fn who(guard: &Guard, met: &Met, headers: &HeaderMap) -> Result<Who, Refusal> {
     let authorization = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
-    let who = guard.who(&met.guest, met.certificate.as_deref(), authorization).await;
+    let who = guard.authenticate_request(&met.guest, met.certificate.as_ref(), authorization).await;
     who.map_err(|error| match error {
         LoginError::Wrong => Refusal::unauthorized(""),
         LoginError::Busy => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),

@@ -8,6 +8,7 @@
 
 use super::{BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
 use crate::{
+    door::SEE_OFF_MAX,
     patience::{self, Impatient},
     tls::Line,
 };
@@ -64,6 +65,8 @@ enum End {
     Smuggled,
     #[error("too many wrong logins")]
     Stranger,
+    #[error("the client's login has been revoked")]
+    Revoked,
 }
 
 /// What follows a request.
@@ -188,6 +191,12 @@ impl<'a, S: PbService> Connection<'a, S> {
         self.shared.metrics.answered(code, ok, self.active.saturating_duration_since(began));
         if frame_bytes > SMALL_FRAME_BYTES {
             self.received = BytesMut::from(&self.received[..]);
+        }
+        // Clients log in only when they connect, so a pool would keep this connection and fail on it for ever.
+        if !ok && self.shared.guard.security() == Security::Closed && self.shared.guard.is_revoked(&self.who)
+        {
+            see_off(&self.shared.env, &mut self.line, SEE_OFF_MAX).await;
+            return Err(End::Revoked);
         }
         if self.logins_left == 0 { Err(End::Stranger) } else { Ok(Next::Request) }
     }
@@ -320,14 +329,14 @@ impl<'a, S: PbService> Connection<'a, S> {
     }
 
     async fn log_in(&mut self, said: &RpbAuthReq) -> Result<(), RiakError> {
-        let (guard, certificate) = (&self.shared.guard, self.line.certificate());
+        let (guard, certificate) = (&self.shared.guard, self.line.client_certificate().cloned());
         let refused = |error: String| Err(RiakError::Other(error));
         let Ok(name) = str::from_utf8(&said.user) else { return refused("Authentication failed".to_owned()) };
         let guest = Who { login: None, ..self.who.clone() };
         if !guest.is_private {
             return refused("Security is enabled, please STARTTLS first".to_owned());
         }
-        match guard.log_in(&guest, name, &said.password, certificate.as_deref()).await {
+        match guard.authenticate(&guest, name, &said.password, certificate.as_ref()).await {
             Ok(who) => {
                 self.who = who;
                 self.put_empty(Code::RpbAuthResp);

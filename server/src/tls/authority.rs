@@ -5,7 +5,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
-use rondel_access::Authority;
+use rondel_access::{Authority, CertificateStamp, Issuer as Origin};
+use rondel_pki::{CertificateInfo, PemFile};
 use std::time::Duration;
 use time::OffsetDateTime;
 
@@ -29,8 +30,8 @@ pub struct Issued {
 pub(super) enum For<'a> {
     /// A node with these names and addresses.
     Node(&'a [String]),
-    /// A user.
-    User(&'a str),
+    /// A user, with the stamp by which the certificate can be revoked.
+    User(&'a str, Option<CertificateStamp>),
 }
 
 /// Makes an authority for a cluster.
@@ -48,12 +49,43 @@ pub fn found(cluster: &str, now: Duration) -> Result<Authority, rcgen::Error> {
     Ok(Authority { certificate, key: key.serialize_pem() })
 }
 
-/// Issues a certificate with which a user of the cluster logs in.
+/// Issues a certificate with which a user logs in until it expires or is revoked.
 ///
 /// # Errors
-/// The authority is none, or the operating system gives no randomness.
+/// The authority is corrupt, or the operating system gives no randomness.
+pub fn issue_stamped(
+    authority: &Authority,
+    user: &str,
+    stamp: CertificateStamp,
+    now: Duration,
+) -> Result<Issued, rcgen::Error> {
+    issue(Some(authority), &For::User(user, Some(stamp)), now)
+}
+
+/// As [`issue_stamped`], without a stamp. Nodes refuse such a certificate for a user whose certificates have ever been
+/// revoked all at once.
+///
+/// # Errors
+/// The authority is corrupt, or the operating system gives no randomness.
 pub fn issue_for_user(authority: &Authority, user: &str, now: Duration) -> Result<Issued, rcgen::Error> {
-    issue(Some(authority), &For::User(user), now)
+    issue(Some(authority), &For::User(user, None), now)
+}
+
+/// Returns the identifier of an authority's key, which every certificate that it issues repeats.
+pub(super) fn key_id(authority: &Authority) -> Option<Vec<u8>> {
+    let file = PemFile::parse(authority.certificate.as_bytes()).ok()?;
+    CertificateInfo::parse(file.certificates().ok()?.first()?).ok()?.key_id
+}
+
+/// Classifies a verified certificate by whether the authority with `key_id` has issued it.
+pub(super) fn issuer_of(leaf: &CertificateInfo, key_id: Option<&[u8]>) -> Origin {
+    if key_id.is_none() || leaf.issuer_key_id.as_deref() != key_id {
+        return Origin::External;
+    }
+    match leaf.user_id.as_deref().and_then(CertificateStamp::parse) {
+        Some(stamp) => Origin::Cluster(stamp),
+        None => Origin::ClusterUnstamped { issued_s: leaf.not_before_s + BEFORE.as_secs() },
+    }
 }
 
 /// Issues a certificate, or without an authority one that only stands for itself.
@@ -66,9 +98,14 @@ pub(super) fn issue(
         For::Node(names) => {
             (CertificateParams::new(names.to_vec())?, ExtendedKeyUsagePurpose::ServerAuth, "rondel")
         }
-        For::User(name) => (CertificateParams::new(Vec::new())?, ExtendedKeyUsagePurpose::ClientAuth, *name),
+        For::User(name, _) => {
+            (CertificateParams::new(Vec::new())?, ExtendedKeyUsagePurpose::ClientAuth, *name)
+        }
     };
     params.distinguished_name = named(name);
+    if let For::User(_, Some(stamp)) = to {
+        params.distinguished_name.push(DnType::from_oid(CertificateInfo::USER_ID_OID), stamp.to_string());
+    }
     params.extended_key_usages = vec![purpose];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     (params.not_before, params.not_after) = lasting(now, CERTIFICATE_LASTS);

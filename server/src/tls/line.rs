@@ -1,5 +1,6 @@
 //! A client's connection, plain or over TLS.
 
+use rondel_access::ClientCertificate;
 use rondel_core::env::Stream;
 use std::{
     io::{self, IoSlice},
@@ -9,10 +10,9 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// A client's connection.
-pub struct Line(Kind);
+pub struct Line(Kind, Option<Arc<ClientCertificate>>);
 
 enum Kind {
     Plain(Rewound),
@@ -26,11 +26,11 @@ impl Line {
     }
 
     pub(super) fn begun(stream: Rewound) -> Self {
-        Self(Kind::Plain(stream))
+        Self(Kind::Plain(stream), None)
     }
 
-    pub(super) fn tls(stream: TlsStream<Rewound>) -> Self {
-        Self(Kind::Tls(Box::new(stream)))
+    pub(super) fn tls(stream: TlsStream<Rewound>, certificate: Option<Arc<ClientCertificate>>) -> Self {
+        Self(Kind::Tls(Box::new(stream)), certificate)
     }
 
     pub(super) fn into_plain(self) -> Option<Rewound> {
@@ -46,14 +46,17 @@ impl Line {
         matches!(self.0, Kind::Tls(_))
     }
 
-    /// The name in the client's certificate, if it has shown one: an authority that the node trusts has issued it.
+    /// Returns the client's certificate, if it has presented one with a common name. A trusted authority has issued it.
     #[must_use]
+    pub fn client_certificate(&self) -> Option<&Arc<ClientCertificate>> {
+        self.1.as_ref()
+    }
+
+    /// Returns the name in the client's certificate.
+    #[must_use]
+    #[deprecated(note = "a login by the name alone ignores revocations; use `client_certificate`")]
     pub fn certificate(&self) -> Option<Arc<str>> {
-        let Kind::Tls(stream) = &self.0 else { return None };
-        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
-        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-        let name = certificate.subject().iter_common_name().next()?;
-        name.as_str().ok().map(Arc::from)
+        self.1.as_ref().filter(|it| it.is_trusted()).map(|it| it.user().into())
     }
 
     /// Writes what there is room for now.

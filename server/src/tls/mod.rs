@@ -1,203 +1,153 @@
 //! TLS for clients, on the same port as plain text.
 //!
-//! A node has the certificate that its configuration names, or one that it makes itself: issued by the cluster's own
-//! authority once there is one, and before that standing for itself. New connections get a new certificate without a
-//! restart. Whoever can't be served with the new files keeps the old certificate, and the log says why.
+//! A node presents the certificate that its configuration names, or one that it issues itself: signed by the cluster's
+//! authority once there is one, and self-signed before that. It reloads its files without a restart. If new files can't
+//! be used, the old ones stay in effect, and the log, a metric and `doctor` report it.
 
 mod authority;
+mod clients;
+mod files;
 mod line;
 
-pub use authority::{Issued, found, issue_for_user};
+pub use authority::{Issued, found, issue_for_user, issue_stamped};
+pub use files::{TlsError, TlsFiles};
 pub use line::Line;
 
-use authority::{For, issue};
+use clients::ClientCertificates;
+use files::{Identity, Trust, unusable};
 use line::Rewound;
 use metrics::{Gauge, Recorder, Unit, describe_gauge, gauge};
-use rondel_access::{Access, Authority};
+use rondel_access::{Access, Authority, ClientCertificate};
 use rondel_core::env::{Env, Stream};
-use rustls::{
-    RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject as _},
-    server::WebPkiClientVerifier,
-};
+use rustls::{ServerConfig, pki_types::CertificateDer, sign::SingleCertAndKey};
 use std::{
-    fs, io,
+    io,
     net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::io::AsyncReadExt as _;
 use tokio_rustls::TlsAcceptor;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// How often the files are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// A certificate of the node's own is made anew when it has less left than this.
-const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The pause between two reloads of the files.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a handshake may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// How often it is told that clients fail to begin TLS: they could fill the disk.
-const FAILURES_TOLD_EVERY: Duration = Duration::from_secs(60);
-/// With this byte a client begins TLS. No request of HTTP does.
+/// The least time between two log lines about failed handshakes, which could otherwise fill the disk.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The first byte of a TLS handshake. No HTTP request begins with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// The files that a configuration names.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// The node's certificate, with those between it and its authority, and its key; none for one of the node's own.
-    pub own: Option<(PathBuf, PathBuf)>,
-    /// The authorities of clients' certificates; none for the cluster's own.
-    pub client_ca: Option<PathBuf>,
-    /// What these have revoked.
-    pub client_crl: Option<PathBuf>,
-}
-
-/// Why there is no TLS with these files.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    /// A file can't be read.
-    #[error("cannot read {}: {error}", path.display())]
-    Unreadable {
-        /// The path of the file.
-        path: PathBuf,
-        /// The error from the operating system.
-        error: io::Error,
-    },
-    /// A file has nothing of the kind.
-    #[error("{} has no {what} in PEM", path.display())]
-    Missing {
-        /// The path of the file.
-        path: PathBuf,
-        /// The kind of PEM block that is missing.
-        what: &'static str,
-    },
-    /// They don't fit together.
-    #[error("the certificate can't be used: {0}")]
-    Unusable(String),
-}
-
-/// What the listeners of a node know of TLS. Cheap to clone.
+/// The TLS state that a node's listeners share. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls(Arc<Shared>);
 
 struct Shared {
     env: Env,
     files: TlsFiles,
-    /// What clients call this node.
+    /// The names by which clients reach this node.
     names: Vec<String>,
-    now: Mutex<Option<Current>>,
+    /// The cluster's authority, once known. A reload holds this lock, so that reloads do not overtake each other.
+    authority: Mutex<Option<Authority>>,
+    current: Mutex<Option<Arc<Current>>>,
+    clients: Mutex<ClientCertificates>,
     failures: Mutex<Failures>,
     expires: Gauge,
+    reload_fails: Gauge,
 }
 
-/// Clients that could not begin TLS.
+/// Failed handshakes since the last log line about them.
 #[derive(Default)]
 struct Failures {
-    told: Option<Instant>,
-    since_told: u64,
+    logged_at: Option<Instant>,
+    unlogged: u64,
 }
 
-#[derive(Clone)]
+/// The configuration in effect.
 struct Current {
     acceptor: TlsAcceptor,
-    made_of: [u8; 32],
-    /// When the certificate ends, since 1970.
-    until: Duration,
-}
-
-/// What a configuration is made of.
-struct Source {
-    certificates: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    authorities: Vec<CertificateDer<'static>>,
-    revoked: Vec<CertificateRevocationListDer<'static>>,
+    identity: Identity,
+    trust: Trust,
+    /// The key identifier of the cluster's authority, by which its certificates are recognized.
+    authority_key_id: Option<Vec<u8>>,
 }
 
 impl Tls {
     /// `names` are those by which clients reach this node, for a certificate of its own.
     #[must_use]
     pub fn new(env: &Env, files: TlsFiles, names: Vec<String>, recorder: &dyn Recorder) -> Self {
-        let expires = metrics::with_local_recorder(recorder, || {
-            let name = "rondel_cli_certificate_expires_seconds";
+        let (expires, reload_fails) = metrics::with_local_recorder(recorder, || {
+            let (expires, fails) =
+                ("rondel_cli_certificate_expires_seconds", "rondel_cli_tls_reload_failing");
             describe_gauge!(
-                name,
+                expires,
                 Unit::Seconds,
                 "How long the certificate for clients is still valid; below 0 once it has ended"
             );
-            gauge!(name)
+            describe_gauge!(
+                fails,
+                "1 while a TLS file can't be used, so that its previous content stays in effect"
+            );
+            (gauge!(expires), gauge!(fails))
         });
-        let (now, failures) = (Mutex::default(), Mutex::default());
-        Self(Arc::new(Shared { env: env.clone(), files, names, now, failures, expires }))
+        Self(Arc::new(Shared {
+            env: env.clone(),
+            files,
+            names,
+            authority: Mutex::default(),
+            current: Mutex::default(),
+            clients: Mutex::default(),
+            failures: Mutex::default(),
+            expires,
+            reload_fails,
+        }))
     }
 
-    /// Looks whether the files can be used.
+    /// Loads the configured files. An expired certificate is accepted here, so that the node can start.
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// A file can't be used.
     pub fn check(&self) -> Result<(), TlsError> {
-        if self.0.files == TlsFiles::default() { Ok(()) } else { self.renew(None).map(drop) }
+        if self.0.files == TlsFiles::default() { Ok(()) } else { self.reload(None) }
     }
 
-    /// Has new connections get a certificate of this authority at once, if the node makes its own.
+    /// Makes the cluster's authority known at once, ahead of [`keep`](Self::keep).
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// A file can't be used. The authority is known all the same.
     pub fn trust(&self, authority: &Authority) -> Result<(), TlsError> {
-        self.renew(Some(authority)).map(drop)
+        self.reload(Some(authority))
     }
 
-    /// Keeps the certificate up to date for as long as the node runs.
+    /// Whether a client could log in with this certificate, in PEM, as far as TLS is concerned.
+    #[must_use]
+    pub fn accepts(&self, certificate: &str) -> bool {
+        let Ok(file) = rondel_pki::PemFile::parse(certificate.as_bytes()) else { return false };
+        file.certificates().ok().and_then(|chain| self.register(chain)).is_some_and(|it| it.is_trusted())
+    }
+
+    /// Reloads the files and renews the node's own certificate for as long as the node runs.
     pub async fn keep(self, access: Access) {
-        let (mut said, mut changes) = (None, access.changes());
+        let (mut logged, mut changes) = (None, access.changes());
         loop {
-            match self.renew(access.authority().as_ref()) {
-                Ok(_) => said = None,
-                Err(error) => {
-                    let why = error.to_string();
-                    if said.as_ref() != Some(&why) {
-                        tracing::error!(%error, "the new certificate for clients is not taken; the old one stays");
-                        said = Some(why);
-                    }
-                }
+            let (tls, authority) = (self.clone(), access.authority());
+            let Ok(reloaded) = self.0.env.block(move || tls.reload(authority.as_ref())).await else { return };
+            let error = reloaded.err().map(|error| error.to_string());
+            if let Some(error) = error.as_ref().filter(|_| error != logged) {
+                tracing::error!(%error, "a TLS file can't be used; its previous content stays in effect");
             }
-            // One that could not be replaced goes on ending.
-            if let Some(current) = &*self.0.now.lock().unwrap_or_else(PoisonError::into_inner) {
-                let left = current.until.as_secs_f64() - self.0.env.unix_time().as_secs_f64();
-                self.0.expires.set(left);
+            self.0.reload_fails.set(u8::from(error.is_some()));
+            logged = error;
+            if let Some(current) = self.current() {
+                let not_after = Duration::from_secs(current.identity.leaf.not_after_s);
+                self.0.expires.set(not_after.as_secs_f64() - self.0.env.unix_time().as_secs_f64());
             }
-            // The authority may be new.
-            let _ = self.0.env.timeout(LOOK_EVERY, changes.changed()).await;
+            // A change may bring the cluster's authority.
+            let _ = self.0.env.timeout(RELOAD_INTERVAL, changes.changed()).await;
         }
     }
 
-    fn renew(&self, authority: Option<&Authority>) -> Result<Current, TlsError> {
-        let Shared { env, files, names, now, .. } = &*self.0;
-        let now_unix = env.unix_time();
-        let mut hasher = blake3::Hasher::new();
-        for path in [files.own.as_ref().map(|(cert, _)| cert), files.own.as_ref().map(|(_, key)| key)]
-            .into_iter()
-            .chain([files.client_ca.as_ref(), files.client_crl.as_ref()])
-            .flatten()
-        {
-            hasher.update(blake3::hash(&read(path)?).as_bytes());
-        }
-        hasher.update(authority.map_or("", |authority| &authority.certificate).as_bytes());
-        let made_of = *hasher.finalize().as_bytes();
-        let known = now.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let lasts = |current: &Current| files.own.is_some() || current.until > now_unix + RENEWED_BEFORE;
-        if let Some(current) = known.filter(|current| current.made_of == made_of && lasts(current)) {
-            return Ok(current);
-        }
-        let source = source(files, names, authority, now_unix)?;
-        let until = ends(&source.certificates)?;
-        let acceptor = TlsAcceptor::from(Arc::new(config(env, source)?));
-        let current = Current { acceptor, made_of, until };
-        *now.lock().unwrap_or_else(PoisonError::into_inner) = Some(current.clone());
-        Ok(current)
-    }
-
-    /// Takes a client that may speak either: its first byte tells. Patient until that comes.
+    /// Accepts a client that may or may not speak TLS. Waits for its first byte without a timeout.
     ///
     /// # Errors
     /// The client is gone, or the handshake fails.
@@ -222,112 +172,108 @@ impl Tls {
     }
 
     async fn accept(&self, stream: Rewound) -> io::Result<Line> {
-        let known = self.0.now.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let current = match known {
-            Some(current) => current,
-            None => self.renew(None).map_err(io::Error::other)?,
-        };
-        let from = stream.stream.peer_addr().ok();
-        let met = self.0.env.timeout(HANDSHAKE_MAX, current.acceptor.accept(stream)).await;
-        let met = met.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        if let Err(error) = &met {
-            self.tell(from, error);
+        if self.current().is_none() {
+            self.reload(None).map_err(io::Error::other)?;
         }
-        met.map(Line::tls)
+        let current = self.current().expect("a successful reload leaves a configuration");
+        let from = stream.stream.peer_addr().ok();
+        let accepted = self.0.env.timeout(HANDSHAKE_MAX, current.acceptor.accept(stream)).await;
+        let accepted = accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let stream = accepted.inspect_err(|error| self.log_failure(from, error))?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| self.register(chain));
+        Ok(Line::tls(stream, certificate))
     }
 
-    fn tell(&self, from: Option<SocketAddr>, error: &io::Error) {
+    fn register(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<ClientCertificate>> {
+        // The configuration is read under this lock, so a concurrent reload either precedes it or sees the new entry.
+        let mut clients = lock(&self.0.clients);
+        clients.register(chain, &*self.current()?, self.0.env.unix_time())
+    }
+
+    fn current(&self) -> Option<Arc<Current>> {
+        lock(&self.0.current).clone()
+    }
+
+    /// Applies whichever of identity and trust can be loaded, and returns the first error. The first load needs both.
+    fn reload(&self, learned: Option<&Authority>) -> Result<(), TlsError> {
+        let mut authority = lock(&self.0.authority);
+        if learned.is_some() {
+            *authority = learned.cloned();
+        }
+        let (authority, old, now) = (authority.as_ref(), self.current(), self.0.env.unix_time());
+        let provider = Arc::new(self.0.env.crypto_provider());
+        let (old_identity, old_trust) = old.as_deref().map(|old| (&old.identity, &old.trust)).unzip();
+        let (identity, identity_outcome) =
+            or_old(self.load_identity(authority, old_identity, now), old_identity)?;
+        let (trust, trust_outcome) =
+            or_old(Trust::load(&self.0.files, authority, &provider, old_trust), old_trust)?;
+        let trust_changed = old_trust.is_none_or(|old| old.digest != trust.digest);
+        let acceptor = match &old {
+            // An acceptor holds the sessions that clients can resume.
+            Some(old) if !trust_changed && Arc::ptr_eq(&old.identity.key, &identity.key) => {
+                old.acceptor.clone()
+            }
+            _ => {
+                let config = ServerConfig::builder_with_provider(provider)
+                    .with_safe_default_protocol_versions()
+                    .map_err(unusable)?
+                    .with_client_cert_verifier(trust.verifier.clone())
+                    .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key.clone())));
+                TlsAcceptor::from(Arc::new(config))
+            }
+        };
+        let authority_key_id = authority.and_then(authority::key_id);
+        let current = Arc::new(Current { acceptor, identity, trust, authority_key_id });
+        *lock(&self.0.current) = Some(current.clone());
+        lock(&self.0.clients).refresh(&current, trust_changed, now);
+        trust_outcome.and(identity_outcome)
+    }
+
+    fn load_identity(
+        &self,
+        authority: Option<&Authority>,
+        old: Option<&Identity>,
+        now: Duration,
+    ) -> Result<Identity, TlsError> {
+        let provider = self.0.env.crypto_provider();
+        let Some((chain, key)) = &self.0.files.own else {
+            return Identity::issued(&self.0.names, authority, now, &provider, old);
+        };
+        let identity = Identity::from_files(chain, key, &provider, old)?;
+        if old.is_some_and(|old| old.leaf.is_valid_at(now.as_secs())) {
+            identity.check_valid(chain, now)?;
+        }
+        Ok(identity)
+    }
+
+    fn log_failure(&self, from: Option<SocketAddr>, error: &io::Error) {
         let now = self.0.env.now();
-        let mut failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = |told: Instant| now.saturating_duration_since(told) >= FAILURES_TOLD_EVERY;
-        if !failures.told.is_none_or(is_due) {
-            failures.since_told += 1;
+        let mut failures = lock(&self.0.failures);
+        if failures.logged_at.is_some_and(|at| now.saturating_duration_since(at) < FAILURE_LOG_INTERVAL) {
+            failures.unlogged += 1;
             return;
         }
-        let others = failures.since_told;
-        tracing::info!(?from, %error, others, "a client could not begin TLS");
-        *failures = Failures { told: Some(now), since_told: 0 };
+        let (others, advice) = (failures.unlogged, rondel_pki::handshake_advice(error));
+        tracing::info!(?from, %error, advice, others, "a client could not begin TLS");
+        *failures = Failures { logged_at: Some(now), unlogged: 0 };
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| TlsError::Unreadable { path: path.to_owned(), error })
+/// Falls back to `old` if loading has failed, and returns the outcome of loading beside the value.
+fn or_old<T: Clone>(
+    loaded: Result<T, TlsError>,
+    old: Option<&T>,
+) -> Result<(T, Result<(), TlsError>), TlsError> {
+    match (loaded, old) {
+        (Ok(new), _) => Ok((new, Ok(()))),
+        (Err(error), Some(old)) => Ok((old.clone(), Err(error))),
+        (Err(error), None) => Err(error),
+    }
 }
 
-fn source(
-    files: &TlsFiles,
-    names: &[String],
-    authority: Option<&Authority>,
-    now: Duration,
-) -> Result<Source, TlsError> {
-    let (certificates, key) = match &files.own {
-        Some((certificate, key)) => (certificates(certificate)?, {
-            let missing = || TlsError::Missing { path: key.clone(), what: "private key" };
-            PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|_| missing())?
-        }),
-        None => {
-            let own = issue(authority, &For::Node(names), now).map_err(unusable)?;
-            let certificate = CertificateDer::from_pem_slice(own.certificate.as_bytes()).map_err(unusable)?;
-            (vec![certificate], PrivateKeyDer::from_pem_slice(own.key.as_bytes()).map_err(unusable)?)
-        }
-    };
-    let authorities = match (&files.client_ca, authority) {
-        (Some(path), _) => self::certificates(path)?,
-        (None, Some(own)) => {
-            vec![CertificateDer::from_pem_slice(own.certificate.as_bytes()).map_err(unusable)?]
-        }
-        (None, None) => Vec::new(),
-    };
-    let revoked = match &files.client_crl {
-        Some(path) => {
-            let lists =
-                CertificateRevocationListDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
-            let missing = || TlsError::Missing { path: path.clone(), what: "list of revoked certificates" };
-            lists.ok().filter(|lists| !lists.is_empty()).ok_or_else(missing)?
-        }
-        None => Vec::new(),
-    };
-    Ok(Source { certificates, key, authorities, revoked })
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
-    let missing = || TlsError::Missing { path: path.to_owned(), what: "certificate" };
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(missing)
-}
-
-fn unusable(error: impl ToString) -> TlsError {
-    TlsError::Unusable(error.to_string())
-}
-
-fn ends(certificates: &[CertificateDer<'_>]) -> Result<Duration, TlsError> {
-    let first = certificates.first().map(|certificate| X509Certificate::from_der(certificate));
-    let (_, certificate) = first.ok_or_else(|| unusable("there is none"))?.map_err(unusable)?;
-    Ok(Duration::from_secs(u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0)))
-}
-
-fn config(env: &Env, source: Source) -> Result<ServerConfig, TlsError> {
-    let Source { certificates, key, authorities, revoked } = source;
-    let provider = Arc::new(env.crypto_provider());
-    let verifier = if authorities.is_empty() {
-        WebPkiClientVerifier::no_client_auth()
-    } else {
-        let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority).map_err(unusable)?;
-        }
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-            .with_crls(revoked)
-            .allow_unknown_revocation_status()
-            // Others log in with a password.
-            .allow_unauthenticated()
-            .build()
-            .map_err(unusable)?
-    };
-    ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(unusable)?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(certificates, key)
-        .map_err(unusable)
-}
+#[cfg(test)]
+mod tests;

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 /// The number of settings in one request.
 const BATCH_SETTINGS: usize = 50;
-/// Fields that differ between clusters although the setting means the same: the id of a user or group, and the progress
+/// Fields that differ between clusters although the setting means the same: the id and age of a user or group, and the progress
 /// of an `n_val` change.
-const LOCAL_FIELDS: [&str; 4] = ["id", "least_n_val", "most_n_val", "is_copied"];
+const LOCAL_FIELDS: [&str; 5] = ["id", "created_s", "least_n_val", "most_n_val", "is_copied"];
 
 /// The names of the selected settings, by what became of them. Those that the cluster has unchanged are in neither list.
 pub(super) struct Outcome {

@@ -165,6 +165,14 @@ fn list(problems: &[Problem]) -> String {
 }
 
 impl Config {
+    /// Checks that the TLS files can be used, and that the node's certificate is valid at `now`, the time since 1970.
+    ///
+    /// # Errors
+    /// The first problem with a file.
+    pub fn check_tls(&self, now: std::time::Duration) -> Result<(), rondel_server::tls::TlsError> {
+        self.tls.check(now)
+    }
+
     /// Validates the layers as a whole, and returns the resulting configuration.
     ///
     /// # Errors

@@ -7,7 +7,9 @@ use rondel_core::{
     testing::{Shape, Sim, TestCluster},
 };
 use rondel_kv::{KvVnode, VnodeConfig};
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
+
+mod revocation;
 
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
 
@@ -127,12 +129,14 @@ fn guests_may_do_what_they_did_until_it_is_closed_and_it_is_told_what_that_refus
 fn it_is_not_closed_while_a_member_is_down_that_would_come_back_open() {
     in_a_cluster(async |cluster| {
         let access = access(cluster, 0).await;
-        access.enable(false).await.unwrap();
         cluster.kill(2);
         let node = cluster.node(0).await;
         while node.status().members.iter().all(|member| member.state != MemberState::Down) {
             node.env().sleep(Duration::from_millis(100)).await;
         }
+        assert!(matches!(access.enable(true).await, Err(AccessError::Down(_))));
+        assert_eq!(access.security(), Security::Off);
+        access.enable(false).await.unwrap();
         let refused = access.close(false).await.unwrap_err();
         assert!(matches!(&refused, AccessError::Down(members) if members.len() == 1), "{refused}");
         access.close(true).await.unwrap();
@@ -176,7 +180,8 @@ fn the_source_of_a_group_holds_for_its_users_after_their_own_and_before_that_of_
         };
         let is_let_in = async |name: &str| access.log_in(name, b"rosebud", HERE, None).await.is_ok();
         set("web", Proof::Certificate).await.unwrap();
-        assert_eq!((is_let_in("ann").await, is_let_in("bob").await), (false, true));
+        assert_eq!((is_let_in("ann").await, is_let_in("bob").await), (false, false));
+        assert_eq!(access.users_without_source(), ["bob"]);
         set("all", Proof::Trust).await.unwrap();
         assert!(!is_let_in("ann").await, "her group's goes before that of all");
         set("ann", Proof::Password).await.unwrap();
