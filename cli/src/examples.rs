@@ -110,6 +110,8 @@ rondel security sources
 rondel security permissions
 rondel security ca > ca.pem
 rondel security certificate ann > ann.pem
+rondel security revoke-certificate ann --file ann.pem
+rondel security revoke-certificate ann --all
 rondel quota set --bucket carts bytes=10GiB objects=1000000
 rondel quota set --user ann requests=500 bandwidth=10MiB
 rondel quota list

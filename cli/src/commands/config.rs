@@ -4,16 +4,20 @@ use crate::{
     config::{self, Flags},
     failure::{Advise, failure},
     output::{Output, Report, Table},
+    rt,
 };
 use clap::{Args, Subcommand};
 use rondel_node::config::{Config, ConfigPlace, KEYS, Key, Kind, Layers};
 use serde::Serialize;
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 /// What to do with the configuration.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Tell every problem of the file, the environment and the flags
+    /// Tell every problem of the file, the environment and the flags, and check the TLS files
     Check(Flags),
     /// Show every key's value and where it comes from
     Show(Flags),
@@ -38,8 +42,11 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 }
 
 fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
-    Config::from_layers(config::read(flags)?)
+    let config = Config::from_layers(config::read(flags)?)
         .advise(|| "correct these places; `rondel config describe` tells what each key takes".into())?;
+    config.check_tls(Duration::from_millis(rt::unix_ms())).advise(|| {
+        "correct the files that tls.cert, tls.key, tls.client_ca and tls.client_crl name".into()
+    })?;
     Ok(output.report(&Checked { ok: true })?)
 }
 

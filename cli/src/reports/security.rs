@@ -109,6 +109,9 @@ impl Report for Sources {
                 table.row([visible(name.as_bytes()), network.clone(), proof.clone()]);
             }
         }
+        for name in &self.0.without_source {
+            table.row([visible(name.as_bytes()), "nowhere".to_owned(), "(no source applies)".to_owned()]);
+        }
         if self.0.roles.values().all(|role| role.sources.is_empty()) {
             table.row(["all".to_owned(), "anywhere".to_owned(), "password or certificate".to_owned()]);
         }

@@ -160,7 +160,7 @@ fn a_new_certificate_is_taken_while_the_node_serves_and_one_without_its_key_is_n
 
     replace("crt", "new").unwrap();
     eventually("a certificate that is not taken", || {
-        node.log().contains("the new certificate for clients is not taken; the old one stays").then_some(())
+        node.log().contains("the private key does not match the first certificate").then_some(())
     });
     assert!(knows(&old) && !knows(&new));
     replace("key", "new").unwrap();

@@ -32,6 +32,7 @@ mod quotas;
 mod recovery;
 mod released;
 mod repair;
+mod revocation;
 mod riak_clients;
 mod rust_client;
 mod security;

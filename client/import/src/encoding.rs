@@ -41,8 +41,16 @@ pub(crate) fn peek<R: Read>(mut source: R, min: usize, max: usize) -> io::Result
 /// # Errors
 /// The file cannot be read. The kind is [`io::ErrorKind::InvalidData`] if it is in another encoding.
 pub fn read_text(path: &Path) -> io::Result<String> {
+    decode_text(File::open(path)?)
+}
+
+/// As [`read_text`], from any source, such as standard input.
+///
+/// # Errors
+/// As [`read_text`].
+pub fn decode_text(source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    Utf8::new(File::open(path)?, None)?.read_to_end(&mut bytes)?;
+    Utf8::new(source, None)?.read_to_end(&mut bytes)?;
     let wrong = |_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as UTF-8");
     String::from_utf8(bytes).map_err(wrong)
 }

@@ -29,7 +29,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use encoding::read_text;
+pub use encoding::{decode_text, read_text};
 pub use encoding_rs::Encoding;
 pub use error::{FieldNames, QuoteError, ReadError, RecordError};
 pub use file::ForeignFormat;

@@ -3,7 +3,7 @@
 //! A node that refuses a request names its local socket in the response. If the node is on this machine, the client
 //! repeats the request there, where the user that runs the node needs no password.
 
-use crate::serve::{gate::SOCKET_HEADER, listener::address_of};
+use crate::serve::{gate::SOCKET_HEADER, local_socket};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, UnixStream},
+    net::TcpStream,
 };
 
 /// The timeout of [`AdminClient::get`], unless [`AdminClient::with_timeout`] sets another.
@@ -206,7 +206,7 @@ impl AdminClient {
         };
         let socket = headers.get(SOCKET_HEADER).and_then(|at| at.to_str().ok());
         if let Some(socket) = socket.filter(|_| is_loopback(address))
-            && let Ok(stream) = UnixStream::connect(address_of(socket)).await
+            && let Ok(stream) = local_socket::connect(socket).await
         {
             return Ok(converse(address, stream, request, sink).await?.0);
         }

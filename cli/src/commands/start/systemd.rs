@@ -6,15 +6,12 @@
 
 use rondel_core::node::{NodeState, StartPhase};
 #[cfg(target_os = "linux")]
-use std::os::linux::net::SocketAddrExt;
+use std::os::{linux::net::SocketAddrExt, unix::ffi::OsStrExt};
 use std::{
     env,
     ffi::{OsStr, OsString},
     io,
-    os::unix::{
-        ffi::OsStrExt,
-        net::{SocketAddr, UnixDatagram},
-    },
+    os::unix::net::{SocketAddr, UnixDatagram},
 };
 use tokio::sync::watch;
 
@@ -84,11 +81,11 @@ fn send(socket: &OsStr, news: &str) -> io::Result<()> {
 }
 
 fn address(socket: &OsStr) -> io::Result<SocketAddr> {
-    match socket.as_bytes() {
-        #[cfg(target_os = "linux")]
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
-        _ => SocketAddr::from_pathname(socket),
+    #[cfg(target_os = "linux")]
+    if let [b'@', name @ ..] = socket.as_bytes() {
+        return SocketAddr::from_abstract_name(name);
     }
+    SocketAddr::from_pathname(socket)
 }
 
 #[cfg(test)]

@@ -43,6 +43,9 @@ pub struct UngrantedAccess {
 pub struct Roles {
     /// The users and groups, by name.
     pub roles: BTreeMap<String, Role>,
+    /// The users who can't log in, because there are sources and none applies to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_source: Vec<String>,
 }
 
 /// A user or a group.
@@ -97,12 +100,39 @@ pub struct ChangeRole {
     pub options: BTreeMap<String, String>,
 }
 
+impl ChangeRole {
+    /// Sets an option as `riak-admin` names it: `password`, `groups` and `roles` count in any letter case, and any other
+    /// name is a free-form attribute.
+    pub fn set_option(&mut self, name: &str, value: &str) {
+        let list = || value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
+        match name.trim().to_ascii_lowercase().as_str() {
+            "password" => self.password = Some(value.to_owned()),
+            // Riak 2.0 called groups roles.
+            "groups" | "roles" => self.groups = Some(list().collect()),
+            _ => drop(self.options.insert(name.to_owned(), value.to_owned())),
+        }
+    }
+}
+
+/// The response to a change of roles, grants, sources or certificates. Earlier releases send neither field.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// Why nothing has changed, if the request was to remove something that does not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchanged: Option<String>,
+    /// Effects that the administrator may not expect, one sentence each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
 /// Grants or revokes permissions: `POST /v1/security/grant`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The names of the permissions.
     pub permissions: Vec<String>,
-    /// `any`, or a bucket type.
+    /// `any`, a bucket type, or `type/bucket` as listings and denials print it.
     pub r#type: String,
     /// The bucket within the type; none for all buckets.
     #[serde(default)]
@@ -134,6 +164,9 @@ pub struct Switch {
     /// Whether to close security even if recent requests would be refused.
     #[serde(default)]
     pub anyway: bool,
+    /// Whether to refuse closing security that is off while a member is down, despite `anyway`.
+    #[serde(default)]
+    pub unless_down: bool,
 }
 
 /// The body of `POST /v1/security/certificate`.
@@ -141,6 +174,19 @@ pub struct Switch {
 pub struct CertificateRequest {
     /// The user whom the certificate identifies.
     pub user: String,
+}
+
+/// The body of `POST /v1/security/revoke-certificate`. It has either `certificate` or `all`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeCertificate {
+    /// The user whom the certificates identify.
+    pub user: String,
+    /// One certificate of any authority, as DER in Base64.
+    #[serde(default)]
+    pub certificate: Option<String>,
+    /// Whether to revoke every certificate that the cluster's authority has issued to the user.
+    #[serde(default)]
+    pub all: bool,
 }
 
 /// The certificate of the cluster's authority (`POST /v1/security/ca`) or of a user.
@@ -152,6 +198,9 @@ pub struct Certificate {
     /// The private key of a user's certificate, in PEM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// Reasons why the certificate may not work, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Parses a comma-separated list of networks. A single address is a network too, and the word `none` is skipped.

@@ -58,6 +58,9 @@ pub struct NodeStatus {
     /// Whether the node abstains from consensus because its data directory was rolled back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
+    /// Whether the node refuses certificates that the cluster has revoked. Earlier releases do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_revocations: bool,
     /// Bucket types that differ from a linked cluster's, one sentence each. Only one node of a cluster compares them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_remarks: Vec<String>,

@@ -35,6 +35,9 @@ pub struct Vitals {
     pub clock_behind_ms: i64,
     /// The remaining validity of the certificate for clients: 0 if it has expired, none without one.
     pub certificate_ends_s: Option<u64>,
+    /// Whether a TLS file can't be used, so that its previous content stays in effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tls_reload_fails: bool,
     /// The replication lag behind linked clusters.
     pub link_lag_s: u64,
     /// The node's `doctor.link_lag_s`: a greater replication lag is a finding. Older releases do not report it.

@@ -286,6 +286,7 @@ mod tests {
         let mut vitals = Vitals { files_max: 1_024, certificate_ends_s: Some(86_400), ..Vitals::default() };
         (vitals.memory_bytes, vitals.machine_memory_bytes) = (95, 100);
         (vitals.disk_free_bytes, vitals.disk_bytes) = (2, 100);
+        vitals.tls_reload_fails = true;
         vitals.link_lag_s = 61;
         vitals.lately.turned_away = 7;
         vitals.lately.unknown_writes = 1;
@@ -307,6 +308,7 @@ mod tests {
             "memory-short",
             "requests-fail",
             "requests-slow",
+            "tls-reload-fails",
             "unknown-writes",
         ];
         assert_eq!(found, expected);

@@ -266,6 +266,14 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             "put a new one into the files of tls.cert and tls.key: the node takes it by itself",
         );
     }
+    if vitals.tls_reload_fails {
+        add(
+            (Warning, "tls-reload-fails"),
+            format!("{name} can't use a changed TLS file"),
+            "A new certificate or revocation list is not in effect, and the node may fail to restart.",
+            "its log and `rondel config check` name the file and the cause; the node reloads the file once it is fixed",
+        );
+    }
     if (1..FILES_MIN).contains(&vitals.files_max) {
         add(
             (Warning, "few-files"),

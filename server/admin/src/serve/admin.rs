@@ -79,8 +79,8 @@ pub(crate) fn router<S: AdminService>(gate: &Gate, service: Arc<S>) -> Router {
         .route_for_everybody("/page.js", get(page::js))
         .route_for_everybody("/health", get(health::<S>))
         .route_for_everybody("/live", get(live))
-        .route(View, "/metrics", get(metrics::<S>))
         .route(View, "/v1/status", get(status::<S>))
+        .merge(Resources::new(gate).route(View, "/metrics", get(metrics::<S>)))
         .with_state(service)
         .fallback(unknown)
 }
@@ -178,6 +178,9 @@ mod tests {
             let tls = Tls::new(&env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
             let listener = AdminListener::new(&env, listener, tls);
             let gate = Gate::new(&env, false);
+            if serving {
+                gate.guard_with(rondel_server::Guard::open(&env));
+            }
             let resources = router(&gate, Arc::new(Fake { serving })).merge(more(&gate));
             let (stop, stopped) = watch::channel(false);
             let asked = async {
@@ -211,9 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_starting_has_no_status_and_says_how_far_it_is() {
-        let [starting] = ask(false, ["/v1/status"]);
-        assert_eq!(starting.status.as_u16(), 503);
+    fn a_node_that_is_starting_has_no_status_or_metrics_and_says_how_far_it_is() {
+        let [starting, metrics] = ask(false, ["/v1/status", "/metrics"]);
+        assert_eq!((starting.status.as_u16(), metrics.status.as_u16()), (503, 503));
         assert!(starting.text().contains("the node is starting: it opens its store"), "{}", starting.text());
     }
 

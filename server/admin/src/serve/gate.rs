@@ -4,13 +4,15 @@
 use super::cluster::Refused;
 use axum::{
     Router,
+    body::{Body, HttpBody as _},
     extract::{ConnectInfo, Request, State},
     http::{HeaderValue, Method, StatusCode, header},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::MethodRouter,
 };
-use rondel_access::{Access, Denied, LoginError, On, Permission};
+use futures_util::StreamExt as _;
+use rondel_access::{Access, ClientCertificate, Denied, LoginError, On, Permission};
 use rondel_core::env::Env;
 use rondel_kv::Bucket;
 use rondel_server::{Guard, Who, audit::Event};
@@ -36,7 +38,7 @@ struct Inner {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
     pub(crate) guest: Who,
-    pub(crate) certificate: Option<Arc<str>>,
+    pub(crate) certificate: Option<Arc<ClientCertificate>>,
 }
 
 impl Gate {
@@ -53,6 +55,11 @@ impl Gate {
     /// Where the owner of the machine needs no password.
     pub(crate) fn has_socket(&self, name: String) {
         let _ = self.0.socket.set(name);
+    }
+
+    /// Whether the machine's owner can administer this node without a login.
+    pub(super) fn admits_owner(&self) -> bool {
+        self.0.socket.get().is_some()
     }
 
     pub(crate) fn guard(&self) -> Option<&Guard> {
@@ -99,7 +106,9 @@ impl Gate {
             }
             return Ok(caller.guest.clone());
         };
-        let who = guard.who(&caller.guest, caller.certificate.as_deref(), said).await;
+        let is_private = caller.guest.is_private || guard.allows_plain_login(caller.guest.from);
+        let guest = Who { is_private, ..caller.guest.clone() };
+        let who = guard.authenticate_request(&guest, caller.certificate.as_ref(), said).await;
         let who = who.map_err(|error| Refused {
             status: match error {
                 LoginError::Wrong => StatusCode::UNAUTHORIZED,
@@ -183,7 +192,8 @@ async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> R
     let caller = request.extensions().get::<ConnectInfo<Caller>>().map(|ConnectInfo(caller)| caller.clone());
     let said = request.headers().get(header::AUTHORIZATION).cloned();
     let said = said.as_ref().map(|value| value.as_bytes());
-    let who = match gate.admit(&caller.unwrap_or_default(), said, needs).await {
+    let (caller, was_starting) = (caller.unwrap_or_default(), gate.guard().is_none());
+    let who = match gate.admit(&caller, said, needs).await {
         Ok(who) => who,
         Err(refused) => return gate.refuse(refused),
     };
@@ -191,11 +201,29 @@ async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> R
     let was_audited = gate.guard().is_some_and(Guard::is_audited);
     request.extensions_mut().insert(who.clone());
     let response = next.run(request).await;
+    // A guest who was admitted to the progress of the start must not get the status of a node that has started since.
+    if was_starting && let Err(refused) = gate.admit(&caller, said, needs).await {
+        return gate.refuse(refused);
+    }
     if let (Some(what), Some(guard)) = (what, gate.guard()) {
         let result = if response.status().is_success() { "ok" } else { "failed" };
         guard.note_change(&Event { who: &who, what: &what, on: None, result, more: None }, was_audited);
     }
-    response
+    match (gate.guard(), needs.permission) {
+        (Some(guard), Some(needed)) => response.map(|body| while_permitted(body, guard.clone(), who, needed)),
+        _ => response,
+    }
+}
+
+/// Breaks off a streamed response, such as a backup, once its client has lost the permission for it.
+fn while_permitted(body: Body, guard: Guard, who: Who, needed: Permission) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    Body::from_stream(body.into_data_stream().map(move |chunk| {
+        guard.may(&who, needed).map_err(axum::Error::new)?;
+        chunk
+    }))
 }
 
 /// Resources with what they need.

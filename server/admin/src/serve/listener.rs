@@ -52,7 +52,7 @@ impl AdminListener {
                     drop(place);
                     let Ok(Ok(line)) = line else { return };
                     let guest = Who { from: Some(from), is_private: line.is_tls(), login: None };
-                    let certificate = line.certificate();
+                    let certificate = line.client_certificate().cloned();
                     // Nobody is there any more once the node stops.
                     let _ = met.send((line, Caller { guest, certificate })).await;
                 });
@@ -91,15 +91,4 @@ impl Connected<IncomingStream<'_, UnixListener>> for Caller {
         let guest = if is_owner { Who::owner_of_the_machine() } else { Who::default() };
         Self { guest, certificate: None }
     }
-}
-
-/// Opens the socket that others on this machine find by its name. It has no file, which copies of the data directory
-/// would have to leave out, and which a power cut would leave behind.
-pub(crate) fn socket(name: &str) -> io::Result<UnixListener> {
-    UnixListener::bind(address_of(name))
-}
-
-/// How the operating system calls such a socket.
-pub(crate) fn address_of(name: &str) -> String {
-    format!("\0{name}")
 }

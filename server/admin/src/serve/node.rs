@@ -163,6 +163,7 @@ impl NodeAdmin {
         told.node.forked_from =
             cluster.fork().map(|fork| fork.others.iter().map(|node| names.of(*node)).collect());
         told.node.unconfirmed = cluster.is_unconfirmed();
+        told.node.checks_revocations = true;
         let remarks = cluster.link_remarks().into_iter();
         told.node.link_remarks =
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
@@ -362,6 +363,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             overruled: Vec::new(),
             forked_from: None,
             unconfirmed: false,
+            checks_revocations: false,
             link_remarks: Vec::new(),
             vitals: None,
         },

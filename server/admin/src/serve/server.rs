@@ -8,7 +8,8 @@ use super::{
     backup, bucket_types, cluster,
     gate::{Caller, Gate},
     links,
-    listener::{self, AdminListener},
+    listener::AdminListener,
+    local_socket,
     node::NodeAdmin,
     quotas, security,
     word::StatusCache,
@@ -74,7 +75,8 @@ impl StartedNode {
 impl AdminServer {
     /// Starts serving on `listener` for a node whose start is reported by `phase`.
     ///
-    /// With `security_required`, requests need a grant even before the node knows whether security is on.
+    /// Until the node is attached, only health checks and static files are served. With `security_required`, the
+    /// dashboard's page and `/v1/status` do not report the start either.
     pub fn start(
         env: &Env,
         listener: Listener,
@@ -127,12 +129,14 @@ where
 }
 
 fn open_socket(env: &Env, gate: &Gate, resources: Router, stopped: watch::Receiver<bool>) {
-    // Nobody else can have taken it.
-    let name = format!("rondel-admin-{:016x}", env.random_u64());
-    match listener::socket(&name) {
-        Ok(socket) => {
+    let name = local_socket::name(env.random_u64());
+    match local_socket::bind(&name) {
+        Ok((socket, file)) => {
             gate.has_socket(name);
-            env.spawn("admin socket", serve_admin(socket, resources, stopped));
+            env.spawn("admin socket", async move {
+                let _file = file;
+                serve_admin(socket, resources, stopped).await;
+            });
         }
         Err(error) => tracing::warn!(
             %error,

@@ -183,6 +183,7 @@ impl Seen {
             files_max: getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft),
             clock_behind_ms: whole(metrics.sum("rondel_core_clock_behind_seconds") * 1000.0),
             certificate_ends_s: (certificate != 0.0).then(|| count(certificate.max(0.0))),
+            tls_reload_fails: metrics.sum("rondel_cli_tls_reload_failing") > 0.0,
             link_lag_s: count(metrics.sum("rondel_core_link_lag_seconds")),
             link_lag_max_s: self.vitals.link_lag_max_s,
             lately: self.vitals.lately.clone(),

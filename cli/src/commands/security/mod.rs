@@ -1,6 +1,9 @@
 //! `rondel security`: users, groups, grants, and whether they are checked. Words and order are those of
 //! `riak-admin security`.
 
+mod certificates;
+mod roles;
+
 use super::cluster::{change, get};
 use crate::{
     admin_client,
@@ -12,18 +15,19 @@ use crate::{
 };
 use anyhow::Context;
 use clap::{ArgAction, Args, Subcommand};
+use roles::Change;
 use rondel_access::Permission;
-use rondel_admin::api::security::{
-    Certificate, CertificateRequest, ChangeRole, Grant, RoleAction, Roles, Security, Source, Switch,
-};
+use rondel_admin::api::security::{Certificate, Grant, Outcome, RoleAction, Roles, Security, Source, Switch};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Read, Write},
+    io::{self, Write},
 };
 
 const PATH: &str = "/v1/security";
+const SWITCH_PATH: &str = "/v1/security/switch";
+const CLOSED: &str = "security is closed: what has not been granted is refused";
 
 /// What to do about users and what they may do.
 #[derive(Subcommand, Debug)]
@@ -53,7 +57,7 @@ pub(crate) enum Command {
     /// Allow something: `grant riak_kv.get,riak_kv.put on default carts to web`
     Grant(Words),
     /// Allow it no longer: `revoke riak_kv.put on default carts from web`
-    Revoke(Words),
+    Revoke(Revoke),
     /// Say how users log in from a network: `add-source all 10.0.0.0/8 certificate`
     AddSource(AddSource),
     /// Say nothing of that any more: `del-source all 10.0.0.0/8`
@@ -73,6 +77,8 @@ pub(crate) enum Command {
     Ca(AdminHosts),
     /// Print a certificate and its key with which a user logs in
     Certificate(ByName),
+    /// Revoke one or all certificates of a user, on open connections too
+    RevokeCertificate(certificates::Revoke),
 }
 
 #[derive(Args, Debug)]
@@ -80,6 +86,9 @@ pub(crate) struct Enable {
     /// Close it at once: for a cluster without clients
     #[arg(long)]
     closed: bool,
+    /// Close it even if a member is down, which serves guests until it reconnects
+    #[arg(long, requires = "closed")]
+    anyway: bool,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -94,26 +103,21 @@ pub(crate) struct Close {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Change {
-    /// Its name
-    name: String,
-    /// groups=A,B for those that it belongs to, password=TEXT, or anything else to remember. An empty value removes it
-    #[arg(value_name = "NAME=VALUE")]
-    options: Vec<String>,
-    /// Read the password from standard input: on the command line other users of the machine see it
-    #[arg(long)]
-    password_stdin: bool,
+pub(crate) struct Words {
+    /// PERMISSION,... on any, TYPE, TYPE BUCKET or TYPE/BUCKET, then to|from all|guest|NAME,...
+    #[arg(required = true)]
+    words: Vec<String>,
     #[command(flatten)]
     hosts: AdminHosts,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Words {
-    /// PERMISSION,... on any, TYPE or TYPE BUCKET, then to|from all|guest|NAME,...
-    #[arg(required = true)]
-    words: Vec<String>,
+pub(crate) struct Revoke {
     #[command(flatten)]
-    hosts: AdminHosts,
+    grant: Words,
+    /// Succeed even if there is no such grant
+    #[arg(long)]
+    if_exists: bool,
 }
 
 #[derive(Args, Debug)]
@@ -136,6 +140,9 @@ pub(crate) struct DelSource {
     whose: Vec<String>,
     /// Such as 10.0.0.0/8
     network: String,
+    /// Succeed even if there is no such source
+    #[arg(long)]
+    if_exists: bool,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -144,6 +151,8 @@ pub(crate) struct DelSource {
 #[derive(Serialize)]
 struct Done {
     done: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl Report for Done {
@@ -169,12 +178,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match command {
             Command::Status(hosts) => Ok(output.report(&get::<Security>(&hosts, PATH).await?)?),
-            Command::Enable(Enable { closed: true, hosts }) => {
-                switch(&hosts, "closed", true).await?;
-                done(output, "security is closed: what has not been granted is refused")
+            Command::Enable(Enable { closed: true, anyway, hosts }) => {
+                let request = Switch { to: "closed".into(), anyway: true, unless_down: !anyway };
+                done_with(output, CLOSED, apply(&hosts, SWITCH_PATH, &request).await?.warnings)
             }
             Command::Enable(Enable { hosts, .. }) => {
-                let now = switch(&hosts, "open", false).await?;
+                let now = switch(&hosts, "open").await?;
                 // A setup that runs again must not let anybody in.
                 let said = match now["security"].as_str() {
                     Some("closed") => {
@@ -190,22 +199,39 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Preview(hosts) => Ok(output.report(&preview(&hosts).await?)?),
             Command::Close(Close { anyway, hosts }) => close(&hosts, anyway, output).await,
             Command::Disable(hosts) => {
-                switch(&hosts, "off", false).await?;
-                done(output, "security is off: everybody may do everything")
+                let warnings = match switch(&hosts, "off").await?["security"].as_str() {
+                    Some("closed") => {
+                        vec!["this node goes on checking: it has security.required = true".into()]
+                    }
+                    _ => Vec::new(),
+                };
+                done_with(output, "security is off: everybody may do everything", warnings)
             }
-            Command::AddUser(change) => role(change, RoleAction::Add, false, output).await,
-            Command::AlterUser(change) => role(change, RoleAction::Alter, false, output).await,
-            Command::DelUser(name) => remove(name, false, output).await,
-            Command::AddGroup(change) => role(change, RoleAction::Add, true, output).await,
-            Command::AlterGroup(change) => role(change, RoleAction::Alter, true, output).await,
-            Command::DelGroup(name) => remove(name, true, output).await,
-            Command::Grant(Words { words, hosts }) => grant(&hosts, &words, false, output).await,
-            Command::Revoke(Words { words, hosts }) => grant(&hosts, &words, true, output).await,
+            Command::AddUser(change) => roles::change(change, RoleAction::Add, false, output).await,
+            Command::AlterUser(change) => roles::change(change, RoleAction::Alter, false, output).await,
+            Command::DelUser(name) => roles::remove(name, false, output).await,
+            Command::AddGroup(change) => roles::change(change, RoleAction::Add, true, output).await,
+            Command::AlterGroup(change) => roles::change(change, RoleAction::Alter, true, output).await,
+            Command::DelGroup(name) => roles::remove(name, true, output).await,
+            Command::Grant(words) => done_with(output, "granted", grant(&words, false).await?.warnings),
+            Command::Revoke(Revoke { grant: words, if_exists }) => {
+                let advice = "revoke a grant as `rondel security grants` lists it";
+                removed(output, "revoked", grant(&words, true).await?, if_exists, advice)
+            }
             Command::AddSource(AddSource { whose, network, by, hosts }) => {
-                source(&hosts, Source { whose, network, proof: Some(by) }, output).await
+                let request = Source { whose, network, proof: Some(by) };
+                done_with(output, "done", apply(&hosts, "/v1/security/source", &request).await?.warnings)
             }
-            Command::DelSource(DelSource { whose, network, hosts }) => {
-                source(&hosts, Source { whose, network, proof: None }, output).await
+            Command::DelSource(DelSource { whose, network, if_exists, hosts }) => {
+                let outcome =
+                    apply(&hosts, "/v1/security/source", &Source { whose, network, proof: None }).await?;
+                removed(
+                    output,
+                    "done",
+                    outcome,
+                    if_exists,
+                    "name a source as `rondel security sources` lists it",
+                )
             }
             Command::Users(hosts) => Ok(output.report(&roles(&hosts).await?)?),
             Command::Grants(hosts) => Ok(output.report(&Grants(roles(&hosts).await?))?),
@@ -217,26 +243,58 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Ca(hosts) => {
                 Ok(output.report(&change::<Certificate>(&hosts, "/v1/security/ca", &json!({})).await?)?)
             }
-            Command::Certificate(ByName { name: user, hosts }) => {
-                let wanted = CertificateRequest { user };
-                Ok(output
-                    .report(&change::<Certificate>(&hosts, "/v1/security/certificate", &wanted).await?)?)
-            }
+            Command::Certificate(user) => certificates::issue(user, output).await,
+            Command::RevokeCertificate(which) => certificates::revoke(which, output).await,
         }
     })
 }
 
 pub(super) fn done(output: Output, done: impl Into<String>) -> anyhow::Result<()> {
-    Ok(output.report(&Done { done: done.into() })?)
+    done_with(output, done, Vec::new())
+}
+
+fn done_with(output: Output, done: impl Into<String>, warnings: Vec<String>) -> anyhow::Result<()> {
+    let report = Done { done: done.into(), warnings };
+    output.report(&report)?;
+    warn(output, &report.warnings);
+    Ok(())
+}
+
+fn warn(output: Output, warnings: &[String]) {
+    warnings.iter().for_each(|warning| output.note(format!("warning: {warning}")));
+}
+
+/// Reports a removal. One that found nothing to remove fails, unless `if_exists`.
+fn removed(
+    output: Output,
+    done: &str,
+    outcome: Outcome,
+    if_exists: bool,
+    advice: &str,
+) -> anyhow::Result<()> {
+    match outcome.unchanged {
+        None => done_with(output, done, outcome.warnings),
+        Some(_) if if_exists => done_with(output, "nothing has changed", outcome.warnings),
+        Some(cause) => {
+            let causes: Vec<String> = [cause].into_iter().chain(outcome.warnings).collect();
+            Err(failure(
+                format!("nothing has changed: {}", causes.join("; ")),
+                format!("{advice}, or add --if-exists"),
+            ))
+        }
+    }
+}
+
+async fn apply(hosts: &AdminHosts, path: &str, request: &impl Serialize) -> anyhow::Result<Outcome> {
+    change(hosts, path, request).await
 }
 
 async fn roles(hosts: &AdminHosts) -> anyhow::Result<Roles> {
     get(hosts, "/v1/security/roles").await
 }
 
-async fn switch(hosts: &AdminHosts, to: &str, anyway: bool) -> anyhow::Result<Value> {
-    let wanted = Switch { to: to.to_owned(), anyway };
-    change::<Value>(hosts, "/v1/security/switch", &wanted).await
+async fn switch(hosts: &AdminHosts, to: &str) -> anyhow::Result<Value> {
+    change(hosts, SWITCH_PATH, &Switch { to: to.to_owned(), anyway: false, unless_down: false }).await
 }
 
 /// What each node has served that closing would refuse: each knows only what it has served itself.
@@ -282,51 +340,11 @@ async fn close(hosts: &AdminHosts, anyway: bool, output: Output) -> anyhow::Resu
             ));
         }
     }
-    switch(hosts, "closed", anyway).await?;
-    done(output, "security is closed: what has not been granted is refused")
+    let request = Switch { to: "closed".into(), anyway, unless_down: false };
+    done_with(output, CLOSED, apply(hosts, SWITCH_PATH, &request).await?.warnings)
 }
 
-async fn role(wanted: Change, r#do: RoleAction, is_group: bool, output: Output) -> anyhow::Result<()> {
-    let Change { name, options, password_stdin, hosts } = wanted;
-    let mut said =
-        ChangeRole { r#do, name, is_group, password: None, groups: None, options: BTreeMap::new() };
-    for option in options {
-        let (name, value) = option.split_once('=').with_context(|| format!("`{option}` is no NAME=VALUE"))?;
-        let list = || value.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-        match name {
-            "password" => said.password = Some(value.to_owned()),
-            // Riak 2.0 called groups roles.
-            "groups" | "roles" => said.groups = Some(list()),
-            _ => drop(said.options.insert(name.to_owned(), value.to_owned())),
-        }
-    }
-    if password_stdin {
-        let mut text = String::new();
-        io::stdin().lock().read_to_string(&mut text).context("cannot read the password")?;
-        let password = text.trim_end_matches(['\r', '\n']);
-        if password.is_empty() {
-            return Err(failure("the password is empty", "write it to the command's standard input"));
-        }
-        said.password = Some(password.to_owned());
-    }
-    change::<Value>(&hosts, "/v1/security/role", &said).await?;
-    let what = if r#do == RoleAction::Add { "added" } else { "changed" };
-    done(output, format!("{} {what}", said.name))
-}
-
-async fn remove(ByName { name, hosts }: ByName, is_group: bool, output: Output) -> anyhow::Result<()> {
-    let (password, groups, options) = (None, None, BTreeMap::new());
-    let said = ChangeRole { r#do: RoleAction::Remove, name, is_group, password, groups, options };
-    change::<Value>(&hosts, "/v1/security/role", &said).await?;
-    done(output, format!("{} removed", said.name))
-}
-
-async fn source(hosts: &AdminHosts, source: Source, output: Output) -> anyhow::Result<()> {
-    change::<Value>(hosts, "/v1/security/source", &source).await?;
-    done(output, "done")
-}
-
-async fn grant(hosts: &AdminHosts, words: &[String], revoke: bool, output: Output) -> anyhow::Result<()> {
+async fn grant(Words { words, hosts }: &Words, revoke: bool) -> anyhow::Result<Outcome> {
     let wanted = read_grant(words, revoke).advise(|| {
         let example = if revoke {
             "revoke riak_kv.put on default carts from web"
@@ -335,8 +353,7 @@ async fn grant(hosts: &AdminHosts, words: &[String], revoke: bool, output: Outpu
         };
         format!("say it like `rondel security {example}`")
     })?;
-    change::<Value>(hosts, "/v1/security/grant", &wanted).await?;
-    done(output, if revoke { "revoked" } else { "granted" })
+    apply(hosts, "/v1/security/grant", &wanted).await
 }
 
 /// Reads `PERMISSION,... on any|TYPE [BUCKET] to|from NAME,...`

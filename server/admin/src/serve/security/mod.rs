@@ -1,13 +1,15 @@
 //! Users, groups, grants and security itself, through the admin listener.
 
+mod certificates;
+mod grants;
+
 use super::{
     cluster::{Answer, Refused, running},
     gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::api::security::{
-    Certificate, CertificateRequest, ChangeRole, Grant, Role, RoleAction, Roles, Security, Source, Switch,
-    UngrantedAccess,
+    ChangeRole, Outcome, Role, RoleAction, Roles, Security, Source, Switch, UngrantedAccess,
 };
 use axum::{
     Json, Router,
@@ -15,10 +17,7 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use rondel_access::{
-    Access, AccessError, Authority, Change, Permission, Permission::Administer, Proof, Security as Is, Target,
-};
-use rondel_server::tls;
+use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, Security as Is, Target};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -35,11 +34,12 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/security", get(status))
         .route(Administer, "/v1/security/roles", get(roles))
         .route(Administer, "/v1/security/role", post(role))
-        .route(Administer, "/v1/security/grant", post(grant))
+        .route(Administer, "/v1/security/grant", post(grants::grant))
         .route(Administer, "/v1/security/source", post(source))
         .route(Administer, "/v1/security/switch", post(switch))
-        .route(Administer, "/v1/security/ca", post(ca))
-        .route(Administer, "/v1/security/certificate", post(certificate))
+        .route(Administer, "/v1/security/ca", post(certificates::ca))
+        .route(Administer, "/v1/security/certificate", post(certificates::issue))
+        .route(Administer, "/v1/security/revoke-certificate", post(certificates::revoke))
         .with_state(Node { gate: gate.clone(), node })
 }
 
@@ -48,6 +48,18 @@ impl Node {
         running(&self.node)?;
         let access = self.gate.guard().and_then(|guard| guard.access());
         access.ok_or_else(|| bad("this node has no users", "ask another"))
+    }
+
+    /// Adds a warning about the members that have not learned of a change that takes access away.
+    fn with_members_down(&self, mut outcome: Outcome) -> Outcome {
+        let down = self.access().map(Access::members_down).unwrap_or_default();
+        if outcome.unchanged.is_none() && !down.is_empty() {
+            let down = down.join(", ");
+            outcome
+                .warnings
+                .push(format!("these members are down, and enforce this once they reconnect: {down}"));
+        }
+        outcome
     }
 }
 
@@ -62,7 +74,7 @@ impl From<AccessError> for Refused {
                 (StatusCode::CONFLICT, "`rondel security users` lists all users and groups")
             }
             AccessError::Off => (StatusCode::CONFLICT, "turn it on with `rondel security enable`"),
-            AccessError::Down(_) => (StatusCode::CONFLICT, "start them, or close with --anyway"),
+            AccessError::Down(_) => (StatusCode::CONFLICT, "start them, or add --anyway"),
             AccessError::WouldRefuse => {
                 (StatusCode::CONFLICT, "see `rondel security preview`, or close with --anyway")
             }
@@ -119,10 +131,18 @@ async fn roles(State(node): State<Node>) -> Answer<Roles> {
         groups: role.groups.into_keys().collect(),
         grants: role.grants,
         sources: role.sources.iter().map(|(network, proof)| (network.to_string(), name_of(*proof))).collect(),
-        options: role.options,
+        options: role.options.into_iter().map(hide_password).collect(),
     };
-    let roles = node.access()?.roles().into_iter().map(|(name, role)| (name, told(role)));
-    Ok(Json(Roles { roles: roles.collect() }))
+    let access = node.access()?;
+    let roles = access.roles().into_iter().map(|(name, role)| (name, told(role)));
+    Ok(Json(Roles { roles: roles.collect(), without_source: access.users_without_source() }))
+}
+
+/// Earlier releases stored `Password=…` as an option, in clear text.
+fn hide_password((name, value): (String, String)) -> (String, String) {
+    let value =
+        if name.eq_ignore_ascii_case("password") { "(hidden, and not in effect)".into() } else { value };
+    (name, value)
 }
 
 fn name_of(proof: Proof) -> String {
@@ -134,34 +154,50 @@ fn name_of(proof: Proof) -> String {
     .to_owned()
 }
 
-async fn role(State(node): State<Node>, wanted: Said<ChangeRole>) -> Answer<Value> {
-    let (access, Json(wanted)) = (node.access()?, wanted?);
+async fn role(State(node): State<Node>, wanted: Said<ChangeRole>) -> Answer<Outcome> {
+    let (access, Json(mut wanted)) = (node.access()?, wanted?);
+    for (name, value) in std::mem::take(&mut wanted.options) {
+        wanted.set_option(&name, &value);
+    }
     let ChangeRole { r#do, name, is_group, password, groups, options } = wanted;
-    let change = Change { password, groups, options };
+    let (change, before) = (Change { password, groups, options }, SourceCoverage::of(access));
     match r#do {
         RoleAction::Add => access.add(&name, is_group, &change).await?,
         RoleAction::Alter => access.alter(&name, is_group, &change).await?,
         RoleAction::Remove => access.remove(&name, is_group).await?,
     }
-    Ok(Json(json!({})))
+    let outcome = Outcome { unchanged: None, warnings: before.warnings(access) };
+    Ok(Json(if r#do == RoleAction::Add { outcome } else { node.with_members_down(outcome) }))
 }
 
-async fn grant(State(node): State<Node>, wanted: Said<Grant>) -> Answer<Value> {
-    let (access, Json(wanted)) = (node.access()?, wanted?);
-    let permissions = wanted.permissions.iter().map(|word| word.parse());
-    let permissions: Vec<Permission> = permissions
-        .collect::<Result<_, _>>()
-        .map_err(|unknown| bad(unknown, "`rondel security permissions` lists them"))?;
-    let on = Target::of(&wanted.r#type, wanted.bucket.as_deref());
-    let on = on.map_err(|error| bad(error, "name a bucket type, and a bucket of it"))?;
-    match wanted.revoke {
-        true => access.revoke(&permissions, &on, &wanted.whose).await?,
-        false => access.grant(&permissions, &on, &wanted.whose).await?,
+/// Which users the sources leave out. The first source locks out all others, and removing the last lets all in.
+struct SourceCoverage {
+    has_sources: bool,
+    without_source: Vec<String>,
+}
+
+impl SourceCoverage {
+    fn of(access: &Access) -> Self {
+        Self { has_sources: access.has_sources(), without_source: access.users_without_source() }
     }
-    Ok(Json(json!({})))
+
+    /// Describes how the coverage has changed since `self` was taken.
+    fn warnings(self, access: &Access) -> Vec<String> {
+        let mut now = Self::of(access);
+        now.without_source.retain(|user| self.without_source.binary_search(user).is_err());
+        if self.has_sources && !now.has_sources {
+            vec![
+                "no source is left, so all users can log in from anywhere, by password or certificate".into(),
+            ]
+        } else if now.without_source.is_empty() {
+            Vec::new()
+        } else {
+            vec![format!("these users have no source, and can't log in: {}", now.without_source.join(", "))]
+        }
+    }
 }
 
-async fn source(State(node): State<Node>, wanted: Said<Source>) -> Answer<Value> {
+async fn source(State(node): State<Node>, wanted: Said<Source>) -> Answer<Outcome> {
     let (access, Json(wanted)) = (node.access()?, wanted?);
     let networks = crate::api::security::networks(&wanted.network).unwrap_or_default();
     let [network] = networks[..] else {
@@ -169,62 +205,54 @@ async fn source(State(node): State<Node>, wanted: Said<Source>) -> Answer<Value>
     };
     let proofs = [Proof::Trust, Proof::Password, Proof::Certificate];
     let proof = |word: String| {
-        let known = proofs.into_iter().find(|proof| name_of(*proof) == word);
+        let known = proofs.into_iter().find(|proof| name_of(*proof).eq_ignore_ascii_case(&word));
         known.ok_or_else(|| {
             bad(format!("nobody can log in by `{word}`"), "give trust, password or certificate")
         })
     };
-    access.set_source(&wanted.whose, network, wanted.proof.map(proof).transpose()?).await?;
-    Ok(Json(json!({})))
+    let (proof, roles, before) =
+        (wanted.proof.map(proof).transpose()?, access.roles(), SourceCoverage::of(access));
+    let lacks_it =
+        |name: &&String| !roles.get(*name).is_some_and(|role| role.sources.contains_key(&network.trunc()));
+    let absent = wanted.whose.iter().filter(|_| proof.is_none()).filter(lacks_it);
+    let mut warnings: Vec<String> =
+        absent.map(|name| format!("{name} has no source {}", network.trunc())).collect();
+    access.set_source(&wanted.whose, network, proof).await?;
+    if warnings.len() == wanted.whose.len() {
+        return Ok(Json(Outcome { unchanged: Some(warnings.join("; ")), warnings: Vec::new() }));
+    }
+    warnings.extend(before.warnings(access));
+    Ok(Json(node.with_members_down(Outcome { unchanged: None, warnings })))
 }
 
 async fn switch(State(node): State<Node>, wanted: Said<Switch>) -> Answer<Value> {
-    let (access, Json(Switch { to, anyway })) = (node.access()?, wanted?);
+    let (access, Json(Switch { to, anyway, unless_down })) = (node.access()?, wanted?);
+    if to != "off" && access.security() == Is::Off && !node.gate.admits_owner() && !has_administrator(access)
+    {
+        return Err(bad(
+            "no user could turn security off again, and this node has no local socket (see its log)",
+            "first grant rondel.administer on any to a user",
+        ));
+    }
     match (to.as_str(), access.security()) {
         ("off", _) => access.disable().await?,
         ("open", _) => access.enable(false).await?,
-        ("closed", Is::Off) if anyway => access.enable(true).await?,
+        ("closed", _) if unless_down => access.enable(true).await?,
+        ("closed", Is::Off) if anyway => {
+            access.enable(false).await?;
+            access.close(true).await?;
+        }
         ("closed", _) => access.close(anyway).await?,
         _ => return Err(bad(format!("security can't be `{to}`"), "give off, open or closed")),
     }
-    Ok(Json(json!({ "security": word(access.security()) })))
+    let outcome =
+        if to == "closed" { node.with_members_down(Outcome::default()) } else { Outcome::default() };
+    Ok(Json(json!({ "security": word(access.security()), "warnings": outcome.warnings })))
 }
 
-async fn ca(State(node): State<Node>) -> Answer<Certificate> {
-    Ok(Json(Certificate { certificate: authority(&node).await?.certificate, key: None }))
-}
-
-async fn certificate(State(node): State<Node>, wanted: Said<CertificateRequest>) -> Answer<Certificate> {
-    let Json(CertificateRequest { user }) = wanted?;
-    let is_user = |role: &rondel_access::Role| !role.is_group;
-    if !node.access()?.roles().get(&user).is_some_and(is_user) {
-        return Err(AccessError::Unknown("user", user).into());
-    }
-    let (authority, now) = (authority(&node).await?, running(&node.node)?.env().unix_time());
-    let issued = tls::issue_for_user(&authority, &user, now).map_err(unable)?;
-    Ok(Json(Certificate { certificate: issued.certificate, key: Some(issued.key) }))
-}
-
-/// The cluster's own authority, which is made when it is first needed.
-async fn authority(node: &Node) -> Result<Authority, Refused> {
-    let (access, cluster) = (node.access()?, running(&node.node)?);
-    if let Some(authority) = access.authority() {
-        return Ok(authority);
-    }
-    let new = tls::found(&cluster.status().cluster.unwrap_or_default(), cluster.env().unix_time())
-        .map_err(unable)?;
-    let authority = access.authority_or(new).await?;
-    // Whoever asked for it may connect at once.
-    if let Some(guard) = node.gate.guard() {
-        guard.tls().trust(&authority).map_err(unable)?;
-    }
-    Ok(authority)
-}
-
-fn unable(error: impl ToString) -> Refused {
-    Refused {
-        status: StatusCode::INTERNAL_SERVER_ERROR,
-        message: format!("no certificate can be made: {}", error.to_string()),
-        advice: "see the node's log",
-    }
+fn has_administrator(access: &Access) -> bool {
+    let mut users = access.roles().into_iter().filter(|(_, role)| !role.is_group);
+    users.any(|(name, _)| {
+        access.grants_reaching(&name, Administer, &Target::Any).iter().any(|(_, on)| *on == Target::Any)
+    })
 }

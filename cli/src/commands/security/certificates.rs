@@ -1,0 +1,56 @@
+//! `rondel security certificate` and `revoke-certificate`.
+
+use super::{apply, done_with, warn};
+use crate::{
+    commands::cluster::change,
+    output::Output,
+    targets::{AdminHosts, ByName},
+};
+use anyhow::Context;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use clap::{ArgGroup, Args};
+use rondel_admin::api::security::{Certificate, CertificateRequest, RevokeCertificate};
+use rondel_pki::PemFile;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("which").required(true)))]
+pub(crate) struct Revoke {
+    /// The user
+    name: String,
+    /// Revoke the first certificate in this PEM file, which any authority may have issued
+    #[arg(long, group = "which")]
+    file: Option<PathBuf>,
+    /// Revoke every certificate that `rondel security certificate` has issued to the user so far
+    #[arg(long, group = "which")]
+    all: bool,
+    #[command(flatten)]
+    hosts: AdminHosts,
+}
+
+pub(super) async fn issue(ByName { name: user, hosts }: ByName, output: Output) -> anyhow::Result<()> {
+    let issued: Certificate =
+        change(&hosts, "/v1/security/certificate", &CertificateRequest { user }).await?;
+    output.report(&issued)?;
+    warn(output, &issued.warnings);
+    Ok(())
+}
+
+pub(super) async fn revoke(Revoke { name, file, all, hosts }: Revoke, output: Output) -> anyhow::Result<()> {
+    let read = |path: PathBuf| leaf(&path).with_context(|| format!("cannot read {}", path.display()));
+    let request = RevokeCertificate { user: name, certificate: file.map(read).transpose()?, all };
+    let outcome = apply(&hosts, "/v1/security/revoke-certificate", &request).await?;
+    let text = match all {
+        true => format!("all certificates that the cluster has issued to {} are revoked", request.user),
+        false => format!("the certificate of {} is revoked", request.user),
+    };
+    done_with(output, text, outcome.warnings)
+}
+
+/// Returns the first certificate of a file in Base64. A private key in the file stays on this machine.
+fn leaf(path: &Path) -> anyhow::Result<String> {
+    Ok(BASE64_STANDARD.encode(&PemFile::parse(&fs::read(path)?)?.certificates()?[0]))
+}

@@ -1,0 +1,95 @@
+//! The cluster's certificate authority, and the issue and revocation of users' certificates.
+
+use super::{Node, Said, bad};
+use crate::{
+    api::{
+        security::{Certificate, CertificateRequest, Outcome, RevokeCertificate},
+        status::NodeStatus,
+    },
+    serve::{
+        cluster::{Answer, Refused, running},
+        word::{self, AskStatus},
+    },
+};
+use axum::{Json, extract::State, http::StatusCode};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use rondel_access::{AccessError, Authority, Fingerprint};
+use rondel_pki::CertificateInfo;
+use rondel_server::tls;
+
+pub(super) async fn ca(State(node): State<Node>) -> Answer<Certificate> {
+    let certificate = authority(&node).await?.certificate;
+    Ok(Json(Certificate { certificate, key: None, warnings: Vec::new() }))
+}
+
+pub(super) async fn issue(State(node): State<Node>, wanted: Said<CertificateRequest>) -> Answer<Certificate> {
+    let Json(CertificateRequest { user }) = wanted?;
+    let Some(stamp) = node.access()?.certificate_stamp(&user) else {
+        return Err(AccessError::Unknown("user", user).into());
+    };
+    let (authority, now) = (authority(&node).await?, running(&node.node)?.env().unix_time());
+    let issued = tls::issue_stamped(&authority, &user, stamp, now).map_err(unable)?;
+    let mut warnings = Vec::new();
+    if node.gate.guard().is_some_and(|guard| !guard.tls().accepts(&issued.certificate)) {
+        warnings.push(
+            "this node refuses the certificate unless tls.client_ca includes `rondel security ca`".into(),
+        );
+    }
+    Ok(Json(Certificate { certificate: issued.certificate, key: Some(issued.key), warnings }))
+}
+
+pub(super) async fn revoke(State(node): State<Node>, wanted: Said<RevokeCertificate>) -> Answer<Outcome> {
+    let (access, Json(RevokeCertificate { user, certificate, all })) = (node.access()?, wanted?);
+    match (certificate, all) {
+        (Some(base64), false) => {
+            let advice = "name the file with the user's certificate";
+            let der = BASE64_STANDARD.decode(base64).map_err(|error| bad(error, advice))?;
+            let info = CertificateInfo::parse(&der).map_err(|error| bad(error, advice))?;
+            let subject = info.common_name.unwrap_or_default();
+            if subject != user {
+                return Err(bad(format!("the certificate is for `{subject}`, not for `{user}`"), advice));
+            }
+            access.revoke_certificate(&user, &Fingerprint::of(&info.signed_bytes), info.not_after_s).await?;
+        }
+        (None, true) if access.authority().is_none() => {
+            let advice = "revoke a certificate of another authority with --file, or in tls.client_crl";
+            return Err(bad("the cluster's authority has issued no certificate", advice));
+        }
+        (None, true) => access.revoke_certificates(&user).await?,
+        _ => {
+            return Err(bad(
+                "give either `certificate` or `all`",
+                "use `rondel security revoke-certificate`",
+            ));
+        }
+    }
+    let others = word::of_others::<NodeStatus, _>(running(&node.node)?, AskStatus {}).await;
+    let older = others.into_values().filter(|other| !other.checks_revocations);
+    let warning =
+        |other: NodeStatus| format!("{} accepts revoked certificates until it is upgraded", other.name);
+    Ok(Json(node.with_members_down(Outcome { unchanged: None, warnings: older.map(warning).collect() })))
+}
+
+/// Returns the cluster's authority, which is founded when it is first needed.
+async fn authority(node: &Node) -> Result<Authority, Refused> {
+    let (access, cluster) = (node.access()?, running(&node.node)?);
+    if let Some(authority) = access.authority() {
+        return Ok(authority);
+    }
+    let new = tls::found(&cluster.status().cluster.unwrap_or_default(), cluster.env().unix_time())
+        .map_err(unable)?;
+    let authority = access.authority_or(new).await?;
+    // The client may connect at once. The reload task reports any file that can't be used.
+    if let Some(guard) = node.gate.guard() {
+        let _ = guard.tls().trust(&authority);
+    }
+    Ok(authority)
+}
+
+fn unable(error: impl ToString) -> Refused {
+    Refused {
+        status: StatusCode::INTERNAL_SERVER_ERROR,
+        message: format!("no certificate can be made: {}", error.to_string()),
+        advice: "see the node's log",
+    }
+}
