@@ -128,13 +128,16 @@ impl Access {
     /// # Errors
     /// [`AccessError::Unknown`] or [`AccessError::Change`].
     pub async fn revoke_certificates(&self, user: &str) -> Result<(), AccessError> {
-        self.change_revocations(user, |revocations| revocations.generation += 1).await
+        let stamp =
+            self.certificate_stamp(user).ok_or_else(|| AccessError::Unknown("user", user.to_owned()))?;
+        self.change_revocations(user, stamp.user_id, |revocations| revocations.generation += 1).await
     }
 
-    /// Revokes one certificate of a user. The cluster remembers that until `not_after_s`, when the certificate expires.
+    /// Revokes one certificate for a user name, which need not be in use. The cluster remembers that until `not_after_s`,
+    /// when the certificate expires.
     ///
     /// # Errors
-    /// [`AccessError::Unknown`] or [`AccessError::Change`]; the latter also beyond some 800 revocations for one user.
+    /// [`AccessError::Change`], also beyond some 800 revocations for one user.
     pub async fn revoke_certificate(
         &self,
         user: &str,
@@ -142,7 +145,8 @@ impl Access {
         not_after_s: u64,
     ) -> Result<(), AccessError> {
         let now_s = self.0.cluster.env().unix_time().as_secs();
-        self.change_revocations(user, |revocations| {
+        let user_id = self.certificate_stamp(user).map_or(0, |stamp| stamp.user_id);
+        self.change_revocations(user, user_id, |revocations| {
             revocations.revoked.retain(|_, not_after_s| not_after_s.saturating_add(CLOCK_SKEW_MAX_S) > now_s);
             revocations.revoked.insert(fingerprint.clone(), not_after_s);
         })
@@ -166,12 +170,11 @@ impl Access {
     async fn change_revocations(
         &self,
         user: &str,
+        user_id: u64,
         change: impl Fn(&mut Revocations),
     ) -> Result<(), AccessError> {
-        let stamp =
-            self.certificate_stamp(user).ok_or_else(|| AccessError::Unknown("user", user.to_owned()))?;
         let change = |held: Option<&PropertySet>| {
-            let mut revocations = Revocations::of_user(held, stamp.user_id);
+            let mut revocations = Revocations::of_user(held, user_id);
             change(&mut revocations);
             let json = serde_json::to_vec(&revocations).expect("text and numbers become JSON");
             Ok(Some(PropertySet::new(1, json)))

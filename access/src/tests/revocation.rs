@@ -103,8 +103,10 @@ fn a_revoked_external_certificate_stays_revoked_for_a_later_user_of_the_name() {
         with_ann(&access).await;
         access.revoke_certificate("ann", &Fingerprint::of(&[1]), u64::MAX).await.unwrap();
         access.remove("ann", false).await.unwrap();
+        access.revoke_certificate("ann", &Fingerprint::of(&[3]), u64::MAX).await.unwrap();
         access.add("ann", false, &Change::default()).await.unwrap();
         assert!(present(&access, &certificate(1, Issuer::External)).await.is_none());
+        assert!(present(&access, &certificate(3, Issuer::External)).await.is_none());
         assert!(present(&access, &certificate(2, Issuer::External)).await.is_some());
     });
 }

@@ -82,8 +82,23 @@ fn security_commands_report_what_they_have_not_done() {
     warns("add-source bob 10.0.0.0/8 password", "have no source, and can't log in: ann");
     assert!(security(&node, "sources").ok().contains("nowhere"));
     assert_eq!(metrics(), 401);
+    security(&node, "del-user bob").fails(1, &["has the last source"]);
     security(&node, "del-source bob 10.0.0.0/16").fails(1, &["bob has no source 10.0.0.0/16"]);
     warns("del-source bob 10.0.0.0/8", "all users can log in from anywhere");
+
+    // The node asks for the body once it has authorized the headers.
+    security(&node, "grant rondel.administer on any to ann").ok();
+    let (mut late, body) = (Http::connect(node.admin()), r#"{"to":"off"}"#);
+    let headers = format!("{}\r\nContent-Type: application/json\r\nContent-Length: {}", login[0], body.len());
+    late.send(
+        format!("POST /v1/security/switch HTTP/1.1\r\nHost: n\r\nExpect: 100-continue\r\n{headers}\r\n\r\n")
+            .as_bytes(),
+    );
+    assert_eq!(late.answer(true).status, 100);
+    security(&node, "del-user ann").ok();
+    late.send(body.as_bytes());
+    assert_eq!(late.answer(false).status, 400);
+    assert!(security(&node, "status").ok().contains("closed"));
 }
 
 #[test]

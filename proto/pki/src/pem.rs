@@ -51,7 +51,7 @@ impl PemFile {
                     let base64 = String::new();
                     open = Some(OpenBlock { label, first_line: line, base64, is_encrypted: false });
                 }
-                (None, ..) if is_fragment(content) => {
+                (None, ..) if !content.starts_with('#') && is_fragment(content) => {
                     return syntax("a part of a block has no valid `-----BEGIN …-----` line before it");
                 }
                 (None, ..) => {}

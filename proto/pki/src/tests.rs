@@ -57,6 +57,7 @@ fn every_block_is_read_however_the_file_was_saved_or_joined() {
         utf16(&windows, u16::to_le_bytes),
         utf16(&windows, u16::to_be_bytes),
         [one.as_bytes(), &utf16(&format!("{BOM}{two}"), u16::to_le_bytes)].concat(),
+        format!("{one}# {}\n{two}", one.replace('\n', "\n# ")).into_bytes(),
         format!("{BOM}{one}{BOM}{two}").into_bytes(),
         format!("{}{two}", one.trim_end()).into_bytes(),
         format!("{one}{two}").replace('\n', "\r").into_bytes(),
@@ -75,7 +76,7 @@ fn a_damaged_block_is_refused_with_its_line() {
     let (good, list) = (block("CERTIFICATE", &[1; 30]), block("X509 CRL", &[0xfb; 100]));
     for (damaged, line) in [
         (list.replacen("-----BEGIN", "----BEGIN", 1), 4),
-        (format!("#{list}"), 4),
+        (format!("#{list}"), 5),
         (list.replace("-----", "–––"), 5),
         (list.replace("-----END X509 CRL-----", ""), 4),
         (list.replace("END X509 CRL", "END CERTIFICATE"), 8),

@@ -50,7 +50,7 @@ struct Shared {
     /// The cluster's authority, once known. A reload holds this lock, so that reloads do not overtake each other.
     authority: Mutex<Option<Authority>>,
     current: Mutex<Option<Arc<Current>>>,
-    clients: Mutex<ClientCertificates>,
+    clients: ClientCertificates,
     failures: Mutex<Failures>,
     expires: Gauge,
     reload_fails: Gauge,
@@ -96,7 +96,7 @@ impl Tls {
             names,
             authority: Mutex::default(),
             current: Mutex::default(),
-            clients: Mutex::default(),
+            clients: ClientCertificates::default(),
             failures: Mutex::default(),
             expires,
             reload_fails,
@@ -185,9 +185,7 @@ impl Tls {
     }
 
     fn register(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<ClientCertificate>> {
-        // The configuration is read under this lock, so a concurrent reload either precedes it or sees the new entry.
-        let mut clients = lock(&self.0.clients);
-        clients.register(chain, &*self.current()?, self.0.env.unix_time())
+        self.0.clients.register(chain, || self.current(), self.0.env.unix_time())
     }
 
     fn current(&self) -> Option<Arc<Current>> {
@@ -225,7 +223,7 @@ impl Tls {
         let authority_key_id = authority.and_then(authority::key_id);
         let current = Arc::new(Current { acceptor, identity, trust, authority_key_id });
         *lock(&self.0.current) = Some(current.clone());
-        lock(&self.0.clients).refresh(&current, trust_changed, now);
+        self.0.clients.refresh(&current, trust_changed, now);
         trust_outcome.and(identity_outcome)
     }
 

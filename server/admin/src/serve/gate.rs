@@ -11,7 +11,8 @@ use axum::{
     response::{IntoResponse, Response},
     routing::MethodRouter,
 };
-use futures_util::StreamExt as _;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use rondel_access::{Access, ClientCertificate, Denied, LoginError, On, Permission};
 use rondel_core::env::Env;
 use rondel_kv::Bucket;
@@ -200,7 +201,12 @@ async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> R
     let what = (request.method() != Method::GET).then(|| request.uri().path().to_owned());
     let was_audited = gate.guard().is_some_and(Guard::is_audited);
     request.extensions_mut().insert(who.clone());
-    let response = next.run(request).await;
+    let guarded = |body| match (gate.guard(), needs.permission) {
+        (Some(guard), Some(needed)) => while_permitted(body, guard.clone(), who.clone(), needed),
+        _ => body,
+    };
+    // A client could send the headers of a change, and hold its body back until it has lost the permission.
+    let response = next.run(request.map(guarded)).await;
     // A guest who was admitted to the progress of the start must not get the status of a node that has started since.
     if was_starting && let Err(refused) = gate.admit(&caller, said, needs).await {
         return gate.refuse(refused);
@@ -209,18 +215,13 @@ async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> R
         let result = if response.status().is_success() { "ok" } else { "failed" };
         guard.note_change(&Event { who: &who, what: &what, on: None, result, more: None }, was_audited);
     }
-    match (gate.guard(), needs.permission) {
-        (Some(guard), Some(needed)) => response.map(|body| while_permitted(body, guard.clone(), who, needed)),
-        _ => response,
-    }
+    if response.body().size_hint().exact().is_some() { response } else { response.map(guarded) }
 }
 
-/// Breaks off a streamed response, such as a backup, once its client has lost the permission for it.
+/// Breaks off a body, such as a backup, once the client has lost the permission for it.
 fn while_permitted(body: Body, guard: Guard, who: Who, needed: Permission) -> Body {
-    if body.size_hint().exact().is_some() {
-        return body;
-    }
-    Body::from_stream(body.into_data_stream().map(move |chunk| {
+    let chunks = body.into_data_stream().chain(stream::iter([Ok(Bytes::new())]));
+    Body::from_stream(chunks.map(move |chunk| {
         guard.may(&who, needed).map_err(axum::Error::new)?;
         chunk
     }))

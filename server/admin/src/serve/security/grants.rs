@@ -55,6 +55,9 @@ fn check_effect(
                 "name the bucket's type, such as `default`",
             ));
         }
+        Target::Bucket(bucket) if bucket.name() == &b"*"[..] => {
+            warnings.push("`*` is the name of one bucket; for all buckets, name only the type".into());
+        }
         // Provisioning may create the type after its grants.
         Target::Bucket(bucket) if !type_exists(bucket.kind()) => {
             warnings.push(format!(

@@ -164,10 +164,27 @@ async fn role(State(node): State<Node>, wanted: Said<ChangeRole>) -> Answer<Outc
     match r#do {
         RoleAction::Add => access.add(&name, is_group, &change).await?,
         RoleAction::Alter => access.alter(&name, is_group, &change).await?,
+        RoleAction::Remove if holds_last_source(access, &name) => {
+            return Err(bad(
+                format!(
+                    "`{name}` has the last source: without it, all other users could log in from anywhere"
+                ),
+                "first `rondel security add-source` for other users, or `del-source` to admit them from anywhere",
+            ));
+        }
         RoleAction::Remove => access.remove(&name, is_group).await?,
     }
     let outcome = Outcome { unchanged: None, warnings: before.warnings(access) };
     Ok(Json(if r#do == RoleAction::Add { outcome } else { node.with_members_down(outcome) }))
+}
+
+/// Whether removing a role would lift the restrictions of other users.
+fn holds_last_source(access: &Access, name: &str) -> bool {
+    let mut others = access.roles();
+    others.remove("guest");
+    others.remove(name).is_some_and(|role| !role.sources.is_empty())
+        && others.values().all(|role| role.sources.is_empty())
+        && others.values().any(|role| !role.is_group)
 }
 
 /// Which users the sources leave out. The first source locks out all others, and removing the last lets all in.
