@@ -54,7 +54,7 @@ impl<R: BufRead> Splitter<R> {
     /// The next row that is not blank.
     ///
     /// # Errors
-    /// The text can't be read, or the row is longer than any that can be stored.
+    /// The text can't be read, or the row exceeds the limit on its size or its cells.
     pub(crate) fn next(&mut self) -> Result<Option<RawRow>, ReadError> {
         let mut row = RawRow { line: self.line, bytes: 0, cells: Vec::new(), quote_error: None };
         let (mut cell, mut at, mut opened) = (Vec::new(), At::Begin, self.line);
@@ -88,6 +88,9 @@ impl<R: BufRead> Splitter<R> {
                 }
                 Some(byte) if byte == self.delimiter && at != At::Quoted => {
                     row.cells.push(std::mem::take(&mut cell));
+                    if row.cells.len() >= ReadOptions::COLUMNS_MAX {
+                        return Err(ReadError::TooManyColumns { line: row.line });
+                    }
                     at = At::Begin;
                 }
                 Some(b'"') if self.has_quotes && !matches!(at, At::Plain | At::Past) => {

@@ -14,6 +14,8 @@ use std::{
 const CHUNK_BYTES: usize = 16 << 10;
 /// As many bytes as an encoding shows itself by.
 const SIGN_BYTES: usize = 4;
+/// The size limit of [`read_text`], which holds the whole file in memory.
+const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 /// A source whose first bytes have been looked at.
 pub(crate) type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
@@ -22,9 +24,17 @@ pub(crate) type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
 ///
 /// # Errors
 /// The source can't be read.
-pub(crate) fn peek<R: Read>(mut source: R, min: usize, max: usize) -> io::Result<(Vec<u8>, Peeked<R>)> {
+pub(crate) fn peek<R: Read>(source: R, min: usize, max: usize) -> io::Result<(Vec<u8>, Peeked<R>)> {
+    peek_until(source, max, |head| head.len() >= min)
+}
+
+fn peek_until<R: Read>(
+    mut source: R,
+    max: usize,
+    is_enough: impl Fn(&[u8]) -> bool,
+) -> io::Result<(Vec<u8>, Peeked<R>)> {
     let (mut head, mut filled) = (vec![0; max], 0);
-    while filled < min {
+    while !is_enough(&head[..filled]) {
         match source.read(&mut head[filled..]) {
             Ok(0) => break,
             Ok(bytes) => filled += bytes,
@@ -39,10 +49,26 @@ pub(crate) fn peek<R: Read>(mut source: R, min: usize, max: usize) -> io::Result
 /// Returns the content of a small UTF-8 or UTF-16 file, such as a configuration file, without its byte-order mark.
 ///
 /// # Errors
-/// The file cannot be read. The kind is [`io::ErrorKind::InvalidData`] if it is in another encoding.
+/// The file cannot be read. The kind is [`io::ErrorKind::InvalidData`] if it is in another encoding, and
+/// [`io::ErrorKind::FileTooLarge`] if its text exceeds 64 MiB.
 pub fn read_text(path: &Path) -> io::Result<String> {
+    text_of(File::open(path)?, TEXT_BYTES_MAX)
+}
+
+/// Transcodes a stream of UTF-8 or UTF-16 to UTF-8, without its byte-order mark. UTF-8 input is not validated.
+///
+/// # Errors
+/// The first bytes cannot be read.
+pub fn decode_text(source: impl Read) -> io::Result<impl Read> {
+    Utf8::new(source, None)
+}
+
+fn text_of(source: impl Read, bytes_max: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
-    Utf8::new(File::open(path)?, None)?.read_to_end(&mut bytes)?;
+    if decode_text(source)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        let message = format!("it is longer than {} MiB; see that it is the right file", bytes_max >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
     let wrong = |_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as UTF-8");
     String::from_utf8(bytes).map_err(wrong)
 }
@@ -70,7 +96,9 @@ impl<R: Read> Utf8<R> {
     /// # Errors
     /// The source can't be read.
     pub(crate) fn new(source: R, named: Option<&'static Encoding>) -> io::Result<Self> {
-        let (head, mut source) = peek(source, SIGN_BYTES, CHUNK_BYTES)?;
+        // Two ASCII characters rule out a mark and UTF-16. Waiting for more would block on a short line from a pipe.
+        let is_enough = |head: &[u8]| head.len() >= SIGN_BYTES || matches!(head, [1..=127, 1..=127, ..]);
+        let (head, mut source) = peek_until(source, CHUNK_BYTES, is_enough)?;
         let (encoding, mark_bytes) = match (Encoding::for_bom(&head), &head[..]) {
             (Some(marked), _) => marked,
             (None, [1..=255, 0, 1..=255, 0, ..]) => (UTF_16LE, 0),
@@ -182,5 +210,20 @@ mod tests {
         let mut cut = utf16("\u{feff}ab", u16::to_le_bytes);
         cut.pop();
         assert!(text(cut, 3, None).unwrap_err().to_string().contains("not UTF-16LE"));
+    }
+
+    #[test]
+    fn a_small_text_is_decoded_and_an_endless_one_is_refused() {
+        let marked = "\u{feff}zoë\r\n";
+        for bytes in [
+            marked.into(),
+            "zoë\r\n".into(),
+            utf16(marked, u16::to_le_bytes),
+            utf16(marked, u16::to_be_bytes),
+        ] {
+            assert_eq!(text_of(&bytes[..], 6).unwrap(), "zoë\r\n");
+        }
+        assert_eq!(text_of(&b"zo\xeb"[..], 6).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(text_of(io::repeat(b'a'), 6).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
     }
 }

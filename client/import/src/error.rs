@@ -2,7 +2,7 @@
 //!
 //! The messages state the problem. A remedy that depends on the caller's interface, such as a flag, is left to the caller.
 
-use crate::ForeignFormat;
+use crate::{ForeignFormat, ReadOptions};
 use std::{fmt, io};
 
 /// The rest of a file cannot be read. The records before the error have been delivered. Lines count from 1.
@@ -42,6 +42,18 @@ pub enum ReadError {
         bytes_max: u64,
         /// The line of the opening quote.
         quote_line: u64,
+    },
+    /// A table row has more than [`ReadOptions::COLUMNS_MAX`] cells.
+    #[error("line {line} has more than {} columns", ReadOptions::COLUMNS_MAX)]
+    TooManyColumns {
+        /// The line in which the row begins.
+        line: u64,
+    },
+    /// The header of a table is longer than [`ReadOptions::HEADER_BYTES_MAX`].
+    #[error("the header in line {line} is longer than {} MiB", ReadOptions::HEADER_BYTES_MAX >> 20)]
+    HeaderTooLong {
+        /// The line in which the header begins.
+        line: u64,
     },
     /// The file ends inside a JSON array or a multi-line JSON value.
     #[error("line {line}: the file ends in the middle of a record")]
@@ -113,6 +125,23 @@ pub enum RecordError {
     /// The JSON object has a field that a [`Record`](crate::Record) does not have.
     #[error("not a record: {}", without_first_line_number(.0))]
     UnknownField(#[source] serde_json::Error),
+    /// The JSON is nested deeper than [`ReadOptions::DEPTH_MAX`].
+    #[error(
+        "its JSON is nested more than {} levels deep: give the value as a string",
+        ReadOptions::DEPTH_MAX
+    )]
+    TooDeep,
+    /// The JSON object has more than [`ReadOptions::COLUMNS_MAX`] fields.
+    #[error("it has more than {} fields: give it as the `value` of a record", ReadOptions::COLUMNS_MAX)]
+    TooManyFields,
+    /// A table cell does not have the form that its column requires.
+    #[error("its cell in the column `{column}` is invalid: {reason}")]
+    InvalidCell {
+        /// The name of the column.
+        column: &'static str,
+        /// The defect of the cell.
+        reason: String,
+    },
     /// A `*_base64` field is not valid Base64.
     #[error("{field} is not Base64: {source}")]
     Base64 {
@@ -127,7 +156,7 @@ pub enum RecordError {
     /// The named required field is missing, or is given both as text and as Base64.
     #[error("give one of {0} and {0}_base64")]
     NotOne(&'static str),
-    /// The named field, `key` or `bucket`, is empty.
+    /// The named field, `key`, `bucket` or `bucket_type`, is empty.
     #[error("the {0} is empty")]
     Empty(&'static str),
     /// The JSON object lacks the field that [`ReadOptions::key_column`](crate::ReadOptions::key_column) names.
@@ -187,6 +216,13 @@ pub enum QuoteError {
 /// The names of an object's fields or a table's columns, displayed as a list of bounded length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldNames(pub(crate) Vec<String>);
+
+impl FieldNames {
+    /// Returns all names.
+    pub fn as_slice(&self) -> &[String] {
+        &self.0
+    }
+}
 
 /// These bound a message about a file whose first line is data instead of a header.
 const NAMES_SHOWN: usize = 12;

@@ -1,4 +1,4 @@
-//! Parsers for the JSON, CSV and TSV files that Rondel imports.
+//! Parsers for the JSON, CSV and TSV files that Rondel imports, and the formats in which it exports.
 //!
 //! [`read`] streams the records of a file to a callback, and holds one record in memory at a time. It detects the
 //! compression, the encoding and the format from the content. An invalid record is passed on as a [`RecordError`] and
@@ -20,8 +20,11 @@
 #![forbid(unsafe_code)]
 
 mod cells;
+mod columns;
+mod csv_export;
 mod encoding;
 mod error;
+mod escape;
 mod file;
 mod record;
 mod rows;
@@ -29,7 +32,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use encoding::read_text;
+pub use csv_export::{CsvCaveats, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row};
+pub use encoding::{decode_text, read_text};
 pub use encoding_rs::Encoding;
 pub use error::{FieldNames, QuoteError, ReadError, RecordError};
 pub use file::ForeignFormat;

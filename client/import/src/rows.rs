@@ -3,7 +3,7 @@
 //! The text is never held in memory as a whole. An invalid record is delivered with its error, and reading continues
 //! unless the end of that record cannot be found.
 
-use crate::{Encoding, Item, ReadError, Record, RecordError, file, table};
+use crate::{Encoding, FieldNames, Item, ReadError, Record, RecordError, file, table};
 use serde::{
     Deserializer as _,
     de::{Error as _, SeqAccess, Visitor},
@@ -38,6 +38,15 @@ pub struct ReadOptions {
 impl ReadOptions {
     /// The default size limit of a record: 128 MiB. No server accepts a larger object.
     pub const RECORD_BYTES_MAX: u64 = 128 << 20;
+    /// The limit on the cells of a table row and on the top-level fields of a JSON record. It is also Excel's.
+    pub const COLUMNS_MAX: usize = 16_384;
+    /// The size limit of a table's header, whose names may be copied into every value.
+    pub const HEADER_BYTES_MAX: u64 = 1 << 20;
+    /// The limit on the nesting of arrays and objects in a JSON record, the record itself included.
+    pub const DEPTH_MAX: usize = 1_000;
+    /// The size limit of a record's metadata, of its indexes and of its links, each as JSON. Parsed, they take up to 32
+    /// times as much memory.
+    pub const ATTRIBUTE_BYTES_MAX: usize = 8 << 20;
 }
 
 impl Default for ReadOptions {
@@ -55,6 +64,14 @@ pub struct Row {
     pub bytes: u64,
     /// The object that the record describes, or the reason why the record is invalid.
     pub item: Result<Item, RecordError>,
+    /// The columns beside `key` and `value` whose cells are not stored. Only the first row of a table reports them.
+    pub ignored_columns: Option<FieldNames>,
+}
+
+impl Row {
+    fn of_json(line: u64, bytes: u64, json: &[u8], key_column: Option<&str>) -> Self {
+        Self { line, bytes, item: Record::parse(json, key_column), ignored_columns: None }
+    }
 }
 
 /// Passes each record of `file` to `take`, in order, until the file ends or `take` breaks. Blocks while reading.
@@ -78,7 +95,9 @@ impl<F: FnMut(Row) -> ControlFlow<()>> Take for F {}
 fn records(mut text: impl BufRead, options: &ReadOptions, take: &mut impl Take) -> Result<(), ReadError> {
     let key_column = options.key_column.as_deref();
     let mut head = Vec::new();
-    while head.trim_ascii().is_empty() {
+    let mut line_start = 0;
+    while head[line_start..].trim_ascii().is_empty() {
+        line_start = head.len();
         let room = FIRST_LINE_BYTES_MAX - head.len() as u64;
         if (&mut text).take(room).read_until(b'\n', &mut head)? == 0 {
             break;
@@ -110,9 +129,7 @@ fn lines(mut text: impl BufRead, options: &ReadOptions, take: &mut impl Take) ->
         if bytes == 0 {
             break;
         }
-        if !json.is_empty()
-            && take(Row { line: number, bytes, item: Record::parse(json, key_column) }).is_break()
-        {
+        if !json.is_empty() && take(Row::of_json(number, bytes, json, key_column)).is_break() {
             break;
         }
     }
@@ -131,9 +148,7 @@ fn values(
     let enough = Cell::new(false);
     let mut taken = |json: Box<RawValue>| {
         let (line, bytes) = place.next();
-        enough.set(
-            take(Row { line, bytes, item: Record::parse(json.get().as_bytes(), key_column) }).is_break(),
-        );
+        enough.set(take(Row::of_json(line, bytes, json.get().as_bytes(), key_column)).is_break());
         !enough.get()
     };
     let mut json = Deserializer::from_reader(text);

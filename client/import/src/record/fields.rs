@@ -50,7 +50,9 @@ impl<'de> Deserialize<'de> for Text {
                 let Base64 { base64 } = serde_json::from_str(text).map_err(D::Error::custom)?;
                 BASE64.decode(base64).map_err(D::Error::custom)?
             }
-            _ => return Err(D::Error::custom(format_args!("`{text}` where a string or a number is due"))),
+            _ => {
+                return Err(D::Error::custom(format_args!("`{text:.40}` where a string or a number is due")));
+            }
         };
         Ok(Self(bytes.into()))
     }
@@ -123,7 +125,7 @@ impl<'de> Deserialize<'de> for Pairs {
 
 /// A link to another object.
 #[derive(Debug)]
-pub(super) struct Link(pub(super) RpbLink);
+pub(crate) struct Link(pub(crate) RpbLink);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

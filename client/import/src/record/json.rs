@@ -1,10 +1,13 @@
 //! Handles JSON as text, so that numbers keep their exact digits instead of passing through a float.
 
 use super::{Item, fields::Text};
-use crate::{FieldNames, RecordError};
+use crate::{FieldNames, ReadOptions, RecordError};
 use bytes::Bytes;
 use rondel_proto::riak::messages::RpbContent;
-use serde::{Deserialize, Deserializer, de::Error as _};
+use serde::{
+    Deserialize, Deserializer,
+    de::{DeserializeOwned, Error as _},
+};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -40,6 +43,46 @@ fn string_bytes(json: &str) -> usize {
         ends
     });
     end.map_or(json.len(), |end| end + 2)
+}
+
+/// Checks the limits on a record's nesting depth and top-level fields, before any memory is allocated for it.
+pub(super) fn check_limits(json: &str) -> Result<(), RecordError> {
+    let (mut depth, mut fields, mut at) = (0_usize, 0, 0);
+    while let Some(byte) = json.as_bytes().get(at) {
+        match byte {
+            b'"' => at += string_bytes(&json[at..]) - 1,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            b':' if depth == 1 => fields += 1,
+            _ => {}
+        }
+        at += 1;
+        if depth > ReadOptions::DEPTH_MAX {
+            return Err(RecordError::TooDeep);
+        }
+        if fields > ReadOptions::COLUMNS_MAX {
+            return Err(RecordError::TooManyFields);
+        }
+    }
+    Ok(())
+}
+
+/// Parses the metadata, indexes or links of a record, unless they exceed [`ReadOptions::ATTRIBUTE_BYTES_MAX`].
+pub(crate) fn parse_attribute<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+    if json.len() > ReadOptions::ATTRIBUTE_BYTES_MAX {
+        let mib = ReadOptions::ATTRIBUTE_BYTES_MAX >> 20;
+        return Err(serde_json::Error::custom(format!(
+            "metadata, indexes or links are longer than {mib} MiB"
+        )));
+    }
+    serde_json::from_slice(json)
+}
+
+/// [`parse_attribute`] for a field of a [`Record`](super::Record).
+pub(super) fn attribute<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    parse_attribute(Box::<RawValue>::deserialize(deserializer)?.get().as_bytes()).map_err(D::Error::custom)
 }
 
 /// A name: a string, or a number as it is written.

@@ -3,12 +3,13 @@
 mod fields;
 mod json;
 
+pub(crate) use fields::Link;
 pub use fields::{Pairs, Text, text_or_base64};
+pub(crate) use json::parse_attribute;
 
 use crate::RecordError;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use fields::Link;
 use json::compact;
 use rondel_proto::riak::messages::RpbContent;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use serde_json::value::{RawValue, to_raw_value};
 /// | `key` or `key_base64` | required; a string or a number |
 /// | `value` or `value_base64` | required; a value that is not a string is stored as `application/json` |
 /// | `bucket` or `bucket_base64` | a string or a number |
+/// | `bucket_type` | a string or a number |
 /// | `content_type`, `charset`, `content_encoding` | a [`Text`] |
 /// | `metadata`, `indexes` | [`Pairs`] |
 /// | `links` | a list of objects with `bucket`, `key` and `tag` |
@@ -28,6 +30,8 @@ use serde_json::value::{RawValue, to_raw_value};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Record {
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "json::name")]
+    bucket_type: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "json::name")]
     bucket: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,11 +50,11 @@ pub struct Record {
     charset: Option<Text>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_encoding: Option<Text>,
-    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    #[serde(skip_serializing_if = "Pairs::is_empty", deserialize_with = "json::attribute")]
     metadata: Pairs,
-    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    #[serde(skip_serializing_if = "Pairs::is_empty", deserialize_with = "json::attribute")]
     indexes: Pairs,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "json::attribute")]
     links: Vec<Link>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
@@ -59,6 +63,8 @@ pub struct Record {
 /// An object to store, parsed from a record.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Item {
+    /// The bucket type, if the record names one. Never empty.
+    pub bucket_type: Option<Bytes>,
     /// The bucket, if the record names one. Never empty.
     pub bucket: Option<Bytes>,
     /// The key. Never empty.
@@ -78,6 +84,7 @@ impl Record {
         let (bucket, bucket_base64) = text_or_base64(bucket);
         let text = |field: &Option<Bytes>| field.clone().map(Text);
         Ok(Self {
+            bucket_type: None,
             bucket,
             bucket_base64,
             key,
@@ -94,12 +101,19 @@ impl Record {
         })
     }
 
+    /// Sets the record's bucket type. `None` leaves it out, as an export of the default type does.
+    #[must_use]
+    pub fn in_bucket_type(self, bucket_type: Option<&str>) -> Self {
+        Self { bucket_type: bucket_type.map(str::to_owned), ..self }
+    }
+
     /// Reads one JSON text. With `key_field`, any object is a record: it is the value, and that field of it is the key.
     ///
     /// # Errors
     /// [`RecordError`].
     pub(crate) fn parse(json: &[u8], key_field: Option<&str>) -> Result<Item, RecordError> {
         let text = std::str::from_utf8(json).map_err(|_| RecordError::NotUtf8)?;
+        json::check_limits(text)?;
         match key_field {
             Some(field) => json::row(text, field),
             None => serde_json::from_str::<Self>(text).map_err(RecordError::from_json)?.item(),
@@ -138,7 +152,7 @@ impl Record {
             expires_at_ms: self.expires_at_ms,
             ..RpbContent::default()
         };
-        Item::new(bucket, key, content)
+        Item::new(bucket, key, content)?.in_bucket_type(self.bucket_type.map(Bytes::from))
     }
 }
 
@@ -154,7 +168,15 @@ impl Item {
         if bucket.as_ref().is_some_and(Bytes::is_empty) {
             return Err(RecordError::Empty("bucket"));
         }
-        Ok(Self { bucket, key, content })
+        Ok(Self { bucket_type: None, bucket, key, content })
+    }
+
+    /// Sets the bucket type, which must not be empty.
+    pub(crate) fn in_bucket_type(self, bucket_type: Option<Bytes>) -> Result<Self, RecordError> {
+        if bucket_type.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(RecordError::Empty("bucket_type"));
+        }
+        Ok(Self { bucket_type, ..self })
     }
 }
 
@@ -201,10 +223,12 @@ mod tests {
             (b"j", content(b"{\"a\": 1.50}", "application/json")),
             (b"w", whole),
         ] {
-            for bucket in [&b"b"[..], b"\xff"] {
-                let line = serde_json::to_vec(&Record::of(bucket, key, &content).unwrap()).unwrap();
+            for (bucket_type, bucket) in [(None, &b"b"[..]), (Some("t"), b"\xff")] {
+                let record = Record::of(bucket, key, &content).unwrap().in_bucket_type(bucket_type);
+                let (line, bucket_type) =
+                    (serde_json::to_vec(&record).unwrap(), bucket_type.map(Bytes::from));
                 let (bucket, key, content) = (Some(bucket.into()), key.into(), content.clone());
-                assert_eq!(Record::parse(&line, None).unwrap(), Item { bucket, key, content });
+                assert_eq!(Record::parse(&line, None).unwrap(), Item { bucket_type, bucket, key, content });
             }
         }
     }
