@@ -236,6 +236,26 @@ mod tests {
     }
 
     #[test]
+    fn a_full_quota_is_final_and_a_rate_limit_is_retried_even_for_a_counter() {
+        run(async {
+            for (text, attempts, advice) in [
+                ("the quota of default/b is used up: it holds 1 of 1 objects", 1, "rondel quota list"),
+                ("overload: ann may send 5 requests a second; try again later", 2, "rondel quota set --user"),
+                ("overload: ann may send and be sent 9 bytes a second", 2, "rondel quota set --user"),
+                ("Permission denied: User 'ann' does not have 'riak_kv.put'", 1, "rondel security grant"),
+            ] {
+                let refusal = frame(&RpbErrorResp { errmsg: text.into(), errcode: 0 });
+                let server = TestServer::start(move |_| Some(refusal.clone())).await;
+                let persistence = Persistence { attempts: 2, despite_refusals: true };
+                let client = Client::new([&server.address]).persisting(persistence);
+                let error = client.typed_bucket("counters", "b").counter("k").add(1).await.unwrap_err();
+                assert_eq!((error.attempts, error.is_unknown()), (attempts, false), "{text}");
+                assert!(error.cause.advice().contains(advice), "{text}");
+            }
+        });
+    }
+
+    #[test]
     fn that_a_server_is_gone_does_not_hide_what_another_has_said() {
         run(async {
             let refusal = frame(&RpbErrorResp { errmsg: "overload".into(), errcode: 0 });

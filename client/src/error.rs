@@ -67,7 +67,7 @@ impl ConnectionError {
         }
     }
 
-    /// Whether the same request would be refused again, by every server and at any time.
+    /// Whether the same request would be refused again by every server, until the data, a permission or a quota changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -77,11 +77,17 @@ impl ConnectionError {
         }
     }
 
+    /// Whether a rate limit rejected the request. Nothing was done, and the same request may succeed a moment later.
+    #[must_use]
+    pub fn is_throttled(&self) -> bool {
+        matches!(self, Self::Server(text) if meaning(text).is_throttled)
+    }
+
     /// Whether the request may have been done all the same, by some replicas at least.
     #[must_use]
     pub fn may_be_done(&self) -> bool {
         match self {
-            Self::Server(_) => !self.is_final(),
+            Self::Server(_) => !self.is_final() && !self.is_throttled(),
             Self::Connect { .. } | Self::OutOfStep | Self::Unsent | Self::TooLong(_) => false,
             _ => true,
         }

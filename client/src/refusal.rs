@@ -6,6 +6,8 @@
 pub(crate) struct Refusal {
     /// Whether it would be refused again, by every server and at any time.
     pub(crate) is_final: bool,
+    /// Whether a rate limit rejected the request before any of it ran.
+    pub(crate) is_throttled: bool,
     /// What to do.
     pub(crate) advice: &'static str,
 }
@@ -58,7 +60,6 @@ const FINAL: &[(&str, &str)] = &[
     ("request_id is not 16 bytes", OTHER_CLIENT),
     ("not a causal context", "give the context exactly as `get` shows it, with --format json or --context"),
     ("Security is enabled, please", LOGIN),
-    ("Authentication failed: too many", "wait a moment, and try again"),
     (
         "Authentication failed",
         "correct user and password; `rondel security sources` shows from where they hold",
@@ -67,6 +68,10 @@ const FINAL: &[(&str, &str)] = &[
     (
         "Security not enabled;",
         "leave out user and password, or turn security on with `rondel security enable`",
+    ),
+    (
+        "the quota of ",
+        "`rondel quota list` shows what is used; delete objects, or raise the quota with `rondel quota set`",
     ),
     ("Unknown message code", OTHER_SERVER),
     ("Error processing incoming message: no ", "send less at once: no server takes so large an object"),
@@ -93,13 +98,25 @@ const FINAL_PARTS: &[(&str, &str)] = &[
 
 /// What this text of a server means.
 pub(crate) fn meaning(text: &str) -> Refusal {
+    if let Some(advice) = throttling_advice(text) {
+        return Refusal { is_final: false, is_throttled: true, advice };
+    }
     let begins = FINAL.iter().find(|(beginning, _)| text.starts_with(beginning));
     let known = begins.or_else(|| FINAL_PARTS.iter().find(|(part, _)| text.contains(part)));
     match known {
-        Some((_, advice)) => Refusal { is_final: true, advice },
+        Some((_, advice)) => Refusal { is_final: true, is_throttled: false, advice },
         None => Refusal {
             is_final: false,
+            is_throttled: false,
             advice: "the server refused; check the request, and `rondel status` for the nodes that are down",
         },
     }
+}
+
+/// Returns advice if the text is that of a rate limit. Plain `overload` comes from a busy replica instead.
+fn throttling_advice(text: &str) -> Option<&'static str> {
+    if text.starts_with("overload: ") && text.contains(" may send ") {
+        return Some("slow down, or raise the user's quota with `rondel quota set --user`");
+    }
+    text.starts_with("Authentication failed: too many").then_some("wait a moment, and try again")
 }
