@@ -56,7 +56,9 @@ rondel kv list users --prefix b --limit 10
 rondel kv list users --count
 rondel kv query users born_int 1980 1999
 rondel kv import cities.csv --bucket cities
+rondel kv import cities.jsonl --into cities-copy --ttl 30d
 rondel kv export cities --output cities.jsonl
+rondel kv export cities --csv > cities.csv
 rondel dt counter get clicks home
 rondel dt counter add clicks home 10
 rondel dt set get shop ada

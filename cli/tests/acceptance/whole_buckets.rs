@@ -13,12 +13,11 @@ fn a_bucket_is_listed_and_exported_whole_though_a_node_fails() {
     dev.load("b", RECORDS);
     let hosts = ["node1", "node2", "node3"].map(|name| dev.address(name, "pb")).join(",");
     let file = dev.scratch("exported");
-    let export = ["kv", "export", "b", "--hosts", &hosts, "--output", file.to_str().unwrap()];
-    let export = Running::spawn(Command::new(RONDEL).args(export));
-    eventually("the beginning of an export", || (fs::metadata(&file).ok()?.len() > 0).then_some(()));
+    let export = Running::spawn(Command::new(RONDEL).args(["kv", "export", "b", "--hosts", &hosts]));
+    eventually("the beginning of an export", || (!export.out().is_empty()).then_some(()));
     dev.steer("kill", "node1").ok();
-    export.ended().ok();
-    let exported = fs::read_to_string(&file).unwrap();
+    let exported = export.ended().ok();
+    fs::write(&file, &exported).unwrap();
     let keys: Vec<_> = exported.lines().map(|line| crate::harness::json(line)["key"].to_string()).collect();
     assert!(keys.is_sorted_by(|one, other| one < other), "in the order of the keys, each once");
     assert_eq!(keys.len(), RECORDS);

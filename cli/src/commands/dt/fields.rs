@@ -7,6 +7,8 @@ use std::{fmt, str::FromStr};
 
 /// What ends the name of a map that a field is in.
 const IN_MAP: &str = "_map.";
+/// Encoding a request recurses into its maps. No server decodes one that is nested deeper than this.
+const DEPTH_MAX: usize = 64;
 
 /// A field, such as `name_register` or `address_map.city_register`.
 #[derive(Debug, Clone, PartialEq)]
@@ -34,6 +36,9 @@ impl FromStr for FieldPath {
                 r#type: MapFieldType::Map as i32,
             });
             rest = within;
+            if maps.len() > DEPTH_MAX {
+                return Err(format!("maps are nested more than {DEPTH_MAX} levels deep"));
+            }
         }
         let field = field(rest).ok_or_else(|| {
             format!("`{text}` names no type; end it with _counter, _set, _register, _flag or _map")
@@ -65,7 +70,7 @@ impl FromStr for FieldChange {
                 });
             }
             Ok(MapFieldType::Flag) => {
-                let op = match change {
+                let op = match &*change.to_ascii_lowercase() {
                     "on" | "true" => FlagOp::Enable,
                     "off" | "false" => FlagOp::Disable,
                     _ => return Err(format!("`{change}` is neither on nor off")),
@@ -93,13 +98,7 @@ impl fmt::Display for FieldPath {
 impl FieldPath {
     /// Whether a map has it.
     pub(super) fn is_in(&self, map: &[MapEntry]) -> bool {
-        let find = |map: &'_ [MapEntry], field: &MapField| map.iter().position(|entry| entry.field == *field);
-        let mut within = map;
-        for map in &self.maps {
-            let Some(at) = find(within, map) else { return false };
-            within = &within[at].map_value;
-        }
-        find(within, &self.field).is_some()
+        find(map, &self.maps, &self.field).is_some()
     }
 
     /// The operation that removes it.
@@ -115,9 +114,21 @@ impl FieldChange {
         from_set || self.update.flag_op == Some(FlagOp::Disable as i32)
     }
 
+    /// Returns the element that this change removes from a set, if `map` does not have it there.
+    pub(super) fn missing_element(&self, map: &[MapEntry]) -> Option<&Bytes> {
+        let held = find(map, &self.maps, &self.update.field).map_or(&[][..], |entry| &entry.set_value);
+        self.update.set_op.as_ref()?.removes.iter().find(|element| !held.contains(element))
+    }
+
     pub(super) fn into_op(self) -> MapOp {
         within(self.maps, MapOp { removes: vec![], updates: vec![self.update] })
     }
+}
+
+/// Returns the entry of `field` inside the nested `maps`.
+fn find<'a>(map: &'a [MapEntry], maps: &[MapField], field: &MapField) -> Option<&'a MapEntry> {
+    let entry = |map: &'a [MapEntry], field: &MapField| map.iter().find(|entry| entry.field == *field);
+    entry(maps.iter().try_fold(map, |map, field| Some(&entry(map, field)?.map_value[..]))?, field)
 }
 
 /// An operation of the innermost map as one of the outermost.
@@ -150,6 +161,7 @@ mod tests {
             ("tags_set=red", "tags_set=+red to add"),
             ("vip_flag=maybe", "neither on nor off"),
             ("address_map=x", "address_map.name_register"),
+            (&format!("{}a_flag=on", "a_map.".repeat(DEPTH_MAX + 1)), "levels deep"),
         ] {
             let error = text.parse::<FieldChange>().unwrap_err();
             assert!(error.contains(says), "{text}: {error}");

@@ -5,9 +5,11 @@
 mod fields;
 mod shown;
 
-use super::kv::{Connection, ObjectArgs, ObjectNames, context_from, gave_up, name};
+pub(super) use shown::value_json;
+
+use super::kv::{Connection, ObjectArgs, ObjectNames, context_from, gave_up, name, removal_context};
 use crate::{
-    failure::{Kind, failure_of},
+    failure::{Kind, failure, failure_of},
     output::{Output, message, visible},
     rt,
 };
@@ -163,12 +165,18 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Counter(command) => counter(command).await?,
             Command::Set(command) => set(command).await?,
             Command::Gset(command) => {
-                growing("gsets", command, |adds| DtOp { gset_op: Some(GSetOp { adds }), ..DtOp::default() })
-                    .await?
+                growing(DataType::Gset, command, |adds| DtOp {
+                    gset_op: Some(GSetOp { adds }),
+                    ..DtOp::default()
+                })
+                .await?
             }
             Command::Hll(command) => {
-                growing("hlls", command, |adds| DtOp { hll_op: Some(HllOp { adds }), ..DtOp::default() })
-                    .await?
+                growing(DataType::Hll, command, |adds| DtOp {
+                    hll_op: Some(HllOp { adds }),
+                    ..DtOp::default()
+                })
+                .await?
             }
             Command::Map(command) => map(command).await?,
         };
@@ -178,10 +186,10 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 
 async fn counter(command: Counter) -> anyhow::Result<Shown> {
     match command {
-        Counter::Get(target) => Value::new(&target, "counters")?.get().await,
+        Counter::Get(target) => Value::new(&target, DataType::Counter)?.get().await,
         Counter::Add { target, amount } => {
             let counter_op = Some(CounterOp { increment: Some(amount) });
-            Value::new(&target, "counters")?.update(DtOp { counter_op, ..DtOp::default() }, None).await
+            Value::new(&target, DataType::Counter)?.update(DtOp { counter_op, ..DtOp::default() }, None).await
         }
     }
 }
@@ -189,12 +197,12 @@ async fn counter(command: Counter) -> anyhow::Result<Shown> {
 async fn set(command: Set) -> anyhow::Result<Shown> {
     let change = |adds, removes| DtOp { set_op: Some(SetOp { adds, removes }), ..DtOp::default() };
     match command {
-        Set::Get(reading) => reading.run("sets").await,
+        Set::Get(reading) => reading.run(DataType::Set).await,
         Set::Add(added) => {
-            Value::new(&added.target, "sets")?.update(change(added.bytes()?, vec![]), None).await
+            Value::new(&added.target, DataType::Set)?.update(change(added.bytes()?, vec![]), None).await
         }
         Set::Remove { elements: removed, read } => {
-            let (mut set, elements) = (Value::new(&removed.target, "sets")?, removed.bytes()?);
+            let (mut set, elements) = (Value::new(&removed.target, DataType::Set)?, removed.bytes()?);
             let context = match read.context()? {
                 Some(context) => Some(context),
                 None => {
@@ -212,31 +220,39 @@ async fn set(command: Set) -> anyhow::Result<Shown> {
 }
 
 async fn growing(
-    bucket_type: &'static str,
+    data_type: DataType,
     command: Growing,
     change: impl Fn(Vec<Bytes>) -> DtOp,
 ) -> anyhow::Result<Shown> {
     match command {
-        Growing::Get(target) => Value::new(&target, bucket_type)?.get().await,
+        Growing::Get(target) => Value::new(&target, data_type)?.get().await,
         Growing::Add(added) => {
-            Value::new(&added.target, bucket_type)?.update(change(added.bytes()?), None).await
+            Value::new(&added.target, data_type)?.update(change(added.bytes()?), None).await
         }
     }
 }
 
 async fn map(command: Map) -> anyhow::Result<Shown> {
     match command {
-        Map::Get(reading) => reading.run("maps").await,
+        Map::Get(reading) => reading.run(DataType::Map).await,
         Map::Update { target, changes, read } => {
-            let mut map = Value::new(&target, "maps")?;
-            let context = match read.context()? {
-                None if changes.iter().any(FieldChange::removes) => map.read_if_there().await?.context,
-                given => given,
+            let mut map = Value::new(&target, DataType::Map)?;
+            let context = match &read.context {
+                given if !changes.iter().any(FieldChange::removes) => context_from(given.as_ref())?,
+                Some(_) => read.context()?,
+                None => {
+                    let read = map.read_if_there().await?;
+                    let held = read.value.unwrap_or_default().map_value;
+                    if let Some(missing) = changes.iter().find_map(|change| change.missing_element(&held)) {
+                        return Err(map.lacks(missing));
+                    }
+                    read.context
+                }
             };
             map.update(at_once(changes.into_iter().map(FieldChange::into_op)), context).await
         }
         Map::Remove { target, fields, read } => {
-            let mut map = Value::new(&target, "maps")?;
+            let mut map = Value::new(&target, DataType::Map)?;
             let context = match read.context()? {
                 Some(context) => Some(context),
                 None => {
@@ -264,14 +280,25 @@ fn at_once(changes: impl Iterator<Item = MapOp>) -> DtOp {
 
 impl Read {
     fn context(&self) -> anyhow::Result<Option<Bytes>> {
-        context_from(self.context.as_ref())
+        removal_context(self.context.as_ref())
     }
 }
 
 impl Reading {
-    async fn run(self, bucket_type: &'static str) -> anyhow::Result<Shown> {
-        let shown = Value::new(&self.target, bucket_type)?.get().await?;
+    async fn run(self, data_type: DataType) -> anyhow::Result<Shown> {
+        let shown = Value::new(&self.target, data_type)?.get().await?;
         Ok(if self.context { shown.only_context() } else { shown })
+    }
+}
+
+/// The subcommand for a data type. Its plural is the default bucket type.
+fn command_of(data_type: DataType) -> &'static str {
+    match data_type {
+        DataType::Counter => "counter",
+        DataType::Set => "set",
+        DataType::Gset => "gset",
+        DataType::Map => "map",
+        DataType::Hll => "hll",
     }
 }
 
@@ -279,15 +306,22 @@ impl Reading {
 struct Value<'a> {
     target: &'a Target,
     object: ObjectNames,
+    data_type: DataType,
     bucket_type: Bytes,
     client: Client,
 }
 
 impl<'a> Value<'a> {
-    fn new(target: &'a Target, bucket_type: &'static str) -> anyhow::Result<Self> {
+    fn new(target: &'a Target, data_type: DataType) -> anyhow::Result<Self> {
         let named = target.bucket_type.clone().map(Bytes::from);
-        let bucket_type = named.unwrap_or_else(|| Bytes::from_static(bucket_type.as_bytes()));
-        Ok(Self { target, object: target.object.names()?, bucket_type, client: target.connection.client()? })
+        let bucket_type = named.unwrap_or_else(|| format!("{}s", command_of(data_type)).into());
+        Ok(Self {
+            target,
+            object: target.object.names()?,
+            data_type,
+            bucket_type,
+            client: target.connection.client()?,
+        })
     }
 
     fn lacks(&self, part: &[u8]) -> anyhow::Error {
@@ -318,7 +352,14 @@ impl<'a> Value<'a> {
             timeout: self.target.connection.timeout_ms(),
             ..DtFetchReq::default()
         };
-        self.client.call(&request).await.map_err(gave_up)
+        let read: DtFetchResp = self.client.call(&request).await.map_err(gave_up)?;
+        match DataType::try_from(read.r#type) {
+            Ok(held) if held != self.data_type => Err(failure(
+                format!("the bucket type `{}` holds {}s", visible(&self.bucket_type), command_of(held)),
+                format!("use `rondel dt {}`, or choose another type with --type", command_of(held)),
+            )),
+            _ => Ok(read),
+        }
     }
 
     async fn update(self, op: DtOp, context: Option<Bytes>) -> anyhow::Result<Shown> {
@@ -334,7 +375,7 @@ impl<'a> Value<'a> {
         };
         match self.client.call_once(&request).await {
             Ok(answer) => Ok(Shown::updated(&self.object, &request.op, answer)),
-            Err(error) if error.is_refusal() || !error.is_unknown() => Err(gave_up(error)),
+            Err(error) if !error.is_unknown() => Err(gave_up(error)),
             Err(error) => Err(failure_of(
                 Kind::Unavailable,
                 format!("it is unknown whether this was done: {}", message(&gave_up(error))),

@@ -40,16 +40,26 @@ enum Held {
     Fields(Vec<MapEntry>),
 }
 
+impl Held {
+    fn new(data_type: i32, value: DtValue) -> Self {
+        match DataType::try_from(data_type) {
+            Ok(DataType::Set) => Self::Elements(value.set_value),
+            Ok(DataType::Gset) => Self::Elements(value.gset_value),
+            Ok(DataType::Map) => Self::Fields(value.map_value),
+            Ok(DataType::Hll) => Self::Number(value.hll_value.unwrap_or(0).into()),
+            Ok(DataType::Counter) | Err(_) => Self::Number(value.counter_value.unwrap_or(0).into()),
+        }
+    }
+}
+
+/// Returns a value in the form of Riak's JSON, or `None` if the key has none.
+pub(crate) fn value_json(read: DtFetchResp) -> Option<String> {
+    Some(serde_json::json!(Held::new(read.r#type, read.value?)).to_string())
+}
+
 impl Shown {
     pub(super) fn read(object: &ObjectNames, read: DtFetchResp) -> Self {
-        let value = read.value.unwrap_or_default();
-        let held = match DataType::try_from(read.r#type) {
-            Ok(DataType::Set) => Held::Elements(value.set_value),
-            Ok(DataType::Gset) => Held::Elements(value.gset_value),
-            Ok(DataType::Map) => Held::Fields(value.map_value),
-            Ok(DataType::Hll) => Held::Number(value.hll_value.unwrap_or(0).into()),
-            Ok(DataType::Counter) | Err(_) => Held::Number(value.counter_value.unwrap_or(0).into()),
-        };
+        let held = Held::new(read.r#type, read.value.unwrap_or_default());
         Self::new(object, held, read.context, AsText::Whole)
     }
 

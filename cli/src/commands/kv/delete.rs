@@ -1,10 +1,14 @@
 //! `rondel kv delete`: deletes what the context has seen, or what is there now.
 
 use super::{
-    Address, Connection, context_from, gave_up,
+    Address, Connection,
+    counter::untyped_counter,
+    gave_up,
     names::{ObjectNames, ToldNames},
+    removal_context,
 };
 use crate::output::{Output, Report, visible};
+use anyhow::Context;
 use clap::Args;
 use indicatif::HumanBytes;
 use rondel_import::Text;
@@ -24,10 +28,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BASE64")]
     context: Option<String>,
     /// Replicas that must acknowledge: a number, one, quorum, all
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     w: Option<QuorumArg>,
     /// Replicas among them that must have it on disk, at least one [default: all of them]
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     dw: Option<QuorumArg>,
     #[command(flatten)]
     connection: Connection,
@@ -35,6 +39,7 @@ pub(crate) struct Options {
 
 /// Deletes the object; that there is none is no error.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    let context = removal_context(options.context.as_ref())?;
     let client = options.connection.client()?;
     let object = options.address.object.names()?;
     let (ObjectNames { bucket, key }, bucket_type) = (object.clone(), options.address.bucket_type());
@@ -51,9 +56,14 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         Err(error) if error.is_refusal() => client.call(&read(true)).await.map_err(gave_up)?,
         seen => seen.map_err(gave_up)?,
     };
-    let was: Vec<Was> =
-        seen.content.iter().filter(|content| content.deleted != Some(true)).map(Was::new).collect();
-    let vclock = context_from(options.context.as_ref())?.or(seen.vclock);
+    let mut was = values(&seen);
+    // Where the key has no object, the server deletes its counter.
+    if was.is_empty() {
+        let counter = untyped_counter(&client, options.address.bucket_type.as_deref(), &object).await;
+        was.extend(counter.map_err(gave_up)?.map(|_| Was::counter()));
+    }
+    let recheck = context.is_some().then(|| read(true));
+    let vclock = context.or(seen.vclock);
     let request = RpbDelReq {
         bucket,
         key,
@@ -65,7 +75,16 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         ..RpbDelReq::default()
     };
     client.tell(&request, Code::RpbDelResp).await.map_err(gave_up)?;
-    Ok(output.report(&Deleted { names: object.told(), was, shown: object.shown() })?)
+    let mut remaining = 0;
+    if let Some(recheck) = recheck {
+        let now = client.call(&recheck).await.map_err(gave_up);
+        remaining = values(&now.context("the delete was done, but what remains cannot be read")?).len();
+    }
+    Ok(output.report(&Deleted { names: object.told(), was, remaining, shown: object.shown() })?)
+}
+
+fn values(answer: &RpbGetResp) -> Vec<Was> {
+    answer.content.iter().filter(|content| content.deleted != Some(true)).map(Was::new).collect()
 }
 
 /// A value that was there.
@@ -86,6 +105,10 @@ impl Was {
         }
     }
 
+    fn counter() -> Self {
+        Self { bytes: 0, content_type: Some(Text("application/riak_counter".into())), last_modified: None }
+    }
+
     fn told(&self) -> String {
         let kind = self.content_type.as_ref().map_or_else(|| "a value".into(), |kind| visible(&kind.0));
         format!("{kind}, {}", HumanBytes(self.bytes as u64))
@@ -98,6 +121,8 @@ struct Deleted {
     names: ToldNames,
     /// What was there: nothing, one value, or siblings.
     was: Vec<Was>,
+    /// Values that stay because `--context` does not cover them.
+    remaining: usize,
     #[serde(skip)]
     shown: String,
 }
@@ -106,6 +131,11 @@ impl Report for Deleted {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let was: Vec<String> = self.was.iter().map(Was::told).collect();
         match &was[..] {
+            _ if self.remaining > 0 => writeln!(
+                out,
+                "{} is still there: the context does not cover {} of its values",
+                self.shown, self.remaining
+            ),
             [] => writeln!(out, "{} was not there", self.shown),
             [only] => writeln!(out, "deleted {} ({only})", self.shown),
             several => {

@@ -2,14 +2,17 @@
 //! written meanwhile stays. Stopped, it can be started again.
 
 use super::{
-    Connection, bucket_type, gave_up,
-    names::{BucketArgs, name},
+    Connection, bucket_type,
+    counter::untyped_counter,
+    gave_up,
+    names::{BucketArgs, ObjectNames, name},
     prefix, query,
+    stall::report_stalls,
 };
 use crate::{
     commands::times::seconds,
-    failure::failure,
-    output::{Output, Report},
+    failure::{Kind, advice, failure_of, kind},
+    output::{Output, Report, message},
     rt,
 };
 use bytes::Bytes;
@@ -19,13 +22,11 @@ use indicatif::HumanCount;
 use rondel_client::Client;
 use rondel_proto::riak::{
     Code,
-    messages::{
-        RpbContent, RpbCounterGetReq, RpbCounterGetResp, RpbDelReq, RpbGetReq, RpbGetResp, RpbIndexReq,
-        RpbIndexResp,
-    },
+    messages::{RpbContent, RpbDelReq, RpbGetReq, RpbGetResp, RpbIndexReq, RpbIndexResp},
 };
 use serde::Serialize;
 use std::{
+    cell::Cell,
     ffi::OsString,
     io::{self, Write},
     time::Duration,
@@ -52,7 +53,7 @@ pub(crate) struct Options {
     /// All objects of the bucket
     #[arg(long, group = "which", conflicts_with_all = ["prefix", "older_than"])]
     all: bool,
-    /// Objects whose keys begin with this
+    /// Objects whose keys begin with this, which must not be empty
     #[arg(long, value_name = "TEXT", group = "which")]
     prefix: Option<OsString>,
     /// The prefix is given in Base64, for one that is no text
@@ -73,37 +74,65 @@ pub(crate) struct Options {
 
 /// Deletes them; one that can't be deleted ends the command with an error.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    let prefix = options.prefix()?;
     let client = options.connection.busy_client(ATTEMPTS, CONCURRENCY)?;
-    let mut erased = Erased { erased: 0, kept: 0, undated: 0, dry_run: options.dry_run };
-    let (mut continuation, mut noted, prefix) = (None, rt::now(), options.prefix()?);
-    loop {
-        let begun = rt::now();
-        let page = options.page(&client, &prefix, continuation).await?;
-        let keys = page.keys.chunk_by(|one, next| one == next).filter(|same| same[0].starts_with(&prefix));
-        let looked_at = u32::try_from(page.keys.len()).unwrap_or(u32::MAX);
-        let outcomes =
-            stream::iter(keys).map(|same| options.erase_each(&client, same)).buffer_unordered(CONCURRENCY);
-        let outcomes: Vec<Vec<Outcome>> = outcomes.try_collect().await.map_err(|error: anyhow::Error| {
-            let done = HumanCount(erased.erased);
-            failure(format!("{error:#}; {done} objects had been deleted"), "run the same command again")
-        })?;
-        outcomes.into_iter().flatten().for_each(|outcome| erased.count(outcome));
-        continuation = page.continuation;
-        if continuation.is_none() {
-            return Ok(output.report(&erased)?);
-        }
-        if rt::now().saturating_duration_since(noted) > BETWEEN_NOTES {
-            output.note(erased.told());
-            noted = rt::now();
-        }
-        let due = Duration::from_secs(looked_at.into()) / options.rate;
-        rt::sleep(due.saturating_sub(rt::now().saturating_duration_since(begun))).await;
+    let erased = Cell::new(Erased { dry_run: options.dry_run, ..Erased::default() });
+    let work = options.erase_pages(&client, &prefix, &erased, output);
+    let progress = || Some(erased.get().looked_at());
+    match report_stalls(work, progress, |notice| output.note(notice)).await {
+        Ok(()) => Ok(output.report(&erased.get())?),
+        Err(error) if options.dry_run || erased.get().looked_at() == 0 => Err(error),
+        Err(error) => Err(failure_of(
+            kind(&error),
+            format!(
+                "{}; at least {} objects had been deleted",
+                message(&error),
+                HumanCount(erased.get().erased)
+            ),
+            format!("{}; then run the same command again", advice(&error).unwrap_or("fix the cause")),
+        )),
     }
 }
 
 impl Options {
     fn prefix(&self) -> anyhow::Result<Bytes> {
-        self.prefix.as_deref().map_or(Ok(Bytes::new()), |prefix| name(prefix, self.prefix_base64))
+        match self.prefix.as_deref() {
+            None => Ok(Bytes::new()),
+            Some(prefix) if prefix.is_empty() => Err(failure_of(
+                Kind::Usage,
+                "--prefix is empty, and would match every key",
+                "give a prefix, or --all to delete the whole bucket",
+            )),
+            Some(prefix) => name(prefix, self.prefix_base64),
+        }
+    }
+
+    async fn erase_pages(
+        &self,
+        client: &Client,
+        prefix: &[u8],
+        erased: &Cell<Erased>,
+        output: Output,
+    ) -> anyhow::Result<()> {
+        let (mut continuation, mut noted) = (None, rt::now());
+        loop {
+            let begun = rt::now();
+            let page = self.page(client, prefix, continuation).await?;
+            let keys = page.keys.chunk_by(|one, next| one == next).filter(|same| same[0].starts_with(prefix));
+            let looked_at = u32::try_from(page.keys.len()).unwrap_or(u32::MAX);
+            let deletes = stream::iter(keys).map(|same| self.erase_each(client, same, erased));
+            deletes.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+            continuation = page.continuation;
+            if continuation.is_none() {
+                return Ok(());
+            }
+            if rt::now().saturating_duration_since(noted) > BETWEEN_NOTES {
+                output.note(erased.get().told());
+                noted = rt::now();
+            }
+            let due = Duration::from_secs(looked_at.into()) / self.rate;
+            rt::sleep(due.saturating_sub(rt::now().saturating_duration_since(begun))).await;
+        }
     }
 
     /// The next keys. They are in order, so deleting some doesn't move the others.
@@ -125,12 +154,12 @@ impl Options {
     }
 
     /// A key that has an object and a counter is there twice, and each time loses one of them.
-    async fn erase_each(&self, client: &Client, same: &[Bytes]) -> anyhow::Result<Vec<Outcome>> {
-        let mut outcomes = Vec::with_capacity(same.len());
+    async fn erase_each(&self, client: &Client, same: &[Bytes], erased: &Cell<Erased>) -> anyhow::Result<()> {
         for key in same {
-            outcomes.push(self.erase(client, key).await?);
+            let outcome = self.erase(client, key).await?;
+            erased.set(erased.get().with(outcome));
         }
-        Ok(outcomes)
+        Ok(())
     }
 
     /// Deletes what is there now.
@@ -166,17 +195,8 @@ impl Options {
 
     /// Whether a key without an object holds a counter: in buckets without a type a plain read does not show them.
     async fn is_counter(&self, client: &Client, key: &Bytes) -> anyhow::Result<bool> {
-        if self.bucket_type.as_deref().is_some_and(|kind| kind.as_bytes() != rondel_kv::DEFAULT_TYPE) {
-            return Ok(false);
-        }
-        let bucket = self.bucket.name()?;
-        let read = RpbCounterGetReq { bucket, key: key.clone(), ..RpbCounterGetReq::default() };
-        match client.call::<RpbCounterGetResp>(&read).await {
-            Ok(found) => Ok(found.value.is_some()),
-            // Of servers that have no counters there.
-            Err(error) if error.is_refusal() => Ok(false),
-            Err(error) => Err(gave_up(error)),
-        }
+        let object = ObjectNames { bucket: self.bucket.name()?, key: key.clone() };
+        Ok(untyped_counter(client, self.bucket_type.as_deref(), &object).await.map_err(gave_up)?.is_some())
     }
 
     /// What is to become of what has these siblings: it goes if all of them are as old as is asked for.
@@ -202,7 +222,7 @@ enum Outcome {
     Undated,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Clone, Copy, Default)]
 struct Erased {
     erased: u64,
     /// Not old enough, or gone meanwhile.
@@ -213,13 +233,18 @@ struct Erased {
 }
 
 impl Erased {
-    fn count(&mut self, outcome: Outcome) {
+    fn with(mut self, outcome: Outcome) -> Self {
         let counted = match outcome {
             Outcome::Erased => &mut self.erased,
             Outcome::Kept => &mut self.kept,
             Outcome::Undated => &mut self.undated,
         };
         *counted += 1;
+        self
+    }
+
+    fn looked_at(&self) -> u64 {
+        self.erased + self.kept + self.undated
     }
 
     fn told(&self) -> String {

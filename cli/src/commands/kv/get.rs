@@ -4,9 +4,10 @@
 use super::{
     Address, Connection, gave_up,
     names::{ObjectNames, ToldNames},
+    output_file::OutputFile,
 };
 use crate::{
-    failure::{Kind, failure, failure_of},
+    failure::{Kind, failure_of},
     output::{Output, Report, visible},
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
@@ -19,7 +20,6 @@ use rondel_proto::riak::{
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
-    fs,
     io::{self, IsTerminal, Write},
     path::PathBuf,
 };
@@ -30,10 +30,10 @@ pub(crate) struct Options {
     #[command(flatten)]
     address: Address,
     /// Replicas that must answer: a number, one, quorum, all
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     r: Option<QuorumArg>,
     /// Owners among them that must answer
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     pr: Option<QuorumArg>,
     /// Write the value to a file
     #[arg(long, value_name = "FILE")]
@@ -63,9 +63,9 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let object = Object::new(&names, &answer);
     match (&object.contents[..], &options.output) {
         ([only], Some(path)) => {
-            fs::write(path, &only.value).map_err(|error| {
-                failure(format!("cannot write {}: {error}", path.display()), "choose another --output")
-            })?;
+            let mut file = OutputFile::create(path)?;
+            file.write_all(&only.value)?;
+            file.commit()?;
             output.note(format!("wrote {} bytes to {}", only.value.len(), path.display()));
             Ok(())
         }

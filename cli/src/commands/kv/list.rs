@@ -7,6 +7,7 @@ use super::{
     Connection, LISTING_MS, bucket_type, gave_up, kind_of,
     names::{PrefixArgs, name},
     prefix, query,
+    stall::report_stalls,
     walk::{BucketWalk, Walked},
 };
 use crate::{
@@ -20,6 +21,7 @@ use rondel_import::text_or_base64;
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbIndexReq, RpbListBucketsReq, RpbListKeysReq};
 use serde::Serialize;
 use std::{
+    cell::Cell,
     collections::BTreeSet,
     ffi::OsString,
     io::{self, IsTerminal, Write},
@@ -56,23 +58,10 @@ pub(crate) struct Options {
 /// Writes one name a line; an error in between means that some are missing.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let is_for_terminal = io::stdout().is_terminal();
-    let mut names = Names { output, is_for_terminal, odd: 0, counted: options.count.then_some(0) };
-    match &options.bucket {
-        Some(bucket) if options.prefix.is_given() || options.limit.is_some() => {
-            in_order(options, &name(bucket, options.bucket_base64)?, &mut names).await?;
-        }
-        Some(bucket) => {
-            keys(options, name(bucket, options.bucket_base64)?, &mut names).await?;
-        }
-        None if options.prefix.is_given() => {
-            return Err(failure_of(
-                Kind::Usage,
-                "a prefix is one of keys, and no bucket is named",
-                "name a bucket",
-            ));
-        }
-        None => buckets(options, &mut names).await?,
-    }
+    let pages = Cell::new(0);
+    let counted = options.count.then_some(0);
+    let mut names = Names { output, is_for_terminal, odd: 0, counted, pages: &pages };
+    report_stalls(list(options, &mut names), || Some(pages.get()), |notice| output.note(notice)).await?;
     if let Some(count) = names.counted {
         return Ok(output.report(&Count { count })?);
     }
@@ -85,7 +74,20 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn keys(options: &Options, bucket: Bytes, names: &mut Names) -> anyhow::Result<()> {
+async fn list(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()> {
+    match &options.bucket {
+        Some(bucket) if options.prefix.is_given() || options.limit.is_some() => {
+            in_order(options, &name(bucket, options.bucket_base64)?, names).await
+        }
+        Some(bucket) => keys(options, name(bucket, options.bucket_base64)?, names).await,
+        None if options.prefix.is_given() => {
+            Err(failure_of(Kind::Usage, "a prefix is one of keys, and no bucket is named", "name a bucket"))
+        }
+        None => buckets(options, names).await,
+    }
+}
+
+async fn keys(options: &Options, bucket: Bytes, names: &mut Names<'_>) -> anyhow::Result<()> {
     let kind = bucket_type(options.bucket_type.as_ref());
     let request = RpbCSBucketReq {
         bucket: bucket.clone(),
@@ -129,7 +131,7 @@ async fn keys(options: &Options, bucket: Bytes, names: &mut Names) -> anyhow::Re
 }
 
 /// Page by page, each until it is whole.
-async fn in_order(options: &Options, bucket: &Bytes, names: &mut Names) -> anyhow::Result<()> {
+async fn in_order(options: &Options, bucket: &Bytes, names: &mut Names<'_>) -> anyhow::Result<()> {
     let (mut client, mut left) = (options.connection.client()?, options.limit.unwrap_or(u64::MAX));
     let prefix = options.prefix.bytes()?;
     let mut request = RpbIndexReq {
@@ -152,7 +154,7 @@ async fn in_order(options: &Options, bucket: &Bytes, names: &mut Names) -> anyho
     Ok(())
 }
 
-async fn buckets(options: &Options, names: &mut Names) -> anyhow::Result<()> {
+async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()> {
     let request = RpbListBucketsReq {
         timeout: LISTING_MS,
         stream: Some(true),
@@ -184,17 +186,20 @@ async fn buckets(options: &Options, names: &mut Names) -> anyhow::Result<()> {
 }
 
 /// Where names are written.
-struct Names {
+struct Names<'a> {
     output: Output,
     is_for_terminal: bool,
     /// How many names were not text.
     odd: u64,
     /// How many came, if they are only counted.
     counted: Option<u64>,
+    /// How many pages of names have arrived.
+    pages: &'a Cell<u64>,
 }
 
-impl Names {
+impl Names<'_> {
     fn write(&mut self, names: impl Iterator<Item = Bytes>) -> io::Result<()> {
+        self.pages.set(self.pages.get() + 1);
         if let Some(counted) = &mut self.counted {
             *counted += names.count() as u64;
             return Ok(());

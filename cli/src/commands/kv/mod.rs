@@ -1,5 +1,6 @@
 //! `rondel kv`: the key-value store from the command line, over Riak's Protocol Buffers interface.
 
+mod counter;
 mod delete;
 mod erase;
 mod export;
@@ -8,10 +9,12 @@ mod import;
 mod keys;
 mod list;
 mod names;
+mod output_file;
 mod prefix;
 mod put;
 mod query;
 mod replace;
+mod stall;
 #[cfg(test)]
 mod test_server;
 mod ttl;
@@ -32,6 +35,7 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use rondel_client::{Client, ConnectionError, Error, Persistence};
+use rondel_proto::riak::QuorumArg;
 use std::time::Duration;
 
 /// What to do with the store.
@@ -44,6 +48,7 @@ pub(crate) enum Command {
     /// Write an object, beside what the writer has not seen
     Put(put::Options),
     /// Delete an object
+    #[command(visible_alias = "del")]
     Delete(delete::Options),
     /// Delete many objects: those of a bucket, with a prefix or of some age
     Erase(erase::Options),
@@ -52,12 +57,13 @@ pub(crate) enum Command {
     /// Show what becomes of a key, or of all keys with a prefix, as it happens
     Watch(watch::Options),
     /// List the keys of a bucket, or the buckets
+    #[command(visible_alias = "ls")]
     List(list::Options),
     /// Find objects by an index
     Query(query::Options),
     /// Write the objects of a file: JSON Lines, a JSON array, CSV or TSV
     Import(import::Options),
-    /// Write the objects of a bucket as JSON Lines
+    /// Write the objects of a bucket as JSON Lines or CSV
     Export(export::Options),
 }
 
@@ -150,6 +156,11 @@ fn bucket_type(name: Option<&String>) -> Option<Bytes> {
     name.map(|name| Bytes::copy_from_slice(name.as_bytes()))
 }
 
+/// Parses the value of a quorum flag, in any letter case.
+pub(super) fn quorum(text: &str) -> Result<QuorumArg, String> {
+    text.to_ascii_lowercase().parse::<QuorumArg>().map_err(|error| error.to_string())
+}
+
 /// What the last attempt ended with, for people.
 pub(super) fn gave_up(Error { attempts, host, cause }: Error) -> anyhow::Error {
     let whom = if let ConnectionError::Connect { .. } = cause { String::new() } else { format!("{host}: ") };
@@ -158,13 +169,13 @@ pub(super) fn gave_up(Error { attempts, host, cause }: Error) -> anyhow::Error {
     failure_of(kind, format!("{whom}{}{times}", message(&cause.into())), advice)
 }
 
-/// Whether the same may succeed later.
+/// Tells an outage from a refusal. An exceeded quota or rate limit is a refusal.
 pub(super) fn kind_of(cause: &ConnectionError) -> Kind {
     match cause {
         ConnectionError::Frame(_) | ConnectionError::Decode(_) | ConnectionError::Unexpected { .. } => {
             Kind::Failed
         }
-        cause if cause.is_final() => Kind::Failed,
+        cause if cause.is_final() || cause.is_throttled() => Kind::Failed,
         _ => Kind::Unavailable,
     }
 }
@@ -172,10 +183,22 @@ pub(super) fn kind_of(cause: &ConnectionError) -> Kind {
 pub(super) fn context_from(text: Option<&String>) -> anyhow::Result<Option<Bytes>> {
     let Some(text) = text else { return Ok(None) };
     let bytes = BASE64
-        .decode(text)
+        .decode(text.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}'))
         .with_context(|| format!("the context `{text}` is not Base64"))
         .advise(|| "give the context exactly as `rondel kv get --format json` shows it".into())?;
     Ok(Some(Bytes::from(bytes)))
+}
+
+/// Parses the `--context` of a removal. An empty one is refused, because servers then remove whatever is there.
+pub(super) fn removal_context(text: Option<&String>) -> anyhow::Result<Option<Bytes>> {
+    match context_from(text)? {
+        Some(context) if context.is_empty() => Err(failure_of(
+            Kind::Usage,
+            "--context is empty",
+            "give the context that `get` shows, or leave out --context to remove what is there now",
+        )),
+        context => Ok(context),
+    }
 }
 
 #[cfg(test)]
@@ -212,5 +235,42 @@ mod tests {
         ] {
             assert!(!is_final(&passing), "{passing}");
         }
+    }
+
+    #[test]
+    fn quotas_rate_limits_and_permissions_are_not_reported_as_outages() {
+        let kind = |text: &str| kind_of(&ConnectionError::Server(text.to_owned()));
+        for refusal in [
+            "the quota of default/q is used up: it holds 1 of 1 objects",
+            "overload: ann may send 5 requests a second; try again later",
+            "Permission denied: User 'ann' does not have 'riak_kv.get' on default/q",
+        ] {
+            assert_eq!(kind(refusal), Kind::Failed, "{refusal}");
+        }
+        assert_eq!([kind("overload"), kind("timeout")], [Kind::Unavailable; 2]);
+    }
+
+    #[test]
+    fn aliases_and_quorums_in_any_letter_case_are_accepted() {
+        for line in [
+            "ls b",
+            "del b k --w ALL --dw One",
+            "get b k --r QUORUM --pr One",
+            "set b k -5 --w Quorum --pw ALL --dw ONE",
+            "ttl b k NONE",
+            "export b --r ALL",
+            "import f --w ALL",
+            "import f --verify --r ALL",
+        ] {
+            let parsed = crate::args::parse(["rondel", "kv"].into_iter().chain(line.split(' ')));
+            assert!(parsed.is_ok(), "{line}: {parsed:?}");
+        }
+    }
+
+    #[test]
+    fn a_context_may_come_from_a_windows_file_but_must_not_be_empty() {
+        let context = |text: &str| removal_context(Some(&text.to_owned()));
+        assert_eq!(context("\u{feff}Y3R4\r").unwrap().unwrap(), "ctx");
+        assert!(context("").is_err() && context("\r").is_err());
     }
 }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     commands::times::seconds,
-    failure::Advise,
+    failure::{Advise, Kind, failure, failure_of},
     output::{Output, Report},
 };
 use anyhow::Context;
@@ -20,10 +20,13 @@ use rondel_proto::riak::{
 };
 use serde::Serialize;
 use std::{
-    fs,
+    fs::File,
     io::{self, IsTerminal, Read},
     path::PathBuf,
 };
+
+/// No server accepts a larger value. The limit keeps an endless input from filling the memory.
+const VALUE_BYTES_MAX: u64 = rondel_import::ReadOptions::RECORD_BYTES_MAX;
 
 /// Arguments of `rondel kv put`.
 #[derive(Args, Debug)]
@@ -43,8 +46,8 @@ pub(crate) struct Options {
 pub(crate) struct Write {
     #[command(flatten)]
     address: Address,
-    /// The value [default: standard input]
-    #[arg(conflicts_with = "file")]
+    /// The value [default: standard input, which must not be empty]
+    #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
     /// Take the value from a file
     #[arg(long, value_name = "FILE")]
@@ -53,13 +56,13 @@ pub(crate) struct Write {
     #[arg(long, value_name = "TYPE", default_value = "text/plain")]
     content_type: String,
     /// Replicas that must acknowledge: a number, one, quorum, all
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     w: Option<QuorumArg>,
     /// Owners among them that must acknowledge
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     pw: Option<QuorumArg>,
     /// Replicas among them that must have it on disk, at least one [default: all of them]
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     dw: Option<QuorumArg>,
     /// After which time it reads as deleted: seconds, or a time such as 90s, 12h or 30d [default: as the bucket has it]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
@@ -137,15 +140,36 @@ fn value(options: &Write, output: Output) -> anyhow::Result<Bytes> {
         return Ok(Bytes::copy_from_slice(value.as_bytes()));
     }
     if let Some(path) = &options.file {
-        let read = fs::read(path).with_context(|| format!("cannot read the value from {}", path.display()));
-        return Ok(Bytes::from(read.advise(|| "give a file that this user can read".into())?));
+        let read = File::open(path).and_then(read_bounded);
+        let read = read.with_context(|| format!("cannot read the value from {}", path.display()));
+        return within_limit(read.advise(|| "give a file that this user can read".into())?);
     }
     if io::stdin().is_terminal() {
         output.note("reading the value from standard input; end it with Ctrl-D");
     }
+    let value = read_bounded(io::stdin().lock()).context("cannot read the value from standard input")?;
+    if value.is_empty() {
+        return Err(failure_of(
+            Kind::Usage,
+            "no value is given, and standard input is empty; nothing was stored",
+            "give the value after the key; '' stores an empty one",
+        ));
+    }
+    within_limit(value)
+}
+
+fn read_bounded(source: impl Read) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
-    io::stdin().lock().read_to_end(&mut value).context("cannot read the value from standard input")?;
-    Ok(Bytes::from(value))
+    source.take(VALUE_BYTES_MAX + 1).read_to_end(&mut value)?;
+    Ok(value)
+}
+
+fn within_limit(value: Vec<u8>) -> anyhow::Result<Bytes> {
+    if value.len() as u64 > VALUE_BYTES_MAX {
+        let message = format!("the value is longer than {} MiB", VALUE_BYTES_MAX >> 20);
+        return Err(failure(message, "spread it over several keys"));
+    }
+    Ok(value.into())
 }
 
 #[derive(Serialize)]

@@ -1,7 +1,10 @@
 //! `rondel kv query`: the keys of the objects that stand under some terms of an index, in the order of the terms.
 
-use super::{Connection, bucket_type, gave_up, names::BucketArgs};
-use crate::output::{Output, Report, visible};
+use super::{Connection, bucket_type, gave_up, names::BucketArgs, stall::report_stalls};
+use crate::{
+    failure::{Kind, failure_of},
+    output::{Output, Report, visible},
+};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
@@ -54,11 +57,13 @@ pub(crate) struct Options {
 
 /// Writes one key a line, page by page: each is asked for until it is whole.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.check_range(output)?;
     let mut client = options.connection.client()?;
     let (mut request, mut left, mut has_begun) = (options.request()?, options.limit, false);
     loop {
         request.max_results = Some(left.map_or(PAGE_MATCHES, |left| left.min(PAGE_MATCHES)));
-        let found = page(&client, &request).await.map_err(gave_up);
+        let found = report_stalls(page(&client, &request), || Some(0), |notice| output.note(notice));
+        let found = found.await.map_err(gave_up);
         let found =
             if has_begun { found.context("the query broke off, and some keys are missing") } else { found }?;
         let continuation = found.continuation.clone();
@@ -93,6 +98,28 @@ pub(super) async fn page(client: &Client, request: &RpbIndexReq) -> Result<RpbIn
 }
 
 impl Options {
+    /// Warns of a range that cannot match anything. A term may begin with a hyphen, so a misspelt flag arrives here too.
+    fn check_range(&self, output: Output) -> anyhow::Result<()> {
+        let Some(to) = &self.to else { return Ok(()) };
+        let number = |term: &OsString| term.to_str()?.parse::<i128>().ok();
+        let is_reversed = match self.index.to_ascii_lowercase().ends_with("_int") {
+            true => number(&self.from).zip(number(to)).is_some_and(|(from, to)| from > to),
+            false => self.from > *to,
+        };
+        if is_reversed && to.as_bytes().starts_with(b"--") {
+            let message = format!("there is no flag `{}`", to.display());
+            return Err(failure_of(Kind::Usage, message, "run the command with --help"));
+        }
+        if is_reversed {
+            output.note(format!(
+                "the range is empty: `{}` comes after `{}`",
+                self.from.display(),
+                to.display()
+            ));
+        }
+        Ok(())
+    }
+
     fn request(&self) -> anyhow::Result<RpbIndexReq> {
         let bytes = |text: &String| Bytes::copy_from_slice(text.as_bytes());
         let term = |term: &OsString| Bytes::copy_from_slice(term.as_bytes());

@@ -34,6 +34,7 @@ struct Contents {
     on_put: Option<OnPut>,
     answers_to_lose: u64,
     refuses_gets: bool,
+    refuses_listings: bool,
     /// How many objects it streams before it breaks off; none if it can't stream any.
     streams: Option<usize>,
 }
@@ -90,6 +91,11 @@ impl TestServer {
     /// Makes the server refuse every get.
     pub(super) fn refuse_gets(&self) {
         self.lock().refuses_gets = true;
+    }
+
+    /// Makes every listing of keys fail as it does without a quorum.
+    pub(super) fn refuse_listings(&self) {
+        self.lock().refuses_listings = true;
     }
 
     /// Streams objects from now on, and hangs up after so many.
@@ -173,6 +179,7 @@ fn answer(frame: &pbc::Frame, contents: &mut Contents, out: &mut BytesMut) -> Co
         Some(Code::RpbGetReq) => {
             pbc::put(out, &get(contents, &pbc::decode(frame.payload.clone()).unwrap())).unwrap()
         }
+        Some(Code::RpbListKeysReq) if contents.refuses_listings => pbc::put_error(out, &RiakError::Timeout),
         Some(Code::RpbListKeysReq) => list(contents, &pbc::decode(frame.payload.clone()).unwrap(), out),
         Some(Code::RpbCSBucketReq) => {
             return stream(contents, &pbc::decode(frame.payload.clone()).unwrap(), out);

@@ -47,7 +47,7 @@ struct Life {
 }
 
 fn life(text: &str) -> Result<Life, String> {
-    if text == "none" {
+    if text.eq_ignore_ascii_case("none") {
         return Ok(Life { seconds: None });
     }
     Ok(Life { seconds: Some(seconds(text)?) })

@@ -76,6 +76,11 @@ impl BucketWalk {
         }
     }
 
+    /// Whether the scan has delivered any object.
+    pub(super) fn has_begun(&self) -> bool {
+        !self.request.start_incl()
+    }
+
     /// Whether a key has not been given yet.
     pub(super) fn is_left(&self, key: &Bytes) -> bool {
         self.request.start_incl() || *key > self.request.start_key

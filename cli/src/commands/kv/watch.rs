@@ -2,12 +2,15 @@
 //! the versions alone, and no faster than it is told. It reads a value only when it has changed.
 
 use super::{
-    Connection, gave_up,
+    Connection,
+    counter::untyped_counter,
+    gave_up, kind_of,
     names::{ObjectNames, PrefixArgs, ToldNames, name},
     prefix, query,
 };
 use crate::{
-    failure::{Kind, kind},
+    commands::dt::value_json,
+    failure::Kind,
     output::{Output, Report, visible},
     rt,
 };
@@ -15,9 +18,9 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::HumanCount;
-use rondel_client::Client;
+use rondel_client::{Client, Error};
 use rondel_import::{Text, text_or_base64};
-use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbGetResp, RpbIndexReq};
+use rondel_proto::riak::messages::{DtFetchReq, DtFetchResp, RpbContent, RpbGetReq, RpbGetResp, RpbIndexReq};
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -70,8 +73,19 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// The versions of the keys that there are. Each write has a name of its own, which stands for it.
-type Versions = BTreeMap<Bytes, Vec<Bytes>>;
+/// The version of each key that exists.
+type Versions = BTreeMap<Bytes, Version>;
+
+/// What changes with every write of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Version {
+    /// The sorted tags of an object's siblings.
+    Object(Vec<Bytes>),
+    /// The causal context of a data type.
+    DataType(Bytes),
+    /// The value of a counter in the default bucket type, which exposes no context.
+    Counter(i64),
+}
 
 /// Tells changes until the user ends it.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
@@ -87,59 +101,67 @@ impl Options {
     async fn watch(&self, output: Output) -> anyhow::Result<()> {
         let (client, bucket) = (self.connection.client()?, name(&self.bucket, self.bucket_base64)?);
         let key = self.key.as_deref().map(|key| name(key, self.key_base64)).transpose()?;
-        let mut known = self.look(&client, &bucket, key.as_ref()).await?;
+        let prefix = self.prefix.bytes()?;
+        let look = async || self.look(&client, &bucket, key.as_ref(), &prefix).await;
+        let mut known = look().await.map_err(gave_up)?;
         let keys = HumanCount(known.len() as u64);
         let what = if key.is_some() { "this key".to_owned() } else { format!("{keys} keys, and new ones") };
         output.note(format!("watching {what}; Ctrl-C ends it"));
         let (mut left, mut is_away) = (self.count, false);
-        while left != Some(0) {
+        'rounds: loop {
             rt::sleep(Duration::from_secs(self.every)).await;
-            let now = match self.look(&client, &bucket, key.as_ref()).await {
+            let now = match look().await {
                 Ok(now) => now,
-                Err(error) if kind(&error) == Kind::Unavailable => {
-                    if !is_away {
-                        output.note(format!("{error:#}; trying again"));
-                    }
-                    is_away = true;
+                Err(error) => {
+                    tolerate(error, &mut is_away, output)?;
                     continue;
                 }
-                Err(error) => return Err(error),
             };
-            is_away = false;
-            for key in changed(&known, &now) {
+            for key in changed(&known, &now).into_iter().cloned().collect::<Vec<_>>() {
                 let object = ObjectNames { bucket: bucket.clone(), key: key.clone() };
-                let content = match now.contains_key(key) {
-                    true => self.read(&client, &object, false).await?.content,
-                    false => Vec::new(),
+                match self.contents(&client, &object, now.get(&key)).await {
+                    Ok(contents) => output.report(&Change::new(&object, contents))?,
+                    Err(error) => {
+                        tolerate(error, &mut is_away, output)?;
+                        continue 'rounds;
+                    }
+                }
+                // Key by key, so that a round that fails halfway reports no change twice.
+                match now.get(&key) {
+                    Some(version) => known.insert(key, version.clone()),
+                    None => known.remove(&key),
                 };
-                output.report(&Change::new(&object, content))?;
                 left = left.map(|left| left - 1);
                 if left == Some(0) {
-                    break;
+                    return Ok(());
                 }
             }
-            known = now;
+            is_away = false;
         }
-        Ok(())
     }
 
     /// Looks at every key, at the rate that is allowed.
-    async fn look(&self, client: &Client, bucket: &Bytes, key: Option<&Bytes>) -> anyhow::Result<Versions> {
+    async fn look(
+        &self,
+        client: &Client,
+        bucket: &Bytes,
+        key: Option<&Bytes>,
+        prefix: &[u8],
+    ) -> Result<Versions, Error> {
         if let Some(key) = key {
             return self.versions(client, bucket, vec![key.clone()]).await;
         }
-        let prefix = self.prefix.bytes()?;
         let mut request = RpbIndexReq {
             r#type: super::bucket_type(self.bucket_type.as_ref()),
             timeout: self.connection.timeout_ms(),
             max_results: Some(self.rate.min(PAGE_KEYS)),
-            ..prefix::keys(bucket, &prefix)
+            ..prefix::keys(bucket, prefix)
         };
         let mut versions = Versions::new();
         loop {
             let begun = rt::now();
-            let page = query::page(client, &request).await.map_err(gave_up)?;
-            let keys: Vec<Bytes> = page.keys.into_iter().filter(|key| key.starts_with(&prefix)).collect();
+            let page = query::page(client, &request).await?;
+            let keys: Vec<Bytes> = page.keys.into_iter().filter(|key| key.starts_with(prefix)).collect();
             let looked_at = u32::try_from(keys.len()).unwrap_or(u32::MAX);
             versions.extend(self.versions(client, bucket, keys).await?);
             request.continuation = page.continuation;
@@ -151,19 +173,61 @@ impl Options {
         }
     }
 
-    async fn versions(&self, client: &Client, bucket: &Bytes, keys: Vec<Bytes>) -> anyhow::Result<Versions> {
+    async fn versions(&self, client: &Client, bucket: &Bytes, keys: Vec<Bytes>) -> Result<Versions, Error> {
         let asked = stream::iter(keys).map(|key| async move {
             let object = ObjectNames { bucket: bucket.clone(), key };
-            let answer = self.read(client, &object, true).await?;
-            let mut names: Vec<Bytes> = values(answer.content).filter_map(|content| content.vtag).collect();
-            names.sort();
-            anyhow::Ok((object.key, names))
+            Ok::<_, Error>(self.version(client, &object).await?.map(|version| (object.key, version)))
         });
         let versions = asked.buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>().await?;
-        Ok(versions.into_iter().filter(|(_, names)| !names.is_empty()).collect())
+        Ok(versions.into_iter().flatten().collect())
     }
 
-    async fn read(&self, client: &Client, object: &ObjectNames, head: bool) -> anyhow::Result<RpbGetResp> {
+    async fn version(&self, client: &Client, object: &ObjectNames) -> Result<Option<Version>, Error> {
+        let RpbGetResp { content, vclock, .. } = self.read(client, object, true).await?;
+        if content.is_empty() {
+            return Ok(untyped_counter(client, self.bucket_type.as_deref(), object)
+                .await?
+                .map(Version::Counter));
+        }
+        // Only the head of a data type has no tag.
+        Ok(Some(match values(content).map(|content| content.vtag).collect::<Option<Vec<_>>>() {
+            Some(mut tags) => {
+                tags.sort();
+                Version::Object(tags)
+            }
+            None => Version::DataType(vclock.unwrap_or_default()),
+        }))
+    }
+
+    /// Returns the values of a key that has changed. A data type is rendered as JSON.
+    async fn contents(
+        &self,
+        client: &Client,
+        object: &ObjectNames,
+        version: Option<&Version>,
+    ) -> Result<Vec<RpbContent>, Error> {
+        let json = match version {
+            None => None,
+            Some(Version::Object(_)) => return Ok(self.read(client, object, false).await?.content),
+            Some(Version::Counter(value)) => Some(value.to_string()),
+            Some(Version::DataType(_)) => {
+                let request = DtFetchReq {
+                    bucket: object.bucket.clone(),
+                    key: object.key.clone(),
+                    r#type: super::bucket_type(self.bucket_type.as_ref()).unwrap_or_default(),
+                    timeout: self.connection.timeout_ms(),
+                    ..DtFetchReq::default()
+                };
+                value_json(client.call::<DtFetchResp>(&request).await?)
+            }
+        };
+        let content_type = Some(Bytes::from_static(b"application/json"));
+        let content =
+            json.map(|json| RpbContent { value: json.into(), content_type, ..RpbContent::default() });
+        Ok(content.into_iter().collect())
+    }
+
+    async fn read(&self, client: &Client, object: &ObjectNames, head: bool) -> Result<RpbGetResp, Error> {
         let request = RpbGetReq {
             bucket: object.bucket.clone(),
             key: object.key.clone(),
@@ -172,8 +236,19 @@ impl Options {
             timeout: self.connection.timeout_ms(),
             ..RpbGetReq::default()
         };
-        client.call(&request).await.map_err(gave_up)
+        client.call(&request).await
     }
+}
+
+/// Lets a watch outlast an outage or a rate limit, which it reports once. Returns any other error.
+fn tolerate(error: Error, is_away: &mut bool, output: Output) -> anyhow::Result<()> {
+    if kind_of(&error.cause) != Kind::Unavailable && !error.cause.is_throttled() {
+        return Err(gave_up(error));
+    }
+    if !std::mem::replace(is_away, true) {
+        output.note(format!("{:#}; trying again", gave_up(error)));
+    }
+    Ok(())
 }
 
 /// The keys that came, went or were written, in their order.
@@ -254,7 +329,7 @@ mod tests {
     use super::*;
 
     fn versions(of: &[(&'static str, &'static str)]) -> Versions {
-        of.iter().map(|(key, name)| (Bytes::from(*key), vec![Bytes::from(*name)])).collect()
+        of.iter().map(|(key, name)| (Bytes::from(*key), Version::Object(vec![Bytes::from(*name)]))).collect()
     }
 
     #[test]

@@ -1,20 +1,23 @@
-//! `rondel kv export`: the objects of a bucket as JSON Lines, one line for each sibling, with all that is said about it.
+//! `rondel kv export`: the objects of a bucket as JSON Lines or CSV, one record for each sibling, with all that is said about it.
 //! Deletes are none. What holds a data type has no such line: the export fails, and says what copies it.
 //!
 //! Servers stream the objects in the order of their keys ([`BucketWalk`]). Of those that don't, the keys are listed
 //! first, and then the objects are read one by one.
 
+mod writer;
+
 use super::{
     Connection, LISTING_MS, bucket_type, gave_up,
-    get::distinct,
     keys::KeyWriter,
     kind_of,
     names::BucketArgs,
+    output_file::OutputFile,
+    stall::report_stalls,
     walk::{BucketWalk, Walked},
 };
 use crate::{
     commands::progress::Progress,
-    failure::{Advise, failure, failure_of},
+    failure::{Advise, Kind, failure, failure_of},
     output::{Output, visible},
 };
 use anyhow::Context;
@@ -23,20 +26,19 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::HumanCount;
 use rondel_client::Client;
-use rondel_import::Record;
 use rondel_proto::riak::{
     QuorumArg,
-    messages::{
-        RpbCSBucketReq, RpbContent, RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbListKeysReq,
-    },
+    messages::{RpbCSBucketReq, RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbListKeysReq},
 };
 use std::{
+    cell::Cell,
     convert::Infallible,
-    fs::File,
     future::pending,
-    io::{self, BufWriter, IsTerminal, Write},
-    path::PathBuf,
+    io::{self, IsTerminal, Write},
+    path::{Path, PathBuf},
 };
+use tokio::signal::unix::{SignalKind, signal};
+use writer::{RecordFormat, RecordWriter, Totals};
 
 /// How often one object is tried, over all servers.
 const ATTEMPTS: u32 = 20;
@@ -49,14 +51,17 @@ pub(crate) struct Options {
     /// The bucket type [default: default]
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
-    /// Write to a file [default: standard output]
+    /// Write to a file, which is replaced only once the export is complete [default: standard output]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Write CSV instead of JSON Lines [default: if --output ends in .csv]
+    #[arg(long)]
+    csv: bool,
     /// Objects that are being read at once, of servers that can't stream them
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
     /// Replicas that must answer: a number, one, quorum, all
-    #[arg(long)]
+    #[arg(long, value_parser = super::quorum)]
     r: Option<QuorumArg>,
     #[command(flatten)]
     connection: Connection,
@@ -66,22 +71,80 @@ pub(crate) struct Options {
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let bucket = options.bucket.name()?;
     refuse_data_types(options, &bucket).await?;
-    let (out, is_shown): (Box<dyn Write>, _) = match &options.output {
-        Some(path) => {
-            let file = File::create(path).with_context(|| format!("cannot write {}", path.display()));
-            (Box::new(file.advise(|| "choose another --output".into())?), false)
-        }
-        None => (Box::new(io::stdout()), io::stdout().is_terminal()),
+    let totals = match &options.output {
+        Some(path) => export_to_file(options, &bucket, path, output).await?,
+        None => export(options, &bucket, &mut io::stdout(), output).await?,
     };
-    let progress = Progress::new("objects", None, output.is_json() || is_shown);
-    let mut lines = Lines {
-        bucket: bucket.clone(),
-        out: BufWriter::with_capacity(WRITE_BYTES, out),
-        objects: 0,
-        lines: 0,
-        counters: 0,
-        progress: &progress,
+    totals.summary().into_iter().for_each(|line| output.note(line));
+    match totals.counters {
+        0 => Ok(()),
+        counters => Err(failure(
+            format!("the bucket also has {} counters, which are not in the export", HumanCount(counters)),
+            COPIES_DATA_TYPES,
+        )),
+    }
+}
+
+async fn export_to_file(
+    options: &Options,
+    bucket: &Bytes,
+    path: &Path,
+    output: Output,
+) -> anyhow::Result<Totals> {
+    let mut file = OutputFile::create(path)?;
+    let Some(previous_bytes) = file.previous_bytes() else {
+        return export(options, bucket, &mut file, output).await;
     };
+    let unchanged = format!("{} is unchanged", path.display());
+    // Returning removes the temporary file. SIGHUP is left alone, so that `nohup` keeps working.
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let exported = tokio::select! {
+        biased;
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+        totals = export(options, bucket, &mut file, output) => Some(totals),
+    };
+    let interrupted = || Err(failure_of(Kind::Interrupted, "interrupted", "run the same command again"));
+    let totals = exported.unwrap_or_else(interrupted).with_context(|| unchanged.clone())?;
+    // A misspelt bucket is an empty one, and must not wipe out the previous export.
+    if totals.objects == 0 && previous_bytes > file.written_bytes()? {
+        return Err(failure(
+            format!("{unchanged}: the bucket `{}` has no objects", visible(bucket)),
+            "check the bucket and --type; to export an empty bucket, remove the file first",
+        ));
+    }
+    file.commit()?;
+    Ok(totals)
+}
+
+async fn export(
+    options: &Options,
+    bucket: &Bytes,
+    out: &mut dyn Write,
+    output: Output,
+) -> anyhow::Result<Totals> {
+    let is_on_terminal = options.output.is_none() && io::stdout().is_terminal();
+    let progress = Progress::new("objects", None, output.is_json() || is_on_terminal);
+    let mut writer = RecordWriter::new(options.format(bucket), out, &progress)?;
+    let answers = Cell::new(0);
+    let work = write_objects(options, bucket, &mut writer, &answers);
+    let notify = |notice: &str| progress.suspend(|| output.note(notice));
+    let written = tokio::select! {
+        written = report_stalls(work, || Some(answers.get()), notify) => written,
+        never = count(options, bucket, &progress) => match never {},
+    };
+    progress.finish();
+    written?;
+    Ok(writer.finish()?)
+}
+
+/// Writes all objects, and counts the servers' answers in `answers`.
+async fn write_objects(
+    options: &Options,
+    bucket: &Bytes,
+    writer: &mut RecordWriter<'_>,
+    answers: &Cell<u64>,
+) -> anyhow::Result<()> {
     let request = RpbCSBucketReq {
         bucket: bucket.clone(),
         r#type: bucket_type(options.bucket_type.as_ref()),
@@ -93,27 +156,28 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     };
     let mut walk = BucketWalk::new(&options.connection, request)?;
     let walking = walk.run(|part| {
+        answers.update(|count| count + 1);
         part.iter().try_for_each(|found| {
-            lines.counters += u64::from(found.object.content.is_empty());
-            lines.put(&found.key, &found.object.content)
+            if found.object.content.is_empty() {
+                writer.skip_counter();
+            }
+            writer.put(&found.key, &found.object.content)
         })
     });
-    let walked = tokio::select! {
-        walked = walking => walked,
-        never = count(options, &bucket, &progress) => match never {},
-    };
-    if let Walked::Refused = walked? {
-        one_by_one(options, &walk, &mut lines).await?;
+    match walking.await? {
+        Walked::Whole => Ok(()),
+        Walked::Refused => one_by_one(options, bucket, &walk, writer, answers).await,
     }
-    lines.out.flush()?;
-    progress.finish();
-    output.note(lines.told());
-    match lines.counters {
-        0 => Ok(()),
-        counters => Err(failure(
-            format!("the bucket also has {} counters, which are not in the export", HumanCount(counters)),
-            COPIES_DATA_TYPES,
-        )),
+}
+
+impl Options {
+    fn format(&self, bucket: &Bytes) -> RecordFormat {
+        let extension = self.output.as_deref().and_then(Path::extension);
+        RecordFormat {
+            bucket_type: self.bucket_type.clone().filter(|name| name.as_bytes() != rondel_kv::DEFAULT_TYPE),
+            bucket: bucket.clone(),
+            is_csv: self.csv || extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv")),
+        }
     }
 }
 
@@ -159,61 +223,29 @@ async fn count(options: &Options, bucket: &Bytes, progress: &Progress) -> Infall
     pending().await
 }
 
-/// What is written at once.
-const WRITE_BYTES: usize = 256 << 10;
-
-/// The export as it is written.
-struct Lines<'a> {
-    bucket: Bytes,
-    out: BufWriter<Box<dyn Write>>,
-    objects: u64,
-    lines: u64,
-    counters: u64,
-    progress: &'a Progress,
-}
-
-impl Lines<'_> {
-    fn put(&mut self, key: &[u8], siblings: &[RpbContent]) -> io::Result<()> {
-        let mut contents = distinct(siblings);
-        contents.retain(|content| content.deleted != Some(true));
-        for content in &contents {
-            serde_json::to_writer(&mut self.out, &Record::of(&self.bucket, key, content)?)?;
-            self.out.write_all(b"\n")?;
-        }
-        self.objects += u64::from(!contents.is_empty());
-        self.lines += contents.len() as u64;
-        self.progress.set(self.objects, self.objects);
-        Ok(())
-    }
-
-    fn told(&self) -> String {
-        let objects = HumanCount(self.objects);
-        match self.lines - self.objects {
-            0 => format!("exported {objects} objects"),
-            more => format!(
-                "exported {objects} objects in {} lines: {} are further siblings",
-                HumanCount(self.lines),
-                HumanCount(more)
-            ),
-        }
-    }
-}
-
 /// Lists the keys, and reads the objects that the walk has not given.
-async fn one_by_one(options: &Options, walk: &BucketWalk, lines: &mut Lines<'_>) -> anyhow::Result<()> {
+async fn one_by_one(
+    options: &Options,
+    bucket: &Bytes,
+    walk: &BucketWalk,
+    writer: &mut RecordWriter<'_>,
+    answers: &Cell<u64>,
+) -> anyhow::Result<()> {
     let client = options.connection.busy_client(ATTEMPTS, options.concurrency.into())?;
-    let keys = keys(options, &lines.bucket, &client).await?;
+    // Retries protect work that is done. Before the first object, an outage fails the export at once.
+    let lister = if walk.has_begun() { client.clone() } else { options.connection.client()? };
+    let keys = keys(options, bucket, &lister, answers).await?;
     let left = keys.filter(|key| key.as_ref().map_or(true, |key| walk.is_left(key)));
-    let bucket = lines.bucket.clone();
-    let mut answers = stream::iter(left)
+    let mut objects = stream::iter(left)
         .map(|key| async {
             let key = key.context("cannot read the keys from their temporary file")?;
-            let answer = read(options, &bucket, &client, &key).await?;
+            let answer = read(options, bucket, &client, &key).await?;
             anyhow::Ok((key, answer))
         })
         .buffer_unordered(usize::from(options.concurrency));
-    while let Some((key, answer)) = answers.try_next().await? {
-        lines.put(&key, &answer.content)?;
+    while let Some((key, answer)) = objects.try_next().await? {
+        answers.update(|count| count + 1);
+        writer.put(&key, &answer.content)?;
     }
     Ok(())
 }
@@ -222,6 +254,7 @@ async fn keys(
     options: &Options,
     bucket: &Bytes,
     client: &Client,
+    answers: &Cell<u64>,
 ) -> anyhow::Result<impl Iterator<Item = io::Result<Bytes>> + use<>> {
     let request = RpbListKeysReq {
         bucket: bucket.clone(),
@@ -236,6 +269,7 @@ async fn keys(
         }
         let mut listing = connection.list_keys(&request).await?;
         while let Some(names) = listing.next().await? {
+            answers.update(|count| count + 1);
             if let Err(error) = names.iter().try_for_each(|name| keys.put(name)) {
                 return Ok(Err(error));
             }
@@ -262,7 +296,7 @@ async fn read(options: &Options, bucket: &Bytes, client: &Client, key: &Bytes) -
         failure_of(
             kind_of(&gave_up.cause),
             format!("cannot read {name}: {}", gave_up.cause),
-            "the export is not whole; run it again",
+            format!("{}; then run the export again", gave_up.cause.advice()),
         )
     })
 }
@@ -280,13 +314,17 @@ mod tests {
         options: Options,
     }
 
+    fn export_to(server: &TestServer, bucket: &str, file: &Path) -> anyhow::Result<()> {
+        let words = ["export", bucket, "--hosts", &server.address(), "--output", file.to_str().unwrap()];
+        let options = CommandLine::parse_from(words).options;
+        rt::single_threaded().unwrap().block_on(run(&options, Output::new(Format::Json)))
+    }
+
     /// The lines of an export of bucket `b`.
     fn export(server: &TestServer) -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("out.jsonl");
-        let words = ["export", "b", "--hosts", &server.address(), "--output", file.to_str().unwrap()];
-        let options = CommandLine::parse_from(words).options;
-        rt::single_threaded().unwrap().block_on(run(&options, Output::new(Format::Json))).unwrap();
+        export_to(server, "b", &file).unwrap();
         let mut lines: Vec<_> = fs::read_to_string(&file).unwrap().lines().map(str::to_owned).collect();
         lines.sort_unstable();
         lines
@@ -311,5 +349,27 @@ mod tests {
         assert_eq!(export(&server), all, "in a stream");
         server.stream_objects(1);
         assert_eq!(export(&server), all, "in streams that break off");
+    }
+
+    #[test]
+    fn an_outage_fails_at_once_and_neither_it_nor_an_empty_bucket_replaces_the_file() {
+        let (server, folder) = (TestServer::start_in_background(), tempfile::tempdir().unwrap());
+        let file = folder.path().join("out.CSV");
+        for _ in 0..2 {
+            export_to(&server, "b", &file).expect("an empty export may replace an empty one");
+        }
+        server.store("b", "k", &["=1+2"]);
+        export_to(&server, "b", &file).unwrap();
+        let previous = fs::read_to_string(&file).unwrap();
+        assert!(previous.ends_with("\nb,k,'=1+2,,,,,,,,,value:text\n"), "{previous}");
+
+        let error = export_to(&server, "misspelt", &file).unwrap_err();
+        assert!(error.to_string().contains("has no objects"), "{error}");
+        server.refuse_listings();
+        let error = export_to(&server, "b", &file).unwrap_err();
+        assert_eq!(crate::failure::kind(&error), Kind::Unavailable);
+        assert!(!format!("{error:#}").contains("attempts"), "{error:#}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), previous);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 }

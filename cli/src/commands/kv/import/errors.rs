@@ -49,6 +49,9 @@ fn advice(error: &ReadError) -> String {
         ReadError::TooLongInQuotes { .. } => {
             format!("see that the file is whole, and its values no larger than servers take; {NO_QUOTES}")
         }
+        ReadError::TooManyColumns { .. } | ReadError::HeaderTooLong { .. } => {
+            "see that the file is a table with one row in each line, or give its rows as JSON Lines".into()
+        }
         ReadError::TruncatedJson { .. } | ReadError::InvalidJson { .. } => {
             "correct the file; nothing after this place was read".into()
         }

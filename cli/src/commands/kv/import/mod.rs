@@ -6,29 +6,33 @@
 //! not see to that. For the same reason a file may be imported twice, and one that was interrupted goes on at the first record
 //! that is not done ([`Taken`]), though some behind it are.
 
+mod destination;
 mod errors;
+mod mismatches;
 mod reading;
 mod report;
 mod taken;
 mod write;
 
-use super::{Connection, bucket_type, gave_up};
+use super::{Connection, gave_up, stall::report_stalls};
 use crate::{
-    commands::progress::Progress,
-    failure::{Advise, Kind, advice, failure, failure_of},
+    commands::{progress::Progress, times::seconds},
+    failure::{Advise, Kind, advice, failure, failure_of, kind},
     output::Output,
     rt,
 };
 use bytes::Bytes;
 use clap::Args;
+use destination::Destination;
 use futures_util::future::join_all;
+use mismatches::{Mismatch, Mismatches};
 use reading::Held;
 use report::{Failures, Imported};
 use rondel_client::{Client, Error};
-use rondel_import::{Encoding, Item, Row};
+use rondel_import::{Encoding, FieldNames, Item, Row};
 use rondel_proto::riak::{
     QuorumArg,
-    messages::{RpbGetResp, RpbPutReq},
+    messages::{RpbContent, RpbGetResp, RpbPutReq},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -44,6 +48,8 @@ use tokio::sync::{Mutex, Notify, mpsc};
 const FINISHED_WITHIN: Duration = Duration::from_secs(10);
 /// Records whose keys fall to the same of so many places are written one after the other.
 const PLACES: usize = 4096;
+/// An `expires_at_ms` below this lies before 1974, and was most likely given in seconds.
+const PLAUSIBLE_MS_MIN: u64 = 100_000_000_000;
 
 /// Arguments of `rondel kv import`.
 #[derive(Args, Debug)]
@@ -51,12 +57,8 @@ const PLACES: usize = 4096;
 pub(crate) struct Options {
     /// A file of records, or `-` for standard input: JSON Lines, a JSON array, CSV or TSV; packed with gzip or zstd, or not
     file: PathBuf,
-    /// The bucket of records that name none
-    #[arg(long)]
-    bucket: Option<String>,
-    /// The bucket type [default: default]
-    #[arg(long = "type", value_name = "TYPE")]
-    bucket_type: Option<String>,
+    #[command(flatten)]
+    destination: Destination,
     /// The column, or field, that holds the keys: each row is then stored as a JSON object
     #[arg(long, value_name = "NAME")]
     key_column: Option<String>,
@@ -66,9 +68,13 @@ pub(crate) struct Options {
     /// The encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
-    /// Replace what is there; without it, another value of a key stays as a sibling
-    #[arg(long, conflicts_with = "verify")]
+    /// Replace what is there; without it, another value of a key stays as a sibling. With --verify, only the last record
+    /// of a key must match
+    #[arg(long)]
     replace: bool,
+    /// Let every record expire after this time, in place of its own expires_at_ms: seconds, or a time such as 12h or 30d
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    ttl: Option<u64>,
     /// Records that are being written at once, each over a connection of its own
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
@@ -76,13 +82,13 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     attempts: u32,
     /// Replicas that must acknowledge: a number, one, quorum, all
-    #[arg(long, conflicts_with = "verify")]
+    #[arg(long, conflicts_with = "verify", value_parser = super::quorum)]
     w: Option<QuorumArg>,
     /// Write nothing: read every record and compare; one that is missing or has other values fails
     #[arg(long)]
     verify: bool,
     /// With --verify, replicas that must answer
-    #[arg(long, requires = "verify")]
+    #[arg(long, requires = "verify", value_parser = super::quorum)]
     r: Option<QuorumArg>,
     /// Leave out so many records from the beginning of the file: as many as an import says that was interrupted
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
@@ -92,11 +98,12 @@ pub(crate) struct Options {
 }
 
 const FILES: &str = "\
-A record in JSON is an object with `key`, `value` and, if it is not to be the --bucket, `bucket`; `key_base64` and \
+A record in JSON is an object with `key`, `value` and, optionally, `bucket`; `key_base64` and \
 `value_base64` hold bytes that are no text. It may have `content_type`, `charset`, `content_encoding`, `metadata`, `indexes` \
 and `links`, as `rondel kv export` writes them.
 
-A table has a header, with the columns `key` and `value`, or any columns and --key-column.";
+A table has a header, with the columns `key` and `value` (unknown ones beside them are ignored), or any columns and \
+--key-column.";
 
 fn encoding(name: &str) -> Result<&'static Encoding, String> {
     let known = Encoding::for_label(name.as_bytes());
@@ -110,7 +117,10 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     // A server that comes back later is waited for; one must be there to begin with.
     let first = options.connection.client()?;
     let asked = first.converse(async |connection, _| connection.ping().await);
-    asked.await.map_err(|error| gave_up(error).context("no server can be reached"))?;
+    asked.await.map_err(|error| match error.is_refusal() {
+        true => gave_up(error),
+        false => gave_up(error).context("no server can be reached"),
+    })?;
     let client = options.connection.busy_client(options.attempts, options.concurrency.into())?;
     let mut ends = rt::Ends::listen()?;
     let (file, bytes) = reading::open(&options.file)?;
@@ -126,11 +136,17 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         halted: Notify::new(),
         imported: Cell::new(0),
         siblings: Cell::new(0),
+        expired: Cell::new(0),
+        superseded: Cell::new(0),
+        mismatches: RefCell::default(),
+        ignored_columns: RefCell::default(),
         failures: Failures::default(),
         bytes: Cell::new(0),
     };
     let began = rt::now();
-    let mut work = pin!(join_all((0..options.concurrency).map(|_| import.work(&client))));
+    let workers = join_all((0..options.concurrency).map(|_| import.work(&client)));
+    let mut work =
+        pin!(report_stalls(workers, || import.taken.borrow().progress(), |notice| import.note(notice)));
     let is_interrupted = tokio::select! {
         biased;
         _ = &mut work => false,
@@ -166,6 +182,10 @@ struct Import<'a> {
     halted: Notify,
     imported: Cell<u64>,
     siblings: Cell<u64>,
+    expired: Cell<u64>,
+    superseded: Cell<u64>,
+    mismatches: RefCell<Mismatches>,
+    ignored_columns: RefCell<Vec<String>>,
     failures: Failures,
     bytes: Cell<u64>,
 }
@@ -186,7 +206,10 @@ impl Import<'_> {
             }
             // Nothing is awaited since the record was taken, so those of one key stand here in their order.
             self.taken.borrow_mut().begin(held.number, || self.progress.begin_at(held.at_byte));
-            let is_done = self.one(client, &held.row).await;
+            if let Some(columns) = &held.row.ignored_columns {
+                self.ignore_columns(columns);
+            }
+            let is_done = self.one(client, held.number, &held.row).await;
             self.taken.borrow_mut().end(held.number, is_done);
             if is_done {
                 self.progress.set(self.imported.get() + self.failures.count(), held.at_byte);
@@ -196,7 +219,7 @@ impl Import<'_> {
     }
 
     /// Whether the record needs not be tried again.
-    async fn one(&self, client: &Client, Row { line, item, .. }: &Row) -> bool {
+    async fn one(&self, client: &Client, number: u64, Row { line, item, .. }: &Row) -> bool {
         let item = match item {
             Ok(item) => item,
             Err(error) => {
@@ -204,15 +227,33 @@ impl Import<'_> {
                 return true;
             }
         };
+        let Some(bucket) = self.options.destination.bucket(item) else {
+            self.fail(*line, "it names no bucket, and --bucket is not given");
+            return true;
+        };
+        if self.skip_if_expired(*line, item) {
+            return true;
+        }
         let place = usize::try_from(self.hasher.hash_one(&item.key) % PLACES as u64).unwrap_or(0);
         let _turn = self.places[place].lock().await;
-        match self.import(client, item).await {
+        let key = (bucket.clone(), item.key.clone());
+        if self.mismatches.borrow_mut().supersede(&key) {
+            self.superseded.update(|count| count + 1);
+        }
+        match self.import(client, bucket, item).await {
             Ok(values) => {
                 self.imported.set(self.imported.get() + 1);
                 self.siblings.set(self.siblings.get() + u64::from(values > 1));
                 self.bytes.set(self.bytes.get() + item.content.value.len() as u64);
             }
-            Err(Failed::Record(why)) => self.fail(*line, &why),
+            Err(Failed::Differs(why)) if self.options.replace => {
+                self.mismatches.borrow_mut().insert(key, Mismatch { number, line: *line, why });
+                if self.mismatches.borrow().is_full() {
+                    let advice = "see that the file was imported into this bucket, or split it";
+                    self.stop(failure("too many records differ from what is stored", advice));
+                }
+            }
+            Err(Failed::Record(why) | Failed::Differs(why)) => self.fail(*line, &why),
             Err(Failed::Servers(error)) => {
                 self.fail(*line, &format!("{}: {}", error.host, error.cause));
                 self.stop(gave_up(error).context("no server can be reached"));
@@ -220,6 +261,23 @@ impl Import<'_> {
             }
         }
         true
+    }
+
+    /// Leaves out a record that has expired, and returns whether it did. Writing it would only delete the stored value.
+    fn skip_if_expired(&self, line: u64, item: &Item) -> bool {
+        match item.content.expires_at_ms.filter(|_| self.options.ttl.is_none()) {
+            Some(..PLAUSIBLE_MS_MIN) => {
+                self.fail(line, "it expired before 1974: `expires_at_ms` takes milliseconds, not seconds");
+            }
+            Some(at_ms) if at_ms <= rt::unix_ms() => self.expired.update(|count| count + 1),
+            _ => return false,
+        }
+        true
+    }
+
+    fn ignore_columns(&self, columns: &FieldNames) {
+        self.note(&format!("ignoring the columns {columns}; --key-column key stores whole rows as JSON"));
+        self.ignored_columns.replace(columns.as_slice().to_vec());
     }
 
     /// Once the import is stopped and nothing is under way any more.
@@ -236,12 +294,28 @@ impl Import<'_> {
     /// Tells what has become of the records, and how to go on.
     fn end(&self, took: Duration) -> anyhow::Result<()> {
         self.progress.finish();
+        let mut done = self.taken.borrow().done();
+        let is_usage_error = self.stopped.borrow().as_ref().is_some_and(|error| kind(error) == Kind::Usage);
+        if let Some(error) =
+            self.stopped.borrow_mut().take_if(|_| is_usage_error && done == self.options.skip)
+        {
+            return Err(error);
+        }
+        let mismatches = self.mismatches.take().into_sorted();
+        if self.stopped.borrow().is_none() {
+            mismatches.iter().for_each(|mismatch| self.fail(mismatch.line, &mismatch.why));
+        } else if let Some(first) = mismatches.first() {
+            // The unread rest of the file may supersede these records, so they are not dealt with.
+            done = done.min(first.number);
+        }
         self.failures.sum_up(self.output);
-        let done = self.taken.borrow().done();
         let report = Imported {
             verified: self.options.verify,
             imported: self.imported.get(),
             failed: self.failures.count(),
+            expired: self.expired.get(),
+            superseded: self.superseded.get(),
+            ignored_columns: self.ignored_columns.take(),
             siblings: self.siblings.get(),
             bytes: self.bytes.get(),
             seconds: took.as_secs_f64(),
@@ -260,22 +334,11 @@ impl Import<'_> {
                 ),
             });
         }
-        if report.failed > 0 {
-            let all = report.failed + report.imported;
-            return Err(failure(
-                format!("{} of {} records were not {}", report.failed, all, report.verb()),
-                "the lines are named; correct or import them again",
-            ));
-        }
-        Ok(())
+        report.outcome(self.options.replace)
     }
 
     /// Gives back how many values the key has now.
-    async fn import(&self, client: &Client, item: &Item) -> Result<usize, Failed> {
-        let named = self.options.bucket.as_ref().map(|bucket| Bytes::copy_from_slice(bucket.as_bytes()));
-        let Some(bucket) = item.bucket.clone().or(named) else {
-            return Err(Failed::Record("it names no bucket, and --bucket is not given".into()));
-        };
+    async fn import(&self, client: &Client, bucket: Bytes, item: &Item) -> Result<usize, Failed> {
         let put = RpbPutReq { request_id: Some(client.new_request_id()), ..self.put(bucket, item) };
         let (r, replace) = (self.options.r.map(QuorumArg::to_wire), self.options.replace);
         let done = if self.options.verify {
@@ -288,8 +351,8 @@ impl Import<'_> {
             written.await.map(Ok)
         };
         match done {
-            Ok(done) => done.map_err(Failed::Record),
-            Err(Error { cause, .. }) if cause.is_final() => {
+            Ok(done) => done.map_err(Failed::Differs),
+            Err(Error { cause, .. }) if cause.is_final() || cause.is_throttled() => {
                 Err(Failed::Record(format!("{cause}: {}", cause.advice())))
             }
             Err(error) if error.is_refusal() => Err(Failed::Record(error.cause.to_string())),
@@ -301,8 +364,12 @@ impl Import<'_> {
         RpbPutReq {
             bucket,
             key: Some(item.key.clone()),
-            r#type: bucket_type(self.options.bucket_type.as_ref()),
-            content: item.content.clone(),
+            r#type: self.options.destination.bucket_type(),
+            content: RpbContent {
+                expires_at_ms: item.content.expires_at_ms.filter(|_| self.options.ttl.is_none()),
+                ..item.content.clone()
+            },
+            ttl_s: self.options.ttl,
             w: self.options.w.map(QuorumArg::to_wire),
             return_head: Some(true),
             timeout: self.options.connection.timeout_ms(),
@@ -314,6 +381,10 @@ impl Import<'_> {
         self.failures.add(line, why, self.output, &self.progress);
     }
 
+    fn note(&self, text: &str) {
+        self.progress.suspend(|| self.output.note(text));
+    }
+
     fn stop(&self, error: anyhow::Error) {
         self.stopped.borrow_mut().get_or_insert(error);
         self.look_whether_halted();
@@ -323,6 +394,8 @@ impl Import<'_> {
 enum Failed {
     /// The record failed, and the import continues.
     Record(String),
+    /// Verification found another value, or none.
+    Differs(String),
     /// No server answers, so the import stops.
     Servers(Error),
 }

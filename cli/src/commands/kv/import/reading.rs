@@ -1,19 +1,20 @@
 //! Reads the file on a thread of its own: unpacking takes time, and a pipe may have nothing to read.
 
-use super::{Options, errors};
-use crate::{failure::Advise, rt};
+use super::{Options, destination::Destination, errors};
+use crate::{
+    failure::{Advise, Kind, failure_of, kind},
+    rt,
+};
 use anyhow::Context;
 use rondel_import::{ReadOptions, Row};
 use std::{
+    cell::Cell,
     fs::File,
-    io::{self, Read},
+    io::{self, Read, Seek, SeekFrom},
     ops::ControlFlow,
     os::fd::AsFd,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -57,36 +58,79 @@ pub(super) fn open(path: &Path) -> anyhow::Result<(File, Option<u64>)> {
 /// The records of the file, but for those that are to be skipped. An error is the last item.
 pub(super) fn start(file: File, options: &Options) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Held>>> {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    let (read_options, skip) = (read_options(options), options.skip);
-    let name = options.file.display().to_string();
+    let source = Source {
+        file,
+        name: options.file.display().to_string(),
+        options: read_options(options),
+        skip: options.skip,
+        destination: options.destination.clone(),
+    };
     let (room, runtime) =
         (Arc::new(Semaphore::new(HELD_KIB_MAX as usize)), tokio::runtime::Handle::current());
-    let read_bytes = Arc::<AtomicU64>::default();
-    let file = Counted { file, read_bytes: read_bytes.clone() };
     let read = move || {
-        let mut number = 0;
-        let hand_over = |row: Row| {
-            number += 1;
-            if number <= skip {
-                return ControlFlow::Continue(());
-            }
+        let hand_over = |row: Row, number, at_byte| {
             let kib = u32::try_from((row.bytes >> 10) + 1).unwrap_or(u32::MAX).min(HELD_KIB_MAX);
             let handed_over = runtime.block_on(async {
                 let share = Arc::clone(&room).acquire_many_owned(kib).await.ok()?;
-                let at_byte = read_bytes.load(Ordering::Relaxed);
-                sender.send(Ok(Held { row, number: number - 1, at_byte, _share: share })).await.ok()
+                sender.send(Ok(Held { row, number, at_byte, _share: share })).await.ok()
             });
             // The import has ended if nobody takes it.
             if handed_over.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        if let Err(error) = rondel_import::read(file, &read_options, hand_over) {
-            let error = errors::read_failure(error);
+        if let Err(error) = source.check_destination().and_then(|()| source.read(hand_over)) {
             // As above.
-            let _ = sender.blocking_send(Err(error.context(format!("cannot read all of {name}"))));
+            let _ = sender.blocking_send(Err(error));
         }
     };
     rt::thread("import", read).context("cannot start a thread")?;
     Ok(receiver)
+}
+
+/// The input file, with the flags that affect how it is read.
+struct Source {
+    file: File,
+    name: String,
+    options: ReadOptions,
+    skip: u64,
+    destination: Destination,
+}
+
+impl Source {
+    /// Scans a regular file for records that contradict the flags, so that it is refused before the first write.
+    /// A pipe can be read only once; its import stops at the first such record.
+    fn check_destination(&self) -> anyhow::Result<()> {
+        if self.options.key_column.is_some() || !self.file.metadata()?.is_file() {
+            return Ok(());
+        }
+        let start = (&self.file).stream_position()?;
+        match self.read(|_, _, _| ControlFlow::Continue(())) {
+            Err(error) if kind(&error) == Kind::Usage => return Err(error),
+            // The records before a damaged place are imported, and the second pass reports the damage.
+            _ => (&self.file).seek(SeekFrom::Start(start))?,
+        };
+        Ok(())
+    }
+
+    /// Passes each record that is not skipped to `take`, with its number and the bytes read so far.
+    fn read(&self, mut take: impl FnMut(Row, u64, u64) -> ControlFlow<()>) -> anyhow::Result<()> {
+        let read_bytes = Cell::new(0);
+        let (mut records, mut checked) = (0, Ok(()));
+        let file = Counted { file: &self.file, read_bytes: &read_bytes };
+        let read = rondel_import::read(file, &self.options, |row| {
+            records += 1;
+            if records <= self.skip {
+                return ControlFlow::Continue(());
+            }
+            checked = self.destination.check(&row);
+            if checked.is_err() { ControlFlow::Break(()) } else { take(row, records - 1, read_bytes.get()) }
+        });
+        read.map_err(errors::read_failure).with_context(|| format!("cannot read all of {}", self.name))?;
+        if records < self.skip {
+            let message = format!("--skip is {}, but {} has only {records} records", self.skip, self.name);
+            return Err(failure_of(Kind::Usage, message, "check the file and the count"));
+        }
+        checked
+    }
 }
 
 fn read_options(flags: &Options) -> ReadOptions {
@@ -99,15 +143,15 @@ fn read_options(flags: &Options) -> ReadOptions {
 }
 
 /// A file that says how far it has been read.
-struct Counted {
-    file: File,
-    read_bytes: Arc<AtomicU64>,
+struct Counted<'a> {
+    file: &'a File,
+    read_bytes: &'a Cell<u64>,
 }
 
-impl Read for Counted {
+impl Read for Counted<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let bytes = self.file.read(out)?;
-        self.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.read_bytes.set(self.read_bytes.get() + bytes as u64);
         Ok(bytes)
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     commands::progress::Progress,
+    failure::failure,
     output::{Output, Report},
 };
 use indicatif::HumanCount;
@@ -82,6 +83,13 @@ pub(super) struct Imported {
     #[serde(rename = "records")]
     pub(super) imported: u64,
     pub(super) failed: u64,
+    /// Records that were left out because they had expired.
+    pub(super) expired: u64,
+    /// With `--verify --replace`, differing records whose key occurs again later in the file.
+    pub(super) superseded: u64,
+    /// Columns of a table whose cells were not stored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) ignored_columns: Vec<String>,
     /// Records that are now beside other values.
     pub(super) siblings: u64,
     pub(super) bytes: u64,
@@ -94,8 +102,30 @@ pub(super) struct Imported {
 }
 
 impl Imported {
+    /// Returns the result of a command that has read the whole file, with or without `--replace`.
+    pub(super) fn outcome(&self, replace: bool) -> anyhow::Result<()> {
+        if self.failed > 0 {
+            let all = self.failed + self.imported + self.expired + self.superseded;
+            let advice = if self.verified && !replace {
+                "the lines are named; if the file repeats keys and only the last record of each counts, verify it with \
+                 --verify --replace"
+            } else {
+                "the lines are named; correct or import them again"
+            };
+            return Err(failure(
+                format!("{} of {all} records were not {}", self.failed, self.verb()),
+                advice,
+            ));
+        }
+        if self.expired > 0 && self.imported == 0 {
+            let message = format!("all {} records have expired, so none was {}", self.expired, self.verb());
+            return Err(failure(message, "--ttl imports them with a new time to live"));
+        }
+        Ok(())
+    }
+
     /// What was done to the records.
-    pub(super) fn verb(&self) -> &'static str {
+    fn verb(&self) -> &'static str {
         if self.verified { "verified" } else { "imported" }
     }
 }
@@ -111,6 +141,21 @@ impl Report for Imported {
             HumanCount(self.imported),
             HumanCount(self.failed)
         )?;
+        if self.expired > 0 {
+            writeln!(
+                out,
+                "{} records had already expired, and were not {}",
+                HumanCount(self.expired),
+                self.verb()
+            )?;
+        }
+        if self.superseded > 0 {
+            writeln!(
+                out,
+                "{} records are superseded by later ones of their keys",
+                HumanCount(self.superseded)
+            )?;
+        }
         if self.siblings > 0 && self.verified {
             let siblings = HumanCount(self.siblings);
             writeln!(out, "{siblings} of them are beside other values of their keys, as siblings")?;

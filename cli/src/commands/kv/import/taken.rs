@@ -40,6 +40,11 @@ impl Taken {
         self.under_way.len()
     }
 
+    /// The number of records that have ended or were skipped, or `None` while none is under way.
+    pub(super) fn progress(&self) -> Option<u64> {
+        (!self.under_way.is_empty()).then(|| self.next - self.under_way.len() as u64)
+    }
+
     /// How many from the beginning of the file are done, without a gap.
     pub(super) fn done(&self) -> u64 {
         let first = self.under_way.first().into_iter().chain(&self.given_up).min();

@@ -48,7 +48,7 @@ fn every_record_is_written_once_where_its_line_says() {
     import(
         &server,
         format!("{}{{\"bucket\":\"c\",\"key\":\"x\",\"value\":1}}", lines(200)),
-        &["--bucket", "b"],
+        &["--default-bucket", "b"],
     )
     .unwrap();
     assert_eq!(server.count(), 201);
@@ -267,4 +267,56 @@ fn an_import_that_stops_says_where_to_go_on() {
     let server = TestServer::start_in_background();
     let broken = format!("[{}{{", "{\"key\":1,\"value\":2},".repeat(5));
     assert!(refusal(&server, broken, &[]).contains("then run the same command with --skip 5"));
+}
+
+#[test]
+fn a_file_that_names_another_bucket_or_type_is_refused_before_any_write() {
+    let server = TestServer::start_in_background();
+    let other_bucket = format!(r#"{}{{"bucket":"live","key":"k","value":"old"}}"#, lines(600));
+    let told = refusal(&server, &other_bucket, &["--replace"]);
+    assert!(told.contains("line 601 names the bucket `live`") && told.contains("--into b"), "{told}");
+    let typed = format!(r#"{}{{"bucket_type":"t","key":"k","value":"v"}}"#, lines(600));
+    for flags in [&[][..], &["--type", "u"]] {
+        assert!(refusal(&server, &typed, flags).contains("--type t"));
+    }
+    assert_eq!(server.count(), 0);
+
+    import(&server, &other_bucket, &["--into", "copy", "--skip", "600"]).unwrap();
+    assert_eq!((server.count(), server.values("copy", "k")), (1, vec!["old".to_owned()]));
+    for flags in [["--type", "t"], ["--into-type", "u"]] {
+        import(&server, &typed, &[&["--bucket", "b", "--skip", "600"], &flags[..]].concat()).unwrap();
+    }
+}
+
+#[test]
+fn an_expired_record_is_not_written_unless_it_gets_a_new_ttl() {
+    let server = TestServer::start_in_background();
+    server.store("b", "k", &["live"]);
+    let expiring = |at: u64| format!(r#"{{"key":"k","value":"old","expires_at_ms":{at}}}"#);
+    let expired = expiring(1_000_000_000_000);
+    assert!(refusal(&server, &expired, &["--replace"]).contains("all 1 records have expired"));
+    import(&server, lines(1) + &expired, &["--bucket", "b", "--replace"]).unwrap();
+    let in_seconds = lines(1) + &expiring(1_893_456_000);
+    assert!(refusal(&server, in_seconds, &["--replace"]).contains("1 of 2 records were not imported"));
+    assert_eq!(server.values("b", "k"), ["live"]);
+    import(&server, &expired, &["--bucket", "b", "--replace", "--ttl", "1h"]).unwrap();
+    assert_eq!(server.values("b", "k"), ["old"]);
+}
+
+#[test]
+fn verify_with_replace_compares_the_last_record_of_each_key() {
+    let server = TestServer::start_in_background();
+    let rows = "key,value\n1,a\n2,x\n1,b\n1,c\n";
+    import(&server, rows, &["--bucket", "b", "--replace"]).unwrap();
+    import(&server, rows, &["--bucket", "b", "--replace", "--verify"]).unwrap();
+    assert!(refusal(&server, rows, &["--verify"]).contains("verify it with --verify --replace"));
+    server.store("b", "1", &["b"]);
+    assert!(refusal(&server, rows, &["--replace", "--verify"]).contains("1 of 4 records were not verified"));
+}
+
+#[test]
+fn skipping_more_records_than_the_file_has_is_an_error() {
+    let server = TestServer::start_in_background();
+    import(&server, lines(3), &["--bucket", "b", "--skip", "3"]).unwrap();
+    assert!(refusal(&server, lines(3), &["--skip", "4"]).contains("has only 3 records"));
 }
