@@ -2,6 +2,7 @@
 //! own, as it would from any other shell, so nothing that it does can end this one.
 
 mod completion;
+mod split;
 
 use crate::{
     args,
@@ -11,12 +12,12 @@ use crate::{
     targets::LocalCluster,
 };
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, builder::NonEmptyStringValueParser};
 use completion::{Words, leaf, with_kv};
 use rustyline::{Config, Editor, config::CompletionType, error::ReadlineError, history::FileHistory};
 use std::{
     env, fs,
-    io::{self, IsTerminal},
+    io::{self, BufRead, BufReader, IsTerminal, Read},
     path::PathBuf,
     process::{Command, Stdio},
 };
@@ -24,15 +25,17 @@ use std::{
 const PROMPT: &str = "rondel> ";
 /// Lines that are remembered.
 const HISTORY_MAX: usize = 1_000;
+/// The size limit of a script's line. Operating systems pass little more than this to a process.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Whom its commands talk to, unless they say it themselves.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Servers for its commands [env: RONDEL_HOSTS] [default: as for each command]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = NonEmptyStringValueParser::new())]
     hosts: Option<String>,
     /// Admin listeners for its commands [env: RONDEL_ADMIN] [default: as for each command]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = NonEmptyStringValueParser::new())]
     admin: Option<String>,
     #[command(flatten)]
     local: LocalCluster,
@@ -40,94 +43,139 @@ pub(crate) struct Options {
 
 /// Reads lines until they end. Of a script, whose lines come through a pipe, every command must succeed.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
-    let is_for_people = io::stdin().is_terminal();
-    // Ctrl-C ends a command, and not the shell.
+    let runner = options.runner(output)?;
+    if io::stdin().is_terminal() { interact(&runner) } else { run_script(&runner) }
+}
+
+fn interact(runner: &Runner) -> anyhow::Result<()> {
+    // Ctrl-C ends a command, and not the shell. It does end a script, whose later commands may rely on that command.
     rt::survive_interrupts()?;
     let config =
         Config::builder().max_history_size(HISTORY_MAX)?.completion_type(CompletionType::List).build();
     let mut editor = Editor::<Words, FileHistory>::with_config(config)?;
-    let runner = options.runner()?;
-    editor.set_helper(Some(Words::new(args::command(), Box::new(move || buckets(&runner)))));
-    let runner = options.runner()?;
-    let history = history().filter(|_| is_for_people);
+    let lister = runner.clone();
+    editor.set_helper(Some(Words::new(args::command(), Box::new(move || buckets(&lister)))));
+    let history = history();
     if let Some(path) = &history {
         // There is none at first.
         let _ = editor.load_history(path);
-        output.note("Tab completes commands and buckets, `help` lists them, Ctrl-D ends");
+        runner.output.note("Tab completes commands and buckets, `help` lists them, Ctrl-D ends");
     }
-    let mut failed = 0;
     loop {
-        let line = match editor.readline(if is_for_people { PROMPT } else { "" }) {
+        let line = match editor.readline(PROMPT) {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => break,
             Err(error) => return Err(error).context("cannot read what is typed"),
         };
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
+        match runner.run(&line) {
+            Outcome::Exit => break,
+            // A password is nothing to leave in a file.
+            Outcome::Ran { .. } if !line.to_ascii_lowercase().contains("password") => {
+                editor.add_history_entry(line.trim())?;
+            }
+            Outcome::Ran { .. } | Outcome::Blank => {}
         }
-        if ["exit", "quit"].contains(&line) {
-            break;
-        }
-        // A password is nothing to leave in a file.
-        if !line.contains("password") {
-            editor.add_history_entry(line)?;
-        }
-        let Some(words) = shlex::split(line) else {
-            output.note("a quote is not closed");
-            failed += 1;
-            continue;
-        };
-        let status = runner.command(&words).status().context("cannot start a command")?;
-        failed += u64::from(!status.success());
     }
-    if let Some(path) = &history {
-        let saved = editor.save_history(path);
-        saved
-            .with_context(|| format!("cannot write {}", path.display()))
-            .advise(|| "make the folder writable, or name another one in XDG_STATE_HOME".to_owned())?;
+    let Some(path) = &history else { return Ok(()) };
+    editor
+        .save_history(path)
+        .with_context(|| format!("cannot write {}", path.display()))
+        .advise(|| "make the folder writable, or name another one in XDG_STATE_HOME".to_owned())
+}
+
+fn run_script(runner: &Runner) -> anyhow::Result<()> {
+    let mut script =
+        BufReader::new(rondel_import::decode_text(io::stdin()).context("cannot read the script")?);
+    let mut failed = 0;
+    for number in 1_u64.. {
+        let mut line = String::new();
+        let bytes = (&mut script).take(LINE_BYTES_MAX + 1).read_line(&mut line);
+        let bytes = bytes
+            .with_context(|| format!("cannot read line {number} of the script"))
+            .advise(|| "save the script as UTF-8".to_owned())?;
+        if bytes as u64 > LINE_BYTES_MAX {
+            let message = format!("line {number} is longer than {} MiB", LINE_BYTES_MAX >> 20);
+            return Err(failure(message, "give a large value with --file"));
+        }
+        match runner.run(&line) {
+            Outcome::Ran { succeeded } => failed += u64::from(!succeeded),
+            Outcome::Blank if bytes > 0 => {}
+            Outcome::Blank | Outcome::Exit => break,
+        }
     }
     match failed {
         0 => Ok(()),
-        _ if is_for_people => Ok(()),
         1 => Err(failure("one command failed", "see what it says above")),
         more => Err(failure(format!("{more} commands failed"), "see what they say above")),
     }
 }
 
+/// The result of one line.
+enum Outcome {
+    /// The line is empty or a comment.
+    Blank,
+    Exit,
+    Ran {
+        succeeded: bool,
+    },
+}
+
 /// Starts commands.
+#[derive(Clone)]
 struct Runner {
     program: PathBuf,
     hosts: Option<String>,
     admin: Option<String>,
     dir: Option<PathBuf>,
+    output: Output,
 }
 
 impl Options {
-    fn runner(&self) -> anyhow::Result<Runner> {
+    fn runner(&self, output: Output) -> anyhow::Result<Runner> {
         let program = env::current_exe().context("cannot tell where this program is")?;
         let Self { hosts, admin, local } = self;
-        Ok(Runner { program, hosts: hosts.clone(), admin: admin.clone(), dir: local.dir.clone() })
+        Ok(Runner { program, hosts: hosts.clone(), admin: admin.clone(), dir: local.dir.clone(), output })
     }
 }
 
 impl Runner {
+    fn run(&self, line: &str) -> Outcome {
+        let line = line.trim();
+        if line.is_empty() || line.starts_with('#') {
+            return Outcome::Blank;
+        }
+        if ["exit", "quit"].contains(&line) {
+            return Outcome::Exit;
+        }
+        let words = split::split(line).map_err(anyhow::Error::from);
+        let status = words.and_then(|words| self.command(&words).status().context("cannot start a command"));
+        let status = status.inspect_err(|error| self.output.error(error));
+        Outcome::Ran { succeeded: status.is_ok_and(|status| status.success()) }
+    }
+
     fn command(&self, words: &[String]) -> Command {
         let root = args::command();
         let words = with_kv(&root, words);
+        // After `--`, a flag would be taken for a value.
+        let (flags, values) =
+            words.split_at(words.iter().position(|word| word == "--").unwrap_or(words.len()));
+        let takes = |flag: &str| leaf(&root, flags).0.get_arguments().any(|arg| arg.get_long() == Some(flag));
+        // As in every command, named servers take precedence over a local cluster. The --dir of `start` is a data directory.
+        let takes_dir = takes("dir")
+            && flags.first().is_some_and(|first| first != "start")
+            && !flags.iter().any(|word| word.starts_with("--dir"))
+            && !(self.hosts.is_some() && takes("hosts"))
+            && !(self.admin.is_some() && takes("admin"));
         let mut command = Command::new(&self.program);
-        command.args(&words);
-        command.envs(self.hosts.iter().map(|hosts| ("RONDEL_HOSTS", hosts)));
-        command.envs(self.admin.iter().map(|admin| ("RONDEL_ADMIN", admin)));
-        // That of `start` is something else.
-        let takes_dir = words.first().is_some_and(|first| first != "start")
-            && leaf(&root, &words).0.get_arguments().any(|arg| arg.get_long() == Some("dir"));
-        if let Some(dir) =
-            self.dir.as_ref().filter(|_| takes_dir && !words.iter().any(|word| word.starts_with("--dir")))
-        {
+        command.args(flags);
+        if let Some(dir) = self.dir.as_ref().filter(|_| takes_dir) {
             command.arg("--dir").arg(dir);
         }
+        command.args(values);
+        command.envs(self.hosts.iter().map(|hosts| ("RONDEL_HOSTS", hosts)));
+        command.envs(self.admin.iter().map(|admin| ("RONDEL_ADMIN", admin)));
+        command.env("RONDEL_FORMAT", if self.output.is_json() { "json" } else { "text" });
         // What a script has left is for the shell.
         if !io::stdin().is_terminal() {
             command.stdin(Stdio::null());
@@ -154,4 +202,24 @@ fn history() -> Option<PathBuf> {
         given.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".local/state")))?.join("rondel");
     fs::create_dir_all(&dir).ok()?;
     Some(dir.join("history"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::Format;
+
+    #[test]
+    fn dir_is_passed_before_the_values_and_does_not_override_hosts() {
+        let arguments = |hosts: Option<&str>, line: &str| {
+            let local = LocalCluster { dir: Some("d".into()) };
+            let options = Options { hosts: hosts.map(str::to_owned), admin: None, local };
+            let command =
+                options.runner(Output::new(Format::Text)).unwrap().command(&split::split(line).unwrap());
+            command.get_args().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(arguments(None, "dt set add s k -- -a"), "dt set add s k --dir d -- -a");
+        assert_eq!(arguments(None, "ls b"), "kv ls b --dir d");
+        assert_eq!(arguments(Some("node:1"), "del b k"), "kv del b k");
+    }
 }
