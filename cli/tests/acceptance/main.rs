@@ -13,6 +13,7 @@ mod command_line;
 mod containers;
 mod copies;
 mod crowd;
+mod data_commands;
 mod data_dir;
 mod data_types;
 mod doctor;

@@ -1,0 +1,135 @@
+//! The data commands report only what they did, and a slip on the command line destroys nothing.
+
+use crate::harness::{Ended, Node, RONDEL, Running, eventually, json, rondel};
+use nix::sys::signal::Signal;
+use std::{fs, io::Write, net::TcpListener, path::Path, process::Command};
+
+#[test]
+fn data_commands_refuse_slips_and_report_what_they_did() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("node"), &[]);
+    node.serves();
+    for (name, property) in
+        [("counters", "datatype=counter"), ("maps", "datatype=map"), ("archive", "allow_mult=true")]
+    {
+        rondel(["bucket-type", "create", name, property, "--activate", "--admin", node.admin()]).ok();
+    }
+    empty_arguments_and_empty_input_change_nothing(&node);
+    delete_reports_surviving_values_and_deleted_counters(&node);
+    csv_export_imports_into_another_bucket_unchanged(&node, folder.path());
+    piped_import_stops_at_a_record_of_another_bucket(&node);
+    shell_keeps_json_from_a_windows_script(&node);
+    data_type_commands_refuse_other_types_and_absent_elements(&node);
+    watch_shows_changes_of_data_types(&node);
+    full_quota_is_a_refusal(&node);
+}
+
+#[test]
+fn interrupted_export_leaves_only_the_previous_file() {
+    let (folder, silent_server) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let file = folder.path().join("export");
+    fs::write(&file, "previous").unwrap();
+    let host = silent_server.local_addr().unwrap().to_string();
+    let words = ["kv", "export", "b", "--timeout", "3600", "--hosts", &host, "--output"];
+    let export = Running::spawn(Command::new(RONDEL).args(words).arg(&file));
+    silent_server.set_nonblocking(true).unwrap();
+    let _connection = eventually("the export's connection", || silent_server.accept().ok());
+    export.ended_by(Signal::SIGINT).fails(130, &["is unchanged"]);
+    assert_eq!(fs::read_to_string(&file).unwrap(), "previous");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+}
+
+/// Starts a command whose arguments are the words of `line`, and then `more`.
+fn spawn(node: &Node, line: &str, more: &[&str]) -> Running {
+    Running::spawn(Command::new(RONDEL).args(line.split(' ')).args(more).args(["--hosts", node.pb()]))
+}
+
+fn run(node: &Node, line: &str, more: &[&str]) -> Ended {
+    spawn(node, line, more).ended()
+}
+
+fn feed(node: &Node, line: &str, input: &[u8]) -> Ended {
+    let mut command = spawn(node, line, &[]);
+    command.stdin().write_all(input).unwrap();
+    command.ended()
+}
+
+fn empty_arguments_and_empty_input_change_nothing(node: &Node) {
+    feed(node, "kv set users ann", b"\xef\xbb\xbfAnn\r\n").ok();
+    run(node, "kv erase users --prefix", &[""]).fails(2, &["--prefix is empty", "--all"]);
+    run(node, "kv delete users ann --context", &[""]).fails(2, &["--context is empty"]);
+    run(node, "dt set remove users ann x --context", &[""]).fails(2, &["--context is empty"]);
+    feed(node, "kv set users ann", b"").fails(2, &["standard input is empty"]);
+    assert_eq!(run(node, "kv get users ann", &[]).ok(), "\u{feff}Ann\r\n");
+    run(node, "kv query users name_bin ann --term", &[]).fails(2, &["no flag `--term`"]);
+}
+
+fn delete_reports_surviving_values_and_deleted_counters(node: &Node) {
+    let stored = json(&run(node, "kv set b k old --format json", &[]).ok());
+    run(node, "kv set b k new", &[]).ok();
+    let told = run(node, "kv del b k --context", &[stored["context"].as_str().unwrap()]).ok();
+    assert_eq!(told, "b/k is still there: the context does not cover 1 of its values\n");
+    run(node, "dt counter add b hits --type default", &[]).ok();
+    assert!(run(node, "kv del b hits", &[]).ok().starts_with("deleted b/hits (application/riak_counter"));
+}
+
+fn csv_export_imports_into_another_bucket_unchanged(node: &Node, folder: &Path) {
+    let file = folder.join("live.csv");
+    let file = &[file.to_str().unwrap()];
+    run(node, "kv set live 007 =1+2 --type archive --meta by=ann --index age_int=7 --ttl 1d", &[]).ok();
+    feed(node, "kv set live binary --type archive", b"\xff\0").ok();
+    let export = run(node, "kv export live --type archive --output", file);
+    assert!(export.err.contains("1 rows have cells that are not text"), "{export:?}");
+    run(node, "kv import --replace", file).fails(2, &["names the bucket type `archive`"]);
+    run(node, "kv import --into copy --into-type default", file).ok();
+    let original = run(node, "kv export live --type archive", &[]).ok();
+    let expected = original.replace(r#""bucket_type":"archive","bucket":"live""#, r#""bucket":"copy""#);
+    assert_eq!(run(node, "kv export copy", &[]).ok(), expected);
+}
+
+fn piped_import_stops_at_a_record_of_another_bucket(node: &Node) {
+    let rows = b"bucket,key,value,note\n,a,1,x\nusers,ann,overwritten,y\n,b,2,z\n";
+    let told = ["ignoring the columns `note`", "line 3 names the bucket `users`", "--skip 1"];
+    feed(node, "kv import - --bucket piped --replace --ttl 1h", rows).fails(2, &told);
+    assert_eq!(run(node, "kv ls piped", &[]).ok(), "a\n");
+    assert!(json(&run(node, "kv ttl piped a --format json", &[]).ok())["ttl_s"].is_u64());
+}
+
+fn shell_keeps_json_from_a_windows_script(node: &Node) {
+    let script = "\u{feff}set people zoë {\"name\": \"Zoë\"}\r\nget people zoë\r\n";
+    let script: Vec<u8> = script.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let out = feed(node, "shell --format json", &script).ok();
+    assert_eq!(json(out.lines().last().unwrap())["values"][0]["value"], "{\"name\": \"Zoë\"}");
+}
+
+fn data_type_commands_refuse_other_types_and_absent_elements(node: &Node) {
+    run(node, "dt map update games chess tags_set=+red", &[]).ok();
+    run(node, "dt map update games chess tags_set=-blue", &[]).fails(4, &["`blue` is not in games/chess"]);
+    run(node, "dt counter get games chess --type maps", &[]).fails(1, &["holds maps", "rondel dt map"]);
+}
+
+fn watch_shows_changes_of_data_types(node: &Node) {
+    run(node, "dt counter add clicks home", &[]).ok();
+    let cases = [
+        ("clicks home --type counters", "counter add clicks home 2", "home = 3\n"),
+        ("clicks home", "counter add clicks home 5 --type default", "home = 5\n"),
+        ("games --type maps", "map update games chess tags_set=-red", "chess = {"),
+    ];
+    let watches = cases.map(|(what, ..)| spawn(node, &format!("kv watch {what} --count 1"), &[]));
+    for (watch, (_, change, expected)) in watches.into_iter().zip(cases) {
+        eventually("a watch that has begun", || watch.err().contains("watching").then_some(()));
+        run(node, &format!("dt {change}"), &[]).ok();
+        let out = watch.ended().ok();
+        assert!(out.starts_with(expected), "{out}");
+    }
+}
+
+/// Also checks that the client knows the server's text.
+fn full_quota_is_a_refusal(node: &Node) {
+    rondel(["quota", "set", "--bucket", "users", "objects=1", "--admin", node.admin()]).ok();
+    let mut keys = 0..;
+    let refused = eventually("a full quota", || {
+        Some(run(node, &format!("kv set users {} v", keys.next()?), &[])).filter(|set| set.code != Some(0))
+    });
+    refused.fails(1, &["the quota of default/users", "rondel quota set"]);
+}
