@@ -90,6 +90,7 @@ const FINAL_PARTS: &[(&str, &str)] = &[
     ("is not supported by this server", OTHER_SERVER),
     ("is not enabled", OTHER_SERVER),
     ("is no integer", INDEX),
+    (" of the query has ", "shorten the part of the query that is named"),
     // Riak's, as Erlang terms within others.
     ("{field_parsing_failed,", INDEX),
     ("{unknown_field_type,", INDEX),
