@@ -9,9 +9,14 @@ use crate::{
 use anyhow::Context;
 use clap::Args;
 use rondel_admin::api::security::{ChangeRole, RoleAction};
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read as _},
+};
 
 const PATH: &str = "/v1/security/role";
+/// More than the longest password, so that the node refuses a longer input instead of storing its beginning.
+const INPUT_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Args, Debug)]
 pub(crate) struct Change {
@@ -48,7 +53,9 @@ pub(super) async fn change(
         if request.password.is_some() {
             return Err(failure("two passwords are given", "leave out password=… or --password-stdin"));
         }
-        let text = rondel_import::decode_text(io::stdin().lock()).context("cannot read the password")?;
+        let text = rondel_import::decode_text(io::stdin().lock())
+            .and_then(|text| io::read_to_string(text.take(INPUT_BYTES_MAX)))
+            .context("cannot read the password")?;
         let password = text.trim_end_matches(['\r', '\n']);
         if password.is_empty() {
             return Err(failure("the password is empty", "write it to the command's standard input"));
