@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
 const EXIT_CODES: &str = "\
 Exit codes: 0 all went well, 1 something failed, 2 the command line is wrong, 3 an object has several values, 4 there is \
 nothing under this name, 5 nobody answers or too few nodes are up, \
-130 Ctrl-C has ended an import";
+130 Ctrl-C has ended an import or an export";
 
 /// What to do.
 #[derive(Subcommand, Debug)]

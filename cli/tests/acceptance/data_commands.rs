@@ -81,7 +81,7 @@ fn csv_export_imports_into_another_bucket_unchanged(node: &Node, folder: &Path) 
     let export = run(node, "kv export live --type archive --output", file);
     assert!(export.err.contains("1 rows have cells that are not text"), "{export:?}");
     run(node, "kv import --replace", file).fails(2, &["names the bucket type `archive`"]);
-    run(node, "kv import --into copy --into-type default", file).ok();
+    run(node, "kv import --into copy --type default", file).ok();
     let original = run(node, "kv export live --type archive", &[]).ok();
     let expected = original.replace(r#""bucket_type":"archive","bucket":"live""#, r#""bucket":"copy""#);
     assert_eq!(run(node, "kv export copy", &[]).ok(), expected);

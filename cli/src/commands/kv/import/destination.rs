@@ -20,12 +20,9 @@ pub(super) struct Destination {
     /// The bucket of records that name none; the others go to the bucket that they name
     #[arg(long, value_name = "BUCKET", conflicts_with_all = ["bucket", "into"], value_parser = NonEmptyStringValueParser::new())]
     default_bucket: Option<String>,
-    /// The bucket type; a file whose records name another one is refused [default: default]
+    /// The bucket type of all records; without it, a file that names a type other than `default` is refused
     #[arg(long = "type", value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
     bucket_type: Option<String>,
-    /// Import every record into this bucket type, whichever one it names
-    #[arg(long, value_name = "TYPE", conflicts_with = "bucket_type", value_parser = NonEmptyStringValueParser::new())]
-    into_type: Option<String>,
 }
 
 impl Destination {
@@ -38,10 +35,10 @@ impl Destination {
 
     /// Returns the bucket type of all records, or `None` for the default type.
     pub(super) fn bucket_type(&self) -> Option<Bytes> {
-        self.into_type.clone().or_else(|| self.bucket_type.clone()).map(Bytes::from)
+        self.bucket_type.clone().map(Bytes::from)
     }
 
-    /// Fails with [`Kind::Usage`] if the record names another bucket or bucket type than the flags.
+    /// Fails with [`Kind::Usage`] if the record names another bucket than `--bucket`, or a type while `--type` is absent.
     pub(super) fn check(&self, row: &Row) -> anyhow::Result<()> {
         let (line, Ok(item)) = (row.line, &row.item) else { return Ok(()) };
         if let (Some(named), Some(flag)) = (&item.bucket, &self.bucket)
@@ -57,20 +54,14 @@ impl Destination {
                 ),
             ));
         }
-        let expected = self.bucket_type.as_deref().unwrap_or("default");
-        match item
-            .bucket_type
-            .as_deref()
-            .filter(|named| self.into_type.is_none() && *named != expected.as_bytes())
-        {
+        match item.bucket_type.as_deref().filter(|named| self.bucket_type.is_none() && *named != b"default") {
             None => Ok(()),
             Some(named) => Err(failure_of(
                 Kind::Usage,
-                format!("line {line} names the bucket type `{}`, but --type is `{expected}`", visible(named)),
+                format!("line {line} names the bucket type `{}`, and --type is not given", visible(named)),
                 format!(
-                    "give --type {} to import the records into their own type, or --into-type {} to import them there",
-                    shell_word(&visible(named)),
-                    shell_word(expected)
+                    "give --type {} to import the records into their own type, or --type default for the default type",
+                    shell_word(&visible(named))
                 ),
             )),
         }

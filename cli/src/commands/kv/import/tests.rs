@@ -276,14 +276,12 @@ fn a_file_that_names_another_bucket_or_type_is_refused_before_any_write() {
     let told = refusal(&server, &other_bucket, &["--replace"]);
     assert!(told.contains("line 601 names the bucket `live`") && told.contains("--into b"), "{told}");
     let typed = format!(r#"{}{{"bucket_type":"t","key":"k","value":"v"}}"#, lines(600));
-    for flags in [&[][..], &["--type", "u"]] {
-        assert!(refusal(&server, &typed, flags).contains("--type t"));
-    }
+    assert!(refusal(&server, &typed, &[]).contains("--type t"));
     assert_eq!(server.count(), 0);
 
     import(&server, &other_bucket, &["--into", "copy", "--skip", "600"]).unwrap();
     assert_eq!((server.count(), server.values("copy", "k")), (1, vec!["old".to_owned()]));
-    for flags in [["--type", "t"], ["--into-type", "u"]] {
+    for flags in [["--type", "t"], ["--type", "u"]] {
         import(&server, &typed, &[&["--bucket", "b", "--skip", "600"], &flags[..]].concat()).unwrap();
     }
 }
