@@ -52,12 +52,21 @@ pub(super) fn of_quorum(need: Need) -> Value {
 }
 
 /// Seconds, or a number with a unit; `off` for none.
+///
+/// Units may be in either case, except `M`, which means months in systemd and minutes in other programs.
 pub(super) fn ttl(value: &Value) -> Result<Option<Duration>, String> {
     let text = match value {
         Value::Null | Value::Bool(false) => return Ok(None),
-        Value::String(text) => text.trim().to_ascii_lowercase(),
+        Value::String(text) => text.trim().to_owned(),
         other => other.to_string(),
     };
+    if let Some(count) = text.strip_suffix('M').and_then(|count| count.parse::<u64>().ok()) {
+        let days = count.saturating_mul(30);
+        return Err(format!(
+            "is {value}, which may mean minutes or months; give {count}m for minutes, or {days}d for months of 30 days"
+        ));
+    }
+    let text = text.to_ascii_lowercase();
     if matches!(&*text, "off" | "false" | "none" | "0") {
         return Ok(None);
     }
@@ -114,6 +123,28 @@ mod tests {
         for wrong in [json!("30 days"), json!("d"), json!(-1), json!(1.5), json!("99999999999w"), json!(true)]
         {
             assert!(ttl(&wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_capital_m_is_refused_with_both_spellings_and_other_capitals_are_read() {
+        let why = ttl(&json!(" 6M ")).unwrap_err();
+        assert!(why.contains("6m for minutes") && why.contains("180d for months"), "{why}");
+        for (text, seconds) in [("6m", 360), ("6S", 6), ("6H", 21_600), ("1D", 86_400), ("1W", 604_800)] {
+            assert_eq!(ttl(&json!(text)), Ok(Some(Duration::from_secs(seconds))), "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..Default::default()
+        })]
+
+        #[test]
+        fn no_text_that_ends_in_a_capital_m_is_a_duration(count in "[+ ]?[0-9]{0,22}|.{0,8}") {
+            let text = format!("{count}M");
+            proptest::prop_assert!(ttl(&text.into()).is_err());
         }
     }
 }
