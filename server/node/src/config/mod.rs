@@ -11,7 +11,7 @@ pub use filter::{FilterError, check_filter};
 pub use keys::{KEYS, Key};
 pub use layers::{ConfigPlace, Layers, Problem};
 use value::hosts;
-pub use value::{Kind, Value, parse_bytes};
+pub use value::{Kind, Value, parse_bytes, parse_rate};
 
 use ipnet::IpNet;
 use rondel_admin::api::security::networks;

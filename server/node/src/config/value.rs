@@ -44,6 +44,11 @@ pub enum Kind {
         /// The minimum.
         min: u64,
     },
+    /// An amount of bytes per second, such as `16MiB`.
+    Rate {
+        /// The minimum.
+        min: u64,
+    },
     /// Networks, such as `10.0.0.0/8`, with commas between them; or the word `none`.
     Networks,
     /// Names of hosts, with commas between them.
@@ -111,6 +116,7 @@ impl Kind {
                 bytes if bytes >= min => Ok(Value::Number(bytes)),
                 _ => Err(format!("is `{text}`; give at least {min} bytes")),
             },
+            Self::Rate { min } => parse_rate(text).and_then(|_| Self::Bytes { min }.parse(text)),
             Self::Networks => match networks(text) {
                 Ok(_) => Ok(Value::Text(text.into())),
                 Err(wrong) => {
@@ -136,7 +142,7 @@ impl Kind {
 
     /// Whether a file may give it as a number, though it need not.
     pub(crate) fn may_be_number(self) -> bool {
-        matches!(self, Self::Bytes { .. } | Self::Property(_))
+        matches!(self, Self::Bytes { .. } | Self::Rate { .. } | Self::Property(_))
     }
 
     /// Whether a file may give it as a truth, though it need not.
@@ -161,7 +167,7 @@ impl fmt::Display for Kind {
             Self::Secret => out.write_str("secret text"),
             Self::Count { min, max } => write!(out, "number from {min} to {max}"),
             Self::PowerOfTwo { min, max } => write!(out, "power of two from {min} to {max}"),
-            Self::Bytes { .. } => out.write_str("amount such as 64MiB"),
+            Self::Bytes { .. } | Self::Rate { .. } => out.write_str("amount such as 64MiB"),
             Self::Networks => out.write_str("networks, or none"),
             Self::Hosts => out.write_str("names of hosts"),
             Self::Choice(words) => out.write_str(&words.join(" | ")),
@@ -215,8 +221,7 @@ fn parse_number(text: &str, min: u64, max: u64) -> Result<Value, String> {
 /// # Errors
 /// What is wrong, as the end of a sentence that begins with the setting's name.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic() || letter == ' ');
-    let unit = text[digits.len()..].trim();
+    let (digits, unit) = split_unit(text);
     let unit_bytes: u64 = match &*unit.to_ascii_lowercase() {
         "" | "b" => 1,
         "kib" => 1 << 10,
@@ -227,10 +232,41 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
+        "k" | "m" | "g" | "t" | "ki" | "mi" | "gi" | "ti" => {
+            return Err(format!("is `{text}`, and `{unit}` is no unit; give {}", spellings(digits, unit)));
+        }
         _ => return Err(format!("is `{text}`, and `{unit}` is no unit; give one such as MiB or MB")),
     };
     let amount = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_bytes));
     amount.ok_or_else(|| format!("is `{text}`; give a whole number and its unit, such as 64MiB"))
+}
+
+/// Parses a rate such as `10MiB` into bytes per second.
+///
+/// # Errors
+/// As [`parse_bytes`]. A unit such as `Mb` is refused too, because network speeds are given in bits with that spelling.
+pub fn parse_rate(text: &str) -> Result<u64, String> {
+    let bytes = parse_bytes(text)?;
+    let (digits, unit) = split_unit(text);
+    if unit.starts_with(|prefix: char| prefix.is_ascii_uppercase()) && unit.ends_with('b') {
+        return Err(format!(
+            "is `{text}`, which may mean bits or bytes; give {} for bytes, or {} for bits",
+            spellings(digits, unit),
+            bytes / 8
+        ));
+    }
+    Ok(bytes)
+}
+
+fn split_unit(text: &str) -> (&str, &str) {
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic() || letter == ' ');
+    (digits, text[digits.len()..].trim())
+}
+
+/// The binary and the decimal spelling of an amount whose unit begins with a prefix such as `M`.
+fn spellings(digits: &str, unit: &str) -> String {
+    let prefix = unit[..1].to_ascii_uppercase();
+    format!("{digits}{prefix}iB or {digits}{prefix}B")
 }
 
 #[cfg(test)]
@@ -249,7 +285,11 @@ mod tests {
             (Kind::PowerOfTwo { min: 8, max: 64 }, "48", "a power of two from 8 to 64"),
             (Kind::Choice(&["text", "json"]), "yaml", "one of text, json"),
             (Kind::Bytes { min: 1024 }, "1", "at least 1024 bytes"),
-            (Kind::Bytes { min: 1024 }, "64M", "`M` is no unit; give one such as MiB"),
+            (Kind::Bytes { min: 1024 }, "64M", "`M` is no unit; give 64MiB or 64MB"),
+            (Kind::Bytes { min: 1024 }, "2Gi", "give 2GiB or 2GB"),
+            (Kind::Bytes { min: 1024 }, "2 quarts", "give one such as MiB"),
+            (Kind::Rate { min: 1024 }, "80Mb", "give 80MiB or 80MB for bytes, or 10000000 for bits"),
+            (Kind::Rate { min: 1024 }, "1", "at least 1024 bytes"),
             (Kind::Bytes { min: 1024 }, "1.5GiB", "a whole number"),
             (Kind::Bytes { min: 1024 }, "99999999999TiB", "such as 64MiB"),
             (Kind::Name, "two words", "visible ASCII"),
@@ -267,6 +307,14 @@ mod tests {
         assert_eq!(Kind::Count { min: 1, max: 7 }.parse("7"), Ok(Value::Number(7)));
         assert_eq!(Kind::Bytes { min: 1 }.parse("64MiB"), Ok(Value::Number(64 << 20)));
         assert_eq!(Kind::Bytes { min: 1 }.parse("7"), Ok(Value::Number(7)));
+        assert_eq!(
+            Kind::Bytes { min: 1 }.parse("8Mb"),
+            Ok(Value::Number(8_000_000)),
+            "memory is never in bits"
+        );
+        for text in ["8MB", "8mb", "8000000", "8000000b"] {
+            assert_eq!(Kind::Rate { min: 1 }.parse(text), Ok(Value::Number(8_000_000)), "{text}");
+        }
         assert!(Kind::Hosts.parse("db, *.db.example.org").is_ok());
         assert_eq!(Kind::Bytes { min: 1 }.parse("128MB"), Ok(Value::Number(128_000_000)));
         assert_eq!(Kind::Bytes { min: 1 }.parse("1 gib"), Ok(Value::Number(1 << 30)));
