@@ -20,6 +20,10 @@ fn run(dir: &Path, script: &mut Command) -> (String, String) {
 /// What becomes of the host with this number, of three. `answers` are the lines of a `case` over the arguments of `rondel`;
 /// the n-th request has the number `$n`. The credentials can't be used.
 fn started(number: u32, founders: &str, answers: &str) -> (String, String) {
+    started_with(&[], number, founders, answers)
+}
+
+fn started_with(variables: &[(&str, &str)], number: u32, founders: &str, answers: &str) -> (String, String) {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     program(dir, "uname", &format!("echo rondel-{number}"));
@@ -37,7 +41,7 @@ fn started(number: u32, founders: &str, answers: &str) -> (String, String) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/container/rondel-member");
     let credentials = ["RONDEL_CA", "RONDEL_CERTIFICATE", "RONDEL_PASSWORD_FILE"].map(|name| (name, "none"));
     let settings = [("FOUNDERS", founders), ("MEMBERS", "3"), ("RONDEL_NODE_DIR", dir.to_str().unwrap())];
-    run(dir, Command::new("sh").arg(script).envs(credentials).envs(settings))
+    run(dir, Command::new("sh").arg(script).envs(credentials).envs(settings).envs(variables.iter().copied()))
 }
 
 const STARTING: &str = r#"{"serving":false,"reason":"it is starting: it opens its store"}"#;
@@ -104,4 +108,14 @@ fn a_host_that_is_refused_says_so_once_and_goes_on() {
     let (started, told) = started(1, "3", answers);
     assert!(started.ends_with("join=token founders="), "{started}");
     assert_eq!(told.matches("security is on").count(), 1, "{told}");
+}
+
+#[test]
+fn a_host_asks_by_the_fallback_names_after_the_others() {
+    let answers = "'cluster members'*) echo 'rondel-1 valid';;\n'cluster token'*) echo $4;;";
+    let joined = |variables| started_with(variables, 2, "3", answers).0;
+    assert!(joined(&[]).ends_with("join=rondel-0:8093,rondel-1:8093 founders="));
+    let both = joined(&[("DOMAIN", ".n.db.svc"), ("FALLBACK_DOMAIN", ".n")]);
+    let admins = "rondel-0.n.db.svc:8093,rondel-1.n.db.svc:8093,rondel-0.n:8093,rondel-1.n:8093";
+    assert!(both.contains(&format!("join={admins} ")), "{both}");
 }

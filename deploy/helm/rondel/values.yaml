@@ -20,7 +20,7 @@ resources:
   limits: {memory: 2Gi}
 
 # A secret with tls.crt and tls.key. Without one, the nodes have certificates of the cluster's own authority. One of yours has to
-# be for *.rondel-nodes too, where the release is called rondel: by these names the nodes find each other.
+# be for *.rondel-nodes.default.svc too, for the release rondel in the namespace default: by these names the nodes find each other.
 tls:
   secretName: ""
   clientCertificates: false     # whether users log in with certificates of the authority in the secret's ca.crt
@@ -31,7 +31,8 @@ tls:
 login:
   secretName: ""
 
-# Keys of the configuration, as in `store.cache_bytes: 512MiB`: see `rondel config describe`.
+# Keys of the configuration, dotted (`store.cache_bytes: 512MiB`) or nested (`store: {cache_bytes: 512MiB}`): see
+# `rondel config describe`. An unknown key is an error.
 settings: {}
 
 # More of the nodes' environment.

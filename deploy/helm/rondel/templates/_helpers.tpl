@@ -18,3 +18,29 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "rondel.text" -}}
 {{ ternary (toJson .) . (kindIs "float64" .) }}
 {{- end }}
+
+{{- /*
+Adds `settings` to the dictionary `into`, as environment variables, and prints nothing. Keys may be dotted or nested, and a list
+becomes its items with commas between them. A node ignores a variable that names no key, so such a key fails here.
+*/}}
+{{- define "rondel.variables" -}}
+{{- $known := .files.Get "keys.txt" | upper | replace "." "_" | replace "\r" "" | trim | splitList "\n" }}
+{{- range $word, $value := .settings }}
+  {{- $key := print $.prefix $word }}
+  {{- $name := $key | upper | replace "." "_" }}
+  {{- if kindIs "map" $value }}
+    {{- include "rondel.variables" (dict "settings" $value "prefix" (print $key ".") "into" $.into "files" $.files) }}
+  {{- else if kindIs "invalid" $value }}
+  {{- else if not (has $name $known) }}
+    {{- fail (printf "settings has the unknown key %s: `rondel config describe` lists the keys; use env for other variables" $key) }}
+  {{- else if hasKey $.into (print "RONDEL_" $name) }}
+    {{- fail (printf "settings has the key %s twice, dotted and nested: remove one" $key) }}
+  {{- else }}
+    {{- $items := list }}
+    {{- range ternary $value (list $value) (kindIs "slice" $value) }}
+      {{- $items = append $items (include "rondel.text" .) }}
+    {{- end }}
+    {{- $_ := set $.into (print "RONDEL_" $name) (join "," $items) }}
+  {{- end }}
+{{- end }}
+{{- end }}

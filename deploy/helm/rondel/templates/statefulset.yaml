@@ -66,12 +66,13 @@ spec:
                 MEMBERS=$((MEMBERS + 1))
               done
               # By these names clients and the other nodes check its certificate.
-              node="$host$DOMAIN"
+              node="$host.$SERVICE-nodes"
               export RONDEL_TLS_NAMES="$node,$node.$NAMESPACE.svc,$SERVICE,$SERVICE.$NAMESPACE.svc${RONDEL_TLS_NAMES:+,$RONDEL_TLS_NAMES}"
               exec rondel-member
           env:
             - {name: FOUNDERS, value: {{ .Values.founders | quote }}}
-            - {name: DOMAIN, value: .{{ include "rondel.name" . }}-nodes}
+            # A wildcard certificate matches only names with at least two labels after the first.
+            - {name: DOMAIN, value: .{{ include "rondel.name" . }}-nodes.{{ .Release.Namespace }}.svc}
             - {name: SERVICE, value: {{ include "rondel.name" . }}}
             - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
             {{- with (.Values.login).secretName }}
@@ -81,15 +82,19 @@ spec:
             - {name: RONDEL_CA, value: /etc/rondel/login/ca.crt}
             {{- end }}
             {{- if .Values.tls.secretName }}
+            # For a certificate that lists each pod by its short name.
+            - {name: FALLBACK_DOMAIN, value: .{{ include "rondel.name" . }}-nodes}
             - {name: RONDEL_TLS_CERT, value: /etc/rondel/tls/tls.crt}
             - {name: RONDEL_TLS_KEY, value: /etc/rondel/tls/tls.key}
             {{- if .Values.tls.clientCertificates }}
             - {name: RONDEL_TLS_CLIENT_CA, value: /etc/rondel/tls/ca.crt}
             {{- end }}
             {{- end }}
-            {{- range $key, $value := .Values.settings }}
-            - name: RONDEL_{{ $key | upper | replace "." "_" }}
-              value: {{ include "rondel.text" $value | quote }}
+            {{- $variables := dict }}
+            {{- include "rondel.variables" (dict "settings" .Values.settings "prefix" "" "into" $variables "files" .Files) }}
+            {{- range $name, $value := $variables }}
+            - name: {{ $name }}
+              value: {{ $value | quote }}
             {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
