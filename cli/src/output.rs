@@ -53,6 +53,15 @@ impl Output {
         self.write(report, &mut io::stdout().lock())
     }
 
+    /// As [`report`](Self::report), for a command that may still fail afterwards. A closed pipe is no error here: it would
+    /// end the command with exit code 0, and hide that failure.
+    pub(crate) fn report_outcome(&self, report: &impl Report) -> io::Result<()> {
+        match self.report(report) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => written,
+        }
+    }
+
     /// Writes several reports to standard output, together.
     pub(crate) fn report_all(&self, reports: impl IntoIterator<Item = impl Report>) -> io::Result<()> {
         let mut out = BufWriter::new(io::stdout().lock());

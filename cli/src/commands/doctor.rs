@@ -43,7 +43,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         Err(error) => return Err(error),
     };
     let diagnosis = Diagnosis { findings };
-    output.report(&diagnosis)?;
+    output.report_outcome(&diagnosis)?;
     match diagnosis.findings.iter().filter(|finding| finding.severity < Severity::Note).count() {
         0 => Ok(()),
         1 => Err(failure("one finding needs attention", "do what it says")),

@@ -42,7 +42,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         if options.health {
             let (host, answer) = first(&hosts, "/health").await?;
             let health = admin_client::decode::<Health>(&answer, &host, "/health")?;
-            output.report(&health)?;
+            output.report_outcome(&health)?;
             return match health.reason {
                 Some(reason) if !health.serving => {
                     Err(failure(format!("{host} does not serve: {reason}"), "see its log"))

@@ -28,7 +28,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     advised(store.verify(|report| {
         damaged += u64::from(!report.is_sound());
         if closed.is_ok() {
-            closed = output.report(&Line::of(&report));
+            closed = output.report_outcome(&Line::of(&report));
         }
     }))?;
     closed?;
