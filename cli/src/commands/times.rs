@@ -7,8 +7,19 @@ use time::{Date, Month, OffsetDateTime, UtcOffset};
 /// How long something takes, in seconds: `90`, `5m`, `30d`.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
     let mut change = PropsChange::default();
-    change.set_text("ttl", text).map_err(|wrong| wrong.why)?;
-    change.to_json()["ttl"].as_u64().ok_or_else(|| "give a time; without one the bucket's holds".into())
+    // The property's error offers `off`, which no flag takes.
+    change.set_text("ttl", text).map_err(|wrong| format!("it {}", wrong.why.trim_end_matches(", or off")))?;
+    change.to_json()["ttl"]
+        .as_u64()
+        .ok_or_else(|| "give a time of at least a second, such as 12h or 30d".into())
+}
+
+/// As [`seconds`], but the unit is required: a bare retention period could be days, or a number of backups.
+pub(super) fn retention(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<u64>() {
+        Ok(count @ 1..) => Err(format!("it has no unit; give {count}d for days, or {count}s for seconds")),
+        _ => seconds(text),
+    }
 }
 
 /// Parses an ISO 8601 date, with or without a time, into the form of a [backup's name](name_at). Such a name is accepted
@@ -129,6 +140,17 @@ mod tests {
             "202é-12-01",
         ] {
             assert!(moment(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_duration_is_refused_with_the_unambiguous_spellings() {
+        assert!(seconds("1M").unwrap_err().contains("1m for minutes, or 30d"));
+        assert!(retention("1M").unwrap_err().contains("1m for minutes, or 30d"));
+        assert!(retention("30").unwrap_err().contains("30d for days, or 30s"));
+        assert_eq!([seconds("30"), retention("30s"), retention("1m")], [Ok(30), Ok(30), Ok(60)]);
+        for none in ["", "0", "off"] {
+            assert!(retention(none).is_err(), "{none}");
         }
     }
 }

@@ -71,7 +71,7 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
     let directory = Directory::open_or_create(&options.folder).map_err(directory_failure)?;
     let Some(every) = options.every else {
         let created = create(&directory, options, output).await?;
-        output.report(&created)?;
+        output.report_outcome(&created)?;
         return created.check_complete();
     };
     let (every, mut ends) = (Duration::from_secs(every), rt::Ends::listen()?);
@@ -80,7 +80,7 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
         let taken = async {
             match create(&directory, options, output).await {
                 Ok(created) => {
-                    output.report(&created)?;
+                    output.report_outcome(&created)?;
                     created.check_complete().unwrap_or_else(|error| output.error(&error));
                 }
                 Err(error) => output.error(&error.context("no copy was taken")),

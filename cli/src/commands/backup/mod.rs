@@ -6,8 +6,8 @@ mod restore;
 
 use crate::{
     admin_client,
-    commands::times::{moment, seconds},
-    failure::failure,
+    commands::times::{moment, retention, seconds},
+    failure::{Kind, failure, failure_of},
     output::{Output, Report, Table, message},
     rt,
     targets::AdminHosts,
@@ -30,6 +30,7 @@ pub(crate) enum Command {
     /// Copy the cluster: everything at first, and then what has changed since the copy before
     Create(Create),
     /// List the copies in a folder
+    #[command(visible_alias = "ls")]
     List(Of),
     /// Read all copies, and say whether they are whole
     Verify(Of),
@@ -52,8 +53,8 @@ pub(crate) struct Create {
     /// Go on, and take the next copy after so long: 5m, 1h
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     every: Option<u64>,
-    /// Remove copies that are older: 30d. Those that later ones build on stay
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    /// Remove copies that are older than this, with a unit: 12h, 30d. Those that later ones build on stay
+    #[arg(long, value_name = "TIME", value_parser = retention)]
     keep: Option<u64>,
     /// Copy everything, whatever the copy before has
     #[arg(long)]
@@ -166,6 +167,9 @@ fn list(folder: &Path) -> Result<Copies, DirectoryError> {
 
 impl Report for Copies {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.copies.is_empty() {
+            return writeln!(out, "there are no backups");
+        }
         let mut table = Table::new(["COPY", "CLUSTER", "HAS", "ROWS", "SIZE"]);
         for copy in &self.copies {
             if let Some(why) = &copy.damaged {
@@ -211,9 +215,13 @@ impl Report for Verified {
 fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
     let report = Directory::open(folder).and_then(|directory| rondel_backup::verify(&directory));
     let report = report.map_err(directory_failure)?;
+    if report.backups == 0 && report.corrupt.is_empty() {
+        let what = format!("{} has no backup to verify", folder.display());
+        return Err(failure_of(Kind::NotFound, what, "make one with `rondel backup create`"));
+    }
     let damaged = report.corrupt.into_iter().map(|(name, error)| (name, message(&error.into()))).collect();
     let verified = Verified { copies: report.backups, damaged, gaps: report.gaps };
-    output.report(&verified)?;
+    output.report_outcome(&verified)?;
     if verified.damaged.is_empty() {
         return Ok(());
     }
@@ -231,5 +239,13 @@ mod tests {
     #[test]
     fn a_time_on_the_command_line_is_formatted_like_the_name_of_a_backup() {
         assert_eq!(moment("2026-12-01 10:00").unwrap(), rondel_backup::name_at(1_796_119_200_999));
+    }
+
+    #[test]
+    fn verify_fails_in_a_folder_where_no_backup_was_completed() {
+        let folder = tempfile::tempdir().unwrap();
+        drop(Directory::open_or_create(folder.path()).unwrap());
+        let error = verify(folder.path(), Output::new(crate::output::Format::Json)).unwrap_err();
+        assert_eq!(crate::failure::kind(&error), Kind::NotFound, "{error}");
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
     let RestoreReport { name, settings, differing_settings, gaps, tally, refused, .. } =
         report.map_err(restore_failure)?;
     let gap = gaps.iter().find(|gap| gap.has_rows).cloned();
-    output.report(&Restored {
+    output.report_outcome(&Restored {
         copy: name,
         dry_run: flags.dry_run,
         settings,

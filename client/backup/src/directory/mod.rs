@@ -54,7 +54,7 @@ impl Directory {
     /// [`DirectoryError::NotFound`] if `path` is not a backup directory, or [`DirectoryError::Url`].
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         refuse_url(path)?;
-        if !path.join(MANIFESTS).is_dir() {
+        if !is_backup_directory(path) {
             return Err(DirectoryError::NotFound(path.to_owned()));
         }
         let lock_path = path.join(READERS_LOCK);
@@ -76,7 +76,7 @@ impl Directory {
                 entry.is_ok_and(|entry| foreign::is_system_entry(&entry.file_name().to_string_lossy()))
             })
         });
-        if !is_new && !path.join(MANIFESTS).is_dir() {
+        if !is_new && !is_backup_directory(path) {
             return Err(DirectoryError::NotEmpty(path.to_owned()));
         }
         let unwritable = DirectoryError::writing(path);
@@ -158,6 +158,14 @@ impl Directory {
     fn file_path(&self, name: &str) -> PathBuf {
         self.path.join(FILES).join(name)
     }
+}
+
+/// Whether `path` has this layout, or the part of it that an interrupted creation leaves. A subdirectory named [`MANIFESTS`]
+/// is not enough: users give that name to folders of their own, also to the backup directory itself.
+fn is_backup_directory(path: &Path) -> bool {
+    let manifests = path.join(MANIFESTS);
+    let is_empty = || fs::read_dir(&manifests).is_ok_and(|mut entries| entries.next().is_none());
+    manifests.is_dir() && (path.join(FILES).is_dir() || path.join(WRITER_LOCK).is_file() || is_empty())
 }
 
 /// Returns the name of a backup that begins at `unix_ms`, such as `2026-12-01T10-00-00Z`. Names sort by time, and are valid

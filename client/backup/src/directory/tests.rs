@@ -261,3 +261,12 @@ fn the_newest_backup_without_gaps_outlives_its_retention() {
     directory.remove_before(8).unwrap();
     assert_eq!(directory.names().unwrap(), ["2", "4", "9"], "it may be all that is left of a lost cluster");
 }
+
+#[test]
+fn the_parent_of_a_backup_directory_named_copies_is_no_backup_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    drop(Directory::open_or_create(&parent.path().join("copies")).unwrap());
+    assert!(matches!(Directory::open_or_create(parent.path()), Err(DirectoryError::NotEmpty(_))));
+    assert!(matches!(Directory::open(parent.path()), Err(DirectoryError::NotFound(_))));
+    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
+}
