@@ -4,10 +4,11 @@
 use crate::{
     admin_client,
     cluster_file::{ClusterFileNode, DIR_DEFAULT, read_cluster_file},
-    failure::{Kind, failure_of},
+    failure::{Kind, failure, failure_of},
 };
 use anyhow::Context;
 use clap::Args;
+use hyper::Uri;
 use std::{
     env,
     path::{Path, PathBuf},
@@ -20,6 +21,8 @@ const ADMIN_DEFAULT: &str = "127.0.0.1:8093";
 /// The environment variables that name them.
 const PB_VARIABLE: &str = "RONDEL_HOSTS";
 const ADMIN_VARIABLE: &str = "RONDEL_ADMIN";
+/// The environment variable without which a command cannot use TLS.
+const CA_VARIABLE: &str = "RONDEL_CA";
 
 /// Flags that name a local cluster.
 #[derive(Args, Debug, Clone, Default)]
@@ -43,8 +46,8 @@ pub(crate) struct PbHosts {
 /// Flags that name an admin listener.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct AdminHosts {
-    /// Admin listeners to ask: each node's word on itself counts; for --health, that of the first that answers [env:
-    /// RONDEL_ADMIN] [default: those of the local cluster, or 127.0.0.1:8093]
+    /// Admin listeners to ask, also as http:// or https:// URLs: each node's word on itself counts; for --health, that of
+    /// the first that answers [env: RONDEL_ADMIN] [default: those of the local cluster, or 127.0.0.1:8093]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     admin: Vec<String>,
     #[command(flatten)]
@@ -67,6 +70,14 @@ impl PbHosts {
     /// An address is none, or the local cluster that was named does not run.
     pub(crate) fn resolve(&self) -> anyhow::Result<Vec<String>> {
         let named = named(&self.hosts, &self.local, env::var(PB_VARIABLE).ok());
+        if let Some((scheme, _)) = named.iter().find_map(|host| host.split_once("://")) {
+            return Err(failure(
+                format!("--hosts and {PB_VARIABLE} take HOST:PORT, not a URL ({scheme}://)"),
+                format!(
+                    "name a Protocol Buffers listener, such as {PB_DEFAULT}; the URL of an admin listener goes to --admin"
+                ),
+            ));
+        }
         resolve(&named, &self.local, PB_DEFAULT, |node| &node.pb)
     }
 }
@@ -84,7 +95,10 @@ impl AdminHosts {
     pub(crate) fn resolve(&self) -> anyhow::Result<Vec<String>> {
         // Found later, a wrong variable would make every node look unreachable.
         admin_client::from_environment()?;
-        resolve(&self.named(), &self.local, ADMIN_DEFAULT, |node| &node.admin)
+        let has_ca = env::var_os(CA_VARIABLE).is_some_and(|path| !path.is_empty());
+        let named: anyhow::Result<Vec<_>> =
+            self.named().iter().map(|host| admin_address(host, has_ca)).collect();
+        resolve(&named?, &self.local, ADMIN_DEFAULT, |node| &node.admin)
     }
 
     /// The nodes of the local cluster that do not run, unless admin listeners were named.
@@ -107,7 +121,48 @@ impl AdminHosts {
 fn named(flag: &[String], local: &LocalCluster, variable: Option<String>) -> Vec<String> {
     let variable = variable.filter(|_| flag.is_empty() && local.dir.is_none()).unwrap_or_default();
     let of_variable = variable.split(',').map(str::trim).filter(|host| !host.is_empty()).map(str::to_owned);
-    flag.iter().cloned().chain(of_variable).collect()
+    flag.iter().map(|host| host.trim().to_owned()).chain(of_variable).collect()
+}
+
+/// Turns the URL of an admin listener into `host:port`. Other text is returned unchanged.
+///
+/// The scheme never weakens a connection: with a CA the client uses TLS even for `http://`, and without one `https://` is
+/// refused.
+fn admin_address(given: &str, has_ca: bool) -> anyhow::Result<String> {
+    if !given.contains("://") {
+        return Ok(given.to_owned());
+    }
+    if given.contains('@') {
+        // The error does not quote the URL, which may hold a password.
+        return Err(failure(
+            "the URL of an admin listener takes no user or password",
+            "set RONDEL_USER and RONDEL_PASSWORD",
+        ));
+    }
+    let invalid =
+        |why: &str| failure(format!("`{given}` {why}"), format!("give a URL such as http://{ADMIN_DEFAULT}"));
+    let url: Uri = given.parse().map_err(|_| invalid("is not a valid URL"))?;
+    let default_port = match url.scheme_str() {
+        Some("http") => 80,
+        Some("https") if has_ca => 443,
+        Some("https") => {
+            return Err(failure(
+                format!("`{given}` needs TLS, and {CA_VARIABLE} is not set"),
+                format!(
+                    "write what `rondel security ca` prints, or your own CA, into a file, and name it in {CA_VARIABLE}"
+                ),
+            ));
+        }
+        _ => return Err(invalid("is neither an http:// nor an https:// URL")),
+    };
+    if url.path() != "/" || url.query().is_some() {
+        return Err(invalid("has a path or a query"));
+    }
+    let authority = url.authority().ok_or_else(|| invalid("has no host"))?;
+    Ok(match authority.as_str() == authority.host() {
+        true => format!("{authority}:{default_port}"),
+        false => authority.to_string(),
+    })
 }
 
 fn resolve(
@@ -195,5 +250,51 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let error = hosts(&[], Some(folder.path())).resolve().unwrap_err();
         assert!(error.to_string().contains("no node of the local cluster"), "{error}");
+    }
+
+    #[test]
+    fn the_url_of_an_admin_listener_becomes_its_address() {
+        for (given, address) in [
+            ("a:1", "a:1"),
+            ("http://a:1", "a:1"),
+            ("HTTP://a:1/", "a:1"),
+            ("http://a:1/#members", "a:1"),
+            ("https://[::1]:2/", "[::1]:2"),
+            ("http://a", "a:80"),
+            ("https://[::1]", "[::1]:443"),
+        ] {
+            assert_eq!(admin_address(given, true).unwrap(), address, "{given}");
+        }
+    }
+
+    #[test]
+    fn a_url_that_cannot_be_honoured_is_refused_with_the_cause() {
+        for (given, cause) in [
+            ("https://a:1", "RONDEL_CA is not set"),
+            ("http://a:1/metrics", "has a path"),
+            ("ftp://a:1", "neither"),
+            ("http://", "not a valid URL"),
+            ("http://ann:secret@a:1", "no user or password"),
+        ] {
+            let error = admin_address(given, false).unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains("secret"), "{error}");
+        }
+        let error = hosts(&["http://a:1"], None).resolve().unwrap_err().to_string();
+        assert!(error.contains("HOST:PORT, not a URL"), "{error}");
+    }
+
+    #[test]
+    fn no_url_yields_an_address_with_a_path_or_a_login() {
+        let parts = [
+            "http://", "https://", "://", "a", ":", "1", "99999", "/", "[", "::1", "]", "@", "?", "#", "é",
+            " ",
+        ];
+        let mut rng = fastrand::Rng::with_seed(1);
+        for _ in 0..5_000 {
+            let rest: String = (0..rng.usize(..6)).map(|_| parts[rng.usize(..parts.len())]).collect();
+            if let Ok(address) = admin_address(&format!("{}{rest}", parts[rng.usize(..3)]), true) {
+                assert!(!address.contains(['/', '@', '?', '#']), "{rest}: {address}");
+            }
+        }
     }
 }
