@@ -1,9 +1,9 @@
 //! Fits tables and sentences to the terminal's width, measured in display columns.
 //!
-//! A table that is too wide is written row by row, and sentences wrap between words. Output to a pipe or a file never
-//! wraps, since programs may parse it.
+//! A table that is too wide is written row by row or loses columns, and sentences wrap between words. Output to a pipe or
+//! a file never wraps, since programs may parse it.
 
-use console::{Alignment, Term, measure_text_width, pad_str};
+use console::{Alignment, Term, measure_text_width, pad_str, truncate_str};
 use std::io::{self, IsTerminal, Write};
 
 /// No terminal that people read is narrower.
@@ -70,18 +70,57 @@ impl Table {
         self.write_within(width(), out)
     }
 
+    /// Writes one line for each row, however narrow the terminal is. Columns with the `optional` headings are left out, in
+    /// that order, until the table fits. If that is not enough, the widest cells are truncated.
+    pub(crate) fn write_compact(self, optional: &[&str], out: &mut dyn Write) -> io::Result<()> {
+        self.write_compact_within(width(), optional, out)
+    }
+
+    fn write_compact_within(
+        mut self,
+        width: Option<usize>,
+        optional: &[&str],
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
+        let fits = |widths: &[usize]| width.is_none_or(|width| line_width(widths) <= width);
+        for heading in optional {
+            if !fits(&self.widths()) {
+                self.remove_columns(heading);
+            }
+        }
+        let mut widths = self.widths();
+        while !fits(&widths)
+            && let Some(widest) = widths.iter_mut().max().filter(|widest| **widest > 1)
+        {
+            *widest -= 1;
+        }
+        self.write_columns(&widths, out)
+    }
+
+    fn remove_columns(&mut self, heading: &str) {
+        while let Some(column) = self.headings.iter().position(|other| *other == heading) {
+            self.headings.remove(column);
+            for row in &mut self.rows {
+                row.remove(column);
+            }
+        }
+    }
+
     fn write_within(&self, width: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
         if self.rows.is_empty() {
             return Ok(());
         }
         let widths = self.widths();
-        let whole = widths.iter().sum::<usize>() + 2 * widths.len().saturating_sub(1);
-        if width.is_some_and(|width| width < whole) {
+        if width.is_some_and(|width| width < line_width(&widths)) {
             return self.rows.iter().try_for_each(|row| self.write_apart(row, width, out));
         }
+        self.write_columns(&widths, out)
+    }
+
+    fn write_columns(&self, widths: &[usize], out: &mut dyn Write) -> io::Result<()> {
         let headings = self.headings.iter().map(|heading| (*heading).to_string()).collect::<Vec<_>>();
         for row in std::iter::once(&headings).chain(&self.rows) {
-            let cells = row.iter().zip(&widths).map(|(cell, width)| align(cell, *width)).collect::<Vec<_>>();
+            let cells = row.iter().zip(widths).map(|(cell, width)| align(cell, *width)).collect::<Vec<_>>();
             writeln!(out, "{}", cells.join("  ").trim_end())?;
         }
         Ok(())
@@ -111,9 +150,14 @@ impl Table {
     }
 }
 
+fn line_width(widths: &[usize]) -> usize {
+    widths.iter().sum::<usize>() + 2 * widths.len().saturating_sub(1)
+}
+
 fn align(cell: &str, width: usize) -> String {
     let is_number = cell.replace(',', "").parse::<f64>().is_ok();
-    pad_str(cell, width, if is_number { Alignment::Right } else { Alignment::Left }, None).into_owned()
+    let cell = if measure_text_width(cell) > width { truncate_str(cell, width, "…") } else { cell.into() };
+    pad_str(&cell, width, if is_number { Alignment::Right } else { Alignment::Left }, None).into_owned()
 }
 
 #[cfg(test)]
@@ -169,5 +213,20 @@ mod tests {
         assert_eq!(wrapped_to(Some(9), "東京 大阪 京都", ""), "東京 大阪\n京都");
         let accents = "e\u{301}e\u{301} e\u{301}e\u{301}";
         assert_eq!(wrapped_to(Some(5), accents, ""), accents);
+    }
+
+    #[test]
+    fn a_compact_table_drops_optional_columns_and_then_truncates_cells() {
+        let written = |width| {
+            let mut table = Table::new(["NAME", "P50", "N", "P50", "DISK"]);
+            table.row(["a-long-name", "1", "2", "3", "4"].map(String::from));
+            let mut out = Vec::new();
+            table.write_compact_within(width, &["DISK", "P50"], &mut out).unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(written(None), "NAME         P50  N  P50  DISK\na-long-name    1  2    3     4\n");
+        assert_eq!(written(Some(29)), "NAME         P50  N  P50\na-long-name    1  2    3\n");
+        assert_eq!(written(Some(23)), "NAME         N\na-long-name  2\n");
+        assert_eq!(written(Some(10)), "NAME     N\na-long…  2\n");
     }
 }

@@ -1,5 +1,7 @@
 //! `rondel top`: what the nodes of a cluster do, as it happens.
 
+mod keyboard;
+
 use super::status;
 use crate::{
     admin_client,
@@ -9,8 +11,9 @@ use crate::{
     targets::AdminHosts,
 };
 use clap::Args;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use indicatif::{HumanBytes, HumanCount};
+use keyboard::Keyboard;
 use rondel_admin::{
     api::status::{DOWN, Status},
     rates::{Rate, Sample},
@@ -26,13 +29,16 @@ use std::{
 /// How long a node may take to tell its metrics.
 const METRICS_WITHIN: Duration = Duration::from_secs(2);
 
+/// The columns that a narrow terminal does without, the least useful first.
+const OPTIONAL_COLUMNS: [&str; 5] = ["DISK", "P99.9", "P50", "HINTS", "P99"];
+
 /// What to show.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Look every so many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
     every: u64,
-    /// Show so many looks, and end [default: go on]
+    /// Show so many looks, and end [default: until q or Ctrl-C]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     #[command(flatten)]
@@ -60,23 +66,31 @@ struct Node {
     file_bytes: Option<u64>,
 }
 
-/// Looks again and again.
+/// Shows the table again and again, until the count is reached or the user quits.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
-        let (mut ends, mut before, mut left) = (rt::Ends::listen()?, look(options).await?.1, options.count);
-        while left != Some(0) {
-            tokio::select! {
-                biased;
-                () = ends.next() => return Ok(()),
-                () = rt::sleep(Duration::from_secs(options.every)) => {}
-            }
-            let (told, now) = look(options).await?;
-            output.report(&Look::new(&told, &before, &now))?;
-            before = now;
-            left = left.map(|left| left - 1);
+        // Signal handlers first: a Ctrl-C without one would leave the terminal in the keyboard's mode.
+        let mut ends = rt::Ends::listen()?;
+        let keyboard = Keyboard::open();
+        tokio::select! {
+            biased;
+            () = ends.next() => Ok(()),
+            Some(()) = OptionFuture::from(keyboard.as_ref().map(Keyboard::quit)) => Ok(()),
+            shown = Box::pin(show(options, output)) => shown,
         }
-        Ok(())
     })
+}
+
+async fn show(options: &Options, output: Output) -> anyhow::Result<()> {
+    let (mut before, mut left) = (look(options).await?.1, options.count);
+    while left != Some(0) {
+        rt::sleep(Duration::from_secs(options.every)).await;
+        let (told, now) = look(options).await?;
+        output.report(&Look::new(&told, &before, &now))?;
+        before = now;
+        left = left.map(|left| left - 1);
+    }
+    Ok(())
 }
 
 type Samples = BTreeMap<String, Sample>;
@@ -143,7 +157,7 @@ impl Report for Look {
                 disk,
             ]));
         }
-        table.write(out)
+        table.write_compact(&OPTIONAL_COLUMNS, out)
     }
 }
 
