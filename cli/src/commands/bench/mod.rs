@@ -12,6 +12,7 @@
 //! All connections are driven by the calling task, so that on a machine shared with the nodes the load costs little.
 
 mod contexts;
+mod guard;
 mod pace;
 mod report;
 mod workload;
@@ -21,9 +22,11 @@ use crate::{
     failure::failure,
     output::{Output, message},
     rt,
+    targets::PbHosts,
 };
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use contexts::Contexts;
 use futures_util::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use pace::Pace;
@@ -38,11 +41,19 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How often one key of the preload is tried.
 const PRELOAD_ATTEMPTS: u32 = 20;
 
+/// The bucket that is taken to belong to benchmarks.
+const BUCKET_DEFAULT: &str = "bench";
+
 /// What load to make.
 #[derive(Debug, Clone, clap::Args)]
+#[command(mut_arg("hosts", |hosts| hosts.help(
+    "Servers; connections are spread over them [env: RONDEL_HOSTS] [default: those of the local cluster, or 127.0.0.1:8087]"
+)))]
 pub(crate) struct BenchArgs {
-    /// Servers, as host:port; connections are spread over them
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:8087")]
+    #[command(flatten)]
+    servers: PbHosts,
+    /// The addresses of `servers`; connections are spread over them.
+    #[arg(skip)]
     pub(crate) hosts: Vec<String>,
     /// As whom, to servers with security: from the environment.
     #[arg(skip)]
@@ -57,7 +68,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 5)]
     pub(crate) warmup: u32,
     /// Bytes of a value
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(0..=50_000_000))]
+    #[arg(long, default_value_t = 1024, conflicts_with = "datatype", value_parser = clap::value_parser!(u32).range(0..=50_000_000))]
     pub(crate) value_size: u32,
     /// How many keys there are
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
@@ -69,10 +80,13 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 0.5)]
     pub(crate) read_share: f64,
     /// Bucket
-    #[arg(long, default_value = "bench")]
+    #[arg(long, default_value = BUCKET_DEFAULT, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) bucket: String,
-    /// Bucket type
+    /// Write into a --bucket even if it holds other data
     #[arg(long)]
+    pub(crate) force: bool,
+    /// Bucket type
+    #[arg(long, visible_alias = "type", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) bucket_type: Option<String>,
     /// Replicas that must answer a get: a number, one, quorum, all
     #[arg(long)]
@@ -96,7 +110,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_enum, requires = "bucket_type", conflicts_with = "blind")]
     pub(crate) datatype: Option<Datatype>,
     /// Elements of a set: a preload adds them all, and each write adds one of them again
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, default_value_t = 10, requires = "datatype", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) elements: u32,
     /// How long a request may take, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
@@ -106,21 +120,36 @@ pub(crate) struct BenchArgs {
     pub(crate) seed: u64,
 }
 
-/// Runs the load and writes what was measured.
+impl BenchArgs {
+    fn writes(&self) -> bool {
+        self.read_share < 1.0 || self.preload
+    }
+}
+
+/// Runs the load and writes what was measured. Fails after the report if every request failed.
 pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
+    args.hosts = args.servers.resolve()?;
     args.login = credentials::login()?;
-    let report = rt::single_threaded()?.block_on(measure(args))?;
-    Ok(output.report(&report)?)
+    let report = rt::single_threaded()?.block_on(measure(args, output))?;
+    output.report_outcome(&report)?;
+    let mut errors = report.gets.errors.keys().chain(report.puts.errors.keys());
+    match errors.next().filter(|_| report.gets.ops + report.puts.ops == 0) {
+        Some(error) => {
+            Err(failure(format!("no request succeeded: {error}"), "correct that, and run it again"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Runs the load.
 ///
 /// # Errors
-/// An argument out of range, no server at the first host, or a preload that can't be finished. Errors during the
-/// load are counted in the report instead.
-async fn measure(args: BenchArgs) -> anyhow::Result<BenchReport> {
+/// An argument out of range, no server at the first host, a bucket with other data, or a preload that can't be finished.
+/// Errors during the load are counted in the report instead.
+async fn measure(args: BenchArgs, output: Output) -> anyhow::Result<BenchReport> {
     check(&args)?;
     let server = server_name(&args).await?;
+    guard::check_bucket(&args, output).await?;
     let workload = Workload::new(&args);
     let contexts = Contexts::default();
     let preload = if args.preload { Some(preload(&args, &workload, &contexts).await?) } else { None };
@@ -142,7 +171,6 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
         "--read-share is between 0 and 1, not {}",
         args.read_share
     );
-    ensure!(!args.hosts.is_empty(), "--hosts names no server");
     if let Some(rate) = args.rate {
         ensure!((0.001..=10_000_000.0).contains(&rate), "--rate is between 0.001 and 10000000, not {rate}");
     }
@@ -266,8 +294,7 @@ impl<'a> Link<'a> {
 
     /// Remembers a context for the puts to come, if there will be any.
     fn saw(&self, key: u64, context: Option<&Bytes>) {
-        let writes = self.args.read_share < 1.0 || self.args.preload;
-        if let Some(context) = context.filter(|_| writes && !self.args.blind) {
+        if let Some(context) = context.filter(|_| self.args.writes() && !self.args.blind) {
             self.contexts.saw(key, context);
         }
     }
@@ -290,6 +317,7 @@ impl<'a> Link<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::Format;
     use bytes::BytesMut;
     use clap::Parser as _;
     use rondel_proto::riak::{Code, RiakError, messages::*, pbc};
@@ -374,7 +402,7 @@ mod tests {
             args.hosts = vec![listener.local_addr().unwrap().to_string()];
             tokio::select! {
                 biased;
-                report = measure(args) => report.unwrap(),
+                report = measure(args, Output::new(Format::Json)) => report.unwrap(),
                 () = serve(listener) => unreachable!("the server never ends"),
             }
         })
@@ -414,10 +442,18 @@ mod tests {
     #[test]
     fn arguments_out_of_range_are_refused() {
         for given in [["--read-share", "1.5"], ["--rate", "0"]] {
-            let outcome = rt::single_threaded().unwrap().block_on(measure(args(&given)));
+            let outcome =
+                rt::single_threaded().unwrap().block_on(measure(args(&given), Output::new(Format::Json)));
             assert!(outcome.is_err_and(|error| error.to_string().contains(given[0])));
         }
         assert!(Line::try_parse_from(["bench", "--connections", "0"]).is_err());
         assert!(Line::try_parse_from(["bench", "--r", "some"]).is_err());
+    }
+
+    #[test]
+    fn a_flag_that_would_be_ignored_is_refused() {
+        assert!(Line::try_parse_from(["bench", "--elements=5"]).is_err());
+        assert!(Line::try_parse_from(["bench", "--type=s", "--datatype=set", "--value-size=5"]).is_err());
+        assert!(Line::try_parse_from(["bench", "--type=s", "--datatype=set", "--elements=5"]).is_ok());
     }
 }

@@ -224,6 +224,12 @@ impl Choices<'_> {
     }
 }
 
+/// Whether a key has the form that [`Choices`] gives to its keys.
+pub(super) fn is_bench_key(key: &[u8]) -> bool {
+    key.strip_prefix(b"key-")
+        .is_some_and(|number| number.len() == 12 && number.iter().all(u8::is_ascii_digit))
+}
+
 /// Draws the numbers of keys.
 #[derive(Debug)]
 enum KeyChoice {
