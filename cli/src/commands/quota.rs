@@ -4,8 +4,11 @@ use super::cluster::{change, get};
 use crate::{failure::Advise, output::Output, rt, targets::AdminHosts};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
-use rondel_admin::api::quotas::{Quota, QuotaScope, Quotas};
-use rondel_node::config::parse_bytes;
+use rondel_admin::api::{
+    bucket_types::BucketTypes,
+    quotas::{Quota, QuotaScope, Quotas},
+};
+use rondel_node::config::{parse_bytes, parse_rate};
 use serde_json::Value;
 
 const PATH: &str = "/v1/quotas";
@@ -14,10 +17,12 @@ const PATH: &str = "/v1/quotas";
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// List all quotas, with what is used of them
+    #[command(visible_alias = "ls")]
     List(AdminHosts),
     /// Set what is allowed. Limits that are not named are none
     Set(Set),
     /// Allow as much as there is room for
+    #[command(visible_aliases = ["delete", "del", "rm"])]
     Remove(Remove),
 }
 
@@ -30,7 +35,7 @@ pub(crate) struct Of {
     /// All buckets of this type, or the type of the bucket; `any` is all types
     #[arg(long = "type", value_name = "TYPE", id = "type")]
     kind: Option<String>,
-    /// A bucket, of the type `default` unless --type names another
+    /// A bucket, of the type `default` unless --type names another; or TYPE/BUCKET, as `rondel quota list` prints it
     #[arg(long)]
     bucket: Option<String>,
 }
@@ -54,10 +59,24 @@ pub(crate) struct Remove {
     hosts: AdminHosts,
 }
 
-impl From<Of> for QuotaScope {
-    fn from(Of { user, kind, bucket }: Of) -> Self {
+impl Of {
+    /// Returns what the flags name. A bucket's name may contain a slash, so `A/B` is split only if the type `A` exists
+    /// and `--type` is not given.
+    async fn scope(self, hosts: &AdminHosts, output: Output) -> anyhow::Result<QuotaScope> {
+        let Self { user, kind, bucket } = self;
+        if let Some((prefix, rest)) =
+            bucket.as_deref().filter(|_| kind.is_none()).and_then(|name| name.split_once('/'))
+        {
+            let types: BucketTypes = get(hosts, "/v1/bucket-types").await?;
+            if types.bucket_types.iter().any(|known| known.name == prefix) {
+                return Ok(QuotaScope { user, r#type: Some(prefix.into()), bucket: Some(rest.into()) });
+            }
+            output.note(format!(
+                "warning: there is no bucket type `{prefix}`, so `{prefix}/{rest}` is taken as a bucket of the default type"
+            ));
+        }
         let kind = kind.or_else(|| bucket.as_ref().map(|_| "default".to_owned()));
-        Self { user, r#type: kind, bucket }
+        Ok(QuotaScope { user, r#type: kind, bucket })
     }
 }
 
@@ -67,16 +86,22 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         let (hosts, quota, done) = match command {
             Command::List(hosts) => return Ok(output.report(&get::<Quotas>(&hosts, PATH).await?)?),
             Command::Set(Set { of, limits, hosts }) => {
-                let quota = read(of.into(), &limits).advise(|| {
+                let quota = read(of.scope(&hosts, output).await?, &limits).advise(|| {
                     "say it like `rondel quota set --bucket carts bytes=10GiB objects=1000000`".to_owned()
                 })?;
                 (hosts, quota, "the quota is set; it holds within seconds")
             }
             Command::Remove(Remove { of, hosts }) => {
-                (hosts, Quota { of: of.into(), ..Quota::default() }, "there is no quota any more")
+                let of = of.scope(&hosts, output).await?;
+                (hosts, Quota { of, ..Quota::default() }, "there is no quota any more")
             }
         };
-        change::<Value>(&hosts, PATH, &quota).await?;
+        let answer: Value = change(&hosts, PATH, &quota).await?;
+        for limit in answer["lifted"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            output.note(format!(
+                "warning: the earlier limit on {limit} is lifted, because it was not given again"
+            ));
+        }
         super::security::done(output, done)
     })
 }
@@ -93,7 +118,7 @@ fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
             },
             "objects" => (&mut quota.objects, number()?),
             "requests" => (&mut quota.requests, number()?),
-            "bandwidth" => match parse_bytes(value) {
+            "bandwidth" => match parse_rate(value) {
                 Ok(bytes) => (&mut quota.bandwidth, bytes),
                 Err(why) => bail!("bandwidth {why}"),
             },
@@ -119,6 +144,7 @@ mod tests {
         assert_eq!((quota.requests, quota.bandwidth), (Some(5), Some(3 << 20)));
         for (wrong, told) in [
             (&["bytes=1 quart"][..], "no unit"),
+            (&["bandwidth=100Mb"], "bits or bytes"),
             (&["objects=many"], "no whole number"),
             (&["objects"], "no NAME=NUMBER"),
             (&["keys=1"], "no limit `keys`"),

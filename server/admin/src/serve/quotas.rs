@@ -109,8 +109,52 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
         return Err(bad("requests and bandwidth are limited by user", "name a user, or `guest`"));
     }
     let quota = rondel_access::Quota { bytes, objects, requests, bandwidth };
+    let is_removal = quota == rondel_access::Quota::default();
+    let before = node.access()?.quotas().get(&of).copied();
+    match (&of, before) {
+        (_, None) if is_removal => {
+            return Err(Refused {
+                status: StatusCode::NOT_FOUND,
+                message: "there is no such quota".into(),
+                advice: "`rondel quota list` shows all quotas",
+            });
+        }
+        // An earlier release may have stored a quota for a type that does not exist.
+        _ if is_removal => {}
+        (Limited::On(Target::Type(kind)), _) => check_type(&node.node, kind)?,
+        (Limited::On(Target::Bucket(bucket)), _) => check_type(&node.node, bucket.kind())?,
+        (Limited::On(Target::Any) | Limited::User(_), _) => {}
+    }
     node.access()?.set_quota(&of, quota).await?;
-    Ok(Json(json!({})))
+    let lifted = before.filter(|_| !is_removal).map(|before| lifted(before, quota)).unwrap_or_default();
+    Ok(Json(json!({ "lifted": lifted })))
+}
+
+/// The names of the limits that `before` has and `after` lacks.
+fn lifted(before: rondel_access::Quota, after: rondel_access::Quota) -> Vec<&'static str> {
+    let limits = [
+        ("bytes", before.bytes, after.bytes),
+        ("objects", before.objects, after.objects),
+        ("requests", before.requests, after.requests),
+        ("bandwidth", before.bandwidth, after.bandwidth),
+    ];
+    limits
+        .into_iter()
+        .filter(|(_, before, after)| before.is_some() && after.is_none())
+        .map(|(name, ..)| name)
+        .collect()
+}
+
+fn check_type(node: &NodeAdmin, kind: &[u8]) -> Result<(), Refused> {
+    let client = node.client().ok_or_else(|| unable("the node is starting"))?;
+    if client.types().iter().any(|known| known.name == kind) {
+        return Ok(());
+    }
+    Err(Refused {
+        status: StatusCode::NOT_FOUND,
+        message: format!("there is no bucket type `{}`", String::from_utf8_lossy(kind)),
+        advice: "`rondel bucket-type list` shows all types",
+    })
 }
 
 #[derive(Deserialize)]
@@ -126,7 +170,10 @@ async fn usage(
     let usage = usage_of(&node.node)?;
     let client = node.node.client().ok_or_else(|| unable("the node is starting"))?;
     let kinds = match r#type {
-        Some(kind) => vec![kind.into()],
+        Some(kind) => {
+            check_type(&node.node, kind.as_bytes())?;
+            vec![kind.into()]
+        }
         None => client.types().into_iter().filter(|kind| kind.active).map(|kind| kind.name).collect(),
     };
     let mut buckets = Vec::new();
