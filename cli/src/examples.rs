@@ -80,6 +80,7 @@ rondel backup list /mnt/backup
 rondel backup verify /mnt/backup
 rondel backup restore /mnt/backup --at 2026-12-01T10:00 --bucket carts --dry-run
 rondel link
+rondel link list
 rondel link offer west > token
 rondel link offer archive --give > token
 rondel link offer office --type sessions --bucket carts > token

@@ -9,8 +9,9 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use rondel_admin::api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName};
+use rondel_kv::PropsChange;
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 
 /// What to do with bucket types.
@@ -23,6 +24,7 @@ pub(crate) enum Command {
     /// Change properties of an active bucket type
     Update(Properties),
     /// List the bucket types
+    #[command(visible_alias = "ls")]
     List(AdminHosts),
     /// Show the properties of a bucket type
     Status(ByName),
@@ -81,7 +83,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                         output.report(&Done { name, done: "is active already, with these properties" })?
                     );
                 }
-                send(&hosts, "create", &TypeChange { name: name.clone(), props }).await?;
+                set(&hosts, "create", TypeChange { name: name.clone(), props }, output).await?;
                 if !activate {
                     return Ok(output.report(&Done { name, done: CREATED })?);
                 }
@@ -93,13 +95,36 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&Done { name, done: "activated" })?)
             }
             Command::Update(Properties { name, properties, hosts }) => {
-                send(&hosts, "update", &TypeChange { name: name.clone(), props: read(&properties)? }).await?;
+                let props = read(&properties)?;
+                if props.is_empty() {
+                    let advice = "give at least one NAME=VALUE, such as allow_mult=false";
+                    return Err(failure_of(
+                        Kind::Usage,
+                        "no property is given, so nothing would change",
+                        advice,
+                    ));
+                }
+                set(&hosts, "update", TypeChange { name: name.clone(), props }, output).await?;
                 Ok(output.report(&Done { name, done: "updated" })?)
             }
             Command::List(hosts) => Ok(output.report(&all(&hosts).await?)?),
             Command::Status(ByName { name, hosts }) => Ok(output.report(&one(&hosts, &name).await?)?),
         }
     })
+}
+
+/// Sets properties, and warns about each one that the cluster accepts but does not act on.
+async fn set(hosts: &AdminHosts, what: &str, change: TypeChange, output: Output) -> anyhow::Result<()> {
+    send(hosts, what, &change).await?;
+    for name in change.props.keys().filter(|name| has_no_effect(name)) {
+        output.note(format!("warning: `{name}` has no effect in Rondel; check its spelling against `rondel bucket-type status default`"));
+    }
+    Ok(())
+}
+
+/// Whether this is a user's own property, or one of Riak's that is ignored. Only those accept an arbitrary value.
+fn has_no_effect(name: &str) -> bool {
+    PropsChange::default().set(name, &json!([[0.5]])).is_ok()
 }
 
 async fn send(hosts: &AdminHosts, what: &str, body: &impl Serialize) -> anyhow::Result<()> {
@@ -130,11 +155,17 @@ fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
                     r#"quote them for the shell: '{"props":{}}'"#,
                 )
             })?;
-            let props = json.get("props").unwrap_or(&json);
-            all.extend(props.as_object().cloned().unwrap_or_default());
+            let is_alone = json.as_object().is_some_and(|outer| outer.len() == 1);
+            let props = json.get("props").map_or(Some(&json), |props| is_alone.then_some(props));
+            all.extend(props.and_then(Value::as_object).cloned().ok_or_else(|| {
+                failure(
+                    "`props` must be an object, with no property beside it",
+                    r#"put all properties inside it: '{"props":{"n_val":2}}'"#,
+                )
+            })?);
             continue;
         }
-        let Some((name, value)) = word.split_once('=') else {
+        let Some((name, value)) = word.split_once('=').filter(|(name, _)| !name.trim().is_empty()) else {
             return Err(failure(
                 format!("`{word}` is no property"),
                 r#"give NAME=VALUE, such as allow_mult=false, or JSON: '{"props":{"allow_mult":false}}'"#,
@@ -149,7 +180,6 @@ fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn a_type_that_is_as_it_is_wanted_needs_not_be_created() {
@@ -185,5 +215,21 @@ mod tests {
     fn what_is_neither_is_refused() {
         assert!(given(&["{props:{}}"]).unwrap_err().to_string().contains("no JSON"));
         assert!(given(&["allow_mult"]).unwrap_err().to_string().contains("`allow_mult` is no property"));
+    }
+
+    #[test]
+    fn properties_that_would_be_dropped_are_refused() {
+        for word in [r#"{"props":"n_val=2"}"#, r#"{"props":{"r":1},"n_val":2}"#, "=2"] {
+            assert!(given(&[word]).is_err(), "{word}");
+        }
+    }
+
+    #[test]
+    fn only_unknown_and_ignored_properties_have_no_effect() {
+        assert!(["tll", "expiry", "backend"].into_iter().all(has_no_effect));
+        let known = rondel_kv::Props::default().to_json();
+        for name in known.keys().map(String::as_str).chain(["datatype", "hll_precision", "repl"]) {
+            assert!(!has_no_effect(name), "{name}");
+        }
     }
 }

@@ -23,7 +23,7 @@ use std::io::{self, Write};
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// List the members, and what is to change
-    #[command(visible_alias = "status")]
+    #[command(visible_aliases = ["status", "list", "ls"])]
     Members(Hosts),
     /// Print a token with which a new node can join: `rondel start --join TOKEN`. The token before it ends
     Token(Hosts),
@@ -150,10 +150,16 @@ pub(crate) struct Replicas {
 #[derive(Serialize)]
 struct Staged {
     staged: Wish,
+    /// The request named the present value, so it withdrew an earlier change and staged nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    withdrawn: bool,
 }
 
 impl Report for Staged {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.withdrawn {
+            return writeln!(out, "the staged change is withdrawn: the cluster has this value already");
+        }
         writeln!(out, "staged: {}", self.staged)?;
         writeln!(out, "`rondel cluster plan` shows what would move, `rondel cluster commit` does it")
     }
@@ -255,8 +261,8 @@ pub(super) async fn plan_and_commit(hosts: &AdminHosts, output: Output) -> anyho
 }
 
 async fn stage(hosts: &AdminHosts, staged: Wish, output: Output) -> anyhow::Result<()> {
-    change::<serde_json::Value>(hosts, "/v1/cluster/stage", &staged).await?;
-    Ok(output.report(&Staged { staged })?)
+    let answer: serde_json::Value = change(hosts, "/v1/cluster/stage", &staged).await?;
+    Ok(output.report(&Staged { staged, withdrawn: answer["withdrawn"] == true })?)
 }
 
 /// What the first node that can says.

@@ -38,6 +38,9 @@ pub(crate) struct Options {
 
 #[derive(Subcommand, Debug)]
 enum Change {
+    /// Show all links, as `rondel link` does
+    #[command(visible_alias = "ls")]
+    List(AdminHosts),
     /// Print a token with which another cluster can take up a link to this one, within a day and once
     Offer(Offer),
     /// Take up what another cluster has offered: from then on both have the same data, if it goes both ways
@@ -49,6 +52,7 @@ enum Change {
     /// Bound what each node takes over a link in a second
     Limit(Limit),
     /// End a link, here and on the other side. Both clusters keep what they have
+    #[command(visible_aliases = ["delete", "del", "rm"])]
     Remove(Which),
 }
 
@@ -93,6 +97,11 @@ impl Offer {
             })
         });
         types.chain(buckets).collect()
+    }
+
+    /// Whether the flags look like `--type T --bucket B` of other commands, where they name a single bucket.
+    fn has_bucket_beside_type(&self) -> bool {
+        !self.types.is_empty() && self.buckets.iter().any(|bucket| !bucket.as_encoded_bytes().contains(&b'/'))
     }
 }
 
@@ -163,8 +172,15 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match options.change {
             None => Ok(output.report(&cluster::get::<Links>(&options.hosts, "/v1/links").await?)?),
+            Some(Change::List(hosts)) => Ok(output.report(&cluster::get::<Links>(&hosts, "/v1/links").await?)?),
             Some(Change::Offer(offer)) => {
                 let only = offer.only()?;
+                if offer.has_bucket_beside_type() {
+                    output.note(
+                        "warning: the link carries all of --type, and --bucket of the default type; for one bucket of \
+                         another type, give only --bucket TYPE/BUCKET",
+                    );
+                }
                 let Offer { name, give, take, hosts, .. } = offer;
                 let direction = match (give, take) {
                     (true, _) => Direction::Gives,

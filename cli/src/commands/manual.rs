@@ -83,6 +83,16 @@ pub(crate) fn man(options: &Man) -> anyhow::Result<()> {
     let Some(dir) = &options.dir else {
         return Ok(clap_mangen::Man::new(args::command()).render(&mut io::stdout().lock())?);
     };
+    // `man` is a command too, but more likely the name of a folder.
+    if let Some(word) = dir.to_str().filter(|word| *word != "man" && !dir.exists())
+        && args::command().find_subcommand(word).is_some()
+    {
+        return Err(failure_of(
+            Kind::Usage,
+            format!("`{word}` is a command, and `rondel man` takes a folder"),
+            format!("`rondel help {word}` explains the command; give ./{word} to create such a folder"),
+        ));
+    }
     fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(args::command(), dir))
         .with_context(|| format!("cannot write the manual to {}", dir.display()))
@@ -136,5 +146,11 @@ mod tests {
         man(&Man { dir: Some(dir.clone()) }).unwrap();
         assert_eq!(fs::read_dir(&dir).unwrap().count(), pages(&args::command()));
         assert!(fs::read_to_string(dir.join("rondel-kv-get.1")).unwrap().contains("rondel kv get"));
+    }
+
+    #[test]
+    fn man_with_the_name_of_a_command_creates_no_folder() {
+        let error = man(&Man { dir: Some("kv".into()) }).unwrap_err();
+        assert!(advice(&error).unwrap().contains("`rondel help kv`"));
     }
 }

@@ -1,7 +1,12 @@
 //! `rondel repair`: whether all replicas are equal, and having them compared now.
 
 use super::cluster;
-use crate::{output::Output, rt, targets::AdminHosts};
+use crate::{
+    failure::{Kind, failure_of},
+    output::Output,
+    rt,
+    targets::AdminHosts,
+};
 use clap::{Args, Subcommand};
 use rondel_admin::api::repair::{AsideFate, RepairScope, Repairs, SetAside};
 use std::time::{Duration, Instant};
@@ -70,10 +75,23 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                         cluster::change(&aside.hosts, "/v1/repair/set-aside", &fate).await?
                     }
                 };
-                Ok(output.report(&items)?)
+                output.report_outcome(&items)?;
+                check_all_answered(&items)
             }
         }
     })
+}
+
+/// Fails if `--restore` or `--discard` did not reach every member.
+fn check_all_answered(items: &SetAside) -> anyhow::Result<()> {
+    if !items.settled || items.silent.is_empty() {
+        return Ok(());
+    }
+    Err(failure_of(
+        Kind::Unavailable,
+        format!("no answer from {}, where items may still be set aside", items.silent.join(", ")),
+        "start the members that are down, and run the same again",
+    ))
 }
 
 async fn now(start: &Start, output: Output) -> anyhow::Result<()> {
@@ -94,4 +112,20 @@ async fn now(start: &Start, output: Output) -> anyhow::Result<()> {
 
 fn millis_since(began: Instant) -> u64 {
     u64::try_from((rt::now() - began).as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn restoring_or_discarding_fails_if_a_member_did_not_answer() {
+        let check = |settled: bool, silent: &[&str]| {
+            let items = json!({ "members": { "node1": 0 }, "settled": settled, "silent": silent });
+            check_all_answered(&serde_json::from_value(items).unwrap())
+        };
+        assert!(check(true, &["node2"]).unwrap_err().to_string().contains("no answer from node2"));
+        assert!(check(true, &[]).is_ok() && check(false, &["node2"]).is_ok());
+    }
 }

@@ -3,12 +3,12 @@
 use super::cluster;
 use crate::{
     failure::{Kind, failure_of},
-    output::{Output, Report},
+    output::{Output, Report, message},
     rt,
     targets::AdminHosts,
 };
 use clap::Args;
-use rondel_admin::api::cluster::{Limit, Transfers};
+use rondel_admin::api::cluster::{Limit, Members, Transfers};
 use serde::Serialize;
 use std::{
     io::{self, Write},
@@ -24,7 +24,7 @@ pub(crate) struct Options {
     /// Go on until nothing moves any more
     #[arg(long)]
     wait: bool,
-    /// Let each node take so many MiB of others in a second, from now until it ends
+    /// Let each node that --admin names take so many MiB of others in a second, from now until it ends
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     limit: Option<u64>,
     #[command(flatten)]
@@ -48,7 +48,10 @@ impl Report for Limited {
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         if let Some(mib) = options.limit {
-            return limit(options, mib << 20, output).await;
+            limit(options, mib << 20, output).await?;
+            if !options.wait {
+                return Ok(());
+            }
         }
         loop {
             let transfers: Transfers = cluster::get(&options.hosts, "/v1/transfers").await?;
@@ -62,22 +65,33 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 }
 
 async fn limit(options: &Options, bytes_per_s: u64, output: Output) -> anyhow::Result<()> {
-    let mut nodes = 0;
-    let hosts = options.hosts.resolve()?;
-    for host in &hosts {
+    let (mut nodes, mut problems) = (0, Vec::new());
+    for host in &options.hosts.resolve()? {
         let answer = crate::admin_client::post(host, "/v1/transfers/limit", &Limit { bytes_per_s }).await;
         match answer {
             Ok(answer) if answer.status.is_success() => nodes += 1,
-            Ok(answer) => output.note(format!("{host}: {}", answer.refusal().unwrap_or_default())),
-            Err(error) => output.note(crate::output::message(&error)),
+            Ok(answer) => problems.push(format!("{host}: {}", cluster::refused(host, &answer))),
+            Err(error) => problems.push(message(&error)),
         }
     }
-    match nodes {
-        0 => Err(failure_of(
-            Kind::Unavailable,
-            "no node has taken the limit",
-            "name their admin listeners with --admin",
-        )),
-        nodes => Ok(output.report(&Limited { nodes, bytes_per_s })?),
+    if nodes > 0 {
+        output.report_outcome(&Limited { nodes, bytes_per_s })?;
     }
+    if !problems.is_empty() {
+        let what = if nodes == 0 { "no node has" } else { "not every node has" };
+        return Err(failure_of(
+            Kind::Unavailable,
+            format!("{what} taken the limit: {}", problems.join("; ")),
+            "check the admin listeners that --admin names, and run the same again",
+        ));
+    }
+    if let Ok(Members { members, .. }) = cluster::get(&options.hosts, "/v1/cluster").await
+        && members.len() > nodes
+    {
+        output.note(format!(
+            "warning: the cluster has {} members; name all of them with --admin",
+            members.len()
+        ));
+    }
+    Ok(())
 }

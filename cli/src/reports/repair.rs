@@ -11,8 +11,10 @@ use std::{
 impl Report for SetAside {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let some: Vec<_> = self.members.iter().filter(|(_, items)| **items > 0).collect();
+        self.silent.iter().try_for_each(|node| writeln!(out, "{node} does not answer"))?;
         if some.is_empty() {
-            return writeln!(out, "nothing is set aside");
+            let elsewhere = if self.silent.is_empty() { "" } else { " on the other members" };
+            return writeln!(out, "nothing is set aside{elsewhere}");
         }
         let verb = if self.settled { "had" } else { "has" };
         some.into_iter().try_for_each(|(node, items)| writeln!(out, "{node} {verb} {items} items set aside"))

@@ -7,7 +7,7 @@ mod supervisor;
 use crate::{
     cluster_file::{ClusterFile, DIR_DEFAULT},
     commands::cluster,
-    failure::failure,
+    failure::{Kind, failure, failure_of},
     output::{Output, Report, Table},
     rt,
     targets::AdminHosts,
@@ -24,7 +24,7 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
 };
-use supervisor::Supervisor;
+use supervisor::{OWN_KEYS, Supervisor};
 
 /// The flags of `rondel dev`.
 #[derive(Args, Debug)]
@@ -45,6 +45,29 @@ pub(crate) struct Options {
     /// Set a key of every node's configuration; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
+}
+
+impl Options {
+    /// Refuses flags that would have no effect.
+    fn check(&self) -> anyhow::Result<()> {
+        if self.steer.is_some() && (self.nodes.is_some() || self.base_port.is_some() || !self.set.is_empty())
+        {
+            return Err(failure_of(
+                Kind::Usage,
+                "--nodes, --base-port and --set have no effect on a cluster that runs",
+                "leave them out here, and give them to the `rondel dev` that starts the cluster",
+            ));
+        }
+        let mut keys = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
+        match keys.find(|key| OWN_KEYS.contains(key)) {
+            Some(key) => Err(failure_of(
+                Kind::Usage,
+                format!("`rondel dev` sets {key} itself, for each node"),
+                "use --dir, --nodes and --base-port, or run the nodes with `rondel start`",
+            )),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Commands for a cluster that runs.
@@ -74,6 +97,7 @@ struct Which {
 /// Runs a cluster until the user ends it, or steers one.
 pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     debug_assert_eq!((NODES_DEFAULT, BASE_PORT_DEFAULT), (3, 18_000), "the help texts say so");
+    options.check()?;
     let runtime = rt::single_threaded()?;
     runtime.block_on(async {
         match options.steer {
@@ -191,5 +215,22 @@ impl Report for Steered {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let pid = self.done.pid.map(|pid| format!(" (process {pid})")).unwrap_or_default();
         writeln!(out, "{} {}{pid}", self.done.node, self.verb.done())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::args::{self, Command};
+
+    #[test]
+    fn flags_that_would_have_no_effect_are_refused() {
+        let is_taken = |line: &str| match args::parse(line.split(' ')).unwrap().command {
+            Command::Dev(options) => options.check().is_ok(),
+            other => panic!("{other:?}"),
+        };
+        assert!(is_taken("rondel dev --nodes 2 --set log.level=debug") && is_taken("rondel dev add --dir d"));
+        for flags in ["--nodes 2 add", "--set log.level=debug start node1", "--set listen.pb=127.0.0.1:1"] {
+            assert!(!is_taken(&format!("rondel dev {flags}")), "{flags}");
+        }
     }
 }

@@ -35,6 +35,19 @@ use tokio::{
     sync::watch,
 };
 
+/// The configuration keys that the supervisor sets for each node, whatever `--set` says.
+pub(super) const OWN_KEYS: [&str; 10] = [
+    "node.name",
+    "node.dir",
+    "listen.pb",
+    "listen.http",
+    "listen.admin",
+    "listen.cluster",
+    "listen.bulk",
+    "advertise.host",
+    "cluster.join",
+    "cluster.founders",
+];
 /// How long a node may take from its start until it serves.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How long a node may take to stop when asked to.
@@ -371,6 +384,7 @@ impl Supervisor {
             ("cluster.join", join),
             ("cluster.founders", founders.to_string()),
         ];
+        debug_assert_eq!(settings.each_ref().map(|(key, _)| *key), OWN_KEYS);
         // All nodes share this machine's cores.
         let share = (rondel_node::config::cores() / nodes.len().max(1)).max(1);
         let shares = ["node.workers", "node.lanes"].map(|key| format!("{key}={share}"));

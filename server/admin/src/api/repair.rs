@@ -71,6 +71,9 @@ pub struct SetAside {
     /// Whether this request has restored or discarded the items.
     #[serde(default)]
     pub settled: bool,
+    /// The members that did not answer. Their items are neither counted nor changed.
+    #[serde(default)]
+    pub silent: Vec<String>,
 }
 
 impl Repairs {

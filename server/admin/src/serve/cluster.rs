@@ -141,8 +141,19 @@ async fn stage(
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(wish)) = (running(&node)?, wish?);
     let names = Names::of_members(cluster);
-    cluster.stage(names.meant(wish)?).await?;
-    Ok(Json(json!({})))
+    let wish = names.meant(wish)?;
+    let member = |node: &NodeId| names.0.iter().find(|member| member.node == *node);
+    // A request for the present value succeeds only if it withdraws a staged change of that value.
+    let withdrawn = match &wish {
+        sequence::Wish::SetCapacity { node, capacity } => {
+            member(node).is_some_and(|member| member.capacity == *capacity)
+        }
+        sequence::Wish::SetZone { node, zone } => member(node).is_some_and(|member| member.zone == *zone),
+        sequence::Wish::SetReplicas { replicas } => cluster.status().replicas == *replicas,
+        sequence::Wish::Leave { .. } | sequence::Wish::Replace { .. } => false,
+    };
+    cluster.stage(wish).await?;
+    Ok(Json(json!({ "withdrawn": withdrawn })))
 }
 
 async fn clear(State(node): State<Arc<NodeAdmin>>) -> Answer<serde_json::Value> {

@@ -68,7 +68,13 @@ async fn deal_with_aside(
 
 fn aside(cluster: &Cluster, items: &BTreeMap<NodeId, u64>, settled: bool) -> SetAside {
     let names = Names::of_members(cluster);
-    SetAside { members: items.iter().map(|(node, items)| (names.of(*node), *items)).collect(), settled }
+    let members = cluster.members().borrow().members.clone();
+    let silent = members.into_iter().filter(|member| !items.contains_key(&member.node));
+    SetAside {
+        members: items.iter().map(|(node, items)| (names.of(*node), *items)).collect(),
+        settled,
+        silent: silent.map(|member| member.name).collect(),
+    }
 }
 
 fn shown(names: &Names, repairs: &node::Repairs) -> Repairs {
