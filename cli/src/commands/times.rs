@@ -14,10 +14,12 @@ pub(super) fn seconds(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "give a time of at least a second, such as 12h or 30d".into())
 }
 
-/// As [`seconds`], but the unit is required: a bare retention period could be days, or a number of backups.
+/// As [`seconds`], but a number below 3,600 needs its unit: it could be days, or a number of backups.
 pub(super) fn retention(text: &str) -> Result<u64, String> {
     match text.trim().parse::<u64>() {
-        Ok(count @ 1..) => Err(format!("it has no unit; give {count}d for days, or {count}s for seconds")),
+        Ok(count @ 1..3600) => {
+            Err(format!("it has no unit; give {count}d for days, or {count}s for seconds"))
+        }
         _ => seconds(text),
     }
 }
@@ -149,6 +151,7 @@ mod tests {
         assert!(retention("1M").unwrap_err().contains("1m for minutes, or 30d"));
         assert!(retention("30").unwrap_err().contains("30d for days, or 30s"));
         assert_eq!([seconds("30"), retention("30s"), retention("1m")], [Ok(30), Ok(30), Ok(60)]);
+        assert_eq!(retention("86400"), Ok(86_400));
         for none in ["", "0", "off"] {
             assert!(retention(none).is_err(), "{none}");
         }

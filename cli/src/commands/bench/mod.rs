@@ -89,13 +89,13 @@ pub(crate) struct BenchArgs {
     #[arg(long, visible_alias = "type", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) bucket_type: Option<String>,
     /// Replicas that must answer a get: a number, one, quorum, all
-    #[arg(long)]
+    #[arg(long, value_parser = super::kv::quorum)]
     pub(crate) r: Option<QuorumArg>,
     /// Replicas that must acknowledge a put: a number, one, quorum, all
-    #[arg(long)]
+    #[arg(long, value_parser = super::kv::quorum)]
     pub(crate) w: Option<QuorumArg>,
     /// Replicas among them that must have it on disk, at least one [default: all of them]
-    #[arg(long)]
+    #[arg(long, value_parser = super::kv::quorum)]
     pub(crate) dw: Option<QuorumArg>,
     /// Requests per second, due at fixed times (open loop); without it every connection is always busy
     #[arg(long)]

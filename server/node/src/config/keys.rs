@@ -167,7 +167,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "store.refill_bytes_per_s",
-        kind: Kind::Rate { min: 1 << 10 },
+        kind: Kind::Bytes { min: 1 << 10 },
         default: "16MiB",
         about: "How much is fetched from other nodes in a second, in place of rows that were lost with a damaged file.",
     },
@@ -199,7 +199,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "store.scrub_bytes_per_s",
-        kind: Kind::Rate { min: 0 },
+        kind: Kind::Bytes { min: 0 },
         default: "4MiB",
         about: "How much of the rows on disk is read in a second, only to see whether it is still as it was written. A \
                 round begins an hour after the one before; 0 for none.",

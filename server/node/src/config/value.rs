@@ -44,11 +44,6 @@ pub enum Kind {
         /// The minimum.
         min: u64,
     },
-    /// An amount of bytes per second, such as `16MiB`.
-    Rate {
-        /// The minimum.
-        min: u64,
-    },
     /// Networks, such as `10.0.0.0/8`, with commas between them; or the word `none`.
     Networks,
     /// Names of hosts, with commas between them.
@@ -116,7 +111,6 @@ impl Kind {
                 bytes if bytes >= min => Ok(Value::Number(bytes)),
                 _ => Err(format!("is `{text}`; give at least {min} bytes")),
             },
-            Self::Rate { min } => parse_rate(text).and_then(|_| Self::Bytes { min }.parse(text)),
             Self::Networks => match networks(text) {
                 Ok(_) => Ok(Value::Text(text.into())),
                 Err(wrong) => {
@@ -142,7 +136,7 @@ impl Kind {
 
     /// Whether a file may give it as a number, though it need not.
     pub(crate) fn may_be_number(self) -> bool {
-        matches!(self, Self::Bytes { .. } | Self::Rate { .. } | Self::Property(_))
+        matches!(self, Self::Bytes { .. } | Self::Property(_))
     }
 
     /// Whether a file may give it as a truth, though it need not.
@@ -167,7 +161,7 @@ impl fmt::Display for Kind {
             Self::Secret => out.write_str("secret text"),
             Self::Count { min, max } => write!(out, "number from {min} to {max}"),
             Self::PowerOfTwo { min, max } => write!(out, "power of two from {min} to {max}"),
-            Self::Bytes { .. } | Self::Rate { .. } => out.write_str("amount such as 64MiB"),
+            Self::Bytes { .. } => out.write_str("amount such as 64MiB"),
             Self::Networks => out.write_str("networks, or none"),
             Self::Hosts => out.write_str("names of hosts"),
             Self::Choice(words) => out.write_str(&words.join(" | ")),
@@ -288,8 +282,6 @@ mod tests {
             (Kind::Bytes { min: 1024 }, "64M", "`M` is no unit; give 64MiB or 64MB"),
             (Kind::Bytes { min: 1024 }, "2Gi", "give 2GiB or 2GB"),
             (Kind::Bytes { min: 1024 }, "2 quarts", "give one such as MiB"),
-            (Kind::Rate { min: 1024 }, "80Mb", "give 80MiB or 80MB for bytes, or 10000000 for bits"),
-            (Kind::Rate { min: 1024 }, "1", "at least 1024 bytes"),
             (Kind::Bytes { min: 1024 }, "1.5GiB", "a whole number"),
             (Kind::Bytes { min: 1024 }, "99999999999TiB", "such as 64MiB"),
             (Kind::Name, "two words", "visible ASCII"),
@@ -313,8 +305,9 @@ mod tests {
             "memory is never in bits"
         );
         for text in ["8MB", "8mb", "8000000", "8000000b"] {
-            assert_eq!(Kind::Rate { min: 1 }.parse(text), Ok(Value::Number(8_000_000)), "{text}");
+            assert_eq!(parse_rate(text), Ok(8_000_000), "{text}");
         }
+        assert!(parse_rate("80Mb").unwrap_err().ends_with("80MiB or 80MB for bytes, or 10000000 for bits"));
         assert!(Kind::Hosts.parse("db, *.db.example.org").is_ok());
         assert_eq!(Kind::Bytes { min: 1 }.parse("128MB"), Ok(Value::Number(128_000_000)));
         assert_eq!(Kind::Bytes { min: 1 }.parse("1 gib"), Ok(Value::Number(1 << 30)));
