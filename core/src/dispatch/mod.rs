@@ -6,6 +6,7 @@
 mod arrivals;
 mod comparisons;
 mod current;
+mod expired;
 mod following;
 mod indexed;
 mod late;
@@ -23,6 +24,7 @@ mod watches;
 pub(crate) use arrivals::Arrivals;
 pub(crate) use comparisons::Comparisons;
 pub(crate) use current::{Current, Mark};
+pub(crate) use expired::{ExpiredItems, ExpiredTotals};
 pub(crate) use indexed::Indexed;
 pub(crate) use late::{Arc256, Late, LateWrites, arc_of};
 pub(crate) use live::Live;
@@ -156,7 +158,7 @@ impl Shared {
             routing,
             anti_entropy,
             gc,
-            maintenance: MaintenanceState { indexed, migrated },
+            maintenance: MaintenanceState { indexed, migrated, expired: ExpiredItems::default() },
             rng,
             request_ids,
         }

@@ -3,8 +3,8 @@
 //! A new subsystem adds a struct here and one field to `Shared`.
 
 use super::{
-    Arrivals, Comparisons, Current, Indexed, LateWrites, Live, MAP_SHARDS, NodeState, PeerStatus, Reaping,
-    Renewed, StandsIn, Watches,
+    Arrivals, Comparisons, Current, ExpiredItems, Indexed, LateWrites, Live, MAP_SHARDS, NodeState,
+    PeerStatus, Reaping, Renewed, StandsIn, Watches,
     score::{HedgeBudget, Score},
 };
 use crate::{
@@ -208,6 +208,8 @@ impl GcState {
 
 /// Progress of background maintenance.
 pub(crate) struct MaintenanceState {
+    /// The expired items that the store still holds.
+    pub(crate) expired: ExpiredItems,
     /// The shards of the ring whose secondary indexes are complete and verified.
     pub(crate) indexed: Indexed,
     /// The services whose rows all have the current schema version.

@@ -1,9 +1,11 @@
 //! Background maintenance of the rows that this node holds.
 //!
+//! * [`expired`] counts the expired items that are still stored.
 //! * [`migrate`] rewrites rows of earlier schema versions (layouts).
 //! * [`reindex`] builds and verifies secondary index entries.
 //! * [`timers`] sends a key an update when its timer is due.
 
+pub(crate) mod expired;
 pub(crate) mod migrate;
 pub(crate) mod reindex;
 pub(crate) mod timers;

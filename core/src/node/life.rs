@@ -9,7 +9,7 @@ use crate::{
     anti_entropy::exchange,
     gc::tombstones,
     handoff::{hinted, ownership, refill},
-    maintenance::{reindex, timers},
+    maintenance::{expired, reindex, timers},
     sequence::DecidedState,
     topology::Topology,
 };
@@ -270,6 +270,7 @@ impl Node {
         self.keep(env.spawn("settling", tombstones::run(shared.clone(), self.links.neighbours.clone())));
         self.keep(env.spawn("gc-horizon", self.clone().run_gc_horizon()));
         self.keep(env.spawn("indexing", reindex::run(shared.clone())));
+        self.keep(env.spawn("count-expired", expired::run(shared.clone())));
         self.keep(env.spawn("waking", timers::run(shared.clone())));
         self.keep(env.spawn("renewing", self.clone().run_renewing()));
     }

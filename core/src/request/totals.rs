@@ -32,8 +32,9 @@ struct Counted(Vec<Vec<(u8, u64, u64)>>);
 
 impl<V: Vnode> Service<V> {
     /// How many items there are in families whose names begin so ([`State::family`](crate::vnode::State::family)), and
-    /// how many bytes they take with their keys, each counted once: for each of these beginnings. Deleted items do not
-    /// count. What was written in the last moments may be missing, and while slots move, some items count twice.
+    /// how many bytes they take with their keys, each counted once: for each of these beginnings. Deleted and
+    /// expired items do not count. What was written in the last moments may be missing,
+    /// and while slots move, some items count twice.
     ///
     /// # Errors
     /// [`RequestError::NotServing`], also if no member has counted its items yet.
@@ -106,12 +107,16 @@ pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> 
         return Err(bad(&"it asks for too many families at once"));
     }
     let service = &shared.host.services[service];
-    let beginnings = asked.into_iter().map(Bytes::from).collect();
-    let counted = shared.durable.totals(items_table(service.code), beginnings).await;
+    let beginnings: Vec<Bytes> = asked.into_iter().map(Bytes::from).collect();
+    let expired = shared.maintenance.expired.recount(&shared.env).await;
+    let counted = shared.durable.totals(items_table(service.code), beginnings.clone()).await;
     let counted = counted.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-    let Some(counted) = counted else {
+    let Some(mut counted) = counted else {
         return Err(Failure::because(FailureCode::NotReady, "this node has not counted its items yet"));
     };
+    for (stored, prefix) in counted.iter_mut().zip(&beginnings) {
+        expired.subtract_from(stored, service.code, prefix);
+    }
     let told = |of: ByClass| of.into_iter().map(|(n, total)| (n, total.items, total.bytes)).collect();
     Ok(Counted(counted.into_iter().map(told).collect()).encode())
 }

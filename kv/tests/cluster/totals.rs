@@ -69,3 +69,29 @@ fn where_one_node_has_all_slots_an_object_counts_once_too() {
         assert!((1000..1300).contains(&one.bytes), "{one:?}");
     });
 }
+
+#[test]
+fn expired_objects_leave_the_totals_and_count_again_when_rewritten() {
+    with_nodes(73, 3, |nodes| async move {
+        let (own, other, client) = (bucket(), Bucket::new("other").unwrap(), nodes.client(0).await);
+        let ttl = Duration::from_secs(100);
+        write(&client, &own, 99, 10).await;
+        nodes.come_to_rest().await;
+        let [lasting, _] = totals(&nodes, 1, [&own, &other]).await;
+        for (bucket, ttl) in [(&own, ttl), (&other, 10 * ttl)] {
+            for number in 0..20 {
+                let (key, options) =
+                    (format!("{number:03}"), PutOptions { ttl: Some(ttl), ..PutOptions::default() });
+                client.put(bucket, Some(key.as_bytes()), Content::text("x"), options).await.unwrap();
+            }
+        }
+        nodes.come_to_rest().await;
+        let [before, unexpired] = totals(&nodes, 1, [&own, &other]).await;
+        assert_eq!([before.items, unexpired.items], [21, 20]);
+        nodes.control().sleep(ttl).await;
+        assert_eq!(totals(&nodes, 2, [&own, &other]).await, [lasting, unexpired]);
+        write(&client, &own, 0, 10).await;
+        nodes.come_to_rest().await;
+        assert_eq!(totals(&nodes, 0, [&own, &other]).await[0].items, 2);
+    });
+}
