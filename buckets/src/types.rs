@@ -5,6 +5,7 @@
 //! have changed.
 
 mod copies;
+mod replicas;
 
 pub use copies::{ShortOfCopies, SurplusCopies};
 
