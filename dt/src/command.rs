@@ -1,11 +1,14 @@
 //! What is asked of a partition: the service's messages. Numbers and layouts are fixed once released.
 
 use crate::{
-    facts::{FactPlace, Facts},
-    kinds::{Change, PRECISION_DEFAULT, hash},
+    facts::{ArchivedFacts, At, FactPlace, Facts},
+    kinds::{Change, Kind, PRECISION_DEFAULT, Value, hash},
 };
 use bytes::Bytes;
-use rondel_core::{causal::VersionVector, message, wire};
+use rondel_core::{
+    causal::{Entries, VersionVector},
+    message, wire,
+};
 
 /// Changes a value: first it removes, then it states, and all of it or nothing. Coordinated: sent with `update`.
 #[message(id = 1, reply = Updated, write, released = none)]
@@ -145,6 +148,21 @@ impl Update {
     pub(crate) fn may_be_done_twice(&self) -> bool {
         let counts = self.steps.iter().any(|step| matches!(step.what, What::Count(_)));
         !counts && (self.removals.is_empty() || self.seen.is_some())
+    }
+
+    /// Whether it removes or replaces something, and adds no element, field or text to these facts.
+    pub(crate) fn shrinks(&self, facts: &ArchivedFacts) -> bool {
+        let adds_nothing = |Step { place, what }: &Step| {
+            At::find(facts, place).is_some_and(|at| match what {
+                What::Presence => true,
+                What::Assign(text) => text.len() <= Value::read(Kind::Register, at).len_bytes(),
+                What::Count(_) | What::Observe(_) => false,
+            })
+        };
+        let assigns = self.steps.iter().any(|step| matches!(step.what, What::Assign(_)));
+        // A context that is ahead of the value would be stored with every removal.
+        let is_known = self.seen.as_ref().is_none_or(|seen| facts.vector.descends(seen));
+        (assigns || !self.removals.is_empty()) && is_known && self.steps.iter().all(adds_nothing)
     }
 
     pub(crate) fn remove(&mut self, place: &FactPlace, must_exist: bool) {

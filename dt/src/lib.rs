@@ -43,6 +43,7 @@ mod entry;
 mod facts;
 mod key;
 mod kinds;
+mod limits;
 mod vnode;
 
 pub use client::{

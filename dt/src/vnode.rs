@@ -8,6 +8,7 @@ use crate::{
     command::{List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
     facts::{self, Draft, Facts},
     kinds::{assign, count, observe},
+    limits,
 };
 use rondel_buckets::{key_term, keys_field, parts};
 use rondel_core::{
@@ -21,6 +22,7 @@ use rondel_core::{
         BoxError, Ctx, Digest, Handle, Held, Index, Merged, Refusal, Registry, Scan, Settled, State, Vnode,
     },
 };
+use std::collections::BTreeSet;
 
 /// Since this number of theirs, items have entries by which they are found in the order of their keys.
 pub(crate) const KEYS_SINCE: u32 = 3;
@@ -108,8 +110,12 @@ impl Handle<Update> for DtVnode {
             Held::Item(item) => item.to_owned(),
             Held::Unreadable => return Err(Refusal::Unreadable),
         };
+        let update = update.to_owned();
+        if let Some(seen) = &update.seen {
+            limits::check_actors(&held, seen).map_err(Refusal::Because)?;
+        }
         let dot = ctx.dot()?;
-        match changed(held, update.to_owned(), dot, |seen| ctx.hlc(seen)) {
+        match changed(held, update, dot, |seen| ctx.hlc(seen)) {
             Ok((facts, return_value)) => {
                 ctx.put(&facts);
                 Ok(if return_value { Updated::Facts(facts) } else { Updated::Done })
@@ -133,11 +139,20 @@ pub(crate) fn changed(
         return Err(UpdateRefusal::ContextAhead);
     }
     let mut draft = Draft::new(held, dot, seen);
-    for removal in removals {
+    let assignments = steps.iter().filter(|step| matches!(step.what, What::Assign(_))).count();
+    let deferred_bytes = draft.deferred_bytes(removals.len() + assignments);
+    if deferred_bytes > bytes_max.max(bytes_before as u64) {
+        return Err(UpdateRefusal::TooLarge(deferred_bytes));
+    }
+    // A removal takes time for every fact below its place, so a repeated one is skipped.
+    let mut removed = BTreeSet::new();
+    for removal in &removals {
         if is_blind && removal.must_exist && !draft.knows(&removal.place) {
-            return Err(UpdateRefusal::NotPresent(removal.place));
+            return Err(UpdateRefusal::NotPresent(removal.place.clone()));
         }
-        draft.remove(&removal.place);
+        if removed.insert(&removal.place) {
+            draft.remove(&removal.place);
+        }
     }
     for step in steps {
         match step.what {

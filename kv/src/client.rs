@@ -1,6 +1,6 @@
 //! The client: what an edge, or an embedding application, asks of the service.
 
-use crate::{hooks::Hooks, vnode::KvVnode};
+use crate::{hooks::Hooks, pattern::PatternPool, vnode::KvVnode};
 use rondel_buckets::{Bucket, Buckets, NameError, Props, PropsChange};
 use rondel_core::{
     Cluster,
@@ -52,6 +52,7 @@ pub struct Client {
     pub(crate) env: Env,
     pub(crate) config: Arc<Config>,
     pub(crate) buckets: Buckets,
+    pub(crate) patterns: PatternPool,
 }
 
 impl Client {
@@ -87,6 +88,7 @@ impl Client {
             cluster: cluster.clone(),
             env: cluster.env().clone(),
             buckets: Buckets::new(cluster, config.default_type.clone(), check),
+            patterns: PatternPool::new(cluster.env()),
             config,
         }
     }

@@ -35,15 +35,15 @@ impl Context {
 
     /// As bytes for a client.
     ///
-    /// # Panics
-    /// If the object has been coordinated by more than 65,535 incarnations of stores.
+    /// The format has room for 65,535 actors, and further ones are left out. Such a context supersedes less than its reader
+    /// has seen, which loses no write.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        let entries = self.vector.iter();
+        let entries = self.vector.iter().take(u16::MAX.into());
         let mut out = BytesMut::with_capacity(HEAD_BYTES + entries.len() * ENTRY_BYTES + CHECKSUM_BYTES);
         out.put_u8(VERSION);
         out.put_u64_le(self.seen.0);
-        out.put_u16_le(u16::try_from(entries.len()).expect("a vector has less than 2^16 actors"));
+        out.put_u16_le(u16::try_from(entries.len()).unwrap_or(u16::MAX));
         for (actor, counter) in entries {
             out.put_u64_le(actor.incarnation.0);
             out.put_u64_le(actor.birth);
@@ -126,6 +126,14 @@ mod tests {
                       020100000000000003000000000000000400000000000000\
                       33d2b8a4";
         assert_eq!(hex, golden);
+    }
+
+    #[test]
+    fn a_vector_with_more_actors_than_the_format_holds_is_truncated() {
+        let vector = (0..70_000).map(|birth| (Actor { incarnation: Incarnation(1), birth }, 1)).collect();
+        let context = Context { vector, seen: Hlc(0) };
+        let sent = Context::from_bytes(&context.to_bytes()).unwrap();
+        assert!(context.covers(&sent) && sent.vector.count() == 65_535);
     }
 
     #[test]

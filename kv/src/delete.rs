@@ -60,6 +60,21 @@ impl Client {
         key: &[u8],
         asked: DeleteOptions,
     ) -> Result<Deleted, DeleteError> {
+        self.delete_on_nodes(bucket, key, asked, None).await
+    }
+
+    /// As [`Client::delete`], and waits until `node_confirms` distinct nodes have the tombstone durably. `None` leaves that
+    /// number to the bucket.
+    ///
+    /// # Errors
+    /// As [`Client::delete`].
+    pub async fn delete_on_nodes(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        asked: DeleteOptions,
+        node_confirms: Option<u8>,
+    ) -> Result<Deleted, DeleteError> {
         let deadline = self.deadline(asked.timeout);
         let context = match &asked.context {
             Some(context) if !context.is_empty() => context.clone(),
@@ -68,7 +83,11 @@ impl Client {
                 None => return Ok(Deleted::Absent),
             },
         };
-        let put = PutOptions { timeout: Some(self.left(deadline)), ..write_options(&asked, context) };
+        let put = PutOptions {
+            timeout: Some(self.left(deadline)),
+            node_confirms,
+            ..write_options(&asked, context)
+        };
         self.put(bucket, Some(key), Content::tombstone(), put).await?;
         Ok(Deleted::Done)
     }

@@ -101,6 +101,16 @@ pub enum QueryError {
     /// The regular expression can't be used.
     #[error("the regular expression can't be used: {0}")]
     Pattern(String),
+    /// A part of the query is too long.
+    #[error("the {what} of the query has {bytes} bytes; at most {max} are allowed")]
+    TooLong {
+        /// Which part: the index name, a term, the first key or the continuation.
+        what: &'static str,
+        /// Its length in bytes.
+        bytes: usize,
+        /// The limit in bytes.
+        max: usize,
+    },
     /// No page said so.
     #[error("the continuation is none that a page has given")]
     Continuation,

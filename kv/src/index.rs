@@ -5,16 +5,17 @@
 //! its key, under `$key`, and with all others of its bucket under `$bucket`. All siblings count; what is deleted or has
 //! expired does not.
 
-use crate::{client::Client, content::Content, error::QueryError, integer, object::Object};
+use crate::{
+    client::Client, content::Content, error::QueryError, integer, object::Object, pattern::TermFilter,
+};
 use bytes::Bytes;
-use regex::bytes::{Regex, RegexBuilder};
 use rondel_buckets::{Bucket, NameError, key_term, keys_field, parts, put_part};
 use rondel_core::{
     proto::Msg,
     request::{IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX, RequestError},
     vnode::Index,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The objects of a bucket by their keys.
 pub const KEY_INDEX: &[u8] = b"$key";
@@ -23,6 +24,15 @@ pub const BUCKET_INDEX: &[u8] = b"$bucket";
 
 /// Before a field of a single bucket, which is none of [`keys_field`].
 const OF_BUCKET: u8 = 1;
+
+/// The most bytes that the index entries of an object take, with all its siblings. Each write compares all of them.
+const ENTRIES_BYTES_MAX: usize = 16 << 20;
+/// What an index entry takes besides its field, its term and the name of its object, about.
+const ENTRY_BYTES: usize = 64;
+/// The longest field name or term that is written or asked for.
+const TERM_BYTES_MAX: usize = 1 << 20;
+/// The longest continuation: a term and the name of an object in hexadecimal digits.
+const CONTINUATION_BYTES_MAX: usize = 4 * TERM_BYTES_MAX;
 
 /// Which terms of an index are looked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +50,7 @@ pub struct QueryOptions {
     pub limit: Option<usize>,
     /// Go on where another page has ended: what [`Matches::continuation`] said.
     pub continuation: Option<Bytes>,
-    /// Only terms that match this regular expression, as text or byte by byte; not for integers.
+    /// Only terms that match this regular expression, as text or byte by byte; not for integers. At most 4 KiB long.
     pub pattern: Option<String>,
     /// When the answer is of no more use, from now; what has been found by then is a page. Default and limit: 60 s.
     pub timeout: Option<Duration>,
@@ -96,9 +106,14 @@ impl Kind {
     }
 }
 
-/// Refuses a field or a term that no query would find.
-pub(crate) fn check(content: &Content) -> Result<(), RequestError> {
+/// Refuses a field or a term that no query would find, and entries beyond the limits.
+pub(crate) fn check(row: &[u8], content: &Content) -> Result<(), RequestError> {
+    check_size(row, [content]).map_err(RequestError::Refused)?;
     for (field, term) in &content.indexes {
+        if field.len().max(term.as_ref().map_or(0, Vec::len)) > TERM_BYTES_MAX {
+            let why = format!("an index field or term has at most {TERM_BYTES_MAX} bytes");
+            return Err(RequestError::Refused(why));
+        }
         let name = field.escape_ascii();
         let Some(kind) = Kind::of(field) else {
             return Err(RequestError::Refused(format!(
@@ -114,6 +129,30 @@ pub(crate) fn check(content: &Content) -> Result<(), RequestError> {
         }
     }
     Ok(())
+}
+
+/// Refuses siblings whose index entries exceed [`ENTRIES_BYTES_MAX`] together. Each entry repeats the row key, so a small
+/// object with a long key can have very large entries.
+pub(crate) fn check_size<'a>(
+    row: &[u8],
+    siblings: impl IntoIterator<Item = &'a Content>,
+) -> Result<(), String> {
+    let entries = siblings.into_iter().flat_map(|content| &content.indexes);
+    let bytes: usize = entries
+        .map(|(field, term)| ENTRY_BYTES + row.len() + field.len() + term.as_ref().map_or(0, Vec::len))
+        .sum();
+    if bytes > ENTRIES_BYTES_MAX {
+        return Err(format!(
+            "the index entries of the object and its siblings would take {bytes} bytes; at most {ENTRIES_BYTES_MAX} are \
+             allowed: use fewer terms or a shorter key"
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a part of a query that is longer than `max` bytes.
+fn check_length(what: &'static str, part: &[u8], max: usize) -> Result<(), QueryError> {
+    if part.len() > max { Err(QueryError::TooLong { what, bytes: part.len(), max }) } else { Ok(()) }
 }
 
 /// The entries of an object: see [`State::entries`](rondel_core::vnode::State::entries).
@@ -158,28 +197,6 @@ pub trait Indexed: Sync {
 impl Indexed for Client {
     async fn page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
         self.service.query(query).await
-    }
-}
-
-/// What terms are to match. Riak matches their bytes, and whoever writes text means characters: a term is found if either
-/// does, so none is missed that is no UTF-8, or only looks like it.
-struct Pattern {
-    text: Option<Regex>,
-    bytes: Option<Regex>,
-}
-
-impl Pattern {
-    fn new(pattern: &str) -> Result<Self, QueryError> {
-        let (text, bytes) = (Regex::new(pattern), RegexBuilder::new(pattern).unicode(false).build());
-        match (text, bytes) {
-            (Err(error), Err(_)) => Err(QueryError::Pattern(error.to_string())),
-            (text, bytes) => Ok(Self { text: text.ok(), bytes: bytes.ok() }),
-        }
-    }
-
-    fn is_match(&self, term: &[u8]) -> bool {
-        let matches = |regex: &Option<Regex>| regex.as_ref().is_some_and(|regex| regex.is_match(term));
-        matches(&self.text) || matches(&self.bytes)
     }
 }
 
@@ -238,6 +255,7 @@ impl Client {
         first: &[u8],
         options: QueryOptions,
     ) -> Result<Matches, QueryError> {
+        check_length("first key", first, TERM_BYTES_MAX)?;
         let keys = of_keys(bucket, key_term(bucket.name(), first), behind_all_keys(bucket));
         self.matches(indexed, bucket, keys, options).await
     }
@@ -249,43 +267,31 @@ impl Client {
         mut prepared: Prepared,
         options: QueryOptions,
     ) -> Result<Matches, QueryError> {
-        let pattern = options.pattern.as_deref().map(Pattern::new).transpose()?;
-        if pattern.is_some() && prepared.kind == Kind::Integers {
+        if options.pattern.is_some() && prepared.kind == Kind::Integers {
             return Err(QueryError::Pattern("integers have no text to match".into()));
         }
         if let Some(continuation) = &options.continuation {
+            check_length("continuation", continuation, CONTINUATION_BYTES_MAX)?;
             prepared.query.after = Some(read_continuation(continuation).ok_or(QueryError::Continuation)?);
         }
         prepared.query.n = Some(self.buckets.least_n_val(bucket)?);
         let limit = options.limit.unwrap_or(PAGE_ENTRIES_MAX).clamp(1, PAGE_ENTRIES_MAX);
         let until = self.deadline(options.timeout);
         let mut found = Matches::default();
-        loop {
-            let left = limit - found.matches.len();
-            // How many entries have to be looked at for a match, nobody knows.
-            prepared.query.limit = if pattern.is_some() { PAGE_ENTRIES_MAX } else { left };
-            let page = self.env.timeout_at(until, indexed.page(&prepared.query)).await;
-            let IndexPage { entries, more } = match page {
-                Err(_) | Ok(Err(RequestError::Timeout { .. })) if !found.matches.is_empty() => {
-                    found.continuation = prepared.query.after.as_ref().map(continuation_behind);
-                    return Ok(found);
-                }
-                Err(_) => return Err(RequestError::Timeout { need: 1, have: 0 }.into()),
-                Ok(page) => page?,
+        let search = async {
+            let filter = match &options.pattern {
+                Some(pattern) => Some(self.patterns.compile(pattern).await?),
+                None => None,
             };
-            let is_meant = |found: &Match| pattern.as_ref().is_none_or(|it| it.is_match(&found.term));
-            for entry in &entries {
-                found.matches.extend(prepared.read(entry).filter(is_meant));
-                if found.matches.len() == limit {
-                    found.continuation = Some(continuation_behind(entry));
-                    return Ok(found);
-                }
-            }
-            match entries.into_iter().next_back().filter(|_| more) {
-                Some(last) => prepared.query.after = Some(last),
-                None => return Ok(found),
-            }
-        }
+            prepared.search(indexed, filter.as_ref(), limit, &mut found.matches).await
+        };
+        let timeout = RequestError::Timeout { need: 1, have: 0 };
+        let may_be_more = match self.env.timeout_at(until, search).await.unwrap_or(Err(timeout.into())) {
+            Err(QueryError::Request(RequestError::Timeout { .. })) if !found.matches.is_empty() => true,
+            outcome => outcome?,
+        };
+        found.continuation = prepared.query.after.as_ref().filter(|_| may_be_more).map(continuation_behind);
+        Ok(found)
     }
 }
 
@@ -313,6 +319,9 @@ fn prepare(bucket: &Bucket, index: &[u8], terms: &Terms) -> Result<Prepared, Que
         Terms::Is(term) => (term, term),
         Terms::Between(from, to) => (from, to),
     };
+    for (what, part) in [("index name", index), ("term", &from[..]), ("term", &to[..])] {
+        check_length(what, part, TERM_BYTES_MAX)?;
+    }
     let index = index.to_ascii_lowercase();
     if index == KEY_INDEX {
         let term = |key| key_term(bucket.name(), key);
@@ -335,6 +344,47 @@ fn prepare(bucket: &Bucket, index: &[u8], terms: &Terms) -> Result<Prepared, Que
 }
 
 impl Prepared {
+    /// Adds matches to `found` until it has `limit`, and returns whether there may be more.
+    ///
+    /// At every await, `query.after` is the last entry that was examined, so the caller may cancel the search and continue
+    /// from there.
+    async fn search(
+        &mut self,
+        indexed: &impl Indexed,
+        filter: Option<&TermFilter>,
+        limit: usize,
+        found: &mut Vec<Match>,
+    ) -> Result<bool, QueryError> {
+        loop {
+            // With a filter, it is unknown how many entries a match takes.
+            self.query.limit = if filter.is_some() { PAGE_ENTRIES_MAX } else { limit - found.len() };
+            let IndexPage { entries, more } = indexed.page(&self.query).await?;
+            let term = |entry| self.read(entry).map(|found| found.term).unwrap_or_default();
+            let filter = filter.map(|filter| (filter, entries.iter().map(term).collect::<Arc<[Bytes]>>()));
+            let mut examined = 0;
+            while examined < entries.len() {
+                let verdicts = match &filter {
+                    Some((filter, terms)) => filter.match_some(terms, examined, limit - found.len()).await?,
+                    None => vec![true; entries.len()],
+                };
+                for (entry, is_match) in entries[examined..].iter().zip(verdicts) {
+                    found.extend(is_match.then(|| self.read(entry)).flatten());
+                    examined += 1;
+                    if found.len() == limit {
+                        break;
+                    }
+                }
+                self.query.after = Some(entries[examined - 1].clone());
+                if found.len() == limit {
+                    return Ok(true);
+                }
+            }
+            if !more || entries.is_empty() {
+                return Ok(false);
+            }
+        }
+    }
+
     fn read(&self, IndexEntry { term, key }: &IndexEntry) -> Option<Match> {
         let term = term.get(self.before_key..).map(|rest| term.slice_ref(rest))?;
         if self.before_key > 0 {
@@ -421,25 +471,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_matches_text_and_bytes() {
-        let is_match = |pattern: &str, term: &[u8]| Pattern::new(pattern).unwrap().is_match(term);
-        let packed = [&0x0000_018f_c3a9_41ff_u64.to_be_bytes()[..], b"login"].concat();
-        for (pattern, term) in [
-            ("^K.ln$", &b"K\xf6ln"[..]),
-            ("^K.ln$", "Köln".as_bytes()),
-            ("^K..ln$", "Köln".as_bytes()),
-            (r"^K\xf6ln$", b"K\xf6ln"),
-            (r"^K\xf6ln$", "Köln".as_bytes()),
-            ("^K[äö]ln$", "Köln".as_bytes()),
-            (r"^K\p{L}ln$", "Köln".as_bytes()),
-            (r"(?s)^.{8}login$", &packed),
-            // Its time is text, of seven characters.
-            (r"(?s)^.{8}login$", b"\0\0\0\0\0\0\xc3\xa9login"),
-        ] {
-            assert!(is_match(pattern, term), "{pattern} {}", term.escape_ascii());
-        }
-        assert!(!is_match("^K.ln$", b"K\xf6\xf6ln") && !is_match("^k", b"K\xf6ln"));
-        assert!(matches!(Pattern::new("(a"), Err(QueryError::Pattern(_))));
+    fn index_entries_count_with_their_key_and_over_all_siblings() {
+        let with_terms = |count, bytes| Content {
+            indexes: vec![(b"f_bin".to_vec(), Some(vec![b't'; bytes])); count],
+            ..Content::default()
+        };
+        let (many, long_key) = (with_terms(100_000, 8), [b'k'; 200]);
+        assert_eq!(check(b"k", &many), Ok(()));
+        assert!(check(&long_key, &many).unwrap_err().to_string().contains("at most 16777216"));
+        assert!(check_size(b"k", [&many, &many, &many]).is_err());
+        assert!(check(b"k", &with_terms(1, 2 << 20)).unwrap_err().to_string().contains("at most 1048576"));
     }
 
     #[test]

@@ -39,6 +39,7 @@ mod index;
 mod integer;
 mod list;
 mod object;
+mod pattern;
 mod properties;
 mod put;
 mod restore;

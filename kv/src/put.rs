@@ -109,7 +109,7 @@ impl Client {
         plain(&props)?;
         let content = self.to_write(bucket, &key, content, asked.ttl, &props)?;
         let object_bytes_max = self.config.limits.object_bytes_max.min(OBJECT_BYTES_MAX);
-        index::check(&content)?;
+        index::check(&row, &content)?;
         if content.bytes() as u64 > object_bytes_max {
             return Err(PutError::TooLarge { bytes: content.bytes() as u64, max: object_bytes_max });
         }
@@ -156,6 +156,30 @@ impl Client {
             });
         }
         Ok(Stored { key, object })
+    }
+
+    /// Whether a put would replace all siblings of an object with a value that is no larger, according to a read.
+    ///
+    /// # Errors
+    /// [`GetError`]. Nothing was changed.
+    pub async fn put_shrinks(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        content: &Content,
+        context: &Context,
+    ) -> Result<bool, GetError> {
+        let keeps_siblings = self.buckets.props(bucket)?.keeps_siblings();
+        if keeps_siblings && context.is_empty() {
+            return Ok(false);
+        }
+        let stored = self.get(bucket, key, GetOptions::default()).await?;
+        Ok(stored.filter(|stored| !stored.is_deleted()).is_some_and(|stored| {
+            let stored_bytes: usize = stored.siblings.iter().map(|sibling| sibling.content.bytes()).sum();
+            let replaces_all = !keeps_siblings || context.covers(&stored.context);
+            // A context that is ahead of the object would enlarge its version vector.
+            replaces_all && stored.context.covers(context) && content.bytes() <= stored_bytes
+        }))
     }
 
     /// The content as it is written: with its time of expiry, and as the bucket's hooks want it.

@@ -32,6 +32,8 @@ const CONTEXT_AHEAD_MS_MAX: u64 = 24 * 3600 * 1000;
 /// Objects and siblings beyond these are written, and logged.
 const OBJECT_BYTES_WARN: usize = 5 << 20;
 const SIBLINGS_WARN: usize = 25;
+/// A context may not bring an object's version vector beyond this many actors. Only node restarts add actors to a genuine one.
+const ACTORS_MAX: usize = 4_096;
 
 /// The service's vnode.
 #[derive(Debug)]
@@ -127,6 +129,7 @@ impl Handle<Put> for KvVnode {
         if let Err(refusal) = check_condition(put, held.as_ref(), ctx.unix_ms()) {
             return Ok(PutReply::Refused(refusal));
         }
+        check_actors(put, held.as_ref())?;
         let dot = ctx.dot()?;
         if put.context.covers(dot) || held.as_ref().is_some_and(|held| held.vector.covers(dot)) {
             return Ok(PutReply::Refused(PutRefusal::ContextAhead));
@@ -138,6 +141,10 @@ impl Handle<Put> for KvVnode {
         let object = Object::written(held.as_ref(), &put.context, sibling, keep_siblings, ctx.unix_ms());
         if let Err(refusal) = check_limits(put, &object) {
             return Ok(PutReply::Refused(refusal));
+        }
+        if !put.content.indexes.is_empty() {
+            let siblings = object.siblings.iter().map(|sibling| &sibling.content);
+            index::check_size(ctx.key(), siblings).map_err(Refusal::Because)?;
         }
         ctx.put(&object);
         Ok(if put.return_body { PutReply::Object(object) } else { PutReply::Done })
@@ -158,6 +165,23 @@ fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a context that would bring the object beyond [`ACTORS_MAX`] actors. One that adds no actor always passes, so an
+/// object beyond the limit can be replaced and deleted.
+fn check_actors(put: &ArchivedPut, held: Option<&Msg<Object>>) -> Result<(), Refusal> {
+    let known = held.map_or(0, |held| held.vector.count());
+    if known + put.context.count() <= ACTORS_MAX {
+        return Ok(());
+    }
+    let is_new = |index: &usize| held.is_none_or(|held| held.vector.get(put.context.entry(*index).0) == 0);
+    let added = (0..put.context.count()).filter(is_new).count();
+    if added > 0 && known + added > ACTORS_MAX {
+        return Err(Refusal::Because(format!(
+            "the context would give the object more than {ACTORS_MAX} actors: send back exactly what a read has given"
+        )));
+    }
+    Ok(())
 }
 
 fn check_limits(put: &ArchivedPut, object: &Object) -> Result<(), PutRefusal> {

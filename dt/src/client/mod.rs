@@ -16,6 +16,7 @@ use crate::{
     facts::{ArchivedFacts, At, FactPlace},
     key::Key,
     kinds::{Change, Kind, PRECISION_DEFAULT, Value},
+    limits,
     vnode::DtVnode,
 };
 use rondel_core::{
@@ -24,10 +25,19 @@ use rondel_core::{
     proto::Msg,
     request::{ITEM_BYTES_MAX, Options, RequestError, Service, Total},
 };
-use std::time::Instant;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The largest value: what fits into one message between nodes.
 pub const VALUE_BYTES_MAX: u64 = (ITEM_BYTES_MAX as u64) - (64 << 10);
+
+/// The memory that a client's large updates take together while they are under way.
+const UPDATES_BYTES_MAX: usize = 256 << 20;
+/// Updates up to this size do not count towards [`UPDATES_BYTES_MAX`].
+const SMALL_UPDATE_BYTES: u64 = 64 << 10;
 
 /// What all requests of a client have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +95,8 @@ pub struct Client {
     service: Service<DtVnode>,
     cluster: Cluster,
     config: Config,
+    /// One permit for each byte of large updates.
+    budget: Arc<Semaphore>,
 }
 
 impl Client {
@@ -94,7 +106,8 @@ impl Client {
     /// If the node was not given the service: `builder.service::<DtVnode>(())`.
     #[must_use]
     pub fn new(cluster: &Cluster, config: Config) -> Self {
-        Self { service: cluster.service(), cluster: cluster.clone(), config }
+        let budget = Arc::new(Semaphore::new(UPDATES_BYTES_MAX));
+        Self { service: cluster.service(), cluster: cluster.clone(), config, budget }
     }
 
     /// How many values there are in buckets whose rows begin so, and how many bytes they take with their keys.
@@ -129,8 +142,41 @@ impl Client {
         change: &Change,
         mut asked: UpdateOptions,
     ) -> Result<Option<Fetched>, UpdateError> {
+        let _memory = self.reserve(change, asked.options.deadline).await?;
         let update = Update::of(change, asked.context.take().map(|context| context.0));
         self.run(key, change.kind(), update, asked).await
+    }
+
+    /// Whether a change would only remove from the value of a key, or assign texts that are no longer, according to a read.
+    ///
+    /// # Errors
+    /// [`UpdateError`]. Nothing was changed.
+    pub async fn change_shrinks(
+        &self,
+        key: &Key,
+        change: &Change,
+        context: Option<&Context>,
+        options: Options,
+    ) -> Result<bool, UpdateError> {
+        let _memory = self.reserve(change, options.deadline).await?;
+        let found = self.service.read(key.row()).options(options).await?;
+        let update = Update::of(change, context.map(|context| context.0.clone()));
+        Ok(found.item.is_some_and(|facts| update.shrinks(&facts)))
+    }
+
+    /// Checks the limits of a change, and waits up to `timeout` for the memory that its update takes.
+    async fn reserve(
+        &self,
+        change: &Change,
+        timeout: Duration,
+    ) -> Result<Option<SemaphorePermit<'_>>, UpdateError> {
+        let bytes = limits::expanded_bytes(change)?;
+        if bytes <= SMALL_UPDATE_BYTES {
+            return Ok(None);
+        }
+        let permits = self.budget.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let permits = self.cluster.env().timeout(timeout.min(self.cluster.deadline_max()), permits).await;
+        Ok(Some(permits.ok().and_then(Result::ok).ok_or(RequestError::Overloaded)?))
     }
 
     /// Deletes what the context has seen of a value, or what the replica knows that carries it out.

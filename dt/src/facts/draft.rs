@@ -1,6 +1,6 @@
 //! An update under way: what it takes away and what it states. All of it has one dot, so it arrives elsewhere as a whole.
 
-use super::{Fact, Facts, Holds, Removed, beyond};
+use super::{ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond};
 use rondel_core::causal::{Actor, Dot, Entries, VersionVector};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -37,6 +37,11 @@ impl Draft {
     /// Whether this replica knows of anything at a place or below it.
     pub(crate) fn knows(&self, place: &[u8]) -> bool {
         !self.below(place).is_empty()
+    }
+
+    /// The bytes of version vectors that this many removals keep until the client's context has arrived here.
+    pub(crate) fn deferred_bytes(&self, removals: usize) -> u64 {
+        (removals as u64).saturating_mul((self.ahead.count() * ENTRY_BYTES) as u64)
     }
 
     /// Takes away what its client has seen at a place and below it, also what has not arrived here yet.

@@ -6,7 +6,7 @@ use rondel_core::{
     causal::{Dot, Entries, VersionVector},
     proto::{Msg, Wire, id::Actor},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Up to so many actors are remembered for good: they cost less than to ask about them.
 const ACTORS_MAX: usize = 16;
@@ -28,9 +28,9 @@ pub(crate) fn is_long(facts: &ArchivedFacts) -> bool {
 
 /// The value without anything up to these dots; none if it has nothing of the kind.
 pub(crate) fn forget(facts: &Msg<Facts>, history: &[Dot]) -> Option<Facts> {
-    let is_gone =
-        |dot: Dot| history.iter().any(|gone| gone.actor == dot.actor && dot.counter <= gone.counter);
-    if !history.iter().any(|gone| (1..=gone.counter).contains(&facts.issued(gone.actor))) {
+    let (forgotten, known) = (covering(history.iter().map(|dot| (dot.actor, dot.counter))), seen(facts));
+    let is_gone = |dot: Dot| forgotten.covers(dot);
+    if !history.iter().any(|gone| (1..=gone.counter).contains(&known.get(gone.actor))) {
         return None;
     }
     let left = |seen: VersionVector| -> VersionVector {
@@ -48,9 +48,26 @@ pub(crate) fn forget(facts: &Msg<Facts>, history: &[Dot]) -> Option<Facts> {
 
 /// All that the value or a removal in it has seen.
 fn seen(facts: &ArchivedFacts) -> VersionVector {
-    let mut seen = facts.vector.to_vector();
-    facts.removed.iter().for_each(|removed| seen.merge(&removed.seen));
-    seen
+    union(&facts.vector, facts.removed.iter().map(|removed| &removed.seen))
+}
+
+/// All that a decoded value or a removal in it has seen.
+pub(crate) fn seen_by(facts: &Facts) -> VersionVector {
+    union(&facts.vector, facts.removed.iter().map(|removed| &removed.seen))
+}
+
+fn union<'a, E: Entries>(first: &'a E, others: impl Iterator<Item = &'a E>) -> VersionVector {
+    covering(others.chain([first]).flat_map(|vector| (0..vector.count()).map(|index| vector.entry(index))))
+}
+
+/// The vector that covers all entries. Sorting them first avoids the quadratic time of inserting in any order.
+fn covering(entries: impl Iterator<Item = (Actor, u64)>) -> VersionVector {
+    let mut sorted = BTreeMap::new();
+    for (actor, counter) in entries {
+        let known = sorted.entry(actor).or_insert(0);
+        *known = counter.max(*known);
+    }
+    sorted.into_iter().collect()
 }
 
 #[cfg(test)]
@@ -103,6 +120,20 @@ mod tests {
         };
         let forgotten = forget(&Msg::new(&late), &gone).unwrap();
         assert_eq!(digest(b"", &Msg::new(&forgotten)), digest(b"", &Msg::new(&Facts::default())));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_search_for_removals_finds_exactly_the_prefixes_of_a_place(
+            places in proptest::collection::btree_set("[ab]{0,4}", 0..12),
+            place in "[ab]{0,5}",
+        ) {
+            let removal = |place: &String| Removed { place: place.clone().into(), seen: vector([dot(1, 1)]) };
+            let facts = Msg::new(&Facts { removed: places.iter().map(removal).collect(), ..Facts::default() });
+            let found: Vec<&[u8]> = facts.removals_above(place.as_bytes()).map(|it| it.place.as_slice()).collect();
+            let prefixes = places.iter().rev().filter(|it| place.starts_with(*it)).map(String::as_bytes);
+            proptest::prop_assert_eq!(found, prefixes.collect::<Vec<_>>());
+        }
     }
 
     #[test]

@@ -21,7 +21,7 @@ mod place;
 mod reading;
 
 pub(crate) use draft::Draft;
-pub(crate) use history::{forget, history, is_long};
+pub(crate) use history::{forget, history, is_long, seen_by};
 pub(crate) use place::{FactPlace, Step};
 pub(crate) use reading::At;
 
@@ -35,7 +35,7 @@ use rondel_core::{
     vnode::{Digest, Merged},
     wire,
 };
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{cmp::Ordering, collections::BTreeMap, iter};
 
 /// Everything that a replica knows of a value, whatever its type.
 ///
@@ -174,8 +174,25 @@ impl ArchivedFacts {
 
     /// Whether it has seen a fact, be it gone or not.
     fn has_seen(&self, fact: &ArchivedFact) -> bool {
-        let removed = |it: &ArchivedRemoved| fact.place.starts_with(&it.place) && it.seen.covers(fact.dot());
-        self.vector.covers(fact.dot()) || self.removed.iter().any(removed)
+        self.vector.covers(fact.dot())
+            || self.removals_above(&fact.place).any(|it| it.seen.covers(fact.dot()))
+    }
+
+    /// The deferred removals whose places are prefixes of `place`. A merge asks this for every fact, so it uses binary search.
+    fn removals_above<'a>(&'a self, mut place: &'a [u8]) -> impl Iterator<Item = &'a ArchivedRemoved> {
+        let mut rest = self.removed.as_slice();
+        iter::from_fn(move || {
+            loop {
+                let up_to_place = &rest[..rest.partition_point(|it| it.place.as_slice() <= place)];
+                let (nearest, before) = up_to_place.split_last()?;
+                // Any earlier prefix of `place` is a prefix of `nearest` too.
+                let shared = iter::zip(place, nearest.place.as_slice()).take_while(|(a, b)| a == b).count();
+                (rest, place) = (before, &place[..shared]);
+                if shared == nearest.place.len() {
+                    return Some(nearest);
+                }
+            }
+        })
     }
 
     fn is(&self, vector: &VersionVector, removed: &[Removed]) -> bool {

@@ -1,6 +1,6 @@
 //! What stands at a place, read without decoding the rest.
 
-use super::{ArchivedFact, ArchivedFacts, FactPlace, Step};
+use super::{ArchivedFact, ArchivedFacts, Step};
 use std::iter;
 
 /// The facts at a place and below it; at least one.
@@ -13,7 +13,7 @@ pub(crate) struct At<'a> {
 
 impl<'a> At<'a> {
     /// What stands at a place; none if nothing does.
-    pub(crate) fn find(facts: &'a ArchivedFacts, place: &FactPlace) -> Option<Self> {
+    pub(crate) fn find(facts: &'a ArchivedFacts, place: &impl AsRef<[u8]>) -> Option<Self> {
         let (all, place) = (facts.facts.as_slice(), place.as_ref());
         let from = &all[all.partition_point(|fact| fact.place.as_slice() < place)..];
         let facts = &from[..from.partition_point(|fact| fact.place.starts_with(place))];

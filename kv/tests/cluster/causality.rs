@@ -6,7 +6,7 @@ use rondel_core::{
     mutant::{Mutant, Mutants},
     testing::CrashMode,
 };
-use rondel_kv::{Context, DeleteOptions, Deleted, GetOptions, Need, Sibling};
+use rondel_kv::{Content, Context, DeleteOptions, Deleted, GetOptions, Need, PutOptions, Sibling};
 
 /// A stand-in coordinates, hands its copy back and forgets it, and coordinates again.
 #[test]
@@ -156,5 +156,25 @@ fn a_clock_does_not_run_ahead_however_often_its_node_starts() {
             let ahead_us = latest_us.saturating_sub(now_us);
             assert!(ahead_us <= 2_100_000, "{ahead_us} µs after {round} restarts");
         }
+    });
+}
+
+#[test]
+fn forged_contexts_cannot_grow_a_version_vector_without_bound() {
+    let forged = |actors: std::ops::Range<u64>| {
+        let count = u16::try_from(actors.end - actors.start).unwrap();
+        let mut bytes = [&[1][..], &[0; 8], &count.to_le_bytes()].concat();
+        bytes.extend(actors.flat_map(|birth| [7, birth, 1]).flat_map(u64::to_le_bytes));
+        let checksum = blake3::hash(&bytes);
+        bytes.extend(&checksum.as_bytes()[..4]);
+        PutOptions { context: Context::from_bytes(&bytes).unwrap(), ..PutOptions::default() }
+    };
+    with_nodes(29, 1, |nodes| async move {
+        let (client, bucket) = (nodes.client(0).await, bucket());
+        client.put(&bucket, Some(b"k"), Content::text("a"), forged(0..4_096)).await.unwrap();
+        let refused = client.put(&bucket, Some(b"k"), Content::text("b"), forged(5_000..5_001)).await;
+        assert!(refused.unwrap_err().to_string().contains("more than 4096 actors"));
+        let deleted = client.delete(&bucket, b"k", DeleteOptions::default()).await;
+        assert_eq!(deleted, Ok(Deleted::Done), "the object has 4,097 actors");
     });
 }

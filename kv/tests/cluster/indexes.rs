@@ -257,3 +257,20 @@ async fn put_text(client: &Client, key: u32) {
     let key = format!("{key:02}");
     client.put(&bucket(), Some(key.as_bytes()), Content::text("v"), PutOptions::default()).await.unwrap();
 }
+
+#[test]
+fn more_pattern_queries_than_run_at_once_all_finish() {
+    with_nodes(59, 1, |nodes| async move {
+        let client = nodes.client(0).await;
+        for key in ["a1", "a2", "b1"] {
+            write(&client, key, &[("f_bin", key)]).await;
+        }
+        let options = QueryOptions { pattern: Some("1$".into()), ..QueryOptions::default() };
+        let (bucket, terms) = (bucket(), between("a", "z"));
+        for found in
+            join_all((0..100).map(|_| client.query(&bucket, b"f_bin", &terms, options.clone()))).await
+        {
+            assert_eq!(text(&found.unwrap()), "a1:a1 b1:b1");
+        }
+    });
+}
