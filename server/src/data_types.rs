@@ -1,6 +1,9 @@
 //! Data types as Riak's messages have them, from which its JSON is made, too.
 
-use crate::operations::{Error, Updated};
+use crate::{
+    limits,
+    operations::{Error, Updated},
+};
 use bytes::Bytes;
 use rondel_dt::{Change, Context, Fetched, Field, Kind, MapChange, Value};
 use rondel_proto::riak::{
@@ -58,7 +61,10 @@ fn field_change(update: MapUpdate) -> Result<(Bytes, Change), RiakError> {
         Kind::Counter => update.counter_op.map(counter_change),
         Kind::Set => update.set_op.map(set_change),
         Kind::Register => update.register_op.map(Change::Register),
-        Kind::Flag => update.flag_op.map(|op| Change::Flag(op == FlagOp::Enable as i32)),
+        Kind::Flag => update
+            .flag_op
+            .and_then(|op| FlagOp::try_from(op).ok())
+            .map(|op| Change::Flag(op == FlagOp::Enable)),
         Kind::Map => update.map_op.map(|op| map_change(*op).map(Change::Map)).transpose()?,
         Kind::Gset | Kind::Hll => None,
     };
@@ -95,6 +101,7 @@ pub(crate) fn updated(Updated { made: key, value: changed }: Updated, with_conte
 
 /// What a client has seen; an empty one is none.
 pub(crate) fn context_of(bytes: Option<&[u8]>) -> Result<Option<Context>, Error> {
+    limits::check_context(bytes.unwrap_or_default())?;
     let bytes = bytes.filter(|bytes| !bytes.is_empty());
     bytes.map(Context::from_bytes).transpose().map_err(|bad| Error::Bad(bad.to_string()))
 }

@@ -14,6 +14,7 @@ mod guard;
 pub mod http;
 pub mod interfaces;
 mod ledger;
+mod limits;
 pub mod links;
 mod meter;
 mod operations;

@@ -1,7 +1,7 @@
 //! Quotas: nothing is added where so much is kept already, and nobody asks more often than is allowed.
 //!
 //! What is kept is asked for every few seconds where something is being written, and every minute elsewhere. So a quota can
-//! be exceeded by what is written in between. Deletes are always let through.
+//! be exceeded by what is written in between. Deletes, and writes that only shrink a value, are always let through.
 
 use crate::{
     ledger::GUEST,
@@ -136,15 +136,23 @@ impl Quotas {
         }
     }
 
-    /// Whether this somebody may ask once more, and whether there is room for more there. Gives how many bytes a second he
-    /// may have, if that is limited: then they are to be [counted](Self::count).
-    pub(crate) fn admit(&self, who: Option<&Who>, adds_to: Option<On<'_>>) -> Result<Option<u64>, Exceeded> {
-        let Some(quotas) = self.0.access.as_ref().map(Access::quotas).filter(|all| !all.is_empty()) else {
-            return Ok(None);
-        };
-        let bandwidth = who.map_or(Ok(None), |who| self.pace(&quotas, who))?;
-        adds_to.map_or(Ok(()), |on| self.has_room(&quotas, on))?;
-        Ok(bandwidth)
+    /// Counts a request against its user's rate limit. Returns the user's bandwidth limit in bytes per second, if any: the
+    /// caller must then [count](Self::count) the bytes.
+    pub(crate) fn admit(&self, who: &Who) -> Result<Option<u64>, Exceeded> {
+        self.with_quotas(|quotas| self.pace(quotas, who))
+    }
+
+    /// Fails if a quota that covers this bucket or bucket type is full.
+    pub(crate) fn check_room(&self, on: On<'_>) -> Result<(), Exceeded> {
+        self.with_quotas(|quotas| self.has_room(quotas, on))
+    }
+
+    fn with_quotas<T: Default>(
+        &self,
+        check: impl FnOnce(&All) -> Result<T, Exceeded>,
+    ) -> Result<T, Exceeded> {
+        let quotas = self.0.access.as_ref().map(Access::quotas).filter(|all| !all.is_empty());
+        quotas.map_or_else(|| Ok(T::default()), |quotas| check(&quotas))
     }
 
     fn pace(&self, quotas: &All, who: &Who) -> Result<Option<u64>, Exceeded> {

@@ -1,7 +1,8 @@
 //! What clients say in the same way over each of Riak's interfaces: names, quorums, times and contexts.
 
+use crate::{limits, operations::Error};
 use bytes::Bytes;
-use rondel_kv::{BadContext, Bucket, Context, DEFAULT_TYPE, NameError, Need, Props, Reads, Writes};
+use rondel_kv::{Bucket, Context, DEFAULT_TYPE, NameError, Need, Props, Reads, Writes};
 use rondel_proto::riak::{QuorumArg, RiakError, is_riak_vclock};
 use std::time::Duration;
 
@@ -24,13 +25,14 @@ pub(crate) fn timeout(ms: Option<u32>) -> Option<Duration> {
 }
 
 /// What a client has seen of an object.
-pub(crate) fn context(vclock: Option<&[u8]>) -> Result<Context, BadContext> {
+pub(crate) fn context(vclock: Option<&[u8]>) -> Result<Context, Error> {
+    limits::check_context(vclock.unwrap_or_default())?;
     match vclock {
         None | Some([]) => Ok(Context::default()),
         // It comes with an object that is copied over, and has seen nothing of what is here.
         Some(bytes) => match Context::from_bytes(bytes) {
             Err(_) if is_riak_vclock(bytes) => Ok(Context::default()),
-            context => context,
+            context => Ok(context?),
         },
     }
 }

@@ -1,5 +1,7 @@
 //! Users as the interfaces meet them, in a simulated cluster.
 
+mod requests;
+
 use crate::{
     Guard, Who,
     audit::Audit,

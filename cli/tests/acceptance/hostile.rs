@@ -3,7 +3,7 @@
 //!
 //! `cargo xtask fuzz node` runs this for as long as it is told.
 
-use crate::harness::{Http, Node, PATIENCE, rondel};
+use crate::harness::{Client, Http, Node, PATIENCE, rondel};
 use bytes::BytesMut;
 use rondel_proto::{
     fuzzing::Inputs,
@@ -34,6 +34,28 @@ fn no_bytes_make_a_node_panic_or_fall_silent() {
         }
         seed += 1;
     }
+}
+
+#[test]
+fn a_request_beyond_a_limit_is_refused_and_its_connection_goes_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), &[]);
+    node.serves();
+    let mut client = Client::connect(node.pb());
+    let mut query = |pattern: String| {
+        let (bucket, index, term_regex) = ("b".into(), "$bucket".into(), Some(pattern.into()));
+        client.ask::<_, RpbIndexResp>(&RpbIndexReq { bucket, index, term_regex, ..RpbIndexReq::default() })
+    };
+    assert!(query(r"\w".repeat(500_000)).unwrap_err().contains("at most 4096"));
+    assert!(query("(a{1000}){1000}".into()).unwrap_err().contains("more than 2097152 bytes"));
+    // The deepest pattern must fit the stack of a background thread.
+    query(format!("{}a{}", "(".repeat(64), ")".repeat(64))).unwrap();
+
+    let content = RpbContent { links: vec![RpbLink::default(); 250_000], ..RpbContent::default() };
+    let put = RpbPutReq { bucket: "b".into(), key: Some("k".into()), content, ..RpbPutReq::default() };
+    assert!(client.ask::<_, RpbPutResp>(&put).unwrap_err().contains("at most 250000 fields"));
+    let get = RpbGetReq { bucket: "b".into(), key: "k".into(), ..RpbGetReq::default() };
+    assert_eq!(client.get(&get).content, []);
 }
 
 fn round(seed: u64) {

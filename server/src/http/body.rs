@@ -88,7 +88,12 @@ impl Upload {
 
     /// Receives it whole.
     pub(super) async fn receive(&mut self, http: &Http) -> Result<Received, Refusal> {
-        let max = http.limits.body_bytes_max;
+        self.receive_up_to(http, http.limits.body_bytes_max).await
+    }
+
+    /// Receives it whole, unless it has more than `max` bytes.
+    pub(super) async fn receive_up_to(&mut self, http: &Http, max: usize) -> Result<Received, Refusal> {
+        let max = max.min(http.limits.body_bytes_max);
         let announced =
             self.body.size_hint().exact().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         if announced.is_some_and(|bytes| bytes > max) {
@@ -98,7 +103,7 @@ impl Upload {
         let mut received = Received { bytes: Vec::with_capacity(announced.unwrap_or(0)), share };
         let limit = patience::to_send(announced.unwrap_or(max), http.limits.transfer);
         self.is_silent = false;
-        match http.env.timeout(limit, self.receive_into(http, &mut received)).await {
+        match http.env.timeout(limit, self.receive_into(http, max, &mut received)).await {
             Ok(whole) => whole.map(|()| received),
             Err(_) => {
                 self.is_silent = true;
@@ -107,8 +112,12 @@ impl Upload {
         }
     }
 
-    async fn receive_into(&mut self, http: &Http, received: &mut Received) -> Result<(), Refusal> {
-        let max = http.limits.body_bytes_max;
+    async fn receive_into(
+        &mut self,
+        http: &Http,
+        max: usize,
+        received: &mut Received,
+    ) -> Result<(), Refusal> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| {
                 Refusal::new(StatusCode::BAD_REQUEST, format!("the body did not arrive whole: {error}\n"))

@@ -22,6 +22,10 @@ const META: &str = "x-riak-meta-";
 pub(super) const INDEX: &str = "x-riak-index-";
 /// A longer list goes over several lines: Python's clients take none of more than 64 KiB.
 const LINE_BYTES_MAX: usize = 60 << 10;
+/// The most bytes of index entries in the headers of a request. A field name counts once for each of its terms.
+const INDEX_BYTES_MAX: usize = 2 << 20;
+/// The most header lines of an answer. A `HeaderMap` panics beyond 24,576 names, and callers add a few.
+const ANSWER_LINES_MAX: usize = 20_000;
 
 /// What the headers of a request say about its body, which is still missing.
 pub(super) fn read(headers: &HeaderMap) -> Result<Content, Refusal> {
@@ -42,11 +46,19 @@ pub(super) fn read(headers: &HeaderMap) -> Result<Content, Refusal> {
             tag: Some(tag.into()),
         }));
     }
+    let mut index_bytes = 0;
     for (name, value) in headers {
         if let Some(name) = name.as_str().strip_prefix(META) {
             content.user_metadata.push((unescaped(name).into(), Some(value.as_bytes().to_vec())));
         } else if let Some(field) = name.as_str().strip_prefix(INDEX) {
             let terms = index_terms(field, value.as_bytes())?;
+            index_bytes += field.len() * terms.len() + value.len();
+            if index_bytes > INDEX_BYTES_MAX {
+                return Err(Refusal::bad_request(format!(
+                    "index headers have at most {INDEX_BYTES_MAX} bytes, with the field name counted for each term: use \
+                     shorter names or fewer terms\n"
+                )));
+            }
             let field = unescaped(field);
             content.indexes.extend(terms.into_iter().map(|term| (field.to_vec(), Some(term))));
         }
@@ -148,10 +160,7 @@ pub(super) fn write(content: &Content, path: &BucketPath) -> Result<HeaderMap, R
     if content.tombstone {
         headers.insert(DELETED, HeaderValue::from_static("true"));
     }
-    let too_many = |_| {
-        let text = "the object has more metadata than an HTTP header: read it over Protocol Buffers\n";
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
-    };
+    let too_many = |_| too_many_headers();
     // Keys may differ in what HTTP does not know. Then that one is shown which HTTP itself would write; and one with
     // the whole header only if there is no other: it has come with a copy from Riak, and the others were written since.
     let mut keys = HeaderMap::<(bool, bool, &[u8])>::default();
@@ -179,7 +188,14 @@ pub(super) fn write(content: &Content, path: &BucketPath) -> Result<HeaderMap, R
             headers.try_append(name(INDEX, &field), line).map_err(too_many)?;
         }
     }
-    Ok(headers)
+    if headers.len() > ANSWER_LINES_MAX { Err(too_many_headers()) } else { Ok(headers) }
+}
+
+fn too_many_headers() -> Refusal {
+    let text = format!(
+        "the object needs more than {ANSWER_LINES_MAX} header lines: read it over Protocol Buffers\n"
+    );
+    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
 }
 
 /// A list as the values of as few headers as it takes.
@@ -290,6 +306,22 @@ mod tests {
             let refused = format!("{:?}", read(&headers(lines)).unwrap_err());
             assert!(refused.contains(&format!("{says:?}")[1..says.len()]), "{says}: {refused}");
         }
+    }
+
+    #[test]
+    fn a_long_field_name_with_many_terms_is_refused_before_it_is_copied_for_each() {
+        let mut sent = headers(&[("content-type", "a/b")]);
+        let name = HeaderName::try_from(format!("{INDEX}{}_bin", "f".repeat(60_000))).unwrap();
+        sent.insert(name, "t, ".repeat(100).parse().unwrap());
+        assert!(format!("{:?}", read(&sent).err()).contains("at most 2097152 bytes"));
+    }
+
+    #[test]
+    fn metadata_that_would_fill_a_header_map_is_an_error() {
+        let pairs = (0..24_574).map(|number: u32| (number.to_string().into_bytes(), None));
+        let content = Content { user_metadata: pairs.collect(), ..Content::text("") };
+        let written = write(&content, &BucketPath { form: Form::Plain, kind: None, name: "b".into() });
+        assert!(format!("{:?}", written.err()).contains("more than 20000 header lines"));
     }
 
     #[test]

@@ -5,7 +5,9 @@
 use super::{
     asked::{Asked, answer, bucket, done},
     body::{Upload, held},
+    conditions::Conditions,
     content,
+    object::IF_NOT_MODIFIED,
     refusal::Refusal,
 };
 use crate::{
@@ -78,6 +80,7 @@ async fn update(
     datatype: DataType,
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
+    refuse_object_options(asked)?;
     let query = &asked.query;
     let (writes, return_value) = (query.writes()?, query.truth("returnbody")? == Some(true));
     let with_context = query.truth("include_context")? != Some(false);
@@ -106,6 +109,19 @@ async fn update(
         response.headers_mut().insert(header::LOCATION, location);
     }
     Ok(response)
+}
+
+/// Refuses the options of an object's write that a data type can't honour.
+fn refuse_object_options(asked: &Asked<'_>) -> Result<(), Refusal> {
+    if asked.query.get("ttl").is_some() {
+        return Err(Refusal::bad_request("data types do not expire: leave out ttl\n"));
+    }
+    if Conditions::read(&asked.headers).concern_a_write() || asked.headers.contains_key(IF_NOT_MODIFIED) {
+        return Err(Refusal::bad_request(
+            "changes of data types have no conditions: leave out the If- headers\n",
+        ));
+    }
+    Ok(())
 }
 
 /// A value as an answer.
@@ -137,6 +153,7 @@ pub(super) async fn counter(
         let value = data_types::counter(fetched.as_ref()).ok_or_else(Refusal::not_found)?;
         return Ok(answer("text/plain", value.to_string()));
     }
+    refuse_object_options(asked)?;
     let writes = query.writes()?;
     let received = body.receive(asked.http).await?;
     let amount = std::str::from_utf8(&received.bytes).ok().and_then(|text| text.trim().parse().ok());

@@ -25,7 +25,7 @@ use std::io;
 
 /// The buckets of a type that hold keys.
 pub(super) async fn buckets(asked: &Asked<'_>, kind: Option<Bytes>) -> Result<Response, Refusal> {
-    let mode = Mode::of(asked, "buckets").ok_or_else(|| {
+    let mode = Mode::of(asked, "buckets")?.ok_or_else(|| {
         Refusal::bad_request(
             "add ?buckets=true for a list of all buckets, or ?buckets=stream; it reads every key\n",
         )
@@ -37,7 +37,7 @@ pub(super) async fn buckets(asked: &Asked<'_>, kind: Option<Bytes>) -> Result<Re
 
 /// The keys of a bucket; none of them if they are not asked for, since a list reads every key.
 pub(super) async fn keys(asked: &Asked<'_>, path: &BucketPath) -> Result<Response, Refusal> {
-    match Mode::of(asked, "keys") {
+    match Mode::of(asked, "keys")? {
         Some(mode) => keys_after(asked, path, mode, String::new()).await,
         None => {
             asked.call(BucketProps { bucket: bucket(path)? }).await?;
@@ -49,7 +49,7 @@ pub(super) async fn keys(asked: &Asked<'_>, path: &BucketPath) -> Result<Respons
 /// What the oldest path of a bucket answers: its properties, its keys, or both.
 pub(super) async fn bucket_and_keys(asked: &Asked<'_>, path: &BucketPath) -> Result<Response, Refusal> {
     let with_props = asked.query.get("props") != Some("false");
-    let Some(mode) = Mode::of(asked, "keys") else {
+    let Some(mode) = Mode::of(asked, "keys")? else {
         return if with_props { props::of_bucket(asked, path).await } else { Err(Refusal::not_found()) };
     };
     let props = if with_props { props::told(asked, path).await?.to_string() } else { String::new() };
@@ -76,11 +76,14 @@ enum Mode {
 }
 
 impl Mode {
-    fn of(asked: &Asked<'_>, name: &str) -> Option<Self> {
-        match asked.query.get(name) {
-            Some("true") => Some(Self::Whole),
-            Some("stream") => Some(Self::Stream),
-            _ => None,
+    fn of(asked: &Asked<'_>, name: &str) -> Result<Option<Self>, Refusal> {
+        match asked.query.get(name).map(str::to_ascii_lowercase).as_deref() {
+            Some("true") => Ok(Some(Self::Whole)),
+            Some("stream") => Ok(Some(Self::Stream)),
+            None | Some("false") => Ok(None),
+            Some(_) => {
+                Err(Refusal::bad_request(format!("{name} query parameter must be true, stream or false\n")))
+            }
         }
     }
 }

@@ -7,7 +7,7 @@
 use super::{
     asked::{Asked, bucket, done},
     body::{Share, Upload},
-    conditions::{Conditions, Tags, Verdict},
+    conditions::{Conditions, Tags, Validators, Verdict},
     content::{self, DELETED, VCLOCK},
     refusal::Refusal,
     siblings::{self, Several},
@@ -15,7 +15,7 @@ use super::{
 use crate::{
     meter::Meter,
     operations::{Delete, Error, FoundValue, Get, Put},
-    riak::{AskedReads, AskedWrites},
+    riak::AskedReads,
 };
 use axum::{
     http::{HeaderValue, Method, StatusCode, header},
@@ -26,7 +26,7 @@ use rondel_kv::{Bucket, Condition, Context, Deleted, Fetched, PutError, PutOptio
 use rondel_proto::riak::http::BucketPath;
 
 /// A write with this header is only done if the object is as this vector clock has it.
-const IF_NOT_MODIFIED: &str = "x-riak-if-not-modified";
+pub(super) const IF_NOT_MODIFIED: &str = "x-riak-if-not-modified";
 
 /// Reads, writes or deletes an object.
 pub(super) async fn serve(
@@ -45,7 +45,7 @@ pub(super) async fn serve(
 async fn get(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Response, Refusal> {
     // The length of the value is part of what a HEAD tells, so values are never left out.
     let get = Get { bucket: bucket(path)?, key, reads: asked.query.reads()?, head: false };
-    let (fetched, share, meter) = fetch(asked, get).await?;
+    let (fetched, share, meter) = fetch(asked, path, get).await?;
     let mut fetched = fetched.ok_or_else(Refusal::not_found)?;
     let validators = siblings::validators(&fetched);
     if let Some(vtag) = asked.query.get("vtag") {
@@ -72,12 +72,19 @@ async fn get(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Respons
 
 /// Reads an object, and takes its share of the memory for large ones. If there is none left, the object is dropped and read
 /// again when there is, so that those who wait hold nothing.
-async fn fetch(asked: &Asked<'_>, get: Get) -> Result<(Option<Fetched>, Share, Meter), Refusal> {
+async fn fetch(
+    asked: &Asked<'_>,
+    path: &BucketPath,
+    get: Get,
+) -> Result<(Option<Fetched>, Share, Meter), Refusal> {
     let budget = &asked.http.budget;
     let mut share = None;
     let mut shared_bytes = 0;
     loop {
-        let (found, meter) = asked.ask(get.clone()).await?;
+        let (found, meter) = asked.ask(get.clone()).await.map_err(|error| match error {
+            Error::HoldsDataType(_) => to_data_type(asked, path, &get.key),
+            error => error.into(),
+        })?;
         let fetched = found.and_then(FoundValue::object);
         let values = fetched.iter().flat_map(|fetched| &fetched.siblings);
         let bytes = values.map(|sibling| sibling.content.value.len()).sum();
@@ -94,6 +101,17 @@ async fn fetch(asked: &Asked<'_>, get: Get) -> Result<(Option<Fetched>, Share, M
     }
 }
 
+/// Redirects a plain read to the data type that the key holds. As in Riak, the `Location` of a new data type has the form of
+/// an object's path, from which clients parse the key.
+fn to_data_type(asked: &Asked<'_>, path: &BucketPath, key: &[u8]) -> Refusal {
+    let location = path.of_data_type(key) + &asked.query.to_suffix();
+    Refusal::new(
+        StatusCode::MOVED_PERMANENTLY,
+        format!("this key holds a data type: read it at {location}\n"),
+    )
+    .with(header::LOCATION, content::value(location.as_bytes()))
+}
+
 /// Writes an object; without a key, one is made.
 pub(super) async fn put(
     asked: &Asked<'_>,
@@ -105,6 +123,10 @@ pub(super) async fn put(
     if query.truth("asis")? == Some(true) {
         // It would let a client write a causal history that the store has not issued.
         return Err(Refusal::bad_request("asis is not supported by this server\n"));
+    }
+    if asked.headers.contains_key(header::CONTENT_RANGE) {
+        // The part would replace the whole value (RFC 9110, 14.5).
+        return Err(Refusal::bad_request("Content-Range is not supported: send the whole value\n"));
     }
     let has_key = key.is_some();
     let mut put = Put {
@@ -199,12 +221,16 @@ async fn look(asked: &Asked<'_>, bucket: &Bucket, key: &Bytes) -> Result<Option<
 
 async fn delete(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Response, Refusal> {
     let (bucket, query) = (bucket(path)?, &asked.query);
+    if query.get("vtag").is_some() {
+        let text =
+            "a single sibling can't be deleted: write the value to keep with the object's X-Riak-Vclock\n";
+        return Err(Refusal::bad_request(text));
+    }
     let vclock = seen(asked, &bucket, &key).await?;
     // What the query says of conditions and answers is meant for the reads of others.
     let AskedReads { r, pr, n_val, sloppy_quorum, timeout, .. } = query.reads()?;
     let reads = AskedReads { r, pr, n_val, sloppy_quorum, timeout, ..AskedReads::default() };
-    let writes = AskedWrites { node_confirms: None, ..query.writes()? };
-    let delete = Delete { bucket, key, vclock, rw: query.quorum("rw")?, reads, writes };
+    let delete = Delete { bucket, key, vclock, rw: query.quorum("rw")?, reads, writes: query.writes()? };
     match asked.call(delete).await? {
         Deleted::Done => Ok(done(asked)),
         Deleted::Absent => Err(Refusal::not_found()),
@@ -215,15 +241,30 @@ async fn delete(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Resp
 async fn seen(asked: &Asked<'_>, bucket: &Bucket, key: &Bytes) -> Result<Option<Bytes>, Refusal> {
     let seen = asked.bytes(VCLOCK.as_str())?;
     let conditions = Conditions::read(&asked.headers);
-    if !conditions.concern_a_write() {
+    let known = asked.bytes(IF_NOT_MODIFIED)?;
+    if !conditions.concern_a_write() && known.is_none() {
         return Ok(seen);
     }
-    let FoundValue::Object(found) = look(asked, bucket, key).await?.ok_or_else(Refusal::not_found)? else {
-        return Ok(seen);
-    };
-    if conditions.judge(Some(&siblings::validators(&found)), false) != Verdict::Holds {
+    let (validators, context, is_unmodified) =
+        match look(asked, bucket, key).await?.ok_or_else(Refusal::not_found)? {
+            FoundValue::Object(found) => {
+                let known = asked.context(IF_NOT_MODIFIED)?;
+                let is_unmodified = known.is_none_or(|known| known.has_seen_the_same(&found.context));
+                (siblings::validators(&found), found.context.to_bytes(), is_unmodified)
+            }
+            // A data type has neither an entity tag nor a modification time.
+            FoundValue::DataType(found) => {
+                let context = found.context.to_bytes();
+                let is_unmodified = known.is_none_or(|known| known == context);
+                (Validators { tag: String::new(), modified_us: 0 }, context, is_unmodified)
+            }
+        };
+    if conditions.judge(Some(&validators), false) != Verdict::Holds {
         return Err(Refusal::condition_failed());
     }
+    if !is_unmodified {
+        return Err(Refusal::new(StatusCode::CONFLICT, ""));
+    }
     // What is written in between stays.
-    Ok(seen.or_else(|| Some(found.context.to_bytes())))
+    Ok(seen.or(Some(context)))
 }

@@ -6,6 +6,7 @@ use super::{
     refusal::Refusal,
 };
 use crate::{
+    limits::PROPS_BYTES_MAX,
     operations::{BucketProps, ResetBucketProps, SetBucketProps, SetTypeProps, TypeProps},
     riak_json,
 };
@@ -17,6 +18,12 @@ use bytes::Bytes;
 use rondel_kv::{InvalidProp, Props, PropsChange};
 use rondel_proto::riak::http::BucketPath;
 use serde_json::{Map, Value, json};
+
+/// The most properties in one request, and the longest name. The search for a misspelt name takes time for each letter.
+const PROPS_MAX: usize = 128;
+const PROP_NAME_BYTES_MAX: usize = 128;
+/// The deepest nesting of a property's value. The stored form is JSON too, and must stay within its parser's 128 levels.
+const PROP_DEPTH_MAX: usize = 32;
 
 /// Tells, changes or resets the properties of a bucket.
 pub(super) async fn bucket_props(
@@ -80,13 +87,38 @@ async fn change(asked: &Asked<'_>, body: &mut Upload, what: &str) -> Result<Prop
         let text = "properties are sent as JSON: add the header Content-Type: application/json\n";
         return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let received = body.receive(asked.http).await?;
+    let received = body.receive_up_to(asked.http, PROPS_BYTES_MAX).await?;
     let json = serde_json::from_slice::<Value>(&received.bytes).ok().filter(Value::is_object);
     let json = json.ok_or_else(|| {
         let form = "{\"props\":{...bucket properties...}}\n";
         Refusal::bad_request(format!("{what} PUT must be a JSON object of the form:\n{form}"))
     })?;
+    if let Some(props) = json.get("props").unwrap_or(&json).as_object() {
+        check_limits(props).map_err(Refusal::bad_request)?;
+    }
     PropsChange::from_json(&json).map_err(|wrong| invalid(&wrong))
+}
+
+fn check_limits(props: &Map<String, Value>) -> Result<(), String> {
+    if props.len() > PROPS_MAX {
+        return Err(format!("a request sets at most {PROPS_MAX} properties: send several requests\n"));
+    }
+    if props.keys().any(|name| name.len() > PROP_NAME_BYTES_MAX) {
+        return Err(format!("the name of a property has at most {PROP_NAME_BYTES_MAX} bytes\n"));
+    }
+    if props.values().any(|value| depth(value) > PROP_DEPTH_MAX) {
+        return Err(format!("the value of a property is nested at most {PROP_DEPTH_MAX} levels deep\n"));
+    }
+    Ok(())
+}
+
+/// The levels of arrays and objects in a value.
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
 }
 
 /// Each property with its reason, as an object.

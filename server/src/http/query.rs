@@ -4,7 +4,10 @@
 
 use super::refusal::Refusal;
 use crate::riak::{AskedReads, AskedWrites, timeout};
-use rondel_proto::riak::{QuorumArg, http::decoded};
+use rondel_proto::riak::{
+    QuorumArg,
+    http::{decoded, encoded},
+};
 use std::time::Duration;
 
 /// Names and values, decoded.
@@ -24,6 +27,19 @@ impl Query {
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(given, _)| given == name).map(|(_, value)| &**value)
+    }
+
+    /// The query as it follows a path, with its `?`; empty if it has no parameters.
+    pub(super) fn to_suffix(&self) -> String {
+        let pair = |(at, (name, value)): (usize, &(String, String))| {
+            format!(
+                "{}{}={}",
+                if at == 0 { '?' } else { '&' },
+                encoded(name.as_bytes()),
+                encoded(value.as_bytes())
+            )
+        };
+        self.0.iter().enumerate().map(pair).collect()
     }
 
     /// Whether it says `name=true`.

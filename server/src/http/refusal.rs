@@ -88,6 +88,9 @@ impl From<Error> for Refusal {
             .with(header::CONNECTION, HeaderValue::from_static("Upgrade")),
             Error::Denied(Denied::NeedsLogin) => Self::unauthorized(""),
             Error::Denied(denied) => Self::new(StatusCode::FORBIDDEN, format!("{denied}\n")),
+            Error::RaisesReplicas { .. } | Error::HoldsDataType(_) => {
+                Self::new(StatusCode::FORBIDDEN, format!("{error}\n"))
+            }
             Error::Quota(exceeded @ Exceeded::Full { .. }) => {
                 Self::new(StatusCode::FORBIDDEN, format!("{exceeded}\n"))
             }
@@ -98,7 +101,7 @@ impl From<Error> for Refusal {
             Error::Riak(error) => error.into(),
             Error::Request(request, side) => Self::of_request(request, side),
             Error::Context(_) => no_context(content::VCLOCK.as_str()),
-            Error::Write(PutError::TooLarge { .. }) => {
+            Error::Write(PutError::TooLarge { .. }) | Error::ValueTooLarge(_) => {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, format!("{error}\n"))
             }
             Error::Write(PutError::TooManySiblings { .. }) => {

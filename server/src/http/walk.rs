@@ -11,7 +11,6 @@ use super::{
 use crate::{
     meter::Meter,
     operations::{FoundValue, Get},
-    riak::AskedReads,
 };
 use axum::{
     http::{HeaderName, StatusCode, header},
@@ -20,11 +19,15 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rondel_kv::Fetched;
-use rondel_proto::riak::http::{BucketPath, Link, Step};
-use std::collections::BTreeSet;
+use rondel_proto::riak::http::{BucketPath, Step};
+use std::{collections::BTreeSet, mem};
 
+/// The most steps of a walk.
+const STEPS_MAX: usize = 64;
 /// The most objects that one step may lead to.
 const OBJECTS_MAX: usize = 10_000;
+/// The most bytes of their buckets and keys.
+const NAMES_BYTES_MAX: usize = 8 << 20;
 /// How many of them are read at once.
 const READS_MAX: usize = 8;
 const SIBLING_VTAGS: HeaderName = HeaderName::from_static("x-riak-sibling-vtags");
@@ -39,35 +42,38 @@ pub(super) async fn get(
         let text = "Link-walking is not allowed on keys stored in bucket-types.";
         return Err(Refusal::new(StatusCode::FORBIDDEN, text));
     }
+    if steps.len() > STEPS_MAX {
+        return Err(Refusal::bad_request(format!("a link walk has at most {STEPS_MAX} steps: split it\n")));
+    }
     let steps = Step::read(steps).map_err(|error| Refusal::bad_request(format!("{error}\n")))?;
     let http = asked.http;
     // What the answer may have, whatever the objects turn out to be.
     let mut bytes_left = http.limits.body_bytes_max;
     let share = http.budget.take(http, bytes_left).await?;
     let (start, _) = read(asked, path, key, true).await?.ok_or_else(Refusal::not_found)?;
-    let mut links = links_of(&start);
+    let mut targets = Targets::default();
+    targets.add(&start, steps.first())?;
     let outer = siblings::boundary(http.env.random_u128());
     let mut pieces = Vec::new();
-    for step in steps {
-        let places: BTreeSet<(Bytes, Bytes)> =
-            links.into_iter().filter(|link| step.follows(link)).map(|link| (link.bucket, link.key)).collect();
-        if places.len() > OBJECTS_MAX {
-            return Err(too_much(&format!("{OBJECTS_MAX} objects")));
-        }
-        let places = places.into_iter().map(|(name, key)| (BucketPath { name, ..path.clone() }, key));
+    for (index, step) in steps.iter().enumerate() {
+        let places = mem::take(&mut targets)
+            .names
+            .into_iter()
+            .map(|(name, key)| (BucketPath { name, ..path.clone() }, key));
         let reads = places.map(async |(path, key)| {
             let found = read(asked, &path, key.clone(), !step.keep).await?;
             Ok::<_, Refusal>(found.map(|(found, meter)| (path, key, found, meter)))
         });
         let mut reads = stream::iter(reads).buffered(READS_MAX);
-        links = Vec::new();
         let mut parts = Vec::new();
         while let Some(found) = reads.next().await {
             let Some((path, key, found, mut meter)) = found? else { continue };
-            links.extend(links_of(&found));
+            targets.add(&found, steps.get(index + 1))?;
             if step.keep {
                 let part = part(found, &path, &key)?;
-                let left = bytes_left.checked_sub(part.1.len());
+                let header_bytes: usize =
+                    part.0.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+                let left = bytes_left.checked_sub(header_bytes + part.1.len());
                 bytes_left =
                     left.ok_or_else(|| too_much(&format!("{} bytes", http.limits.body_bytes_max)))?;
                 meter.gives(part.1.len());
@@ -88,6 +94,35 @@ pub(super) async fn get(
     Ok(response)
 }
 
+/// The objects that the next step reads.
+#[derive(Default)]
+struct Targets {
+    /// Buckets and keys.
+    names: BTreeSet<(Bytes, Bytes)>,
+    names_bytes: usize,
+}
+
+impl Targets {
+    /// Adds the links of an object that `step` follows; none after the last step.
+    fn add(&mut self, object: &Fetched, step: Option<&Step>) -> Result<(), Refusal> {
+        let Some(step) = step else { return Ok(()) };
+        let links = object.siblings.iter().flat_map(|sibling| content::links(&sibling.content));
+        for link in links.filter(|link| step.follows(link)) {
+            let bytes = link.bucket.len() + link.key.len();
+            if self.names.insert((link.bucket, link.key)) {
+                self.names_bytes += bytes;
+            }
+            if self.names.len() > OBJECTS_MAX {
+                return Err(too_much(&format!("{OBJECTS_MAX} objects")));
+            }
+            if self.names_bytes > NAMES_BYTES_MAX {
+                return Err(too_much(&format!("{NAMES_BYTES_MAX} bytes of buckets and keys")));
+            }
+        }
+        Ok(())
+    }
+}
+
 fn too_much(what: &str) -> Refusal {
     Refusal::bad_request(format!(
         "the links lead to more than {what}: narrow the steps, or keep fewer of them\n"
@@ -101,14 +136,10 @@ async fn read(
     key: Bytes,
     head: bool,
 ) -> Result<Option<(Fetched, Meter)>, Refusal> {
-    let reads = AskedReads { timeout: asked.query.timeout()?, ..AskedReads::default() };
+    let reads = asked.query.reads()?;
     let (found, meter) = asked.ask(Get { bucket: bucket(path)?, key, reads, head }).await?;
     let found = found.and_then(FoundValue::object).filter(|found| !found.is_deleted());
     Ok(found.map(|found| (found, meter)))
-}
-
-fn links_of(object: &Fetched) -> Vec<Link> {
-    object.siblings.iter().flat_map(|sibling| content::links(&sibling.content)).collect()
 }
 
 /// An object as a part: its newest value, and how to get the others.

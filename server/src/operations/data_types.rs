@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_dt::{Change, Context, Fetched, Kind, UpdateOptions};
-use rondel_kv::{Bucket, DEFAULT_TYPE, DataType, NameError, Props};
+use rondel_kv::{Bucket, DEFAULT_TYPE, DataType, NameError, Props, Reads};
 use rondel_proto::riak::RiakError;
 use std::sync::Arc;
 
@@ -103,6 +103,8 @@ pub(crate) struct Updated {
 impl Operation for Update {
     type Answer = Updated;
 
+    const STORES: bool = true;
+
     fn needs(&self) -> Needs<'_> {
         let all: &[_] = if self.return_value { &[MayPut, MayGet] } else { &[MayPut] };
         Needs::on_bucket(all, &self.bucket)
@@ -110,6 +112,15 @@ impl Operation for Update {
 
     fn brings(&self) -> usize {
         self.key.as_ref().map_or(0, Bytes::len) + self.change.len_bytes()
+    }
+
+    async fn shrinks(&self, on: &Services) -> Result<bool, Error> {
+        let Some(key) = &self.key else { return Ok(false) };
+        let reads = Reads { notfound_ok: Some(false), timeout: self.writes.timeout, ..Reads::default() };
+        let options =
+            reads.of_core(&*on.props(&self.bucket)?).map_err(|error| Error::Request(error, Side::Read))?;
+        let (row, context) = (row(&self.bucket, key)?, self.context.as_ref());
+        on.dt.client.change_shrinks(&row, &self.change, context, options).await.map_err(update_error)
     }
 
     async fn run(self, on: &Services) -> Result<Updated, Error> {

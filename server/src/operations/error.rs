@@ -3,6 +3,7 @@
 use crate::quotas::Exceeded;
 use rondel_access::Denied;
 use rondel_core::request::RequestError;
+use rondel_dt::UpdateError;
 use rondel_kv::{BadContext, DeleteError, GetError, ListError, NameError, PropsError, PutError, QueryError};
 use rondel_proto::riak::RiakError;
 
@@ -11,6 +12,12 @@ pub(crate) enum Error {
     /// Somebody may not do this.
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// The user may change these properties, but not the replica count of the cluster.
+    #[error(
+        "{denied}: an n_val of {n_val} would raise the replica count of the whole cluster, which can't be undone; choose a \
+         lower n_val, or have an operator run `rondel cluster replicas {n_val}`"
+    )]
+    RaisesReplicas { denied: Denied, n_val: u8 },
     /// More is kept, or asked for, than is allowed.
     #[error(transparent)]
     Quota(Exceeded),
@@ -29,6 +36,12 @@ pub(crate) enum Error {
     /// The replicas did not answer as asked.
     #[error("{0}")]
     Request(RequestError, Side),
+    /// A plain read has found a data type.
+    #[error(transparent)]
+    HoldsDataType(GetError),
+    /// A data type would become too large. Nothing was done.
+    #[error(transparent)]
+    ValueTooLarge(UpdateError),
     /// A write was refused.
     #[error(transparent)]
     Write(PutError),

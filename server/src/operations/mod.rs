@@ -27,12 +27,13 @@ pub(crate) use rondel_access::{On, Permission, Who};
 use crate::{
     audit::Event,
     guard::Guard,
+    limits,
     meter::{Meter, Metered},
     services::ServiceRegistry,
     usage::Usage,
 };
 use futures_util::{Stream, StreamExt as _, stream};
-use rondel_access::Asked;
+use rondel_access::{Asked, Denied};
 use rondel_core::Cluster;
 use rondel_kv::{Bucket, Client};
 use std::{future::Future, pin::Pin, sync::Arc};
@@ -58,12 +59,15 @@ impl<'a> Needs<'a> {
 const CHANGES: [Permission; 2] = [Permission::SetBucket, Permission::SetBucketType];
 
 /// One thing that clients can ask for.
-pub(crate) trait Operation: Send + Sized {
+pub(crate) trait Operation: Send + Sync + Sized {
     /// What it gives. Where a client may be sent less than that, it is not [`Metered`]: whoever sends it counts it.
     type Answer;
 
     /// Whether it is a client's request, and not only a part of one.
     const IS_REQUEST: bool = true;
+
+    /// Whether it stores data, and so needs room in the quotas unless it [shrinks](Self::shrinks) a value.
+    const STORES: bool = false;
 
     /// What whoever asks for it must be allowed to do.
     fn needs(&self) -> Needs<'_>;
@@ -71,6 +75,16 @@ pub(crate) trait Operation: Send + Sized {
     /// The bytes of keys and values that it brings.
     fn brings(&self) -> usize {
         0
+    }
+
+    /// Whether it would leave its key no larger than it is. Asked only when a quota is full, because it takes a read.
+    fn shrinks(&self, _on: &Services) -> impl Future<Output = Result<bool, Error>> + Send {
+        std::future::ready(Ok(false))
+    }
+
+    /// The replica count to which it would raise the whole cluster, if it would.
+    fn raised_replicas(&self, _on: &Services) -> Option<u8> {
+        None
     }
 
     /// What can be said against it before it is carried out. An interface asks before it takes a long body.
@@ -125,6 +139,19 @@ impl Server {
     pub(crate) async fn ask<O: Operation>(&self, who: &Who, asked: O) -> Result<(O::Answer, Meter), Error> {
         let needs = asked.needs();
         let bandwidth = self.admit(who, &needs, O::IS_REQUEST)?;
+        if let Some(n_val) = asked.raised_replicas(&self.services) {
+            self.guard.may(who, Permission::Operate).map_err(|denied| match denied {
+                Denied::Lacks { .. } => Error::RaisesReplicas { denied, n_val },
+                other => other.into(),
+            })?;
+        }
+        if O::STORES
+            && let Err(full) = self.guard.quotas().check_room(needs.on)
+            // Boxed, so that this rare read does not enlarge the future of every write.
+            && !Box::pin(asked.shrinks(&self.services)).await?
+        {
+            return Err(Error::Quota(full));
+        }
         let changes = needs.all.iter().find(|permission| CHANGES.contains(permission));
         let changes =
             changes.map(|permission| (permission.word(), needs.on.to_string(), self.guard.is_audited()));
@@ -139,17 +166,20 @@ impl Server {
         Ok((answer?, meter))
     }
 
-    /// Whether an operation would be begun at all.
+    /// Refuses an operation that would fail whatever its body. A full quota does not count: the body may shrink a value.
     pub(crate) fn check<O: Operation>(&self, who: &Who, asked: &O) -> Result<(), Error> {
         self.admit(who, &asked.needs(), false)?;
         asked.check(&self.services)
     }
 
-    /// `counts` says whether this is one of the requests that somebody may send in a second. Gives how many bytes he may
-    /// have.
+    /// Checks permissions, and returns the user's bandwidth limit, if any.
+    ///
+    /// With `counts`, the call counts against the user's request rate limit.
     fn admit(&self, who: &Who, needs: &Needs<'_>, counts: bool) -> Result<Option<u64>, Error> {
+        if let On::Type(name) = needs.on {
+            limits::check_type_name(name)?;
+        }
         self.guard.may_on(who, needs.all, needs.on)?;
-        let adds_to = needs.all.contains(&Permission::Put).then_some(needs.on);
-        self.guard.quotas().admit(counts.then_some(who), adds_to).map_err(Error::Quota)
+        if counts { self.guard.quotas().admit(who).map_err(Error::Quota) } else { Ok(None) }
     }
 }

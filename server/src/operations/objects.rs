@@ -62,7 +62,10 @@ impl Operation for Get {
             }
         }
         let options = GetOptions { head: self.head, ..reads.into() };
-        Ok(on.kv.get(&self.bucket, &self.key, options).await?.map(FoundValue::Object))
+        match on.kv.get(&self.bucket, &self.key, options).await {
+            Err(refused) if props.datatype.is_some() => Err(Error::HoldsDataType(refused)),
+            found => Ok(found?.map(FoundValue::Object)),
+        }
     }
 }
 
@@ -79,6 +82,8 @@ pub(crate) struct Put {
 impl Operation for Put {
     type Answer = Stored;
 
+    const STORES: bool = true;
+
     fn needs(&self) -> Needs<'_> {
         let all: &[_] = if self.options.return_body { &[MayPut, MayGet] } else { &[MayPut] };
         Needs::on_bucket(all, &self.bucket)
@@ -86,6 +91,11 @@ impl Operation for Put {
 
     fn brings(&self) -> usize {
         self.key.as_ref().map_or(0, Bytes::len) + self.content.value.len()
+    }
+
+    async fn shrinks(&self, on: &Services) -> Result<bool, Error> {
+        let Some(key) = &self.key else { return Ok(false) };
+        Ok(on.kv.put_shrinks(&self.bucket, key, &self.content, &self.options.context).await?)
     }
 
     fn check(&self, on: &Services) -> Result<(), Error> {
@@ -140,7 +150,7 @@ impl Operation for Delete {
             timeout: writes.timeout,
             ..DeleteOptions::default()
         };
-        match on.kv.delete(&bucket, &key, options).await? {
+        match on.kv.delete_on_nodes(&bucket, &key, options, writes.node_confirms).await? {
             // Where there is no object, there may be a counter.
             Deleted::Absent if bucket.kind() == DEFAULT_TYPE => {
                 on.delete(&bucket, &key, None, &props, reads, writes).await

@@ -40,6 +40,10 @@ impl Operation for SetBucketProps {
         Needs::on_bucket(&[SetBucket], &self.bucket)
     }
 
+    fn raised_replicas(&self, on: &Services) -> Option<u8> {
+        on.kv.buckets().replicas_raised_by_bucket(&self.bucket, &self.change)
+    }
+
     fn check(&self, on: &Services) -> Result<(), Error> {
         on.props(&self.bucket)?;
         Ok(())
@@ -95,6 +99,10 @@ impl Operation for SetTypeProps {
 
     fn needs(&self) -> Needs<'_> {
         Needs::on_type(&[SetBucketType], &self.kind)
+    }
+
+    fn raised_replicas(&self, on: &Services) -> Option<u8> {
+        on.kv.buckets().replicas_raised_by_type(&self.kind, &self.change)
     }
 
     fn check(&self, on: &Services) -> Result<(), Error> {

@@ -90,7 +90,8 @@ pub(super) fn update_error(error: UpdateError) -> Error {
         UpdateError::NoField { name, kind } => {
             RiakError::NoField { name: name.to_vec(), module: data_types::module(kind) }.into()
         }
-        UpdateError::TooLarge { .. } => RiakError::TooLarge.into(),
+        UpdateError::TooLarge { .. } => Error::ValueTooLarge(error),
+        UpdateError::Request(RequestError::Refused(why)) => Error::Bad(why),
         UpdateError::Request(request) => write_error(request),
         UpdateError::Context(_) | UpdateError::Full => Error::Bad(error.to_string()),
     }

@@ -267,6 +267,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let (service, who) = (&self.shared.service, &self.who.clone());
         let payload = frame.payload;
         let code = Code::from_number(frame.code).ok_or(RiakError::UnknownCode(frame.code))?;
+        super::bounds::check(code, &payload)?;
         match code {
             Code::RpbPingReq => self.put_empty(Code::RpbPingResp),
             Code::RpbGetServerInfoReq => self.put(&service.server_info())?,

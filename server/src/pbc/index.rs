@@ -23,6 +23,13 @@ pub(super) fn query(
 }
 
 fn read(request: RpbIndexReq, is_range: bool) -> Result<Query, Error> {
+    refuse_coverage(request.cover_context.as_ref())?;
+    // Riak, too, ignores `return_body` for other indexes.
+    if request.return_body == Some(true) && !has_terms(&request.index) {
+        let why =
+            "return_body is not supported for indexes: read the keys one by one, or send RpbCSBucketReq";
+        return Err(Error::Bad(why.into()));
+    }
     let missing = |what: &str| Error::Bad(format!("a query of an index needs {what}"));
     let terms = if is_bucket_index(&request.index) {
         Terms::Is(Bytes::new())
@@ -50,6 +57,16 @@ fn read(request: RpbIndexReq, is_range: bool) -> Result<Query, Error> {
         },
         left: request.max_results.and_then(|most| usize::try_from(most).ok()),
     })
+}
+
+/// Refuses a query for one part of a coverage plan. Ignoring the part would return the whole bucket for each.
+pub(super) fn refuse_coverage(cover_context: Option<&Bytes>) -> Result<(), Error> {
+    match cover_context {
+        Some(part) if !part.is_empty() => {
+            Err(Error::Bad("cover_context is not supported: leave it out to query the whole bucket".into()))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn answer(Matches { matches, continuation }: Matches, with_terms: bool) -> RpbIndexResp {

@@ -148,7 +148,7 @@ impl PbService for KvService {
                 timeout: timeout(request.timeout),
             },
             options: PutOptions {
-                context: context(request.vclock.as_deref()).map_err(Error::from)?,
+                context: context(request.vclock.as_deref())?,
                 condition: condition(request.if_none_match, request.if_not_modified),
                 return_body: head || request.return_body == Some(true),
                 ttl: request.ttl_s.map(Duration::from_secs),

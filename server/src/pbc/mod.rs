@@ -6,6 +6,7 @@
 //!
 //! Reference: riak_api_pb_listener.erl, riak_api_pb_server.erl.
 
+mod bounds;
 mod connection;
 mod contents;
 mod index;

@@ -5,7 +5,7 @@
 //! is shows when it has been read, so the first large ones among small ones may need more. The client can go on behind any
 //! key that it has got, at any node.
 
-use super::contents::contents;
+use super::{contents::contents, index::refuse_coverage};
 use crate::{
     meter::Metered as _,
     operations::{Error, Fetch, FoundValue, Get, KeysFrom, Server, Who},
@@ -113,6 +113,7 @@ struct Reader {
 
 impl Reader {
     fn new(server: &Server, who: &Who, request: &RpbCSBucketReq) -> Result<Self, Error> {
+        refuse_coverage(request.cover_context.as_ref())?;
         Ok(Self {
             server: server.clone(),
             who: who.clone(),

@@ -100,7 +100,7 @@ pub(super) fn meant(props: &RpbBucketProps) -> Result<PropsChange, RiakError> {
         ("postcommit", &props.postcommit, props.has_postcommit()),
     ];
     for (name, hooks, counts) in hooks {
-        give(name, counts.then(|| hooks.iter().map(of_hook).collect()));
+        give(name, (counts || !hooks.is_empty()).then(|| hooks.iter().map(of_hook).collect()));
     }
     PropsChange::from_json(&Value::Object(given)).map_err(|wrong| {
         let wrong = wrong.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -197,6 +197,8 @@ mod tests {
             |has_precommit| meant(&RpbBucketProps { has_precommit, ..RpbBucketProps::default() }).unwrap();
         assert_eq!(of(Some(true)).to_json(), json!({ "precommit": [] }));
         assert!(of(None).is_empty());
+        let precommit = vec![RpbCommitHook { name: Some("h".into()), modfun: None }];
+        assert!(!meant(&RpbBucketProps { precommit, ..RpbBucketProps::default() }).unwrap().is_empty());
     }
 
     #[test]

@@ -11,7 +11,7 @@ impl From<Error> for RiakError {
             Error::Name(name) => name_error(name),
             Error::Riak(error) => error,
             Error::Request(request, side) => request_error(request, side),
-            Error::Write(PutError::TooLarge { .. }) => Self::TooLarge,
+            Error::Write(PutError::TooLarge { .. }) | Error::ValueTooLarge(_) => Self::TooLarge,
             Error::Write(PutError::TooManySiblings { .. }) => Self::TooManySiblings,
             Error::Write(PutError::MatchFound) => Self::MatchFound,
             Error::Write(PutError::Modified) => Self::Modified,
@@ -21,6 +21,8 @@ impl From<Error> for RiakError {
             Error::Props(other) => Self::InvalidProps(other.to_string()),
             Error::DefaultType => Self::InvalidProps("no_default_update".to_owned()),
             Error::Denied(_)
+            | Error::RaisesReplicas { .. }
+            | Error::HoldsDataType(_)
             | Error::Quota(_)
             | Error::Bad(_)
             | Error::Context(_)

@@ -40,7 +40,7 @@ impl BadChange {
 
 /// The operation, and the context of what the client has read.
 pub(crate) fn change(of: DataType, body: &[u8]) -> Result<(DtOp, Option<Bytes>), BadChange> {
-    let mut json: Json = serde_json::from_slice(body)?;
+    let mut json = Json::parse(body)?;
     let context = take_context(&mut json)?;
     let mut op = DtOp::default();
     match of {
@@ -317,6 +317,17 @@ mod tests {
             let error = change(of, body.as_bytes()).expect_err(body).to_string();
             assert!(error.contains(says), "{body}: {error}");
         }
+    }
+
+    #[test]
+    fn a_body_beyond_a_limit_is_refused_with_that_limit() {
+        let refused = |of, body: String| change(of, body.as_bytes()).unwrap_err().to_string();
+        let elements = |count| format!(r#"{{"add_all":[{}""]}}"#, r#""","#.repeat(count));
+        assert!(change(DataType::GSet, elements(249_000).as_bytes()).is_ok());
+        assert!(refused(DataType::GSet, elements(250_000)).contains("more than 250000 values"));
+        let maps = |levels| format!("{}{{}}{}", r#"{"update":{"m_map":"#.repeat(levels), "}}".repeat(levels));
+        assert!(change(DataType::Map, maps(32).as_bytes()).is_ok());
+        assert!(refused(DataType::Map, maps(45)).contains("more than 80 levels"));
     }
 
     proptest! {

@@ -1,10 +1,14 @@
 //! JSON that keeps all pairs of an object in their order, also those with equal names: each of them may be an operation.
 
+use crate::limits::ITEMS_MAX;
 use serde::{
-    Deserialize, Deserializer,
-    de::{MapAccess, SeqAccess, Visitor},
+    Deserializer,
+    de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor},
 };
-use std::fmt;
+use std::{cell::Cell, fmt};
+
+/// The deepest nesting of arrays and objects: more than the deepest map needs, which is two levels for each map.
+const DEPTH_MAX: usize = 80;
 
 /// JSON, as far as operations are made of it.
 #[derive(Debug, PartialEq)]
@@ -17,15 +21,46 @@ pub(super) enum Json {
     Other,
 }
 
-impl<'de> Deserialize<'de> for Json {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Reader)
+impl Json {
+    /// Parses a body of at most [`ITEMS_MAX`] values in [`DEPTH_MAX`] levels.
+    pub(super) fn parse(body: &[u8]) -> serde_json::Result<Self> {
+        let mut from = serde_json::Deserializer::from_slice(body);
+        let json = Reader { values: &Cell::new(0), depth: 1 }.deserialize(&mut from)?;
+        from.end()?;
+        Ok(json)
     }
 }
 
-struct Reader;
+/// Reads one value.
+#[derive(Clone, Copy)]
+struct Reader<'a> {
+    /// How many values of the body have been read.
+    values: &'a Cell<usize>,
+    depth: usize,
+}
 
-impl<'de> Visitor<'de> for Reader {
+impl Reader<'_> {
+    fn nested(self) -> Self {
+        Self { depth: self.depth + 1, ..self }
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Reader<'_> {
+    type Value = Json;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Json, D::Error> {
+        self.values.set(self.values.get() + 1);
+        if self.values.get() > ITEMS_MAX {
+            return Err(D::Error::custom(format_args!("more than {ITEMS_MAX} values; split the change")));
+        }
+        if self.depth > DEPTH_MAX {
+            return Err(D::Error::custom(format_args!("more than {DEPTH_MAX} levels; flatten the value")));
+        }
+        from.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Reader<'_> {
     type Value = Json;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -62,7 +97,7 @@ impl<'de> Visitor<'de> for Reader {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Json, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = from.next_element()? {
+        while let Some(item) = from.next_element_seed(self.nested())? {
             items.push(item);
         }
         Ok(Json::List(items))
@@ -70,8 +105,8 @@ impl<'de> Visitor<'de> for Reader {
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Json, A::Error> {
         let mut pairs = Vec::new();
-        while let Some(pair) = from.next_entry()? {
-            pairs.push(pair);
+        while let Some(name) = from.next_key()? {
+            pairs.push((name, from.next_value_seed(self.nested())?));
         }
         Ok(Json::Pairs(pairs))
     }
