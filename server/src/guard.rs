@@ -106,6 +106,7 @@ impl Guard {
             on: on.into(),
             bandwidth,
             is_for_head: false,
+            permit: None,
             asked,
         }
     }

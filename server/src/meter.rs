@@ -1,8 +1,8 @@
 //! What a request is counted for: how much it brings, and how much its answer has. Both are the bytes of keys and values,
 //! whichever interface they come through.
 
-use crate::{ledger::Ledger, quotas::Quotas};
-use rondel_access::{Asked, Target};
+use crate::{guard::Guard, ledger::Ledger, quotas::Quotas};
+use rondel_access::{Asked, Denied, On, Permission, Target, Who};
 use std::sync::Arc;
 
 /// Counts one request. What is not [written down](Self::settle) yet is so when this is dropped, so also if the request
@@ -18,9 +18,28 @@ pub(crate) struct Meter {
     /// The answer leaves without its body.
     pub(crate) is_for_head: bool,
     pub(crate) asked: Asked,
+    /// Set for listings and queries, whose responses can outlast the client's permission.
+    pub(crate) permit: Option<Box<Permit>>,
+}
+
+/// The permissions under which a streamed response is sent.
+pub(crate) struct Permit {
+    pub(crate) guard: Guard,
+    pub(crate) who: Who,
+    pub(crate) needs: &'static [Permission],
 }
 
 impl Meter {
+    /// Fails if the client has lost its permission since the request began.
+    pub(crate) fn check_permit(&self) -> Result<(), Denied> {
+        let on = match &self.on {
+            Target::Any => On::Cluster,
+            Target::Type(kind) => On::Type(kind),
+            Target::Bucket(bucket) => On::Bucket(bucket),
+        };
+        self.permit.as_ref().map_or(Ok(()), |permit| permit.guard.may_on(&permit.who, permit.needs, on))
+    }
+
     /// Counts bytes of the answer.
     pub(crate) fn gives(&mut self, bytes: usize) {
         if !self.is_for_head {

@@ -247,6 +247,7 @@ mod tests {
         let limit = Quota { bandwidth: Some(10), ..Quota::default() };
         let all = All::from([(Limited::User(GUEST.to_owned()), limit)]);
         let meter = Meter {
+            permit: None,
             ledger: Ledger::default(),
             quotas: quotas.clone(),
             user: None,

@@ -124,6 +124,36 @@ fn of_an_answer_only_the_values_are_counted_that_leave() {
 }
 
 #[test]
+fn a_listing_ends_when_its_permission_is_revoked() {
+    use futures_util::StreamExt as _;
+    in_a_cluster(async |served| {
+        served.http("PUT", &[], "value").await;
+        let (guest, list) = (["guest".to_owned()], [rondel_access::Permission::ListKeys]);
+        served.access.grant(&list, &Target::Any, &guest).await.unwrap();
+        served.access.enable(true).await.unwrap();
+        let server =
+            crate::operations::Server::new(&served.node, served.client.clone(), served.guard.clone());
+        let begin = async || {
+            server
+                .call(
+                    &Who::default(),
+                    crate::operations::Keys {
+                        bucket: rondel_kv::Bucket::typed("default", "b").unwrap(),
+                        timeout: None,
+                    },
+                )
+                .await
+                .unwrap()
+        };
+        let (mut before, mut after) = (begin().await, begin().await);
+        assert!(before.next().await.unwrap().is_ok());
+        served.access.revoke(&list, &Target::Any, &guest).await.unwrap();
+        assert!(matches!(after.next().await, Some(Err(crate::operations::Error::Denied(_)))));
+        assert!(after.next().await.is_none());
+    });
+}
+
+#[test]
 fn until_security_is_closed_whoever_sends_an_old_password_is_a_guest_at_once() {
     in_a_cluster(async |Served { access, guard, node, .. }| {
         let change = Change { password: Some("new".into()), ..Change::default() };

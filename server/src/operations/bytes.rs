@@ -3,7 +3,7 @@
 use super::{Parts, Updated};
 use crate::meter::{Meter, Metered};
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, stream};
 use rondel_core::node::ServedSlot;
 use rondel_dt::Kind;
 use rondel_kv::{DataType, Deleted, Fetched, Match, Matches, Props, Sibling};
@@ -93,11 +93,20 @@ impl<T: Weigh> Metered for T {
 }
 
 impl<T: Weigh + Send + 'static> Metered for Parts<T> {
-    fn metered(self, mut meter: Meter) -> Self {
-        // A long list may take minutes, and its user has to wait for what he was sent until now.
-        Box::pin(self.inspect(move |part| {
-            meter.gives(part.as_ref().map_or(0, Weigh::len_bytes));
-            meter.settle();
-        }))
+    fn metered(self, meter: Meter) -> Self {
+        // A listing may take minutes, so each part is authorized and charged as it is sent.
+        Box::pin(
+            stream::unfold(Some((self, meter)), async |state| {
+                let (mut parts, mut meter) = state?;
+                let part = parts.next().await?;
+                if let Err(denied) = meter.check_permit() {
+                    return Some((Err(denied.into()), None));
+                }
+                meter.gives(part.as_ref().map_or(0, Weigh::len_bytes));
+                meter.settle();
+                Some((part, Some((parts, meter))))
+            })
+            .fuse(),
+        )
     }
 }

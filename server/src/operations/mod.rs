@@ -28,7 +28,7 @@ use crate::{
     audit::Event,
     guard::Guard,
     limits,
-    meter::{Meter, Metered},
+    meter::{Meter, Metered, Permit},
     services::ServiceRegistry,
     usage::Usage,
 };
@@ -55,6 +55,8 @@ impl<'a> Needs<'a> {
     }
 }
 
+/// The permissions of operations whose responses are streams.
+const STREAMED: [Permission; 3] = [Permission::ListKeys, Permission::ListBuckets, Permission::Index];
 /// What the audit log tells of, whoever does it.
 const CHANGES: [Permission; 2] = [Permission::SetBucket, Permission::SetBucketType];
 
@@ -156,7 +158,11 @@ impl Server {
         let changes =
             changes.map(|permission| (permission.word(), needs.on.to_string(), self.guard.is_audited()));
         let counted = Asked { requests: O::IS_REQUEST.into(), bytes_in: asked.brings() as u64, bytes_out: 0 };
-        let meter = self.guard.meter(who, needs.on, bandwidth, counted);
+        let mut meter = self.guard.meter(who, needs.on, bandwidth, counted);
+        if needs.all.iter().any(|permission| STREAMED.contains(permission)) {
+            meter.permit =
+                Some(Box::new(Permit { guard: self.guard.clone(), who: who.clone(), needs: needs.all }));
+        }
         let _turn = self.guard.turn(who).await;
         let answer = asked.run(&self.services).await;
         if let Some((what, on, was_audited)) = changes {
