@@ -56,7 +56,9 @@ rondel kv list users --prefix b --limit 10
 rondel kv list users --count
 rondel kv query users born_int 1980 1999
 rondel kv import cities.csv --bucket cities
+rondel kv import cities.jsonl --into cities-copy --ttl 30d
 rondel kv export cities --output cities.jsonl
+rondel kv export cities --csv > cities.csv
 rondel dt counter get clicks home
 rondel dt counter add clicks home 10
 rondel dt set get shop ada
@@ -80,6 +82,7 @@ rondel backup list /mnt/backup
 rondel backup verify /mnt/backup
 rondel backup restore /mnt/backup --at 2026-12-01T10:00 --bucket carts --dry-run
 rondel link
+rondel link list
 rondel link offer west > token
 rondel link offer archive --give > token
 rondel link offer office --type sessions --bucket carts > token
@@ -110,6 +113,8 @@ rondel security sources
 rondel security permissions
 rondel security ca > ca.pem
 rondel security certificate ann > ann.pem
+rondel security revoke-certificate ann --file ann.pem
+rondel security revoke-certificate ann --all
 rondel quota set --bucket carts bytes=10GiB objects=1000000
 rondel quota set --user ann requests=500 bandwidth=10MiB
 rondel quota list

@@ -1,0 +1,275 @@
+//! Users, groups, grants and security itself, through the admin listener.
+
+mod certificates;
+mod grants;
+
+use super::{
+    cluster::{Answer, Refused, running},
+    gate::{Gate, Resources},
+    node::NodeAdmin,
+};
+use crate::api::security::{
+    ChangeRole, Outcome, Role, RoleAction, Roles, Security, Source, Switch, UngrantedAccess,
+};
+use axum::{
+    Json, Router,
+    extract::{State, rejection::JsonRejection},
+    http::StatusCode,
+    routing::{get, post},
+};
+use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, Security as Is, Target};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// A node, and who may ask it for what.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) gate: Gate,
+    pub(super) node: Arc<NodeAdmin>,
+}
+
+/// The resources. All are for administrators: a name tells whom to attack.
+pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(gate)
+        .route(Administer, "/v1/security", get(status))
+        .route(Administer, "/v1/security/roles", get(roles))
+        .route(Administer, "/v1/security/role", post(role))
+        .route(Administer, "/v1/security/grant", post(grants::grant))
+        .route(Administer, "/v1/security/source", post(source))
+        .route(Administer, "/v1/security/switch", post(switch))
+        .route(Administer, "/v1/security/ca", post(certificates::ca))
+        .route(Administer, "/v1/security/certificate", post(certificates::issue))
+        .route(Administer, "/v1/security/revoke-certificate", post(certificates::revoke))
+        .with_state(Node { gate: gate.clone(), node })
+}
+
+impl Node {
+    pub(super) fn access(&self) -> Result<&Access, Refused> {
+        running(&self.node)?;
+        let access = self.gate.guard().and_then(|guard| guard.access());
+        access.ok_or_else(|| bad("this node has no users", "ask another"))
+    }
+
+    /// Adds a warning about the members that have not learned of a change that takes access away.
+    fn with_members_down(&self, mut outcome: Outcome) -> Outcome {
+        let down = self.access().map(Access::members_down).unwrap_or_default();
+        if outcome.unchanged.is_none() && !down.is_empty() {
+            let down = down.join(", ");
+            outcome
+                .warnings
+                .push(format!("these members are down, and enforce this once they reconnect: {down}"));
+        }
+        outcome
+    }
+}
+
+impl From<AccessError> for Refused {
+    fn from(error: AccessError) -> Self {
+        let (status, advice) = match &error {
+            AccessError::Change(change) => return change.clone().into(),
+            AccessError::Unknown(..) => {
+                (StatusCode::NOT_FOUND, "`rondel security users` lists all users and groups")
+            }
+            AccessError::Taken { .. } => {
+                (StatusCode::CONFLICT, "`rondel security users` lists all users and groups")
+            }
+            AccessError::Off => (StatusCode::CONFLICT, "turn it on with `rondel security enable`"),
+            AccessError::Down(_) => (StatusCode::CONFLICT, "start them, or add --anyway"),
+            AccessError::WouldRefuse => {
+                (StatusCode::CONFLICT, "see `rondel security preview`, or close with --anyway")
+            }
+            AccessError::GuestsAdminister => (StatusCode::BAD_REQUEST, "grant it to a user or a group"),
+            AccessError::GuestsLogIn => {
+                (StatusCode::BAD_REQUEST, "name users or groups, or `all` for everybody who logs in")
+            }
+            AccessError::PasswordOfGroup => {
+                (StatusCode::BAD_REQUEST, "give users passwords, and let them be in it")
+            }
+            AccessError::Name { .. } | AccessError::LongPassword => {
+                (StatusCode::BAD_REQUEST, "choose another")
+            }
+        };
+        Self { status, message: error.to_string(), advice }
+    }
+}
+
+pub(super) fn bad(message: impl ToString, advice: &'static str) -> Refused {
+    Refused { status: StatusCode::BAD_REQUEST, message: message.to_string(), advice }
+}
+
+type Said<T> = Result<Json<T>, JsonRejection>;
+
+async fn status(State(node): State<Node>) -> Answer<Security> {
+    let (access, cluster) = (node.access()?, running(&node.node)?);
+    let told = |request: rondel_access::WouldRefuse| UngrantedAccess {
+        from: request.from.map(|from| from.to_string()),
+        user: request.user,
+        permission: request.permission.to_string(),
+        on: request.on.to_string(),
+        last_ms: u64::try_from(request.last.as_millis()).unwrap_or(u64::MAX),
+    };
+    Ok(Json(Security {
+        security: word(access.security()).to_owned(),
+        node: cluster.name().to_owned(),
+        members: cluster.members().borrow().members.iter().map(|member| member.name.clone()).collect(),
+        would_refuse: access.would_refuse().into_iter().map(told).collect(),
+    }))
+}
+
+fn word(security: Is) -> &'static str {
+    match security {
+        Is::Off => "off",
+        Is::Open => "open",
+        Is::Closed => "closed",
+    }
+}
+
+async fn roles(State(node): State<Node>) -> Answer<Roles> {
+    let told = |role: rondel_access::Role| Role {
+        is_group: role.is_group,
+        has_password: role.password.is_some(),
+        groups: role.groups.into_keys().collect(),
+        grants: role.grants,
+        sources: role.sources.iter().map(|(network, proof)| (network.to_string(), name_of(*proof))).collect(),
+        options: role.options.into_iter().map(hide_password).collect(),
+    };
+    let access = node.access()?;
+    let roles = access.roles().into_iter().map(|(name, role)| (name, told(role)));
+    Ok(Json(Roles { roles: roles.collect(), without_source: access.users_without_source() }))
+}
+
+/// Earlier releases stored `Password=…` as an option, in clear text.
+fn hide_password((name, value): (String, String)) -> (String, String) {
+    let value =
+        if name.eq_ignore_ascii_case("password") { "(hidden, and not in effect)".into() } else { value };
+    (name, value)
+}
+
+fn name_of(proof: Proof) -> String {
+    match proof {
+        Proof::Trust => "trust",
+        Proof::Password => "password",
+        Proof::Certificate => "certificate",
+    }
+    .to_owned()
+}
+
+async fn role(State(node): State<Node>, wanted: Said<ChangeRole>) -> Answer<Outcome> {
+    let (access, Json(mut wanted)) = (node.access()?, wanted?);
+    for (name, value) in std::mem::take(&mut wanted.options) {
+        wanted.set_option(&name, &value);
+    }
+    let ChangeRole { r#do, name, is_group, password, groups, options } = wanted;
+    let (change, before) = (Change { password, groups, options }, SourceCoverage::of(access));
+    match r#do {
+        RoleAction::Add => access.add(&name, is_group, &change).await?,
+        RoleAction::Alter => access.alter(&name, is_group, &change).await?,
+        RoleAction::Remove if holds_last_source(access, &name) => {
+            return Err(bad(
+                format!(
+                    "`{name}` has the last source: without it, all other users could log in from anywhere"
+                ),
+                "first `rondel security add-source` for other users, or `del-source` to admit them from anywhere",
+            ));
+        }
+        RoleAction::Remove => access.remove(&name, is_group).await?,
+    }
+    let outcome = Outcome { unchanged: None, warnings: before.warnings(access) };
+    Ok(Json(if r#do == RoleAction::Add { outcome } else { node.with_members_down(outcome) }))
+}
+
+/// Whether removing a role would lift the restrictions of other users.
+fn holds_last_source(access: &Access, name: &str) -> bool {
+    let mut others = access.roles();
+    others.remove("guest");
+    others.remove(name).is_some_and(|role| !role.sources.is_empty())
+        && others.values().all(|role| role.sources.is_empty())
+        && others.values().any(|role| !role.is_group)
+}
+
+/// Which users the sources leave out. The first source locks out all others, and removing the last lets all in.
+struct SourceCoverage {
+    has_sources: bool,
+    without_source: Vec<String>,
+}
+
+impl SourceCoverage {
+    fn of(access: &Access) -> Self {
+        Self { has_sources: access.has_sources(), without_source: access.users_without_source() }
+    }
+
+    /// Describes how the coverage has changed since `self` was taken.
+    fn warnings(self, access: &Access) -> Vec<String> {
+        let mut now = Self::of(access);
+        now.without_source.retain(|user| self.without_source.binary_search(user).is_err());
+        if self.has_sources && !now.has_sources {
+            vec![
+                "no source is left, so all users can log in from anywhere, by password or certificate".into(),
+            ]
+        } else if now.without_source.is_empty() {
+            Vec::new()
+        } else {
+            vec![format!("these users have no source, and can't log in: {}", now.without_source.join(", "))]
+        }
+    }
+}
+
+async fn source(State(node): State<Node>, wanted: Said<Source>) -> Answer<Outcome> {
+    let (access, Json(wanted)) = (node.access()?, wanted?);
+    let networks = crate::api::security::networks(&wanted.network).unwrap_or_default();
+    let [network] = networks[..] else {
+        return Err(bad(format!("`{}` is no network", wanted.network), "give one such as 10.0.0.0/8"));
+    };
+    let proofs = [Proof::Trust, Proof::Password, Proof::Certificate];
+    let proof = |word: String| {
+        let known = proofs.into_iter().find(|proof| name_of(*proof).eq_ignore_ascii_case(&word));
+        known.ok_or_else(|| {
+            bad(format!("nobody can log in by `{word}`"), "give trust, password or certificate")
+        })
+    };
+    let (proof, roles, before) =
+        (wanted.proof.map(proof).transpose()?, access.roles(), SourceCoverage::of(access));
+    let lacks_it =
+        |name: &&String| !roles.get(*name).is_some_and(|role| role.sources.contains_key(&network.trunc()));
+    let absent = wanted.whose.iter().filter(|_| proof.is_none()).filter(lacks_it);
+    let mut warnings: Vec<String> =
+        absent.map(|name| format!("{name} has no source {}", network.trunc())).collect();
+    access.set_source(&wanted.whose, network, proof).await?;
+    if warnings.len() == wanted.whose.len() {
+        return Ok(Json(Outcome { unchanged: Some(warnings.join("; ")), warnings: Vec::new() }));
+    }
+    warnings.extend(before.warnings(access));
+    Ok(Json(node.with_members_down(Outcome { unchanged: None, warnings })))
+}
+
+async fn switch(State(node): State<Node>, wanted: Said<Switch>) -> Answer<Value> {
+    let (access, Json(Switch { to, anyway, unless_down })) = (node.access()?, wanted?);
+    if to != "off" && access.security() == Is::Off && !node.gate.admits_owner() && !has_administrator(access)
+    {
+        return Err(bad(
+            "no user could turn security off again, and this node has no local socket (see its log)",
+            "first grant rondel.administer on any to a user",
+        ));
+    }
+    match (to.as_str(), access.security()) {
+        ("off", _) => access.disable().await?,
+        ("open", _) => access.enable(false).await?,
+        ("closed", _) if unless_down => access.enable(true).await?,
+        ("closed", Is::Off) if anyway => {
+            access.enable(false).await?;
+            access.close(true).await?;
+        }
+        ("closed", _) => access.close(anyway).await?,
+        _ => return Err(bad(format!("security can't be `{to}`"), "give off, open or closed")),
+    }
+    let outcome =
+        if to == "closed" { node.with_members_down(Outcome::default()) } else { Outcome::default() };
+    Ok(Json(json!({ "security": word(access.security()), "warnings": outcome.warnings })))
+}
+
+fn has_administrator(access: &Access) -> bool {
+    let mut users = access.roles().into_iter().filter(|(_, role)| !role.is_group);
+    users.any(|(name, _)| {
+        access.grants_reaching(&name, Administer, &Target::Any).iter().any(|(_, on)| *on == Target::Any)
+    })
+}
