@@ -82,6 +82,7 @@ const LOGIN: &str =
     "log in: `rondel` takes RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, a program gives its client a login";
 const NAME: &str = "give it a name";
 const INDEX: &str = "fields are called NAME_bin, or NAME_int with integers; correct the name or the term";
+const LIMIT: &str = "keep the request within the limit that is named";
 const OTHER_CLIENT: &str = "correct the request";
 const OTHER_SERVER: &str = "check that the address is that of a node's `listen.pb`";
 
@@ -91,6 +92,12 @@ const FINAL_PARTS: &[(&str, &str)] = &[
     ("is not enabled", OTHER_SERVER),
     ("is no integer", INDEX),
     (" of the query has ", "shorten the part of the query that is named"),
+    ("a request has at most ", LIMIT),
+    ("maps are nested at most ", LIMIT),
+    ("an index field or term has at most ", LIMIT),
+    ("the index entries of the object ", LIMIT),
+    ("; at most ", LIMIT),
+    ("the context would give the ", "give the context exactly as a read has returned it"),
     // Riak's, as Erlang terms within others.
     ("{field_parsing_failed,", INDEX),
     ("{unknown_field_type,", INDEX),
