@@ -40,7 +40,7 @@ impl BadChange {
 
 /// The operation, and the context of what the client has read.
 pub(crate) fn change(of: DataType, body: &[u8]) -> Result<(DtOp, Option<Bytes>), BadChange> {
-    let mut json = Json::parse(body)?;
+    let mut json: Json = serde_json::from_slice(body)?;
     let context = take_context(&mut json)?;
     let mut op = DtOp::default();
     match of {

@@ -2,7 +2,7 @@
 
 use crate::limits::ITEMS_MAX;
 use serde::{
-    Deserializer,
+    Deserialize, Deserializer,
     de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor},
 };
 use std::{cell::Cell, fmt};
@@ -21,13 +21,10 @@ pub(super) enum Json {
     Other,
 }
 
-impl Json {
-    /// Parses a body of at most [`ITEMS_MAX`] values in [`DEPTH_MAX`] levels.
-    pub(super) fn parse(body: &[u8]) -> serde_json::Result<Self> {
-        let mut from = serde_json::Deserializer::from_slice(body);
-        let json = Reader { values: &Cell::new(0), depth: 1 }.deserialize(&mut from)?;
-        from.end()?;
-        Ok(json)
+/// Reads at most [`ITEMS_MAX`] values in [`DEPTH_MAX`] levels.
+impl<'de> Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Reader { values: &Cell::new(0), depth: 1 }.deserialize(from)
     }
 }
 
