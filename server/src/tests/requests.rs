@@ -74,7 +74,8 @@ fn raising_the_replica_count_needs_the_operate_permission() {
         access.enable(true).await.unwrap();
         let guest = Who { from: Some(([10, 0, 0, 1], 1).into()), is_private: true, login: None };
         let login = format!("Basic {}", BASE64_STANDARD.encode("ann:pw"));
-        let (who, pb) = (guard.who(&guest, None, Some(login.as_bytes())).await.unwrap(), served.pb());
+        let (who, pb) =
+            (guard.authenticate_request(&guest, None, Some(login.as_bytes())).await.unwrap(), served.pb());
         let props = |n_val| RpbBucketProps { n_val: Some(n_val), ..RpbBucketProps::default() };
         let of_bucket = |n_val| RpbSetBucketReq { bucket: "b".into(), props: props(n_val), r#type: None };
         let of_type = |n_val| RpbSetBucketTypeReq { r#type: "maps".into(), props: props(n_val) };
