@@ -3,6 +3,7 @@
 //! All of it is part of the decided state, so every node has it in memory, also while it is alone, and a change holds on
 //! all nodes when the command returns. The node that a client asks checks the request: members trust each other.
 
+mod backoff;
 mod bills;
 mod certificates;
 mod changes;
@@ -13,7 +14,6 @@ mod login;
 mod month;
 mod noted;
 mod password;
-mod patience;
 mod permission;
 mod quotas;
 mod review;
@@ -32,10 +32,10 @@ pub use permission::{On, Permission, UnknownPermission};
 pub use quotas::{Limited, Quota, Quotas};
 pub use who::{Denied, Login, LoginError, Who};
 
+use backoff::LoginBackoff;
 use directory::{Directory, Person, SERVICE};
 use noted::Noted;
 use password::Passwords;
-use patience::Patience;
 use rondel_buckets::Known;
 use rondel_core::{
     Cluster,
@@ -66,7 +66,7 @@ struct Inner {
     /// This node serves nobody unchecked, whatever it knows of the cluster.
     is_required: bool,
     passwords: Passwords,
-    patience: Patience,
+    backoff: LoginBackoff,
     waiting: Semaphore,
     noted: Noted,
 }
@@ -89,7 +89,7 @@ impl Access {
             directory: Known::default(),
             is_required: required,
             passwords: Passwords::new(env),
-            patience: Patience::new(env),
+            backoff: LoginBackoff::new(env),
             waiting: Semaphore::new(WAITING_MAX),
             noted: Noted::default(),
         }))

@@ -112,20 +112,20 @@ impl Access {
         hash: Option<&str>,
         waits: bool,
     ) -> Result<(), LoginError> {
-        let client = self.0.patience.who(user, from);
-        if !waits && self.0.patience.has_to_wait(client) {
+        let client = self.0.backoff.who(user, from);
+        if !waits && self.0.backoff.has_to_wait(client) {
             return Err(LoginError::Busy);
         }
-        let backoff = self.0.patience.wait(client).ok_or(LoginError::Busy)?;
+        let backoff = self.0.backoff.wait(client).ok_or(LoginError::Busy)?;
         if !backoff.is_zero() {
             let _place = self.0.waiting.try_acquire().map_err(|_| LoginError::Busy)?;
             self.0.cluster.env().sleep(backoff).await;
         }
         if self.0.passwords.is_right(hash, password).await.map_err(|_| LoginError::Busy)? {
-            self.0.patience.was_right(client);
+            self.0.backoff.was_right(client);
             Ok(())
         } else {
-            self.0.patience.was_wrong(client);
+            self.0.backoff.was_wrong(client);
             Err(LoginError::Wrong)
         }
     }

@@ -8,6 +8,7 @@ use tracing_subscriber::EnvFilter;
 /// The aliases of modules outside core: see [`with_aliases`].
 const ALIASES: &[(&str, &str)] = &[
     ("rondel_kv", "rondel_buckets"),
+    ("rondel_server::door", "rondel_server::connection_limit"),
     ("rondel::serve", "rondel_server"),
     ("rondel::serve", "rondel_admin::serve"),
     ("rondel::admin_client", "rondel_admin::client"),

@@ -8,8 +8,8 @@
 pub mod accept;
 pub mod audit;
 pub mod backup;
+mod connection_limit;
 mod data_types;
-mod door;
 mod guard;
 pub mod http;
 pub mod interfaces;
@@ -18,7 +18,6 @@ mod limits;
 pub mod links;
 mod meter;
 mod operations;
-mod patience;
 pub mod pbc;
 mod quotas;
 mod rates;
@@ -32,6 +31,7 @@ mod shares;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 pub mod tls;
 pub mod usage;
 

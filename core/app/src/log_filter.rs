@@ -14,6 +14,8 @@ const CORE_ALIASES: &[(&str, &str)] = &[
     ("rondel_core::handoff::renewing", "rondel_core::maintenance::migrate"),
     ("rondel_core::handoff::hints", "rondel_core::handoff::hinted"),
     ("rondel_core::handoff::moving", "rondel_core::handoff::ownership"),
+    ("rondel_core::node::returning", "rondel_core::node::stale_check"),
+    ("rondel_core::node::look_back", "rondel_core::node::rollback"),
 ];
 
 /// Returns the filter with the directives that core's aliases and `aliases` imply. The filter's own take precedence.

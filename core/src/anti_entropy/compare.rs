@@ -17,7 +17,7 @@ use crate::{
     topology::Topology,
     vnode::{
         Digest,
-        host::{core_message, fence},
+        master::{core_message, fence},
         service::{ErasedService, items_table},
     },
 };
@@ -169,7 +169,7 @@ async fn rows(
     after: Option<RowPlace>,
     last: Position,
 ) -> Result<(Vec<(RowKey, Bytes)>, bool), Failure> {
-    let service = &shared.host.services[part.service];
+    let service = &shared.master.services[part.service];
     let query = RangeQuery {
         table: items_table(service.code),
         first: part.partition.first(),
@@ -184,7 +184,7 @@ async fn rows(
 }
 
 async fn digests_of(shared: &Shared, part: Part, rows: &[(RowKey, Bytes)]) -> Vec<Digest> {
-    let service = &shared.host.services[part.service];
+    let service = &shared.master.services[part.service];
     let mut digests = Vec::with_capacity(rows.len());
     for some in rows.chunks(ROWS_PER_TURN) {
         digests.extend(some.iter().filter_map(|(at, bytes)| digest_of(service, at, bytes)));
@@ -239,10 +239,10 @@ async fn rows_beyond(
     (after, upto): (Option<RowPlace>, Option<RowPlace>),
     digests: Vec<Digest>,
 ) -> Outcome {
-    let service = &shared.host.services[part.service];
+    let service = &shared.master.services[part.service];
     if after.is_none() && !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
         // What this node has let in before it knew the `ver` of the request is in the store then.
-        shared.host.pass(part.partition, shared.env.now() + DEADLINE).await?;
+        shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     }
     let overlaps = |gap: &Gap| gap.first <= part.partition.last() && part.partition.first() <= gap.last;
     let lacks = || as_owner && shared.store(service.storage).gaps().iter().any(overlaps);
@@ -312,7 +312,7 @@ async fn missing(
             break;
         }
     }
-    shared.host.pass(part.partition, shared.env.now() + DEADLINE).await?;
+    shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     let mut out = BytesMut::new();
     for (place, _) in (0u32..).zip(digests).filter(|(_, digest)| !held.contains(&digest.0)) {
         out.put_u32_le(place);

@@ -19,7 +19,7 @@ use crate::{
     ring::{Arcs, Occupant, Partition, PartitionSlots, REPLICAS_MAX},
     store::{CellSums, Gap, RangeQuery, RowKey, cell_of, range_of_cell, row::Share},
     topology::Topology,
-    vnode::{Storage, host::core_message, service::items_table},
+    vnode::{Storage, master::core_message, service::items_table},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
@@ -98,8 +98,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 /// Where this node has slots, and was not compared with every other owner that is up.
 fn uncompared(shared: &Shared, topology: &Topology, compared: &BTreeSet<Pair>) -> Arcs {
-    let is_up = |pair: &Pair| shared.reach(shared.host.services[pair.service].code).up(pair.with);
-    let pairs = pairs(topology, &shared.host.in_use(topology));
+    let is_up = |pair: &Pair| shared.reach(shared.master.services[pair.service].code).up(pair.with);
+    let pairs = pairs(topology, &shared.master.in_use(topology));
     let left = pairs.iter().filter(|pair| !compared.contains(pair) && is_up(pair));
     let left: BTreeSet<u16> = left.map(|pair| pair.partition).collect();
     let here = topology.placement().iter().filter(|(partition, _)| topology.my_slots(*partition) != 0);
@@ -119,7 +119,7 @@ struct Exchange {
 impl Exchange {
     /// Compares all partitions, or only one. Gives those in which this node has everything now that the other owner had.
     async fn round(&mut self, topology: &Arc<Topology>, only: Option<u16>) -> BTreeSet<Pair> {
-        let mut pairs = pairs(topology, &self.shared.host.in_use(topology));
+        let mut pairs = pairs(topology, &self.shared.master.in_use(topology));
         let known: BTreeSet<_> = pairs.iter().map(Pair::key).collect();
         self.shared.anti_entropy.comparisons.expect(&known);
         pairs.retain(|pair| only.is_none_or(|only| pair.partition == only));
@@ -127,7 +127,7 @@ impl Exchange {
         let (mut suspects, mut compared) = (Vec::new(), BTreeSet::new());
         for of_peer in pairs.chunk_by(|a, b| (a.with, a.service) == (b.with, b.service)) {
             let service = of_peer[0].service;
-            if self.shared.reach(self.shared.host.services[service].code).up(of_peer[0].with) {
+            if self.shared.reach(self.shared.master.services[service].code).up(of_peer[0].with) {
                 self.digest(topology, service, of_peer).await;
                 let (same, different) = self.compare_roots(topology, of_peer).await.unwrap_or_default();
                 compared.extend(same);
@@ -288,7 +288,7 @@ impl Exchange {
     async fn digest(&self, topology: &Arc<Topology>, service: usize, pairs: &[Pair]) {
         for pair in pairs {
             let Some(partition) = Partition::at(pair.partition, topology.placement().bits) else { continue };
-            let of = &self.shared.host.services[service];
+            let of = &self.shared.master.services[service];
             let range = (partition.first(), partition.last());
             match self.store(service).sum(items_table(of.code), range, 0) {
                 // What is in memory was read from the log of an earlier release, which has none: they are found when it is
@@ -318,7 +318,7 @@ impl Exchange {
         (first, last): (Position, Position),
         only_missing: bool,
     ) {
-        let of = &self.shared.host.services[service];
+        let of = &self.shared.master.services[service];
         let first = first.max(partition.first());
         let mut after = None;
         loop {
@@ -351,13 +351,13 @@ impl Exchange {
     async fn digest_row(&self, topology: &Arc<Topology>, service: usize, at: RowKey) {
         let (reply, answer) = ReplyTo::channel();
         let (partition, deadline) = (topology.partition(at.position), self.shared.env.now() + DEADLINE);
-        self.shared.host.sum(service, partition, at, deadline, reply);
+        self.shared.master.sum(service, partition, at, deadline, reply);
         // What was not done is found again.
         let _ = answer.await;
     }
 
     fn store(&self, service: usize) -> &Arc<dyn crate::store::Store> {
-        self.shared.store(self.shared.host.services[service].storage)
+        self.shared.store(self.shared.master.services[service].storage)
     }
 }
 
@@ -397,7 +397,7 @@ fn ranges(cells: &[usize]) -> Vec<(Position, Position)> {
 }
 
 fn sums_of(shared: &Shared, service: usize, partition: Partition, above: u8) -> Option<CellSums> {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     shared.store(of.storage).sums(items_table(of.code), (partition.first(), partition.last()), above)
 }
 
@@ -410,10 +410,10 @@ pub(crate) fn comparable(
 ) -> Option<Partition> {
     let partition = Partition::at(partition, topology.placement().bits)?;
     let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
-    let is_durable = shared.host.services[service].storage == Storage::Durable;
+    let is_durable = shared.master.services[service].storage == Storage::Durable;
     let lacks = || is_durable && shared.durable.has_gaps() && shared.durable.gaps().iter().any(overlaps);
     let is_owned = topology.my_slots(partition) != 0 && topology.slots(partition).is_stable();
-    let is_renewed = shared.maintenance.migrated.is_whole(&shared.host.services, service);
+    let is_renewed = shared.maintenance.migrated.is_whole(&shared.master.services, service);
     (is_owned && is_renewed && !lacks()).then_some(partition)
 }
 
@@ -439,7 +439,7 @@ fn own_root(
     above: u8,
 ) -> Option<(Partition, u64)> {
     let partition = comparable(shared, topology, service, partition)?;
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let range = (partition.first(), partition.last());
     let (sum, undigested) = shared.store(of.storage).sum(items_table(of.code), range, above)?;
     (undigested == 0).then_some((partition, sum))

@@ -7,16 +7,16 @@ mod arrivals;
 mod comparisons;
 mod current;
 mod expired;
+mod fallback_writes;
 mod following;
+mod gc_progress;
 mod indexed;
 mod late;
 mod live;
+mod migrated;
 mod peers;
 mod reached;
-mod reaping;
-mod renewed;
 mod score;
-mod stands_in;
 mod state;
 mod subsystems;
 mod watches;
@@ -25,14 +25,14 @@ pub(crate) use arrivals::Arrivals;
 pub(crate) use comparisons::Comparisons;
 pub(crate) use current::{Current, Mark};
 pub(crate) use expired::{ExpiredItems, ExpiredTotals};
+pub(crate) use fallback_writes::{FallbackWrites, Without};
+pub(crate) use gc_progress::{Counts, GcProgress};
 pub(crate) use indexed::Indexed;
 pub(crate) use late::{Arc256, Late, LateWrites, arc_of};
 pub(crate) use live::Live;
+pub(crate) use migrated::Migrated;
 pub(crate) use peers::{PeerStatus, Presence, Reach};
 pub(crate) use reached::Reached;
-pub(crate) use reaping::{Counts, Reaping};
-pub(crate) use renewed::Renewed;
-pub(crate) use stands_in::{StandsIn, Without};
 pub use state::NodeState;
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Shown, Teller, Watches, What};
@@ -47,7 +47,7 @@ use crate::{
     transport::Transport,
     vnode::{
         Storage, former,
-        host::{Host, RowRequest, core_message},
+        master::{RowRequest, VnodeMaster, core_message},
     },
 };
 use bytes::Bytes;
@@ -81,7 +81,7 @@ pub(crate) struct Shared {
     /// This node's id.
     pub(crate) me: NodeId,
     /// The vnode master, which runs the vnodes of all services.
-    pub(crate) host: Host,
+    pub(crate) master: VnodeMaster,
     /// The store of services with [`Storage::Durable`].
     pub(crate) durable: Arc<dyn Store>,
     /// The store of services with [`Storage::Memory`].
@@ -109,7 +109,7 @@ pub(crate) struct Shared {
 pub(crate) struct Parts {
     pub(crate) env: Env,
     pub(crate) me: NodeId,
-    pub(crate) host: Host,
+    pub(crate) master: VnodeMaster,
     pub(crate) durable: Arc<dyn Store>,
     pub(crate) memory: Arc<dyn Store>,
     pub(crate) transport: Transport,
@@ -127,23 +127,23 @@ impl Shared {
     /// Leaves clients room after work of this node's own that has `begun` then.
     pub(crate) async fn leave_room(&self, begun: Instant) {
         let now = self.env.now();
-        if self.host.demand.is_high(now) {
+        if self.master.demand.is_high(now) {
             let rest = now.saturating_duration_since(begun) * REST_PER_WORK;
             self.env.sleep(rest.min(REST_MAX)).await;
         }
     }
 
     pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { env, me, host, durable, memory, transport, bulk, metrics, .. } = parts;
+        let Parts { env, me, master, durable, memory, transport, bulk, metrics, .. } = parts;
         let Parts { mutants, handoff, requests, routing, anti_entropy, gc, .. } = parts;
         let rng = Mutex::new(env.rng());
         let request_ids = RequestIds::from(env.random_u128());
-        let indexed = Indexed::new(&host.services, &*durable, &*memory);
-        let migrated = Renewed::new(&host.services);
+        let indexed = Indexed::new(&master.services, &*durable, &*memory);
+        let migrated = Migrated::new(&master.services);
         Self {
             env,
             me,
-            host,
+            master,
             durable,
             memory,
             transport,
@@ -250,7 +250,7 @@ impl Shared {
 
     /// The service as it is in use now: see [`former`](crate::vnode::former).
     pub(crate) fn in_use(&self, service: usize) -> usize {
-        let services = &self.host.services;
+        let services = &self.master.services;
         // Most have one layout, and then nothing need be asked for each request.
         if services[services[service].home].former.is_none() {
             return service;
@@ -264,7 +264,7 @@ impl Shared {
     /// A request to a service. What it carries of items, or asks for, is of these.
     pub(crate) fn head(&self, service: usize, message: u16) -> Head {
         let service = if core_message::concerns_items(message) { service } else { self.in_use(service) };
-        Head::of(self.host.services[service].wire, message)
+        Head::of(self.master.services[service].wire, message)
     }
 
     /// A random number below `bound`.
@@ -366,7 +366,7 @@ impl Shared {
         let Outgoing { head, key, body, deadline } = message;
         match self.topology() {
             Some(topology) => {
-                self.host.request(&topology, service, RowRequest { head, key, body, deadline, reply });
+                self.master.request(&topology, service, RowRequest { head, key, body, deadline, reply });
             }
             None => reply.fail(FailureCode::NotServing),
         }
@@ -374,7 +374,7 @@ impl Shared {
 
     /// Whether a new write for a service is welcome, or why not. One that frees room may use the last there is.
     pub(crate) fn admits_writes(&self, service: usize, frees_room: bool) -> Result<Admitted, FailureCode> {
-        let store = self.store(self.host.services[service].storage);
+        let store = self.store(self.master.services[service].storage);
         match store.admission() {
             Admission::DiskFull if frees_room && store.has_last_room() => Ok(Admitted::Now),
             Admission::Open => Ok(Admitted::Now),

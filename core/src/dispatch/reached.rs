@@ -1,4 +1,4 @@
-//! How many batches each store has had, as far as anybody has ever said: see [`node::look_back`](crate::node).
+//! How many batches each store has had, as far as anybody has ever said: see [`node::rollback`](crate::node).
 //!
 //! Kept apart for the last run of a node that is known and for those before it. So a node that asks while it runs hears how far
 //! its store had got before, and not what it has told itself since.

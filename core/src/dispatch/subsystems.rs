@@ -3,8 +3,8 @@
 //! A new subsystem adds a struct here and one field to `Shared`.
 
 use super::{
-    Arrivals, Comparisons, Current, ExpiredItems, Indexed, LateWrites, Live, MAP_SHARDS, NodeState,
-    PeerStatus, Reaping, Renewed, StandsIn, Watches,
+    Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, Indexed, LateWrites, Live,
+    MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches,
     score::{HedgeBudget, Score},
 };
 use crate::{
@@ -107,7 +107,7 @@ pub(crate) struct RequestState {
     /// Writes coordinated here that are acknowledged, or about to be, and that an owner still lacks.
     pub(crate) late_writes: LateWrites,
     /// Writes in flight that use a fallback because an owner was considered down.
-    pub(crate) fallback_writes: StandsIn,
+    pub(crate) fallback_writes: FallbackWrites,
     /// Keys whose newest version this node has read since it was last away.
     pub(crate) fresh_keys: Current,
     /// The keys that applications on this node watch.
@@ -120,7 +120,7 @@ impl RequestState {
             deadline_max,
             hedge_budget: HedgeBudget::default(),
             late_writes: LateWrites::default(),
-            fallback_writes: StandsIn::default(),
+            fallback_writes: FallbackWrites::default(),
             fresh_keys: Current::default(),
             watches: Watches::default(),
         }
@@ -185,7 +185,7 @@ pub(crate) struct GcState {
     /// The clock that measures how long a row has been unchanged. It runs only while the node does.
     pub(crate) uptime: Arc<Uptime>,
     /// Progress of garbage collection, and whether the local store may be a stale copy.
-    pub(crate) progress: Reaping,
+    pub(crate) progress: GcProgress,
     /// The horizon that garbage collection wants decided, in milliseconds since 1970.
     pub(crate) wanted_horizon_ms: AtomicU64,
     /// Wakes the task that proposes it.
@@ -199,7 +199,7 @@ impl GcState {
         Self {
             grace_period,
             uptime,
-            progress: Reaping::default(),
+            progress: GcProgress::default(),
             wanted_horizon_ms: AtomicU64::new(0),
             horizon_wanted: Notify::new(),
         }
@@ -213,7 +213,7 @@ pub(crate) struct MaintenanceState {
     /// The shards of the ring whose secondary indexes are complete and verified.
     pub(crate) indexed: Indexed,
     /// The services whose rows all have the current schema version.
-    pub(crate) migrated: Renewed,
+    pub(crate) migrated: Migrated,
 }
 
 /// State of cross-cluster replication.

@@ -64,7 +64,7 @@ struct Remembered {
 impl Forgetting {
     /// Goes on with each item as far as that is possible now.
     pub(super) async fn look(&mut self, pass: &mut Pass<'_>) -> Result<(), StoreError> {
-        for at in pass.shared.host.histories().take_noted(pass.shared.env.now()) {
+        for at in pass.shared.master.histories().take_noted(pass.shared.env.now()) {
             if self.0.len() < KNOWN_MAX {
                 self.0.entry(at).or_default();
             }
@@ -72,7 +72,7 @@ impl Forgetting {
         self.0.retain(|at, _| pass.speaks_for(pass.topology.partition(at.position)));
         let mut by_partition: BTreeMap<(usize, Partition), Vec<RowKey>> = BTreeMap::new();
         for at in self.0.keys() {
-            let services = &pass.shared.host.services;
+            let services = &pass.shared.master.services;
             if let Some(service) = services.iter().position(|of| items_table(of.code) == at.table) {
                 let service = former::in_use(services, pass.topology, service);
                 let partition = pass.topology.partition(at.position);
@@ -147,7 +147,7 @@ async fn remembered(
     service: usize,
     items: &[RowKey],
 ) -> Result<Vec<Option<(u8, Vec<Dot>)>>, StoreError> {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let rows = shared.store(of.storage).read(items.to_vec()).await?;
     let read = |(at, row): (&RowKey, Option<Bytes>)| match of.row(at, &row?, false) {
         Ok(Row { tag, n_val, body: Body::Item(item), .. }) if !tag.is_partial() => {
@@ -213,7 +213,7 @@ pub(super) async fn serve(
     kind: u8,
     mut body: Bytes,
 ) -> Result<Vec<u8>, Failure> {
-    let table = items_table(shared.host.services[service].code);
+    let table = items_table(shared.master.services[service].code);
     let mut items = Vec::new();
     while !body.is_empty() {
         let bad =
@@ -226,7 +226,7 @@ pub(super) async fn serve(
             let dots = history.len();
             let (reply, answer) = ReplyTo::channel();
             let deadline = shared.env.now() + DEADLINE;
-            shared.host.forget((service, partition, Fence::of(head)), at, history, deadline, reply);
+            shared.master.forget((service, partition, Fence::of(head)), at, history, deadline, reply);
             let forgets = answer.was_done().await;
             said.extend(std::iter::repeat_n(u8::from(forgets), dots));
         }

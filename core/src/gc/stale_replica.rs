@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Goes through all rows of this node; gives how many were set aside. Waits for owners that are down.
 pub(crate) async fn sift(shared: &Arc<Shared>) -> u64 {
     let mut aside = 0;
-    let services = shared.host.services.iter().enumerate();
+    let services = shared.master.services.iter().enumerate();
     for (service, _) in services.filter(|(_, of)| of.storage == Storage::Durable && !of.is_former()) {
         let Some(topology) = shared.topology() else { return aside };
         for partition in topology.placement().bits.partitions() {
@@ -74,8 +74,8 @@ async fn sift_slice(
 ) -> Result<(u64, Option<RowPlace>), Failure> {
     // It may change while others are waited for.
     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
-    let service = former::in_use(&shared.host.services, &topology, service);
-    let of = &shared.host.services[service];
+    let service = former::in_use(&shared.master.services, &topology, service);
+    let of = &shared.master.services[service];
     let (rows, next) =
         rows(shared, items_table(of.code), (partition.first(), partition.last()), after.clone()).await?;
     if rows.is_empty() {
@@ -125,7 +125,7 @@ async fn sift_slice(
             continue;
         }
         let (reply, answer) = ReplyTo::channel();
-        shared.host.set_aside(service, partition, at, !is_replaced, shared.env.now() + ROW_DEADLINE, reply);
+        shared.master.set_aside(service, partition, at, !is_replaced, shared.env.now() + ROW_DEADLINE, reply);
         answer.await?;
         aside += u64::from(!is_replaced);
     }
@@ -168,7 +168,7 @@ pub(crate) enum Aside {
 pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result<u64, Failure> {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
     let mut count = 0;
-    for (home, of) in shared.host.services.iter().enumerate().filter(|(_, of)| !of.is_former()) {
+    for (home, of) in shared.master.services.iter().enumerate().filter(|(_, of)| !of.is_former()) {
         let mut after = None;
         loop {
             let all = (Position(0), Position(u64::MAX));
@@ -180,8 +180,8 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
                 }
                 if what == Aside::Restore {
                     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
-                    let service = former::in_use(&shared.host.services, &topology, home);
-                    let Some((n, item)) = shared.host.services[service].layouts.taken_from_aside(&value)
+                    let service = former::in_use(&shared.master.services, &topology, home);
+                    let Some((n, item)) = shared.master.services[service].layouts.taken_from_aside(&value)
                     else {
                         continue;
                     };

@@ -9,7 +9,7 @@
 //! A round goes through everything that is due. Nobody remembers what the first one has found but for the items
 //! that may not go: the others are those that were due then and are the same now.
 //!
-//! Linked clusters are asked like members, and let go together with this one ([`Family`]).
+//! Linked clusters are asked like members, and let go together with this one ([`PeerClusters`]).
 //!
 //! History that only older copies needed, such as entries of restarts long ago in a version vector, goes in the
 //! same way.
@@ -26,7 +26,7 @@ use crate::{
     dispatch::{Counts, Outgoing, Shared},
     membership::DataDir,
     mutant::HealMutant,
-    replication::agreeing::{Family, Neighbours},
+    replication::agreeing::{Neighbours, PeerClusters},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Partition, REPLICAS_MAX},
     store::{
@@ -37,7 +37,7 @@ use crate::{
     vnode::{
         Digest, Storage,
         entries::{DueRow, behind, due_until},
-        host::core_message,
+        master::core_message,
         service::{facts_table, items_table},
     },
 };
@@ -69,7 +69,7 @@ const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
 /// The pause where clusters are linked, at least. A copy is on its way from one to the other for 170 seconds at most: it
 /// waits for 20 to be asked for, is handed on within 130, and then waits for its deadline of 10 on either side.
 const LINKED_PAUSE: Duration = Duration::from_secs(240);
-/// Where clusters are linked, items must be older by this part of `reap_after` for each [turn](Family::turn).
+/// Where clusters are linked, items must be older by this part of `reap_after` for each [turn](PeerClusters::turn).
 const PART_OF_TURN: u32 = 48;
 /// Partitions whose members are asked at once for another cluster.
 const PARTITIONS_AT_ONCE: usize = 8;
@@ -143,7 +143,7 @@ pub(super) fn pause(shared: &Shared) -> Duration {
 pub(super) struct Pass<'a> {
     pub(super) shared: &'a Arc<Shared>,
     pub(super) topology: &'a Arc<Topology>,
-    family: Family,
+    family: PeerClusters,
     waiting: u64,
     held_up_by: BTreeSet<NodeId>,
     began: Began,
@@ -176,7 +176,7 @@ impl First {
 }
 
 impl<'a> Pass<'a> {
-    fn new(shared: &'a Arc<Shared>, topology: &'a Arc<Topology>, family: Family) -> Self {
+    fn new(shared: &'a Arc<Shared>, topology: &'a Arc<Topology>, family: PeerClusters) -> Self {
         Self {
             shared,
             topology,
@@ -192,8 +192,8 @@ impl<'a> Pass<'a> {
     }
 
     async fn look(&mut self) {
-        for service in self.shared.host.in_use(self.topology) {
-            if self.shared.host.services[service].entries.is_some()
+        for service in self.shared.master.in_use(self.topology) {
+            if self.shared.master.services[service].entries.is_some()
                 && let Err(error) = self.service(service).await
             {
                 tracing::debug!(%error, "what is over can't be looked for now; trying again");
@@ -212,7 +212,7 @@ impl<'a> Pass<'a> {
     }
 
     async fn service(&mut self, service: usize) -> Result<(), StoreError> {
-        let of = &self.shared.host.services[service];
+        let of = &self.shared.master.services[service];
         let shards = self.shared.maintenance.indexed.shards(service);
         let began = self.first.as_ref().map_or(self.began, |first| first.began);
         let (from, upto) = due_until(began.unix_ms.saturating_sub(millis(self.shared.gc.grace_period)));
@@ -264,7 +264,7 @@ impl<'a> Pass<'a> {
                 let agreed = self.agreed(service, due, ASK).await;
                 self.found += agreed.len() as u64;
                 tracing::debug!(
-                    service = self.shared.host.services[service].name,
+                    service = self.shared.master.services[service].name,
                     ?partition,
                     asked = asked_about,
                     agreed = agreed.len(),
@@ -308,7 +308,7 @@ impl<'a> Pass<'a> {
 
     /// Notes who is missing, if anybody is.
     pub(super) fn all_are_up(&mut self, service: usize) -> bool {
-        let reach = self.shared.reach(self.shared.host.services[service].code);
+        let reach = self.shared.reach(self.shared.master.services[service].code);
         let missing: Vec<NodeId> =
             self.topology.members.keys().copied().filter(|node| !reach.up(*node)).collect();
         // What a former member still has may be older.
@@ -326,7 +326,7 @@ impl<'a> Pass<'a> {
         partition: Partition,
         rows: &[DueRow],
     ) -> Result<Vec<Due>, StoreError> {
-        let of = &self.shared.host.services[service];
+        let of = &self.shared.master.services[service];
         let at = |row: &DueRow| RowKey {
             table: items_table(of.code),
             position: row.position,
@@ -350,7 +350,7 @@ impl<'a> Pass<'a> {
                 due.extend(is_due.then(|| Due { at: at(row), n: row.n, digest: Digest(digest), is_gone }));
             } else if found.is_some() {
                 let deadline = self.shared.env.now() + DEADLINE;
-                self.shared.host.sum(service, partition, at(row), deadline, ReplyTo::new(drop));
+                self.shared.master.sum(service, partition, at(row), deadline, ReplyTo::new(drop));
             }
         }
         Ok(due)
@@ -472,7 +472,7 @@ impl<'a> Pass<'a> {
 pub(crate) async fn answer(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
-    family: Family,
+    family: PeerClusters,
     service: usize,
     kind: u8,
     due: Vec<Due>,
@@ -562,7 +562,7 @@ pub(super) fn take_bytes(body: &mut Bytes) -> Option<Bytes> {
 /// Whether this node's store may have lost rows of a partition, so that it can't say what it has not.
 pub(super) fn lacks_rows(shared: &Shared, service: usize, partition: Partition) -> bool {
     let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
-    let is_durable = shared.host.services[service].storage == Storage::Durable;
+    let is_durable = shared.master.services[service].storage == Storage::Durable;
     is_durable && shared.durable.gaps().iter().any(overlaps)
 }
 

@@ -25,7 +25,7 @@ use crate::{
     topology::Topology,
     vnode::{
         Digest, SlotOf,
-        host::{HintRemoval, absorb_body, core_message},
+        master::{HintRemoval, absorb_body, core_message},
         service::{hints_table, items_table},
     },
 };
@@ -75,7 +75,7 @@ pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
     loop {
         let mut left = BTreeMap::new();
         let mut counted = true;
-        for service in shared.host.in_use(topology) {
+        for service in shared.master.in_use(topology) {
             let walk = HintWalk { shared: shared.clone(), topology: topology.clone(), service };
             counted &= walk.count(&mut left).await.is_ok();
         }
@@ -92,7 +92,7 @@ pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
 pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool {
     let walked = async {
         batch::deliver_all(shared).await?;
-        for service in shared.host.in_use(topology) {
+        for service in shared.master.in_use(topology) {
             HintWalk { shared: shared.clone(), topology: topology.clone(), service }.strays().await?;
         }
         Ok::<_, StoreError>(())
@@ -196,7 +196,7 @@ impl HintWalk {
 
     async fn remove_hint(&self, partition: Partition, hint: Hint) -> bool {
         let (reply, answer) = ReplyTo::channel();
-        self.shared.host.remove_hint(HintRemoval {
+        self.shared.master.remove_hint(HintRemoval {
             service: self.service,
             partition,
             at: hint.row,
@@ -258,7 +258,7 @@ impl HintWalk {
             };
             if let Some(found) = slice.copies.into_iter().find(|copy| copy.key == at.key) {
                 let (n, item) = (found.n, found.item);
-                let digest = (self.shared.host.services[service].digest)(&at.key, &item).ok()?;
+                let digest = (self.shared.master.services[service].digest)(&at.key, &item).ok()?;
                 return Some(Copy { n, item, digest });
             }
         }
@@ -283,14 +283,14 @@ impl HintWalk {
         };
         let found = read::read(&self.shared, &self.topology, spec).await.ok()?;
         let item = found.item.filter(|_| found.service == self.service)?;
-        let digest = (self.shared.host.services[self.service].digest)(&at.key, &item).ok()?;
+        let digest = (self.shared.master.services[self.service].digest)(&at.key, &item).ok()?;
         Some(Copy { n, item, digest })
     }
 
     fn decode(&self, at: &RowKey, bytes: &Bytes) -> Option<Copy> {
-        match self.shared.host.services[self.service].row(at, bytes, false) {
+        match self.shared.master.services[self.service].row(at, bytes, false) {
             Ok(Row { n_val, body: Body::Item(item), .. }) => {
-                let digest = (self.shared.host.services[self.service].digest)(&at.key, &item).ok()?;
+                let digest = (self.shared.master.services[self.service].digest)(&at.key, &item).ok()?;
                 Some(Copy { n: n_val, item, digest })
             }
             Ok(_) => None,
@@ -308,7 +308,7 @@ impl HintWalk {
     }
 
     fn store(&self) -> &Arc<dyn Store> {
-        self.shared.store(self.shared.host.services[self.service].storage)
+        self.shared.store(self.shared.master.services[self.service].storage)
     }
 
     fn reach(&self) -> Reach {
@@ -316,7 +316,7 @@ impl HintWalk {
     }
 
     fn code(&self) -> u32 {
-        self.shared.host.services[self.service].code
+        self.shared.master.services[self.service].code
     }
 }
 

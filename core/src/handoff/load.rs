@@ -13,7 +13,7 @@ use crate::{
     topology::Topology,
     vnode::{
         Vnode,
-        host::{core_message, fence},
+        master::{core_message, fence},
     },
 };
 use bytes::{Bytes, BytesMut};
@@ -67,7 +67,7 @@ impl<V: Vnode> Service<V> {
             {
                 continue;
             }
-            let at = shared.host.row(self.index, V::position(key), key.clone());
+            let at = shared.master.row(self.index, V::position(key), key.clone());
             let partition = topology.partition(at.position);
             let batch =
                 open.entry((partition, n)).or_insert(Batch { partition, n, items: Vec::new(), bytes: 0 });
@@ -90,7 +90,7 @@ impl Batch {
     /// Returns the indexes of the items that all owners have taken.
     async fn load(mut self, shared: &Arc<Shared>, topology: &Topology, service: usize) -> Vec<usize> {
         let (slots, reach) =
-            (topology.slots(self.partition), shared.reach(shared.host.services[service].code));
+            (topology.slots(self.partition), shared.reach(shared.master.services[service].code));
         let owners: BTreeSet<Occupant> = slots.owners(self.n.into()).collect();
         if !slots.is_stable() || !owners.iter().all(|owner| reach.up(owner.node)) {
             return Vec::new();
@@ -157,9 +157,9 @@ pub(crate) async fn serve(
         let entry = batch::take(&mut body).filter(|(position, ..)| partition.contains(*position));
         let (position, key, _) =
             entry.ok_or_else(|| Failure::because(FailureCode::BadRequest, "a malformed list of keys"))?;
-        keys.push(shared.host.row(service, position, key));
+        keys.push(shared.master.row(service, position, key));
     }
-    let rows = shared.store(shared.host.services[service].storage).read(keys).await;
+    let rows = shared.store(shared.master.services[service].storage).read(keys).await;
     let rows = rows.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
     Ok(rows.iter().map(|row| u8::from(row.is_none())).collect())
 }

@@ -252,9 +252,9 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
     let deadline = || shared.env.now() + PASS_DEADLINE;
     // Whatever this node was told under an older `ver` has been done or refused before the comparison begins.
     if !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
-        shared.host.pass(partition, deadline()).await?;
+        shared.master.pass(partition, deadline()).await?;
     }
-    let services = shared.host.in_use(topology);
+    let services = shared.master.in_use(topology);
     for (number, of) in sources.iter().enumerate() {
         for (place, service) in services.iter().copied().enumerate() {
             let walk = Transfer {
@@ -273,7 +273,7 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
     if shared.mutants.has_move(MoveMutant::WholeBeforeDurable) {
         return Ok(());
     }
-    shared.host.pass(partition, deadline()).await
+    shared.master.pass(partition, deadline()).await
 }
 
 /// Who has what a slot is to hold: of a move its owner. Where its store is gone, or it may lack something itself: everybody

@@ -122,7 +122,7 @@ impl Refill {
         };
         let partitions: Vec<Partition> =
             topology.placement().iter().map(|(partition, _)| partition).filter(had).collect();
-        let services = self.shared.host.services.iter();
+        let services = self.shared.master.services.iter();
         let services = services.filter(|of| of.storage == Storage::Durable && !of.is_former());
         let again =
             services.flat_map(|of| partitions.iter().map(|partition| look_again(of.code, *partition)));
@@ -208,7 +208,7 @@ impl Refill {
         let Some(service) = self.service_of(at) else { return self.is_sound(at).await };
         let (reply, answer) = ReplyTo::channel();
         let deadline = self.shared.env.now() + ABSORB_DEADLINE;
-        self.shared.host.rewrite(
+        self.shared.master.rewrite(
             service,
             topology.partition(at.position),
             at.clone(),
@@ -225,7 +225,7 @@ impl Refill {
         let of = |service: &ErasedService| {
             service.storage == Storage::Durable && items_table(service.code) == at.table
         };
-        self.shared.host.services.iter().position(of).map(|service| self.shared.in_use(service))
+        self.shared.master.services.iter().position(of).map(|service| self.shared.in_use(service))
     }
 
     /// Gets what the other owners hold at the position of a row: from those that are there, if not from all.
@@ -247,8 +247,8 @@ impl Refill {
 
     /// Brings here what an owner holds of a piece.
     async fn walk_all(&self, topology: &Topology, piece: &Piece, of: Occupant) -> Result<(), Failure> {
-        for service in self.shared.host.in_use(topology) {
-            if self.shared.host.services[service].storage == Storage::Durable {
+        for service in self.shared.master.in_use(topology) {
+            if self.shared.master.services[service].storage == Storage::Durable {
                 self.walk(topology, piece, of, service).await?;
             }
         }
@@ -262,7 +262,7 @@ impl Refill {
         of: Occupant,
         service: usize,
     ) -> Result<(), Failure> {
-        if !self.shared.reach(self.shared.host.services[service].code).up(of.node) {
+        if !self.shared.reach(self.shared.master.services[service].code).up(of.node) {
             return Err(Failure::because(FailureCode::NotReady, "it is down"));
         }
         piece.transfer(&self.shared, topology, of, service).run().await.map(drop)

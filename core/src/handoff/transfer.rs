@@ -15,7 +15,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     store::{Admission, Store},
     topology::Topology,
-    vnode::host::{absorb_body, core_message},
+    vnode::master::{absorb_body, core_message},
 };
 use bytes::Bytes;
 use futures_util::{
@@ -110,7 +110,7 @@ impl Transfer<'_> {
     }
 
     fn store(&self) -> &dyn Store {
-        &**self.shared.store(self.shared.host.services[self.part.service].storage)
+        &**self.shared.store(self.shared.master.services[self.part.service].storage)
     }
 
     /// Asks for the next slice when it is its turn, and waits until there is room for it in the budget of all transfers.
@@ -175,7 +175,7 @@ impl Transfer<'_> {
     /// Merges copies into what is here.
     async fn absorb(&self, copies: Vec<Copy>) -> Result<(), Failure> {
         let lazy = matches!(self.why, Why::Move { .. });
-        let is_quiet = lazy && !self.shared.host.demand.is_high(self.shared.env.now());
+        let is_quiet = lazy && !self.shared.master.demand.is_high(self.shared.env.now());
         let at_once = if is_quiet { ABSORBED_WHILE_QUIET } else { ABSORBED_AT_ONCE };
         let why = match self.why {
             Why::Refill => flags::KNOWN,

@@ -46,8 +46,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 async fn count(shared: &Shared) -> Result<ExpiredTotals, StoreError> {
     let mut totals = ExpiredTotals::default();
     let Some(topology) = shared.topology() else { return Ok(totals) };
-    for service in shared.host.in_use(&topology) {
-        if shared.host.services[service].entries.is_some() {
+    for service in shared.master.in_use(&topology) {
+        if shared.master.services[service].entries.is_some() {
             count_service(shared, service, &mut totals).await?;
         }
     }
@@ -59,7 +59,7 @@ async fn count_service(
     service: usize,
     totals: &mut ExpiredTotals,
 ) -> Result<(), StoreError> {
-    let (of, shards) = (&shared.host.services[service], shared.maintenance.indexed.shards(service));
+    let (of, shards) = (&shared.master.services[service], shared.maintenance.indexed.shards(service));
     let (store, table, now_ms) = (shared.store(of.storage), items_table(of.code), shared.env.unix_ms());
     let (from, upto) = due_until(now_ms);
     for shard in 0..shards.count() {

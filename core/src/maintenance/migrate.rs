@@ -27,7 +27,7 @@ const ROW_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Goes through all rows of a service once; gives how many had another layout.
 pub(crate) async fn pass(shared: &Arc<Shared>, service: usize) -> Result<u64, Failure> {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let (mut slices, mut found) = (Slices::new(shared, service, items_table(of.code)), 0);
     let layout = of.layouts.tag().layout();
     while let Some(rows) = slices.next().await? {
@@ -60,7 +60,7 @@ async fn renew(shared: &Arc<Shared>, service: usize, at: RowKey) {
     let Some(topology) = shared.topology() else { return };
     let (reply, answer) = ReplyTo::channel();
     let deadline = shared.env.now() + ROW_DEADLINE;
-    shared.host.sum(service, topology.partition(at.position), at, deadline, reply);
+    shared.master.sum(service, topology.partition(at.position), at, deadline, reply);
     // What was not done is found again.
     let _ = answer.await;
 }
@@ -83,7 +83,7 @@ impl<'a> Slices<'a> {
 
     async fn next(&mut self) -> Result<Option<Vec<(RowKey, Bytes)>>, Failure> {
         let Some(query) = self.query.take() else { return Ok(None) };
-        let store = self.shared.store(self.shared.host.services[self.service].storage);
+        let store = self.shared.store(self.shared.master.services[self.service].storage);
         turn::comes(&self.shared.env, &**store).await;
         let slice = store.range(query.clone()).await;
         let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;

@@ -54,7 +54,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             shared.maintenance.indexed.note(*service, shard);
         }
         if walked > 0 {
-            let service = shared.host.services[*service].name;
+            let service = shared.master.services[*service].name;
             tracing::info!(service, rows = walked, "the indexes are built");
         }
     }
@@ -68,7 +68,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 }
             }
             if strays > 0 {
-                let service = shared.host.services[*service].name;
+                let service = shared.master.services[*service].name;
                 tracing::info!(service, entries = strays, "entries were removed that no item had any more");
             }
         }
@@ -94,7 +94,7 @@ pub(crate) fn doubt(shared: &Shared, first: Position, last: Position) {
 
 /// The services whose items have entries, which are the same in each of their layouts.
 fn indexed(shared: &Shared) -> Vec<usize> {
-    let services = shared.host.services.iter().enumerate();
+    let services = shared.master.services.iter().enumerate();
     let indexed = services.filter(|(_, of)| of.entries.is_some() && !of.is_former());
     indexed.map(|(service, _)| service).collect()
 }
@@ -192,7 +192,7 @@ impl<'a> Indexing<'a> {
     }
 
     fn of(&self) -> &'a ErasedService {
-        &self.shared.host.services[self.service]
+        &self.shared.master.services[self.service]
     }
 
     fn store(&self) -> &'a Arc<dyn Store> {
@@ -214,7 +214,7 @@ impl<'a> Indexing<'a> {
             let reply = ReplyTo::new(move |outcome| drop(sender.send(outcome)));
             let deadline = self.shared.env.now() + ROW_DEADLINE;
             let partition = topology.partition(at.position);
-            self.shared.host.index(self.shared.in_use(self.service), partition, at, stray, deadline, reply);
+            self.shared.master.index(self.shared.in_use(self.service), partition, at, stray, deadline, reply);
         }
         drop(sender);
         while let Some(outcome) = answers.recv().await {

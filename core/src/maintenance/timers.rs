@@ -14,8 +14,9 @@ use crate::{
     mutant::TurnMutant,
     quorum::{Achieved, Quorum, ReadRule},
     request::{
-        RequestError, edge,
+        RequestError,
         read::{self, ReadSpec},
+        routing,
         write::WriteSpec,
     },
     store::{Peek, RowKey, StoreError},
@@ -49,7 +50,7 @@ const ENTRIES_AT_ONCE: usize = 256;
 
 /// Wakes keys for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let services = shared.host.services.iter().enumerate();
+    let services = shared.master.services.iter().enumerate();
     let services: Vec<(usize, Arc<Wake>)> = services
         .filter(|(_, of)| !of.is_former())
         .filter_map(|(service, of)| Some((service, of.wake.clone()?)))
@@ -159,7 +160,7 @@ impl Waking {
         now_ms: u64,
     ) -> Result<u64, StoreError> {
         let (shared, (from, upto)) = (self.shared.clone(), wakes_until(now_ms));
-        let (of, shards) = (&shared.host.services[service], shared.maintenance.indexed.shards(service));
+        let (of, shards) = (&shared.master.services[service], shared.maintenance.indexed.shards(service));
         let in_part = shards.count() / PARTS;
         let mut again_ms = u64::MAX;
         for shard in part * in_part..(part + 1) * in_part {
@@ -196,7 +197,7 @@ impl Waking {
         let (shared, n) = (&self.shared, due.n.clamp(1, topology.replicas()));
         let spec = WriteSpec {
             service: shared.in_use(timer.service),
-            at: shared.host.row(timer.service, due.position, due.key),
+            at: shared.master.row(timer.service, due.position, due.key),
             quorum: Quorum::of(n / 2 + 1, n),
             deadline: shared.env.now() + DEADLINE,
             request_id: shared.new_request_id(),
@@ -205,8 +206,8 @@ impl Waking {
             by_first_owner: true,
         };
         // Whose clock is off would wake it too early or too late, and says that it leaves coordinating to others.
-        let reach = shared.reach(shared.host.services[spec.service].code);
-        let mut order = edge::coordinators(shared, topology, &spec);
+        let reach = shared.reach(shared.master.services[spec.service].code);
+        let mut order = routing::coordinators(shared, topology, &spec);
         let first = order.first().copied();
         order.sort_by_key(|node| reach.reluctant(*node));
         if reach.reluctant(shared.me) && order.first().is_some_and(|node| !reach.reluctant(*node)) {
@@ -238,7 +239,7 @@ impl Waking {
     /// A key has got its update, or has not. If its time is still the same, it gets it again.
     fn is_over(&mut self, timer: &Timer) {
         let Some(Tried { times, .. }) = self.tried.remove(timer) else { return };
-        let of = &self.shared.host.services[timer.service];
+        let of = &self.shared.master.services[timer.service];
         if matches!(self.shared.store(of.storage).peek(&timer.at), Peek::Known(None)) {
             return;
         }
@@ -255,7 +256,7 @@ impl Waking {
 
 /// Sends a key its update.
 async fn wake(shared: &Arc<Shared>, topology: &Arc<Topology>, service: usize, spec: WriteSpec) {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let Some(wake) = &of.wake else { return };
     let everybody = ReadSpec {
         service: spec.service,
@@ -268,7 +269,7 @@ async fn wake(shared: &Arc<Shared>, topology: &Arc<Topology>, service: usize, sp
         // The first owner may have changed it a moment ago.
         let _ = read::read(shared, topology, everybody.clone()).await;
     }
-    match edge::update(shared, topology, spec, wake.message, wake.body.clone(), false).await {
+    match routing::update(shared, topology, spec, wake.message, wake.body.clone(), false).await {
         Ok(written) if written.achieved != Achieved::default() => shared.metrics.woken_keys.increment(1),
         // It was woken before, and this node has missed that.
         Ok(_) => drop(read::read(shared, topology, everybody).await),

@@ -79,7 +79,7 @@ impl Node {
 
     pub(super) async fn belated(&self, ask: &AskBelated) -> Result<Belated, Failure> {
         let mut written_ms = None;
-        for service in self.shared.host.services.iter().filter(|service| !service.is_former()) {
+        for service in self.shared.master.services.iter().filter(|service| !service.is_former()) {
             let mut after = None;
             loop {
                 let query = RangeQuery {

@@ -12,12 +12,12 @@ use super::{
     control::owned,
     forks::AskState,
     links::{AskLinkNotes, AskLinks},
-    look_back::AskPast,
     proposing::Propose,
     recovering::Adopt,
     repairs::AskRepair,
     report::AskReport,
-    returning::{AskAside, AskReaped},
+    rollback::AskPast,
+    stale_check::{AskAside, AskReaped},
     voting::{UnanimousAccept, UnanimousPrepare},
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
     replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
     request::{late, missed, query, scan, totals, watch::listen},
     sequence::{Accept, Decided, Prepare, StatePull},
-    vnode::host::core_message,
+    vnode::master::core_message,
 };
 use bytes::Bytes;
 use rondel_proto::{Message, Wire};

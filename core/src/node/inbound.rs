@@ -8,15 +8,15 @@ use super::{
     forks::AskState,
     handlers::{self, ServiceRequest},
     proposing::{Propose, strikes_off},
-    returning::AskReaped,
+    stale_check::AskReaped,
 };
 use crate::{
     reply::{Failure, FailureCode, ReplyTo},
-    request::edge,
+    request::routing,
     ring::Partition,
     sequence::StatePull,
     transport::{Clash, Inbound, PeerInfo, Standing},
-    vnode::host::{RowRequest, core_message},
+    vnode::master::{RowRequest, core_message},
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use rondel_proto::{
@@ -152,15 +152,15 @@ impl Node {
             return;
         };
         let partition = topology.partition(head.position);
-        let must_know = head.slots != 0 || edge::is_by_first_owner(&head);
+        let must_know = head.slots != 0 || routing::is_by_first_owner(&head);
         if must_know && head.ver > topology.ver(partition) {
             return self.catch_up(from, partition, request);
         }
-        let Some(service) = self.shared.host.service_of(&head) else {
+        let Some(service) = self.shared.master.service_of(&head) else {
             request.reply.fail(FailureCode::Unsupported);
             return;
         };
-        let service = match self.shared.host.admit(&topology, service, &head) {
+        let service = match self.shared.master.admit(&topology, service, &head) {
             Ok(service) => service,
             // The sender knows of a layout that this node has not heard of.
             Err(failure) if failure.code == FailureCode::NotReady && head.ver > topology.ver(partition) => {
@@ -180,13 +180,15 @@ impl Node {
             return;
         }
         if coordinate {
-            self.shared.env.spawn("coordinate", edge::serve(self.shared.clone(), topology, service, request));
+            self.shared
+                .env
+                .spawn("coordinate", routing::serve(self.shared.clone(), topology, service, request));
         } else if let Some(serve) = handlers::SERVICE.get(head.message) {
             let RowRequest { head, key, body, deadline, reply } = request;
             let shared = self.shared.clone();
             serve(ServiceRequest { shared, topology, service, from, head, key, body, deadline }, reply);
         } else {
-            self.shared.host.request(&topology, service, request);
+            self.shared.master.request(&topology, service, request);
         }
     }
 }

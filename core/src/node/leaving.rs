@@ -123,7 +123,7 @@ impl Node {
 
     /// Whether no row is left here: all of them are with their owners.
     async fn keeps_nothing(&self) -> Result<bool, StoreError> {
-        for service in self.shared.host.services.iter().filter(|service| !service.is_former()) {
+        for service in self.shared.master.services.iter().filter(|service| !service.is_former()) {
             for table in [items_table(service.code), hints_table(service.code)] {
                 if !self.is_empty(table, service.storage).await? {
                     return Ok(false);

@@ -4,7 +4,7 @@
 //! a later run of it. All of them only tell [`Life`], which wakes the task. So each step of a start is taken once and to its
 //! end, whatever is learnt meanwhile, and no two conclusions overtake each other.
 
-use super::{Node, NodeState, look_back::LookBack};
+use super::{Node, NodeState, rollback::LookBack};
 use crate::{
     anti_entropy::exchange,
     gc::tombstones,

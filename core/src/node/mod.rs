@@ -21,7 +21,6 @@ mod layouts;
 mod leaving;
 mod life;
 mod links;
-mod look_back;
 mod members;
 mod properties;
 mod proposing;
@@ -29,10 +28,11 @@ mod recovering;
 mod reluctance;
 mod repairs;
 mod report;
-mod returning;
 mod ring_view;
+mod rollback;
 mod safeguards;
 mod sequence;
+mod stale_check;
 mod start;
 mod status;
 mod upgrades;
@@ -144,7 +144,7 @@ impl Cluster {
     /// If it was not: a mistake of the application, shown by its first start.
     #[must_use]
     pub fn service<V: Vnode>(&self) -> Service<V> {
-        let services = &self.0.shared.host.services;
+        let services = &self.0.shared.master.services;
         let index = services.iter().position(|service| service.name == V::NAME);
         let Some(index) = index else {
             panic!("service `{}` was not given to the builder: add `.service::<…>(config)`", V::NAME)
@@ -329,7 +329,7 @@ impl Node {
             }
             changed
         });
-        let mut services = self.shared.host.services.iter();
+        let mut services = self.shared.master.services.iter();
         if let Some(of) = services.find(|of| of.layouts.is_overtaken(&state.layouts_of(of.name))) {
             self.fail(&format!(
                 "the cluster keeps the items of `{}` in a layout that this program does not know: start the program that the \
@@ -337,7 +337,7 @@ impl Node {
                 of.name
             ));
         }
-        let mut services = self.shared.host.services.iter();
+        let mut services = self.shared.master.services.iter();
         if let Some(of) = services.find(|of| of.wire != former::wire_of(of, &state.layouts_of(of.name))) {
             self.fail(&format!(
                 "when this node was started, it had not heard yet that the cluster keeps the items of `{}` in another layout. Now \
@@ -373,7 +373,7 @@ impl Node {
 
     fn own_facts(&self) -> Facts {
         let serving = self.answers_members();
-        let services = self.shared.host.services.iter().filter(|service| !service.is_former());
+        let services = self.shared.master.services.iter().filter(|service| !service.is_former());
         let codes = services.map(|service| service.code);
         let topology = self.shared.topology();
         let hints =
@@ -391,7 +391,7 @@ impl Node {
             root,
             format: FORMAT_READ,
             load: Load {
-                queued_requests: self.shared.host.queued() as u64,
+                queued_requests: self.shared.master.queued() as u64,
                 stored_bytes: self.shared.durable.stats().file_bytes,
                 free_bytes: 0,
             },
@@ -493,7 +493,7 @@ impl Node {
         if let Err(error) = self.shared.durable.close().await {
             tracing::error!(%error, "the store did not close cleanly; what was acknowledged is durable all the same");
         }
-        self.shared.host.end().await;
+        self.shared.master.end().await;
         self.sequence.end().await;
         self.data.release();
         tracing::info!(node = %self.shared.me, "the node has stopped");

@@ -8,8 +8,8 @@ use super::{
     joining, layouts,
     life::Life,
     links::Links,
-    look_back,
     reluctance::Reluctance,
+    rollback,
     safeguards::SafeguardsFile,
     sequence::Sequence,
     upgrades::UPGRADE_AFTER,
@@ -40,7 +40,7 @@ use crate::{
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
         DotSource, ErasedService, HintLedger, Missed, NodeClock, Storage, Vnode, context::LaneContext,
-        former, host::Host, service::families,
+        former, master::VnodeMaster, service::families,
     },
 };
 use rondel_proto::{
@@ -233,7 +233,7 @@ impl Builder {
         let durable = open_store(&env, &config, &data, set_up).await?;
         tie_store(&env, &data, &durable).await?;
         let uptime = Arc::new(uptime::open(&env, &durable, config.reap_after).await?);
-        let lead = look_back::lead_of(&*durable).await?;
+        let lead = rollback::lead_of(&*durable).await?;
         former::number(&mut services, |_| Vec::new());
         let memory: Arc<dyn Store> = Arc::new(MemoryStore::new(config.store.memory_bytes_max));
         let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open())));
@@ -252,7 +252,7 @@ impl Builder {
         let (topology, _) = watch::channel(None);
         let (steps, wanted_steps) = mpsc::unbounded_channel();
         let (ahead, those_ahead) = mpsc::unbounded_channel();
-        let host = Host::start(
+        let master = VnodeMaster::start(
             LaneContext {
                 env: env.clone(),
                 node: me.node,
@@ -283,7 +283,7 @@ impl Builder {
         let parts = Parts {
             env: env.clone(),
             me: me.node,
-            host,
+            master,
             durable,
             memory,
             transport,
@@ -321,7 +321,7 @@ impl Builder {
             tasks: Mutex::default(),
         });
         uptime::take_up_reaping(&node.shared, me.store).await?;
-        look_back::take_up_reached(&node.shared).await?;
+        rollback::take_up_reached(&node.shared).await?;
         door.open_for(&node);
         node.learnt(&state, root);
         node.withdraw_if_forked(state.lineage);

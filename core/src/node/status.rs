@@ -264,7 +264,7 @@ impl Node {
         metrics.state_forked.set(f64::from(u8::from(self.fork().is_some())));
         metrics.voter_unconfirmed.set(f64::from(u8::from(self.safeguards.current().is_unconfirmed)));
         metrics.watched_keys.set(self.shared.requests.watches.count() as f64);
-        metrics.mailbox_jobs.set(self.shared.host.queued() as f64);
+        metrics.mailbox_jobs.set(self.shared.master.queued() as f64);
         if let Some(topology) = self.shared.topology() {
             metrics.members.set(topology.members.len() as f64);
             metrics.epoch.set(topology.epoch.0 as f64);

@@ -10,7 +10,7 @@ use crate::{
     mutant::UpgradeMutant,
     sequence::{AnyDelta, Change, ChangeId, FORMAT_OF_LAYOUTS, UseLayout},
     topology::Topology,
-    vnode::host::core_message,
+    vnode::master::core_message,
 };
 use rondel_proto::id::NodeId;
 use std::{
@@ -56,17 +56,17 @@ impl Cluster {
         let (node, shared) = (&self.0, &self.0.shared);
         let Some(topology) = shared.topology() else { return Vec::new() };
         let undecided = node.undecided(&topology);
-        let services = shared.host.in_use(&topology).into_iter();
+        let services = shared.master.in_use(&topology).into_iter();
         let left =
-            services.filter(|now| !shared.maintenance.migrated.has_forgotten(&shared.host.services, *now));
-        let mut left: Vec<usize> = left.map(|now| shared.host.services[now].home).collect();
+            services.filter(|now| !shared.maintenance.migrated.has_forgotten(&shared.master.services, *now));
+        let mut left: Vec<usize> = left.map(|now| shared.master.services[now].home).collect();
         left.extend(&undecided);
         left.sort_unstable();
         left.dedup();
         let upgrade = |service| {
             let is_decided = !undecided.contains(&service);
             let lacking = if is_decided { None } else { node.runs(&topology, service).err() };
-            let (service, lacking) = (shared.host.services[service].name, lacking.unwrap_or_default());
+            let (service, lacking) = (shared.master.services[service].name, lacking.unwrap_or_default());
             Upgrade { service, is_decided, lacking }
         };
         left.into_iter().map(upgrade).collect()
@@ -100,7 +100,7 @@ impl Cluster {
 impl Node {
     /// The services of which another layout than today's is in use.
     fn undecided(&self, topology: &Topology) -> Vec<usize> {
-        let services = &self.shared.host.services;
+        let services = &self.shared.master.services;
         let homes = (0..services.len()).filter(|service| !services[*service].is_former());
         let is_undecided = |service: &usize| {
             let of = &services[*service];
@@ -112,7 +112,7 @@ impl Node {
 
     /// The runs of all members, if all of them are there and know today's layout of a service; or those that don't.
     fn runs(&self, topology: &Topology, service: usize) -> Result<Runs, Vec<NodeId>> {
-        let (peers, wire) = (self.shared.peers(), self.shared.host.services[service].wire);
+        let (peers, wire) = (self.shared.peers(), self.shared.master.services[service].wire);
         let run = |node: &NodeId| match *node == self.shared.me {
             true => Some((self.hello.boot, self.hello.nonce)),
             false if !peers.get(node).is_some_and(|peer| peer.up) => None,
@@ -141,7 +141,7 @@ impl Node {
                 return Err(ChangeError::Refused(format!(
                     "these members do not know the new layout of `{}`, or are down: {}. Start them with the new program; \
                      force out those that are gone for good",
-                    self.shared.host.services[service].name,
+                    self.shared.master.services[service].name,
                     names.collect::<Vec<_>>().join(", ")
                 )));
             }
@@ -152,7 +152,7 @@ impl Node {
     /// Has today's layout of a service decided for, as long as the members are those that know it.
     async fn use_layout(self: &Arc<Self>, service: usize) -> Result<(), ChangeError> {
         let state = self.sequence.state().await;
-        let of = &self.shared.host.services[service];
+        let of = &self.shared.master.services[service];
         let change = UseLayout {
             service: of.name.to_owned(),
             shape: of.layouts.shape(),
@@ -180,17 +180,17 @@ impl Node {
         loop {
             shared.env.sleep(RENEW_EVERY).await;
             let Some(topology) = shared.topology() else { continue };
-            let in_use = shared.host.in_use(&topology);
+            let in_use = shared.master.in_use(&topology);
             let before = std::mem::replace(&mut before, in_use.clone());
             // What was let in before a layout was decided for is done by the next time.
             for service in in_use.into_iter().filter(|service| before.contains(service)) {
-                let of = &shared.host.services[service];
-                if shared.maintenance.migrated.has_forgotten(&shared.host.services, service) {
+                let of = &shared.master.services[service];
+                if shared.maintenance.migrated.has_forgotten(&shared.master.services, service) {
                     continue;
                 }
-                let is_whole = shared.maintenance.migrated.is_whole(&shared.host.services, service);
+                let is_whole = shared.maintenance.migrated.is_whole(&shared.master.services, service);
                 match if is_whole { Ok(0) } else { migrate::pass(shared, service).await } {
-                    Ok(0) => shared.maintenance.migrated.note(&shared.host.services, service),
+                    Ok(0) => shared.maintenance.migrated.note(&shared.master.services, service),
                     Ok(rows) => {
                         tracing::info!(
                             service = of.name,
@@ -214,7 +214,7 @@ impl Node {
                     tracing::warn!(%error, "the earlier layouts can't be forgotten now; trying again");
                     continue;
                 }
-                shared.maintenance.migrated.note_forgotten(&shared.host.services, service);
+                shared.maintenance.migrated.note_forgotten(&shared.master.services, service);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! What a store says of itself: how long it has been open in all, what the calendar has shown meanwhile, and how often
 //! it has taken part in removals for good. Each of its files has all that, so that it goes on where some are lost.
 
-use super::{control::control_code, look_back};
+use super::{control::control_code, rollback};
 use crate::{
     dispatch::{Counts, Shared},
     env::Env,
@@ -62,5 +62,5 @@ pub(super) fn keep(shared: &Shared) {
     let value = shared.gc.uptime.to_bytes();
     let uptime = places(&*shared.durable).into_iter().map(|at| Write { at, value: Some(value.clone()) });
     // A store that has stopped says so elsewhere.
-    let _ = shared.durable.apply_lazily(uptime.chain(look_back::reached_to_keep(shared)).collect());
+    let _ = shared.durable.apply_lazily(uptime.chain(rollback::reached_to_keep(shared)).collect());
 }

@@ -6,11 +6,12 @@
 //! around rings, and one cluster that can't be asked keeps everything.
 
 use super::{
-    Carried, giving,
+    Carried,
     message::{LinkAgree, LinkAgreed, LinkDoor, OverItem},
     record::{Linked, Terms, linked},
     scope::Scope,
-    taking::{Other, odd},
+    sink::{Other, odd},
+    source,
 };
 use crate::{
     dispatch::Shared,
@@ -58,8 +59,13 @@ impl Neighbours {
     }
 
     /// Whom to ask beside this cluster's own members, when these have been asked already or are being asked by others.
-    pub(crate) fn to_ask(&self, shared: &Arc<Shared>, topology: &Topology, asked: &[Lineage]) -> Family {
-        let mut family = Family { before: asked.to_vec(), asked: Vec::new(), others: Vec::new() };
+    pub(crate) fn to_ask(
+        &self,
+        shared: &Arc<Shared>,
+        topology: &Topology,
+        asked: &[Lineage],
+    ) -> PeerClusters {
+        let mut family = PeerClusters { before: asked.to_vec(), asked: Vec::new(), others: Vec::new() };
         if shared.mutants.has_heal(HealMutant::RemoveWhileLinked) {
             family.asked.clone_from(&family.before);
             return family;
@@ -95,7 +101,7 @@ impl Neighbours {
 }
 
 /// The clusters that are asked whether something may go, beside this one.
-pub(crate) struct Family {
+pub(crate) struct PeerClusters {
     others: Vec<Neighbour>,
     /// This one, and whoever was asked before.
     before: Vec<Lineage>,
@@ -116,7 +122,7 @@ struct Neighbour {
     kept: AtomicU64,
 }
 
-impl Family {
+impl PeerClusters {
     /// All that are asked, as their members must hear it. Empty if this cluster has no links.
     pub(crate) fn asked(&self) -> &[Lineage] {
         &self.asked
@@ -190,7 +196,7 @@ impl Neighbour {
 
     /// Whether it can have something of an item that came from here, or goes there.
     fn has_a_say(&self, shared: &Shared, service: usize, due: &Due) -> bool {
-        let of = &shared.host.services[service];
+        let of = &shared.master.services[service];
         of.is_durable() && self.scope.as_ref().is_none_or(|scope| scope.of(of.name, &due.at.key).compared)
     }
 
@@ -235,7 +241,7 @@ impl Neighbour {
         kind: u8,
         due: &[Due],
     ) -> Result<Vec<bool>, Failure> {
-        let (code, layout) = (shared.host.services[service].code, giving::layout_of(shared, service));
+        let (code, layout) = (shared.master.services[service].code, source::layout_of(shared, service));
         let item = |due: &Due| {
             let digest = if due.is_gone { ANY_TOMBSTONE } else { due.digest };
             OverItem { digest: digest.0, key: due.at.key.to_vec() }
@@ -283,11 +289,11 @@ pub(crate) async fn serve(
     link: &str,
     LinkAgree { asked, service, layout, let_go, items, .. }: LinkAgree,
 ) -> Result<Vec<bool>, Failure> {
-    let service = giving::service(shared, service, layout)?;
+    let service = source::service(shared, service, layout)?;
     if asked.len() > FAMILY_MAX {
         return Err(Failure::because(FailureCode::Refused, "too many clusters are linked"));
     }
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let terms = Terms::of(topology.link_terms(link));
     let scope = neighbours.carries.get().map(|carries| Scope::new(carries, &terms.only));
     // What does not travel as far as this cluster is concerned, it has no say in.

@@ -1,7 +1,7 @@
 //! Differing hash tree leaves (cells) of two clusters, remembered between replication rounds: which to compare row by row,
 //! and which to leave alone.
 
-use super::{message::CellRange, taking::Brought};
+use super::{message::CellRange, sink::Brought};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::{
     mem,

@@ -4,7 +4,7 @@
 use super::{
     message::{LinkAnswer, LinkDoor, LinkQuestion, LinkRow, LiveRows},
     scope::Scope,
-    taking::{BROUGHT_WITHIN, Taker, odd},
+    sink::{BROUGHT_WITHIN, Taker, odd},
 };
 use crate::{dispatch::Shared, reply::Failure, topology::Topology};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
@@ -29,7 +29,7 @@ pub(crate) async fn give(shared: &Shared, name: &str, scope: &Scope) -> LinkAnsw
     let until = shared.env.now() + WAIT_MAX;
     let rows = loop {
         let (mut rows, news) = shared.replication.recent_writes.take(name, shared.env.now(), BYTES_MAX);
-        rows.retain(|(service, key, _)| scope.of(shared.host.services[*service].name, key).at_once);
+        rows.retain(|(service, key, _)| scope.of(shared.master.services[*service].name, key).at_once);
         if !rows.is_empty() || shared.env.timeout_at(until, news.notified()).await.is_err() {
             break rows;
         }
@@ -40,8 +40,8 @@ pub(crate) async fn give(shared: &Shared, name: &str, scope: &Scope) -> LinkAnsw
         by_service.entry(service).or_default().push(LinkRow { key: key.to_vec(), item: item.to_vec() });
     }
     let told = by_service.into_iter().map(|(service, rows)| LiveRows {
-        service: shared.host.services[service].code,
-        layout: super::giving::layout_of(shared, service),
+        service: shared.master.services[service].code,
+        layout: super::source::layout_of(shared, service),
         rows,
     });
     LinkAnswer::Live(told.collect())
@@ -94,7 +94,7 @@ async fn bring(taker: &Taker, door: &LinkDoor) -> Result<(), Failure> {
     let Some(topology) = shared.topology().filter(|_| taker.is_open()) else { return Ok(()) };
     let mut outcome = Ok(());
     for LiveRows { service, layout, rows } in written {
-        let service = super::giving::service(shared, service, layout)?;
+        let service = super::source::service(shared, service, layout)?;
         let brought = taker.bring_all(&topology, service, rows, until, |travels| travels.at_once, |_| false);
         outcome = outcome.and(brought.await.map(drop));
     }

@@ -10,12 +10,12 @@
 
 pub(crate) mod agreeing;
 mod differences;
-pub(crate) mod giving;
 pub(crate) mod live;
 pub(crate) mod message;
 pub(crate) mod record;
 pub(crate) mod scope;
-pub(crate) mod taking;
+pub(crate) mod sink;
+pub(crate) mod source;
 mod window;
 
 pub use scope::Travels;

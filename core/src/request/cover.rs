@@ -56,7 +56,7 @@ impl<'a> Covers<'a> {
         partitions: &[Partition],
         unfit: &'a Unfit,
     ) -> Self {
-        let look = || shared.reach(shared.host.services[service].code);
+        let look = || shared.reach(shared.master.services[service].code);
         let reach = look();
         let lacking = match topology.members.keys().all(|node| reach.up(*node)) {
             true => late::ask_all(shared, topology, service).await,

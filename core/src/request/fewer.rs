@@ -11,7 +11,7 @@ use crate::{
     vnode::{
         Digest, Lack,
         fetch::{self, ABSENT, DIGEST},
-        host::{core_message, lower_body},
+        master::{core_message, lower_body},
     },
 };
 use bytes::{Buf, Bytes};

@@ -6,8 +6,8 @@
 //! updates as long as one node is up.
 
 use super::{
-    edge,
     read::{self, ReadSpec},
+    routing,
     write::WriteSpec,
 };
 use crate::{
@@ -30,7 +30,7 @@ const READ_MAX: Duration = Duration::from_secs(1);
 /// The connections to the other owners; none while one of them may run updates of the key, too: it is up and this node
 /// can't reach it, or comes first and has sent the update on.
 fn ties(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Option<Vec<u64>> {
-    let owners = edge::coordinators(shared, topology, spec);
+    let owners = routing::coordinators(shared, topology, spec);
     if shared.mutants.has_turn(TurnMutant::TrustOldReads) {
         return Some(Vec::new());
     }
@@ -86,7 +86,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
     let Some(item) = found.item else { return note(shared) };
     let notes = shared.clone();
     // Jobs on one key keep their order: the update comes after it.
-    shared.host.submit(Job {
+    shared.master.submit(Job {
         service: found.service,
         partition,
         at: spec.at.clone(),

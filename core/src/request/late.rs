@@ -10,7 +10,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     ring::{Arcs, Partition},
     topology::Topology,
-    vnode::host::core_message,
+    vnode::master::core_message,
 };
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;

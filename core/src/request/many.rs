@@ -129,7 +129,7 @@ pub(super) async fn quorum(
 
 /// Who is asked, of those that are up.
 fn list_of(shared: &Shared, topology: &Topology, plan: &Plan, service: usize) -> ActiveList {
-    let reach = shared.reach(shared.host.services[service].code);
+    let reach = shared.reach(shared.master.services[service].code);
     let preferences = topology.preference_list(topology.partition(plan.at.position));
     let (n, up) = (usize::from(plan.quorum.n), |node| reach.up(node));
     match plan.quorum.strict {

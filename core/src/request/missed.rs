@@ -7,7 +7,7 @@ use crate::{
     ring::{Arcs, Partition},
     topology::Topology,
     vnode::{
-        host::core_message,
+        master::core_message,
         missed::{Down, Keeps, Round},
     },
 };
@@ -246,7 +246,7 @@ fn is_of_another_release(failure: &Failure) -> bool {
 }
 
 async fn ask_for(shared: &Arc<Shared>, node: NodeId) -> Result<KeptForOthers, Failure> {
-    if shared.host.services.is_empty() {
+    if shared.master.services.is_empty() {
         // Who has no service misses nothing.
         return Ok(KeptForOthers::none());
     }

@@ -14,7 +14,6 @@
 mod ask;
 mod calls;
 mod cover;
-pub(crate) mod edge;
 mod fewer;
 mod first;
 pub(crate) mod late;
@@ -24,6 +23,7 @@ pub(crate) mod missed;
 mod options;
 pub(crate) mod query;
 pub(crate) mod read;
+pub(crate) mod routing;
 pub(crate) mod scan;
 pub(crate) mod totals;
 pub(crate) mod watch;
@@ -244,7 +244,7 @@ impl<V: Vnode> Service<V> {
 
     fn request<K>(&self, key: impl AsRef<[u8]>, kind: K) -> Request<V, K> {
         let key = Bytes::copy_from_slice(key.as_ref());
-        let by_first_owner = self.shared.host.services[self.index].by_first_owner;
+        let by_first_owner = self.shared.master.services[self.index].by_first_owner;
         Request { service: self.clone(), key, options: Options::default(), by_first_owner, kind }
     }
 
@@ -354,9 +354,9 @@ impl<V: Vnode, K> Request<V, K> {
         if let Some(asked) = asked.into_iter().find(|asked| *asked > n) {
             return Err(RequestError::Unsatisfiable { asked, n });
         }
-        let service = former::in_use(&self.service.shared.host.services, &topology, self.service.index);
+        let service = former::in_use(&self.service.shared.master.services, &topology, self.service.index);
         let position = V::position(&self.key);
-        let at = self.service.shared.host.row(self.service.index, position, self.key.clone());
+        let at = self.service.shared.master.row(self.service.index, position, self.key.clone());
         let shared = &self.service.shared;
         let deadline = shared.env.now() + options.deadline.min(shared.requests.deadline_max);
         let request_id = options.request_id.unwrap_or_else(|| self.service.new_request_id());
@@ -470,7 +470,7 @@ fn warn_of_a_lone_write<M: Message>() {
 impl<V: Vnode, K> Request<V, K> {
     /// A message that `fn messages` does not name is understood by no node, this one included.
     fn check_is_registered<M: Message>(&self) -> Result<(), RequestError> {
-        let table = &self.service.shared.host.services[self.service.index].table;
+        let table = &self.service.shared.master.services[self.service.index].table;
         if table.iter().any(|known| known.id == M::ID) {
             return Ok(());
         }
@@ -497,7 +497,7 @@ impl<V: Vnode, K> Request<V, K> {
             by_first_owner: self.by_first_owner,
         };
         let retry = self.options.retry_elsewhere;
-        let written = edge::update(shared, &plan.topology, spec, message, body, retry).await;
+        let written = routing::update(shared, &plan.topology, spec, message, body, retry).await;
         shared.metrics.services[index].update.finished(written.is_ok(), shared.env.now() - started);
         let reply = written?.reply;
         if reply.is_empty() && R::check(&reply).is_err() {

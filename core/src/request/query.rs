@@ -23,7 +23,7 @@ use crate::{
     vnode::{
         Vnode,
         entries::{EntryRow, bound, place},
-        host::core_message,
+        master::core_message,
         service::entries_table,
         side::items_of,
     },
@@ -356,17 +356,17 @@ impl Asking<'_> {
         key: &Bytes,
         now_ms: u64,
     ) -> Result<bool, RequestError> {
-        let of = &self.shared.host.services[self.service];
+        let of = &self.shared.master.services[self.service];
         let need = self.n / 2 + 1;
         let spec = ReadSpec {
             service: self.service,
-            at: self.shared.host.row(self.service, (of.position)(key), key.clone()),
+            at: self.shared.master.row(self.service, (of.position)(key), key.clone()),
             quorum: Quorum { n: self.n, need, durable: need, owners: 0, nodes: 0, strict: false },
             rule: ReadRule { notfound_ok: true, basic_quorum: false },
             deadline: self.until,
         };
         let found = read::read(self.shared, topology, spec).await?;
-        let entries = self.shared.host.services[found.service].entries.as_ref().zip(found.item);
+        let entries = self.shared.master.services[found.service].entries.as_ref().zip(found.item);
         let entries = entries.map(|((entries_of, _), item)| entries_of(key, &item));
         Ok(entries.is_some_and(|entries| entries.has(&self.query.field, term, now_ms)))
     }
@@ -440,7 +440,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> 
 pub(crate) async fn serve_since(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let asked = Msg::<AskSince>::from_bytes(body);
     let asked = asked.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
-    if shared.host.services[service].entries_number() < asked.entries {
+    if shared.master.services[service].entries_number() < asked.entries {
         return Err(Failure::new(FailureCode::Unsupported));
     }
     answer(shared, service, &asked.ask).await
@@ -506,7 +506,7 @@ impl<'a> Serving<'a> {
     }
 
     fn store(&self) -> &Arc<dyn crate::store::Store> {
-        self.shared.store(self.shared.host.services[self.service].storage)
+        self.shared.store(self.shared.master.services[self.service].storage)
     }
 
     async fn page(&self) -> Result<Answer, StoreError> {
@@ -551,7 +551,7 @@ impl<'a> Serving<'a> {
             self.parts.keys().filter_map(|index| Partition::at(*index, topology.placement().bits));
         let of = |at: Partition| shards.index_of(at.first())..=shards.index_of(at.last());
         let wanted: BTreeSet<usize> = partitions.flat_map(of).collect();
-        let table = entries_table(self.shared.host.services[self.service].code);
+        let table = entries_table(self.shared.master.services[self.service].code);
         let stream = |shard| Stream {
             table,
             position: shards.range(shard).0,
@@ -571,7 +571,7 @@ impl<'a> Serving<'a> {
         if !indexed.is_in_doubt(self.service, indexed.shards(self.service).index_of(shard)) {
             return Ok(entries);
         }
-        let items = items_of(&self.shared.host.services[self.service], self.store(), &entries).await?;
+        let items = items_of(&self.shared.master.services[self.service], self.store(), &entries).await?;
         let stands = |(entry, (_, stands)): ((RowKey, Bytes), (_, bool))| stands.then_some(entry);
         Ok(entries.into_iter().zip(items).filter_map(stands).collect())
     }

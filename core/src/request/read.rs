@@ -20,7 +20,7 @@ use crate::{
     ring::{ActiveList, Use},
     store::RowKey,
     topology::Topology,
-    vnode::{Digest, Lack, Settled, fence::newer_ver, fetch, former, host::core_message},
+    vnode::{Digest, Lack, Settled, fence::newer_ver, fetch, former, master::core_message},
 };
 use bytes::{Buf, Bytes};
 use consult::{Consulted, Trust};
@@ -59,12 +59,12 @@ pub(crate) struct RawFound {
 impl RawFound {
     /// Whether it may show something else later without having been written.
     pub(crate) fn may_end(&self, shared: &Shared) -> bool {
-        self.item.is_some() && shared.host.services[self.service].view.is_some()
+        self.item.is_some() && shared.master.services[self.service].view.is_some()
     }
 
     /// What a reader is shown of it now, in today's layout.
     pub(crate) fn shown(self, shared: &Shared) -> Option<Bytes> {
-        shared.host.services[self.service].shown(self.item?, shared.env.unix_ms())
+        shared.master.services[self.service].shown(self.item?, shared.env.unix_ms())
     }
 }
 
@@ -93,7 +93,7 @@ async fn read_then(
     finish: fn(Reading),
 ) -> Result<RawFound, RequestError> {
     let (mut topology, partition) = (topology.clone(), topology.partition(spec.at.position));
-    spec.service = former::in_use(&shared.host.services, &topology, spec.service);
+    spec.service = former::in_use(&shared.master.services, &topology, spec.service);
     let mut reading = Reading::new(shared, &topology, spec)?;
     let (mut found, mut lost_until) = (reading.run().await, None);
     while let Err(RequestError::Unmet { .. }) = found {
@@ -102,7 +102,7 @@ async fn read_then(
             let Some(newer) = shared.newer(partition, ver, ahead, reading.spec.deadline).await else { break };
             topology = newer;
             let before = reading.spec.service;
-            let service = former::in_use(&shared.host.services, &topology, before);
+            let service = former::in_use(&shared.master.services, &topology, before);
             let again = Reading::new(shared, &topology, ReadSpec { service, ..reading.spec.clone() })?;
             let Reading { merged, known, .. } = reading;
             reading = match service == before {
@@ -196,7 +196,7 @@ enum Incoming {
 
 impl Reading {
     fn new(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: ReadSpec) -> Result<Self, RequestError> {
-        let reach = shared.reach(shared.host.services[spec.service].code);
+        let reach = shared.reach(shared.master.services[spec.service].code);
         let partition = topology.partition(spec.at.position);
         let preferences = topology.preference_list(partition);
         let n = usize::from(spec.quorum.n);
@@ -272,7 +272,7 @@ impl Reading {
     fn has_only_a_stale_tombstone(&self) -> bool {
         let trusts = || self.asked.iter().filter(|asked| asked.owned != 0).filter_map(|asked| asked.trust);
         let is_deleted = |(item, _): &(Bytes, Digest)| {
-            let settled = &self.shared.host.services[self.spec.service].settled;
+            let settled = &self.shared.master.services[self.spec.service].settled;
             matches!(settled(item, self.shared.env.unix_ms()), Settled::Nothing)
         };
         self.tally.is_settled_for()
@@ -532,7 +532,7 @@ impl Reading {
     }
 
     fn merge(&mut self, item: Bytes) -> Result<Digest, Failure> {
-        let service = &self.shared.host.services[self.spec.service];
+        let service = &self.shared.master.services[self.spec.service];
         let bad = |bad| Failure::because(FailureCode::Corrupt, bad);
         let digest = (service.digest)(&self.spec.at.key, &item).map_err(bad)?;
         let merged = match self.merged.take() {

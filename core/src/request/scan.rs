@@ -24,7 +24,7 @@ use crate::{
         row::{Body, Row},
     },
     topology::Topology,
-    vnode::{fence::newer_ver, host::core_message, service::items_table},
+    vnode::{fence::newer_ver, master::core_message, service::items_table},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -260,9 +260,9 @@ impl Scan {
 
     /// What the scan says of an item as a quorum has it.
     async fn read(&self, position: Position, key: &Bytes) -> Result<Option<Bytes>, Failure> {
-        let of = &self.shared.host.services[self.service];
+        let of = &self.shared.master.services[self.service];
         let need = self.n / 2 + 1;
-        let at = self.shared.host.row(self.service, position, key.clone());
+        let at = self.shared.master.row(self.service, position, key.clone());
         let spec = ReadSpec {
             service: self.service,
             at: at.clone(),
@@ -360,10 +360,10 @@ pub(crate) async fn serve(
         return Err(Failure::new(FailureCode::BadRequest));
     }
     let (has_after, position, message) = (body.get_u8() != 0, Position(body.get_u64_le()), body.get_u16_le());
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let scan = of.scans.get(&message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
     let partition = topology.partition(head.position);
-    crate::vnode::host::fence(topology, partition, head)?;
+    crate::vnode::master::fence(topology, partition, head)?;
     // A listing must not take what is absent there for absent.
     let tolerant = head.flags & flags::PARTIAL != 0 || shared.mutants.has(Mutant::GapAsEmpty);
     let lacks = || !tolerant && lacks_any(&**shared.store(of.storage), partition);

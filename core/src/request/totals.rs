@@ -10,7 +10,7 @@ use crate::{
     request::RequestError,
     store::{ByClass, Total},
     topology::Topology,
-    vnode::{Vnode, host::core_message, service::items_table},
+    vnode::{Vnode, master::core_message, service::items_table},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -106,7 +106,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> 
     if asked.len() > FAMILIES_MAX {
         return Err(bad(&"it asks for too many families at once"));
     }
-    let service = &shared.host.services[service];
+    let service = &shared.master.services[service];
     let beginnings: Vec<Bytes> = asked.into_iter().map(Bytes::from).collect();
     let expired = shared.maintenance.expired.recount(&shared.env).await;
     let counted = shared.durable.totals(items_table(service.code), beginnings.clone()).await;

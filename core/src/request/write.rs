@@ -23,8 +23,8 @@ use crate::{
         HintLedger,
         fence::{Fence, newer_ver},
         former,
-        host::{absorb_body, core_message},
         job::{Executed, Job, Op},
+        master::{absorb_body, core_message},
     },
 };
 use bytes::Bytes;
@@ -106,7 +106,7 @@ pub(crate) async fn coordinate(
                 let newer = shared.newer(partition, ver, shared.me, spec.deadline).await;
                 let late = RequestError::Timeout { need: spec.quorum.need, have: 0 };
                 topology = newer.ok_or(late)?;
-                spec.service = former::in_use(&shared.host.services, &topology, spec.service);
+                spec.service = former::in_use(&shared.master.services, &topology, spec.service);
             }
         }
     }
@@ -123,7 +123,7 @@ async fn run(
     let (early, executed) = oneshot::channel();
     let OwnPart { owned, stand_in, reply } = replication.take_own_part();
     let spec = &replication.spec;
-    shared.host.submit(Job {
+    shared.master.submit(Job {
         service: spec.service,
         partition: replication.list.partition(),
         at: spec.at.clone(),
@@ -232,7 +232,7 @@ type Answer = (usize, Option<Outcome>);
 
 impl Replication {
     fn new(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: WriteSpec) -> Result<Self, RequestError> {
-        let reach = shared.reach(shared.host.services[spec.service].code);
+        let reach = shared.reach(shared.master.services[spec.service].code);
         let list = list_of(topology, &spec, &reach);
         let without = Without::new(shared, absent(&list, &reach));
         let tally = Tally::with_mutants(spec.quorum, &list, shared.mutants)
@@ -282,7 +282,7 @@ impl Replication {
         let mine = mine.filter(|_| self.shared.mutants.has(Mutant::AbsorbMine));
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item, mine));
         if self.shared.replication.recent_writes.is_wanted()
-            && self.shared.host.services[self.spec.service].is_durable()
+            && self.shared.master.services[self.spec.service].is_durable()
         {
             let row = (self.spec.service, self.spec.at.key.clone(), item.clone());
             self.shared.replication.recent_writes.push(self.shared.env.now(), &row);
@@ -353,7 +353,7 @@ impl Replication {
     /// Goes on with those that are up now, if one that was written to has been seen to be down since. Where too few are
     /// left, a replica that was starting, and refused, may take it by now.
     fn follow(&mut self) -> Result<(), RequestError> {
-        let reach = self.shared.reach(self.shared.host.services[self.spec.service].code);
+        let reach = self.shared.reach(self.shared.master.services[self.spec.service].code);
         let are_enough = !matches!(self.tally.verdict(), Verdict::Impossible(_));
         if are_enough && self.list.entries().iter().all(|entry| reach.up(entry.node)) {
             return Ok(());
@@ -373,12 +373,12 @@ impl Replication {
         self.follow_layout();
         self.overtaken = None;
         self.refused.clear();
-        self.go_on_with(self.shared.reach(self.shared.host.services[self.spec.service].code))
+        self.go_on_with(self.shared.reach(self.shared.master.services[self.spec.service].code))
     }
 
     /// Goes on with the item in the layout that the cluster has decided for since it was written.
     fn follow_layout(&mut self) {
-        let services = &self.shared.host.services;
+        let services = &self.shared.master.services;
         let now = former::in_use(services, &self.topology, self.spec.service);
         if now == self.spec.service || self.body.is_empty() {
             return;

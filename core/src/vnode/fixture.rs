@@ -3,7 +3,7 @@
 use super::{
     Registry, Storage,
     fence::Fence,
-    host::{RowRequest, absorb_body, core_message},
+    master::{RowRequest, absorb_body, core_message},
 };
 use crate::{
     dispatch::Shared,
@@ -49,7 +49,7 @@ pub(crate) fn cluster(sim: &Sim, shape: Shape, mutants: Mutants) -> TestCluster 
 /// The row of the key.
 pub(crate) fn row_of_key(shared: &Shared) -> RowKey {
     let key = Bytes::from_static(b"key");
-    shared.host.row(0, (shared.host.services[0].position)(&key), key)
+    shared.master.row(0, (shared.master.services[0].position)(&key), key)
 }
 
 pub(crate) fn partition_of_key(shared: &Shared) -> Partition {
@@ -74,7 +74,7 @@ pub(crate) fn write(
         deadline: shared.env.now() + Duration::from_secs(10),
         reply,
     };
-    shared.host.request(topology, 0, request);
+    shared.master.request(topology, 0, request);
     answer
 }
 

@@ -253,7 +253,7 @@ mod tests {
         vnode::{
             BoxError, Ctx, Layouts, Merged, Registry, State, Storage, Vnode,
             fetch::ITEM,
-            host::{RowRequest, core_message},
+            master::{RowRequest, core_message},
         },
     };
     use rondel_proto::{Msg, Wire, frame::Head, message, wire};
@@ -357,9 +357,9 @@ mod tests {
             node.table::<Named>().update("key", Name { name: "Ada".to_owned() }).await.unwrap();
             let (shared, key) = (node.shared(), Bytes::from_static(b"key"));
             let topology = shared.topology().unwrap();
-            let position = (shared.host.services[0].position)(&key);
-            let wire = shared.host.services[shared.host.services[0].former.unwrap()].wire;
-            assert_eq!(wire, shared.host.services[0].code, "as the program before knows it");
+            let position = (shared.master.services[0].position)(&key);
+            let wire = shared.master.services[shared.master.services[0].former.unwrap()].wire;
+            assert_eq!(wire, shared.master.services[0].code, "as the program before knows it");
             let head = Head { position, ..Head::of(wire, core_message::FETCH) };
             let (reply, answer) = ReplyTo::channel();
             let request = RowRequest {
@@ -369,7 +369,7 @@ mod tests {
                 deadline: shared.env.now() + Duration::from_secs(10),
                 reply,
             };
-            shared.host.request(&topology, shared.host.service_of(&head).unwrap(), request);
+            shared.master.request(&topology, shared.master.service_of(&head).unwrap(), request);
             answer.await.map_err(|failure| failure.code)
         })
     }

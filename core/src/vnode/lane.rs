@@ -11,16 +11,16 @@
 use super::{
     context::LaneContext,
     ctx::{Call, Content},
-    family::{Family, Reply, Target, When},
+    dedup::DedupCache,
     fetch::{self, Wanted},
     former,
     handle::Storage,
     job::{Job, Op},
+    key_rows::{KeyRows, Reply, Target, When},
     parked::Fetched,
     service::ErasedVnode,
     settled::LatelySettled,
     side::{Loaded, Side},
-    window::Window,
     work::{Incoming, Run, copies},
 };
 use crate::{
@@ -48,7 +48,7 @@ pub(crate) struct Lane {
     pub(super) vnodes: BTreeMap<(usize, u16), Box<dyn ErasedVnode>>,
     durable: Side,
     memory: Side,
-    pub(super) window: Window,
+    pub(super) window: DedupCache,
     pub(super) settled: LatelySettled,
     tidy: BoxFuture,
     courtesy: Courtesy,
@@ -76,7 +76,7 @@ impl Lane {
             vnodes: BTreeMap::new(),
             durable,
             memory,
-            window: Window::default(),
+            window: DedupCache::default(),
             settled: LatelySettled::default(),
             tidy,
             courtesy: Courtesy::default(),
@@ -267,7 +267,7 @@ impl Lane {
     }
 
     /// What a job finds of its key; none if only a newer release can read it.
-    fn family(&mut self, job: &Job, row: Option<Bytes>, trusted: bool) -> Option<Family> {
+    fn family(&mut self, job: &Job, row: Option<Bytes>, trusted: bool) -> Option<KeyRows> {
         let context = self.context.clone();
         let service = &context.services[job.service];
         self.side(service.storage).begin(&job.at, row.as_ref());
@@ -297,11 +297,11 @@ impl Lane {
             // Nobody, but with a mutant.
             _ => self.ghosts.get(&job.at).copied(),
         };
-        Some(Family::found(held, mine, in_gap))
+        Some(KeyRows::found(held, mine, in_gap))
     }
 
     /// A replica's answer to a read.
-    fn fetch(&self, family: &Family, target: &Target<'_>, wanted: Wanted) -> Outcome {
+    fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: Wanted) -> Outcome {
         let is_hidden = self.context.mutants.has(Mutant::CorruptAsNotFound);
         let answer = match &family.held {
             Content::Unreadable if is_hidden => Ok(Bytes::from_static(&[0])),

@@ -4,8 +4,8 @@ use super::{
     ctx::{Absorbed, Call, Ctx, DotSource, RowCell, merge},
     entries::Index,
     handle::{BoxError, Handler, Listed, Registry, ScanFn, Storage, Vnode, service_code},
-    host::core_message,
     layouts::{Convert, ItemLayouts, ItemSchema},
+    master::core_message,
     state::{Digest, Settled, State},
     wake::Wake,
 };

@@ -3,7 +3,7 @@
 //! A node that refuses a request names its local socket in the response. If the node is on this machine, the client
 //! repeats the request there, where the user that runs the node needs no password.
 
-use crate::serve::{gate::SOCKET_HEADER, local_socket};
+use crate::serve::{authorization::SOCKET_HEADER, local_socket};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};

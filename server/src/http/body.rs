@@ -4,7 +4,7 @@
 //! it back when the last of its bytes is gone; so does the value of a large answer, which a slow client may hold for long.
 
 use super::{Http, refusal::Refusal};
-use crate::patience;
+use crate::timeouts;
 use axum::{
     body::Body,
     http::{HeaderMap, StatusCode, header},
@@ -101,7 +101,7 @@ impl Upload {
         }
         let share = http.budget.take(http, announced.unwrap_or(0)).await?;
         let mut received = Received { bytes: Vec::with_capacity(announced.unwrap_or(0)), share };
-        let limit = patience::to_send(announced.unwrap_or(max), http.limits.transfer);
+        let limit = timeouts::to_send(announced.unwrap_or(max), http.limits.transfer);
         self.is_silent = false;
         match http.env.timeout(limit, self.receive_into(http, max, &mut received)).await {
             Ok(whole) => whole.map(|()| received),
@@ -143,7 +143,7 @@ impl Upload {
             return;
         }
         let announced = self.body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let limit = patience::to_send(
+        let limit = timeouts::to_send(
             announced.unwrap_or(DISCARDED_BYTES_MAX).min(DISCARDED_BYTES_MAX),
             http.limits.transfer,
         );

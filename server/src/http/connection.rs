@@ -2,8 +2,8 @@
 
 use super::{Http, login::Met, route};
 use crate::{
-    door::{SEE_OFF_MAX, see_off},
-    patience::Impatient,
+    connection_limit::{SEE_OFF_MAX, see_off},
+    timeouts::TimeoutStream,
 };
 use hyper::{
     rt::{Sleep, Timer},
@@ -35,7 +35,7 @@ pub(super) async fn converse(http: Arc<Http>, stream: Stream, mut stop: watch::R
         _ = stop.wait_for(|&stop| stop) => return,
     };
     let met = Met { guest: http.guard.guest(&line, from), certificate: line.client_certificate().cloned() };
-    let mut stream = Impatient::new(line, &http.env, limits.transfer);
+    let mut stream = TimeoutStream::new(line, &http.env, limits.transfer);
     let service = service_fn(|request| {
         let (http, met) = (Arc::clone(&http), met.clone());
         async move { Ok::<_, Infallible>(route::answer(&http, &met, request).await) }

@@ -33,7 +33,7 @@ mod walk;
 pub use metrics::HttpMetrics;
 
 use super::{
-    door::Door,
+    connection_limit::ConnectionLimit,
     guard::Guard,
     interfaces::{Node, Serve},
     operations::Server,
@@ -130,7 +130,7 @@ impl Http {
     /// Serves clients until `stop` turns true (or its sender is gone), and then until all requests are answered.
     /// Connections that wait for a request are closed at once.
     pub async fn serve(self, listener: Listener, stop: watch::Receiver<bool>) {
-        let door = Door {
+        let door = ConnectionLimit {
             env: self.env.clone(),
             listener,
             name: "HTTP connection",

@@ -8,8 +8,8 @@
 
 use super::{BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
 use crate::{
-    door::SEE_OFF_MAX,
-    patience::{self, Impatient},
+    connection_limit::SEE_OFF_MAX,
+    timeouts::{self, TimeoutStream},
     tls::Line,
 };
 use bytes::{Bytes, BytesMut};
@@ -263,7 +263,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             if between_requests {
                 is_idle = since_active >= limits.idle;
             } else if since_heard >= limits.transfer
-                || since_active >= patience::to_send(claimed, limits.transfer)
+                || since_active >= timeouts::to_send(claimed, limits.transfer)
             {
                 return Err(End::Slow);
             }
@@ -477,7 +477,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         if written < self.out.len() {
             let times = if self.is_streaming { STREAM_PATIENCE } else { 1 };
             let mut line =
-                Impatient::new(&mut self.line, &self.shared.env, self.shared.limits.transfer * times);
+                TimeoutStream::new(&mut self.line, &self.shared.env, self.shared.limits.transfer * times);
             let rest = async {
                 line.write_all(&self.out[written..]).await?;
                 line.flush().await

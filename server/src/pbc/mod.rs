@@ -20,7 +20,7 @@ pub use kv::KvService;
 pub use metrics::PbMetrics;
 
 use super::{
-    door::{Door, Idlers, see_off},
+    connection_limit::{ConnectionLimit, Idlers, see_off},
     guard::Guard,
     interfaces::{Node, Serve},
     operations::Who,
@@ -223,7 +223,7 @@ pub async fn serve<S: PbService>(
     let mut no_place = BytesMut::new();
     pbc::put_error(&mut no_place, &RiakError::Other("too many connections".to_owned()));
     let idlers = Arc::<Idlers>::default();
-    let door = Door {
+    let door = ConnectionLimit {
         env: env.clone(),
         listener,
         name: "Protocol Buffers connection",

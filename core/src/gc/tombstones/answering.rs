@@ -20,7 +20,7 @@ use crate::{
     vnode::{
         Digest, Settled,
         fence::Fence,
-        host::Settling,
+        master::Settling,
         service::{ErasedService, items_table},
         side::hint_key,
     },
@@ -76,7 +76,7 @@ pub(crate) async fn serve(
         answer.put_slice(&said);
         return Ok(answer.freeze());
     }
-    let table = items_table(shared.host.services[service].code);
+    let table = items_table(shared.master.services[service].code);
     let mut due = Vec::new();
     while !body.is_empty() {
         due.push(take_due(table, &mut body).ok_or_else(bad)?);
@@ -116,7 +116,7 @@ async fn has_nothing_older(
     partition: Partition,
     due: &[Due],
 ) -> Result<Vec<bool>, StoreError> {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     if lacks_rows(shared, service, partition) {
         return Ok(vec![false; due.len()]);
     }
@@ -176,7 +176,7 @@ fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> 
 
 /// Lets go of an item; whether there is less of it here than there was, or nothing.
 async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head: &Head, due: Due) -> bool {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let held_ms = shared.gc.uptime.now_ms().saturating_sub(slots_since(
         shared,
         topology,
@@ -193,7 +193,7 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
     };
     let Some(digest) = digest else { return false };
     let (reply, answer) = ReplyTo::channel();
-    shared.host.settle(Settling {
+    shared.master.settle(Settling {
         service,
         partition: topology.partition(due.at.position),
         at: due.at,

@@ -14,7 +14,7 @@ use crate::{
     topology::Topology,
     vnode::{
         SlotOf,
-        host::{RowRequest, core_message, fence},
+        master::{RowRequest, core_message, fence},
         service::hints_table,
     },
 };
@@ -104,7 +104,7 @@ impl Delivery {
         ledger.walk_begins(slots.iter().map(|slot| (index, *slot)));
         let mut left: BTreeMap<u8, u64> = slots.iter().map(|slot| (*slot, 0)).collect();
         let mut outcome = Ok(true);
-        for service in self.shared.host.in_use(&self.topology) {
+        for service in self.shared.master.in_use(&self.topology) {
             let walk = HintWalk { shared: self.shared.clone(), topology: self.topology.clone(), service };
             if let Ok(true) = outcome {
                 outcome = self.walk(&walk, partition, &mut left).await;
@@ -277,7 +277,7 @@ pub(crate) async fn serve(
 ) -> Outcome {
     let partition = topology.partition(head.position);
     fence(topology, partition, head)?;
-    let store = shared.store(shared.host.services[service].storage);
+    let store = shared.store(shared.master.services[service].storage);
     if store.admission() == Admission::DiskFull {
         return Err(Failure::new(FailureCode::NoRoom));
     }
@@ -295,7 +295,7 @@ pub(crate) async fn serve(
         let (reply, answer) = ReplyTo::channel();
         let flags = flags::REPAIR | flags::KNOWN;
         let head = Head { message: core_message::ABSORB, flags, position, ..*head };
-        shared.host.request(topology, service, RowRequest { head, key, body, deadline, reply });
+        shared.master.request(topology, service, RowRequest { head, key, body, deadline, reply });
         answers.push(answer);
     }
     let taken = join_all(answers).await.into_iter().map(|answer| u8::from(answer.is_ok()));

@@ -19,7 +19,7 @@ use crate::{
     store::{RowKey, StoreError, Write, row::Row},
     vnode::{
         Digest,
-        host::StrayRemoval,
+        master::StrayRemoval,
         service::{STRAY_MARK, items_table, strays_table},
     },
 };
@@ -234,7 +234,7 @@ impl HintWalk {
             }
         }
         let (reply, answer) = ReplyTo::channel();
-        self.shared.host.remove_stray(StrayRemoval {
+        self.shared.master.remove_stray(StrayRemoval {
             service: self.service,
             partition,
             at,

@@ -22,7 +22,7 @@ struct StandIn {
 impl StandIn {
     fn of(shared: &Arc<Shared>) -> Self {
         let (topology, item) = (shared.topology().unwrap(), row_of_key(shared));
-        let hint = hint_key(shared.host.services[0].code, &item, SLOT);
+        let hint = hint_key(shared.master.services[0].code, &item, SLOT);
         Self { walk: HintWalk { shared: shared.clone(), topology, service: 0 }, item, hint }
     }
 
@@ -35,7 +35,7 @@ impl StandIn {
 
     /// The hint as a walk reads it.
     fn hint(&self) -> Hint {
-        let store = self.walk.shared.store(self.walk.shared.host.services[0].storage);
+        let store = self.walk.shared.store(self.walk.shared.master.services[0].storage);
         let Peek::Known(Some(value)) = store.peek(&self.hint) else { panic!("there is no hint") };
         Hint { row: self.hint.clone(), value, slot: SLOT, item: self.item.clone() }
     }

@@ -19,7 +19,7 @@ use crate::{
     topology::Topology,
     vnode::{
         Storage,
-        host::{core_message, fence},
+        master::{core_message, fence},
         service::items_table,
     },
 };
@@ -100,7 +100,7 @@ pub(crate) async fn serve(
     }
     let (has_after, position) = (body.get_u8() != 0, Position(body.get_u64_le()));
     let (first, last, slot) = (Position(body.get_u64_le()), Position(body.get_u64_le()), body.get_u8());
-    let (of, partition) = (&shared.host.services[service], topology.partition(head.position));
+    let (of, partition) = (&shared.master.services[service], topology.partition(head.position));
     fence(topology, partition, head)?;
     if of.storage != Storage::Durable || first < partition.first() || last > partition.last() {
         return Err(Failure::new(FailureCode::BadRequest));

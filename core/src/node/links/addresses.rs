@@ -9,7 +9,7 @@ use crate::{
     replication::{
         message::{LinkAddresses, LinkDoor},
         record::{LinkRecord, LinkedCluster, doors_of},
-        taking::Other,
+        sink::Other,
     },
     reply::{Failure, FailureCode, Outcome},
     sequence::PropertySet,

@@ -5,10 +5,11 @@ use crate::{
     membership::token::JoinSecret,
     node::{ChangeError, Node},
     replication::{
-        agreeing, giving, live,
+        agreeing, live,
         message::{LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkDoor, LinkQuestion, hash_of},
         record::{LinkRecord, LinkedCluster},
         scope::Scope,
+        source,
     },
     reply::{Failure, FailureCode, Outcome},
     sequence::PropertySet,
@@ -113,7 +114,7 @@ impl Node {
                 LinkAnswer::Done
             }
             LinkQuestion::Map { known } => {
-                let map = giving::map(shared, &topology, self.settings_hash());
+                let map = source::map(shared, &topology, self.settings_hash());
                 if hash_of(&map) == known { LinkAnswer::Done } else { LinkAnswer::Map(map) }
             }
             LinkQuestion::Live => live::give(shared, name, &scope()?).await,
@@ -125,14 +126,14 @@ impl Node {
                 LinkAnswer::Settings(self.carried_settings().into_iter().filter(is_carried).collect())
             }
             LinkQuestion::Sums { service, layout, of, known } => {
-                let service = giving::service(shared, service, layout)?;
-                let sums = giving::sums(shared, &topology, service, &of);
+                let service = source::service(shared, service, layout)?;
+                let sums = source::sums(shared, &topology, service, &of);
                 if hash_of(&sums) == known { LinkAnswer::Done } else { LinkAnswer::Sums(sums) }
             }
             LinkQuestion::Rows { service, layout, first, last, digests } => {
-                let service = giving::service(shared, service, layout)?;
+                let service = source::service(shared, service, layout)?;
                 let rows =
-                    giving::rows(shared, &topology, service, (first, last), digests, &scope()?).await?;
+                    source::rows(shared, &topology, service, (first, last), digests, &scope()?).await?;
                 LinkAnswer::Rows(rows)
             }
         })

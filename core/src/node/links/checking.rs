@@ -9,7 +9,7 @@ use crate::{
     replication::{
         message::{LinkCheck, LinkChecked, LinkDoor},
         record::LinkRecord,
-        taking::Other,
+        sink::Other,
     },
     reply::{Failure, FailureCode, Outcome},
     transport::PeerInfo,

@@ -8,7 +8,7 @@ use crate::{
         message::{LinkAnswer, LinkDoor, LinkMap, LinkQuestion, hash_of},
         record::{LinkRecord, LinkedCluster, Terms},
         scope::Scope,
-        taking::{Other, Taker, Tally, is_ring, odd},
+        sink::{Other, Taker, Tally, is_ring, odd},
     },
     reply::{Failure, FailureCode},
     ring::REPLICAS_MAX,

@@ -21,7 +21,7 @@ use crate::{
         agreeing::Neighbours,
         message::{LinkAnswer, LinkDoor, LinkQuestion},
         record::{LinkRecord, LinkedCluster, Terms, doors_of},
-        taking::{Other, Tally},
+        sink::{Other, Tally},
     },
     reply::{Failure, FailureCode},
     sequence::PropertySet,
@@ -278,8 +278,8 @@ impl Cluster {
 
     /// Says under which IP address the nodes of other clusters reach this one, at the port of its bulk transfers; none
     /// if it is the one that its own cluster uses. It is decided as soon as that is possible.
-    pub fn reach_for_links(&self, host: Option<IpAddr>) {
-        self.0.keep(self.0.shared.env.spawn("link-host", self.0.clone().tell_link_host(host)));
+    pub fn reach_for_links(&self, master: Option<IpAddr>) {
+        self.0.keep(self.0.shared.env.spawn("link-host", self.0.clone().tell_link_host(master)));
     }
 
     /// Offers another cluster a link. Gives a token with which it can be taken up within a day, once. An earlier offer of
@@ -454,9 +454,9 @@ impl Node {
         topology.map_err(|why| LinkError::Change(ChangeError::Undecided(why)))
     }
 
-    async fn tell_link_host(self: Arc<Self>, host: Option<IpAddr>) {
+    async fn tell_link_host(self: Arc<Self>, master: Option<IpAddr>) {
         let (hosts, me) = (Cluster(self.clone()).properties_of(LINK_HOSTS), self.shared.me.to_string());
-        let set = host.map(|host| PropertySet::new(1, host.to_string().into_bytes()));
+        let set = master.map(|master| PropertySet::new(1, master.to_string().into_bytes()));
         while self.topology_for_links().is_err()
             || hosts.change(&me, |_| Ok::<_, ChangeError>(set.clone())).await.is_err()
         {

@@ -8,7 +8,7 @@ use crate::{
     dispatch::Outgoing,
     reply::{Outcome, ReplyTo},
     ring::Serving,
-    vnode::host::{absorb_body, core_message},
+    vnode::master::{absorb_body, core_message},
 };
 use rondel_proto::{
     frame::{Head, flags},

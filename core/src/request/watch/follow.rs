@@ -126,7 +126,7 @@ impl<V: Vnode> Follower<V> {
         if shared.mutants.has_watch(WatchMutant::StayWithOwners) && !self.tellers.is_empty() {
             return;
         }
-        let reach = shared.reach(shared.host.services[plan.service].code);
+        let reach = shared.reach(shared.master.services[plan.service].code);
         let preferences = plan.topology.preference_list(plan.topology.partition(plan.at.position));
         let active = preferences.active(plan.quorum.n.into(), Use::Write, |node| reach.up(node));
         let now: BTreeSet<NodeId> = active.entries().iter().map(|entry| entry.node).collect();

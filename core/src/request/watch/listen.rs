@@ -12,7 +12,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     vnode::{
         audience::{SILENCE_MAX, Wishes, Written},
-        host::core_message,
+        master::core_message,
     },
 };
 use bytes::Bytes;
@@ -112,10 +112,10 @@ pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, from: NodeId, bo
     let asked = Msg::<Listen>::from_bytes(body);
     let asked = asked.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
     let Listen { session, begins, more, less, waits } = asked;
-    let (env, audience, of) = (&shared.env, shared.host.audience(), &shared.host.services[service]);
+    let (env, audience, of) = (&shared.env, shared.master.audience(), &shared.master.services[service]);
     let row = |(number, key): (u64, Vec<u8>)| {
         let key = Bytes::from(key);
-        (number, shared.host.row(service, (of.position)(&key), key))
+        (number, shared.master.row(service, (of.position)(&key), key))
     };
     let (who, until) = ((from, of.home), env.now() + WAIT_MAX);
     let wishes = Wishes { session, begins, more: more.into_iter().map(row).collect(), less };
@@ -139,7 +139,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, from: NodeId, bo
 
 async fn forget_when_silent(shared: Arc<Shared>, who: (NodeId, usize), session: u64) {
     let mut over = pin!(over(&shared));
-    while !shared.host.audience().is_over(who, session, shared.env.now()) {
+    while !shared.master.audience().is_over(who, session, shared.env.now()) {
         tokio::select! { biased;
             () = &mut over => return,
             () = shared.env.sleep(SILENCE_MAX) => {}

@@ -17,7 +17,7 @@ fn what_nobody_watches_any_more_is_forgotten_here_and_where_it_was_told_of() {
         let (mut first, mut second) = (numbers.read("key").watch(), numbers.read("key").watch());
         assert_eq!((first.next().await, second.next().await), (Some(None), Some(None)));
         sim.sleep(Duration::from_secs(1)).await;
-        assert!(nodes.iter().all(|node| node.shared().host.audience().rows() == 1));
+        assert!(nodes.iter().all(|node| node.shared().master.audience().rows() == 1));
         let reads = || numbers.read("key").watch().after;
         let before = reads();
         sim.sleep(Duration::from_secs(1)).await;
@@ -37,7 +37,7 @@ fn what_nobody_watches_any_more_is_forgotten_here_and_where_it_was_told_of() {
         sim.sleep(Duration::from_secs(1)).await;
         assert_eq!(nodes[0].shared().requests.watches.count(), 0);
         for node in &nodes {
-            assert_eq!(node.shared().host.audience().rows(), 0);
+            assert_eq!(node.shared().master.audience().rows(), 0);
         }
     });
 }

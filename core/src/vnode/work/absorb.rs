@@ -4,7 +4,7 @@ use crate::{
     reply::{Failure, FailureCode},
     vnode::{
         Absorbed, belated,
-        family::{After, Family, Reply, Target},
+        key_rows::{After, KeyRows, Reply, Target},
         lane::Lane,
         side::Put,
     },
@@ -29,7 +29,7 @@ impl Lane {
     /// Merges an item in, and keeps hints for the slots stood in for. Answers the row's digest.
     pub(in crate::vnode) fn absorb(
         &mut self,
-        family: &mut Family,
+        family: &mut KeyRows,
         target: &Target<'_>,
         Incoming { item, stand_in, mine, lazy, may_be_belated }: Incoming,
     ) -> Result<Reply, Failure> {
@@ -70,7 +70,7 @@ impl Lane {
     }
 
     /// Whether an arriving item knows of more dots of this replica's own actor than the row from which they are issued.
-    fn knows_more(&self, target: &Target<'_>, incoming: &Bytes, family: &Family, own: Actor) -> bool {
+    fn knows_more(&self, target: &Target<'_>, incoming: &Bytes, family: &KeyRows, own: Actor) -> bool {
         let (service, Some((held, _))) = (target.service, family.held.item()) else { return false };
         if !self.context.dots.bore(own) {
             return false;

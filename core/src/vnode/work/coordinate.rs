@@ -6,8 +6,8 @@ use crate::{
     store::RowKey,
     vnode::{
         ctx::{Call, Content, RowCell},
-        family::{After, Family, Reply, Target, When},
         job::Executed,
+        key_rows::{After, KeyRows, Reply, Target, When},
         lane::Lane,
         side::Put,
     },
@@ -29,7 +29,7 @@ impl Lane {
     /// Runs a handler.
     pub(in crate::vnode) fn message(
         &mut self,
-        family: &mut Family,
+        family: &mut KeyRows,
         target: &Target<'_>,
         call: Call<'_>,
         (message, body): (u16, Bytes),
@@ -44,7 +44,7 @@ impl Lane {
     /// Runs a message as its coordinator, or finds that it has run before.
     pub(in crate::vnode) fn coordinate(
         &mut self,
-        family: &mut Family,
+        family: &mut KeyRows,
         target: &Target<'_>,
         call: Call<'_>,
         Run { message, body, stand_in, retry }: Run,
@@ -85,7 +85,7 @@ impl Lane {
     /// Calls a handler; a panic ends the vnode, not the lane, and nothing of the call is kept.
     fn call(
         &mut self,
-        family: &mut Family,
+        family: &mut KeyRows,
         target: &Target<'_>,
         call: Call<'_>,
         (message, body): (u16, Bytes),

@@ -7,7 +7,7 @@ use crate::{
     },
     vnode::{
         ctx::Content,
-        family::{After, Family, Reply, Target, When},
+        key_rows::{After, KeyRows, Reply, Target, When},
         service::aside_table,
         side::Put,
         state::Digest,
@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 /// Removes a copy that no slot of this node is for, if it is still this one and no hint names its key. Answers whether it
 /// did.
-pub(in crate::vnode) fn remove_stray(family: &mut Family, target: &Target<'_>, digest: Digest) -> Reply {
+pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, digest: Digest) -> Reply {
     let goes = family.digest(target) == Some(digest) && !family.is_hinted;
     if goes {
         family.after = After::Gone;
@@ -26,7 +26,7 @@ pub(in crate::vnode) fn remove_stray(family: &mut Family, target: &Target<'_>, d
 }
 
 /// Removes an item; keeps it beside the others, if that is wanted.
-pub(in crate::vnode) fn set_aside(family: &mut Family, target: &Target<'_>, keep: bool) -> Reply {
+pub(in crate::vnode) fn set_aside(family: &mut KeyRows, target: &Target<'_>, keep: bool) -> Reply {
     if let Some((item, n)) = family.held.item() {
         let aside = RowKey { table: aside_table(target.service.code), ..target.at.clone() };
         family.beside.push((aside, keep.then(|| target.service.layouts.aside(n, item))));
@@ -37,7 +37,7 @@ pub(in crate::vnode) fn set_aside(family: &mut Family, target: &Target<'_>, keep
 
 /// Notes that only so many slots hold an item, if it has this digest. If this node has none of them, its copy is a
 /// stray one. Answers whether it has the item.
-pub(in crate::vnode) fn lower(family: &mut Family, target: &Target<'_>, digest: Digest) -> Reply {
+pub(in crate::vnode) fn lower(family: &mut KeyRows, target: &Target<'_>, digest: Digest) -> Reply {
     let is_held = !family.held.is_partial() && family.digest(target) == Some(digest);
     if let Some((item, held_n)) = family.held.item().filter(|_| is_held)
         && held_n > target.n
@@ -53,7 +53,7 @@ pub(in crate::vnode) fn lower(family: &mut Family, target: &Target<'_>, digest: 
 
 /// Writes a row that memory holds anew: what the disk has of it is damaged. A partial one is left, unless all other owners
 /// have been asked: then it is whole. Answers whether it was written.
-pub(in crate::vnode) fn rewrite(family: &mut Family, asked_all: bool) -> Reply {
+pub(in crate::vnode) fn rewrite(family: &mut KeyRows, asked_all: bool) -> Reply {
     let is_there = matches!(&family.held, Content::Row(Row { body: Body::Item(_), .. }));
     let is_whole = is_there && (asked_all || !family.held.is_partial());
     if is_whole {
@@ -63,7 +63,7 @@ pub(in crate::vnode) fn rewrite(family: &mut Family, asked_all: bool) -> Reply {
 }
 
 /// Writes a row anew with its digest, its entries, and whatever else is noted of it.
-pub(in crate::vnode) fn sum(family: &mut Family, target: &Target<'_>) -> Reply {
+pub(in crate::vnode) fn sum(family: &mut KeyRows, target: &Target<'_>) -> Reply {
     if let Content::Row(Row { n_val, mine, body: Body::Item(item), .. }) = &family.held
         && let Some(digest) = family.digest(target)
     {
@@ -75,7 +75,7 @@ pub(in crate::vnode) fn sum(family: &mut Family, target: &Target<'_>) -> Reply {
 }
 
 /// Writes the entries of an item anew, and removes the one that stands at this place, unless it is among them.
-pub(in crate::vnode) fn index(family: &mut Family, stray: Option<Bytes>) -> Reply {
+pub(in crate::vnode) fn index(family: &mut KeyRows, stray: Option<Bytes>) -> Reply {
     family.after = After::Indexed(stray);
     Reply::written(Bytes::new(), true)
 }

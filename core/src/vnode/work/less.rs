@@ -4,7 +4,7 @@ use crate::{
     mutant::HealMutant,
     reply::Failure,
     vnode::{
-        family::{After, Family, Reply, Target},
+        key_rows::{After, KeyRows, Reply, Target},
         lane::Lane,
         side::Put,
         state::{Digest, Settled},
@@ -19,7 +19,7 @@ impl Lane {
     /// hint names its key. Answers whether it did.
     pub(in crate::vnode) fn settle(
         &mut self,
-        family: &mut Family,
+        family: &mut KeyRows,
         target: &Target<'_>,
         digest: Digest,
         age: Duration,
@@ -50,7 +50,7 @@ impl Lane {
     /// Lets an item forget up to these dots, if it remembers each of them exactly. Answers whether it did.
     pub(in crate::vnode) fn forget(
         &mut self,
-        family: &mut Family,
+        family: &mut KeyRows,
         target: &Target<'_>,
         history: Vec<Dot>,
     ) -> Result<Reply, Failure> {

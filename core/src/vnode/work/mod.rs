@@ -1,4 +1,4 @@
-//! What jobs do: a file for each kind, a function for each operation. It is given a [`Family`](super::family::Family), says
+//! What jobs do: a file for each kind, a function for each operation. It is given a [`KeyRows`](super::key_rows::KeyRows), says
 //! what becomes of that, and answers. The lane commits it.
 
 mod absorb;

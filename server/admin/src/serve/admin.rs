@@ -1,9 +1,9 @@
 //! The admin listener: a versioned JSON API that the command line itself uses, metrics for Prometheus, health.
 //!
-//! Until security is on, whoever reaches it can change the cluster (see [`super::cluster`] and [`super::gate`]).
+//! Until security is on, whoever reaches it can change the cluster (see [`super::cluster`] and [`super::authorization`]).
 
 use super::{
-    gate::{Caller, Gate, Resources},
+    authorization::{Authorizer, Caller, Resources},
     page,
 };
 use crate::api::status::{Health, Status};
@@ -72,15 +72,15 @@ where
 }
 
 /// What every node tells, whether or not it has started.
-pub(crate) fn router<S: AdminService>(gate: &Gate, service: Arc<S>) -> Router {
-    Resources::of_start(gate)
+pub(crate) fn router<S: AdminService>(authorizer: &Authorizer, service: Arc<S>) -> Router {
+    Resources::of_start(authorizer)
         .route_for_users("/", get(index))
         .route_for_everybody("/page.css", get(page::css))
         .route_for_everybody("/page.js", get(page::js))
         .route_for_everybody("/health", get(health::<S>))
         .route_for_everybody("/live", get(live))
         .route(View, "/v1/status", get(status::<S>))
-        .merge(Resources::new(gate).route(View, "/metrics", get(metrics::<S>)))
+        .merge(Resources::new(authorizer).route(View, "/metrics", get(metrics::<S>)))
         .with_state(service)
         .fallback(unknown)
 }
@@ -170,18 +170,18 @@ mod tests {
         ask_with(|_| Router::new(), serving, &paths).try_into().ok().unwrap()
     }
 
-    fn ask_with(more: impl FnOnce(&Gate) -> Router, serving: bool, paths: &[&str]) -> Vec<Answer> {
+    fn ask_with(more: impl FnOnce(&Authorizer) -> Router, serving: bool, paths: &[&str]) -> Vec<Answer> {
         rt::single_threaded().unwrap().block_on(async {
             let env = Env::production();
             let listener = env.listen("127.0.0.1:0".parse().unwrap()).unwrap();
             let address = listener.local_addr().unwrap().to_string();
             let tls = Tls::new(&env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
             let listener = AdminListener::new(&env, listener, tls);
-            let gate = Gate::new(&env, false);
+            let authorizer = Authorizer::new(&env, false);
             if serving {
-                gate.guard_with(rondel_server::Guard::open(&env));
+                authorizer.guard_with(rondel_server::Guard::open(&env));
             }
-            let resources = router(&gate, Arc::new(Fake { serving })).merge(more(&gate));
+            let resources = router(&authorizer, Arc::new(Fake { serving })).merge(more(&authorizer));
             let (stop, stopped) = watch::channel(false);
             let asked = async {
                 let mut answers = Vec::new();
@@ -243,10 +243,10 @@ mod tests {
         let paths: Vec<String> = page::asks_for().into_iter().map(|path| format!("/{path}")).collect();
         let paths: Vec<&str> = paths.iter().map(String::as_str).chain(RESOURCES).collect();
         assert!(paths.contains(&"/page.js") && paths.contains(&"/v1/ring"), "{paths:?}");
-        let more = |gate: &Gate| {
-            cluster::router(gate, node.clone())
-                .merge(bucket_types::router(gate, node.clone()))
-                .merge(links::router(gate, node))
+        let more = |authorizer: &Authorizer| {
+            cluster::router(authorizer, node.clone())
+                .merge(bucket_types::router(authorizer, node.clone()))
+                .merge(links::router(authorizer, node))
         };
         let answers = ask_with(more, true, &paths);
         for (path, answer) in paths.iter().zip(answers) {

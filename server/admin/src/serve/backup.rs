@@ -2,8 +2,8 @@
 //! administrators.
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Refused, running},
-    gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::api::backup::{Adopted, Belated, Members, Notice, Origin, RowsQuery, Since, Taken, Trial, Within};
@@ -34,8 +34,8 @@ const PIECE_EVERY: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 96 << 20;
 
 /// The resources.
-pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(gate)
+pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
         .route(Administer, "/v1/backup/settings", get(settings))
         .route(Administer, "/v1/backup/settings", post(adopt))
         .route(Administer, "/v1/backup/belated", get(belated))

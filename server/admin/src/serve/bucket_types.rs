@@ -1,8 +1,8 @@
 //! Bucket types through the admin listener.
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Refused},
-    gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName};
@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The resources.
-pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(gate)
+pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
         .route(View, "/v1/bucket-types", get(types))
         .route(Operate, "/v1/bucket-types/create", post(create))
         .route(Operate, "/v1/bucket-types/activate", post(activate))

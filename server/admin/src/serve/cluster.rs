@@ -1,7 +1,7 @@
 //! Changing the cluster through the admin listener, and what is on its way.
 
 use super::{
-    gate::{Gate, Resources},
+    authorization::{Authorizer, Resources},
     node::NodeAdmin,
     warnings,
 };
@@ -34,8 +34,8 @@ const WITHOUT_A_MAJORITY: &str = "start the nodes that are down, and try again; 
                                   `rondel cluster recover` lets the others decide";
 
 /// The resources.
-pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(gate)
+pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
         .route(View, "/v1/cluster", get(members))
         .route(Operate, "/v1/cluster/stage", post(stage))
         .route(Operate, "/v1/cluster/clear", post(clear))
@@ -50,8 +50,8 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(View, "/v1/history", get(history))
         .route(View, "/v1/transfers", get(transfers))
         .route(Operate, "/v1/transfers/limit", post(limit))
-        .merge(super::object::router(gate))
-        .merge(super::repair::router(gate))
+        .merge(super::object::router(authorizer))
+        .merge(super::repair::router(authorizer))
         .with_state(node)
 }
 

@@ -2,8 +2,8 @@
 //! administrators.
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Refused, running},
-    gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::{
@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The resources.
-pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(gate)
+pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
         .route(View, "/v1/links", get(links))
         .route(Administer, "/v1/links/offer", post(offer))
         .route(Administer, "/v1/links/accept", post(accept))

@@ -1,7 +1,7 @@
 //! Where administrators connect: over the network, plain or with TLS; and through a socket of this machine, which tells
 //! the node who asks: the user that it runs as, and root, need no password there.
 
-use super::gate::Caller;
+use super::authorization::Caller;
 use axum::{
     extract::connect_info::Connected,
     serve::{IncomingStream, Listener as Listens},

@@ -3,11 +3,11 @@
 //! [`AdminServer`] runs it. [`StatusVnode`] is the service through which nodes fetch each other's status.
 
 mod admin;
+pub(crate) mod authorization;
 mod backup;
 mod bucket_types;
 mod cluster;
 mod forks;
-pub(crate) mod gate;
 mod hints;
 mod links;
 mod listener;
@@ -20,9 +20,9 @@ mod repair;
 mod security;
 mod server;
 mod settings;
+mod status_rpc;
 mod vitals;
 mod warnings;
-mod word;
 
 pub use server::{AdminServer, StartedNode};
-pub use word::{StatusCache, StatusVnode};
+pub use status_rpc::{StatusCache, StatusVnode};

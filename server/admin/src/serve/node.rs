@@ -5,9 +5,9 @@ use super::{
     cluster::Names,
     hints::Rates,
     settings::{self, Said},
+    status_rpc::{self, AskPast, AskStatus},
     vitals::Watch,
     warnings,
-    word::{self, AskPast, AskStatus},
 };
 use crate::{
     api::status::{
@@ -198,7 +198,7 @@ impl NodeAdmin {
     /// How all nodes have fared that answer.
     pub(super) async fn history(&self, cluster: &Cluster) -> History {
         let names = Names::of_members(cluster);
-        let others = word::of_others::<NodeHistory, _>(cluster, AskPast {}).await;
+        let others = status_rpc::of_others::<NodeHistory, _>(cluster, AskPast {}).await;
         let others = others.into_iter().map(|(node, past)| (names.of(node), past));
         History { nodes: others.chain([(names.of(cluster.node()), self.past())]).collect() }
     }
@@ -254,7 +254,7 @@ impl AdminService for NodeAdmin {
         told.cluster.staged = cluster.staged().await.len() as u64;
         if of_all {
             let (others, items) = tokio::join!(
-                word::of_others::<NodeStatus, _>(cluster, AskStatus {}),
+                status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}),
                 self.items_set_aside(cluster)
             );
             others.into_values().for_each(|node| told.add_report(node));

@@ -2,8 +2,8 @@
 //! read the bucket sees the siblings; whoever may see the cluster, too, sees the copies.
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Names, Refused, running},
-    gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::escape::visible;
@@ -27,10 +27,10 @@ const VALUE_BYTES_SHOWN: usize = 4 << 10;
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
 /// The resource.
-pub(super) fn router(gate: &Gate) -> Resources<Arc<NodeAdmin>> {
-    let gate_of_bucket = gate.clone();
+pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
+    let gate_of_bucket = authorizer.clone();
     let object = move |node, who, asked| look_up(gate_of_bucket.clone(), node, who, asked);
-    Resources::new(gate).route_for_users("/v1/object", get(object))
+    Resources::new(authorizer).route_for_users("/v1/object", get(object))
 }
 
 /// What is looked up. A name that is no text comes in Base64.
@@ -83,7 +83,7 @@ struct Copy {
 }
 
 async fn look_up(
-    gate: Gate,
+    authorizer: Authorizer,
     State(node): State<Arc<NodeAdmin>>,
     Extension(who): Extension<Who>,
     Query(asked): Query<Asked>,
@@ -99,7 +99,7 @@ async fn look_up(
     let kind = asked.kind.filter(|kind| !kind.is_empty());
     let kind = kind.map_or(Bytes::from_static(DEFAULT_TYPE), Bytes::from);
     let bucket = Bucket::typed(kind, name).map_err(|error| wrong(error.to_string()))?;
-    gate.may_read(&who, &bucket)?;
+    authorizer.may_read(&who, &bucket)?;
     let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
     // First the copies: the read mends those that differ.
     let copies = client.copies(&bucket, &key).await.map_err(refused)?;
@@ -107,7 +107,7 @@ async fn look_up(
     Ok(Json(Object {
         partition: copies.first().map(|copy| copy.slot.partition),
         siblings: fetched.iter().flat_map(|fetched| &fetched.siblings).map(Shown::new).collect(),
-        copies: match gate.shows_cluster(&who) {
+        copies: match authorizer.shows_cluster(&who) {
             true => shown(&copies).into_iter().chain(away(cluster, &copies)).collect(),
             false => Vec::new(),
         },

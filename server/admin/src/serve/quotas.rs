@@ -1,8 +1,8 @@
 //! Quotas, and what is kept, through the admin listener.
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Refused, running},
-    gate::{Gate, Resources},
     node::NodeAdmin,
     security::{Node, bad},
 };
@@ -26,13 +26,13 @@ use serde_json::{Value, json};
 use std::{cmp::Reverse, sync::Arc};
 
 /// The resources.
-pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(gate)
+pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
         .route(View, "/v1/quotas", get(quotas))
         .route(Administer, "/v1/quotas", post(set))
         .route(View, "/v1/usage", get(usage))
         .route(View, "/v1/usage/{month}", get(month))
-        .with_state(Node { gate: gate.clone(), node })
+        .with_state(Node { authorizer: authorizer.clone(), node })
 }
 
 fn usage_of(node: &NodeAdmin) -> Result<usage::Usage, Refused> {
@@ -54,9 +54,9 @@ fn kept(total: Total) -> Totals {
 async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Answer<Quotas> {
     let all = node.access()?.quotas();
     let is_shown = |of: &Limited| match of {
-        Limited::On(Target::Bucket(it)) => node.gate.shows_names(&who, On::Type(it.kind())),
+        Limited::On(Target::Bucket(it)) => node.authorizer.shows_names(&who, On::Type(it.kind())),
         Limited::On(_) => true,
-        Limited::User(_) => node.gate.shows_names(&who, On::Cluster),
+        Limited::User(_) => node.authorizer.shows_names(&who, On::Cluster),
     };
     let targets: Vec<Target> = all.keys().filter_map(target).cloned().collect();
     // Nobody may have counted yet: the limits are known anyway.
@@ -179,7 +179,7 @@ async fn usage(
     let mut buckets = Vec::new();
     for kind in kinds {
         let some = usage.of_buckets(&kind).await.map_err(unable)?;
-        if !node.gate.shows_names(&who, On::Type(&kind)) {
+        if !node.authorizer.shows_names(&who, On::Type(&kind)) {
             let all = some.iter().fold(Total::default(), |all, (_, total)| all.plus(*total));
             let r#type = String::from_utf8_lossy(&kind).into_owned();
             buckets.push(BucketUsage { r#type, bucket: String::new(), kept: kept(all) });
@@ -201,7 +201,7 @@ async fn month(
     Path(month): Path<String>,
 ) -> Answer<Month> {
     let month: rondel_access::Month = month.parse().map_err(|error| bad(error, "name a year and a month"))?;
-    if !node.gate.shows_names(&who, On::Cluster) {
+    if !node.authorizer.shows_names(&who, On::Cluster) {
         return Err(Refused {
             status: StatusCode::FORBIDDEN,
             message:
@@ -210,7 +210,7 @@ async fn month(
             advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
         });
     }
-    let guard = node.gate.guard().ok_or_else(|| unable("the node is starting"))?;
+    let guard = node.authorizer.guard().ok_or_else(|| unable("the node is starting"))?;
     let lines = guard.usage_of(month).await.map_err(unable)?;
     Ok(Json(Month { month: month.to_string(), lines: lines.into_iter().map(line).collect() }))
 }

@@ -1,8 +1,8 @@
 //! How alike the replicas are, through the admin listener.
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Names, Refused, running},
-    gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::api::repair::{AsideFate, Member, Partition, RepairScope, Repairs, SetAside};
@@ -18,8 +18,8 @@ use rondel_proto::id::NodeId;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The resources.
-pub(super) fn router(gate: &Gate) -> Resources<Arc<NodeAdmin>> {
-    Resources::new(gate)
+pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
+    Resources::new(authorizer)
         .route(View, "/v1/repair", get(status))
         .route(Operate, "/v1/repair/now", post(now))
         .route(View, "/v1/repair/set-aside", get(set_aside))

@@ -5,14 +5,13 @@
 
 use super::{
     admin::{self, AdminService as _},
-    backup, bucket_types, cluster,
-    gate::{Caller, Gate},
-    links,
+    authorization::{Authorizer, Caller},
+    backup, bucket_types, cluster, links,
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
     quotas, security,
-    word::StatusCache,
+    status_rpc::StatusCache,
 };
 use crate::rules::LINK_LAG_MAX_S_DEFAULT;
 use axum::{Router, extract::connect_info::Connected, serve::IncomingStream};
@@ -30,7 +29,7 @@ use tokio::sync::watch;
 /// A running admin listener. When it is dropped, the listener answers the requests in progress and closes.
 pub struct AdminServer {
     node: Arc<NodeAdmin>,
-    gate: Gate,
+    authorizer: Authorizer,
     routes: Router,
     stop: watch::Sender<bool>,
 }
@@ -86,17 +85,17 @@ impl AdminServer {
         security_required: bool,
     ) -> Self {
         let node = Arc::new(NodeAdmin::new(env, phase, recorder));
-        let gate = Gate::new(env, security_required);
-        let routes = admin::router(&gate, node.clone())
-            .merge(cluster::router(&gate, node.clone()))
-            .merge(bucket_types::router(&gate, node.clone()))
-            .merge(quotas::router(&gate, node.clone()))
-            .merge(security::router(&gate, node.clone()))
-            .merge(backup::router(&gate, node.clone()))
-            .merge(links::router(&gate, node.clone()));
+        let authorizer = Authorizer::new(env, security_required);
+        let routes = admin::router(&authorizer, node.clone())
+            .merge(cluster::router(&authorizer, node.clone()))
+            .merge(bucket_types::router(&authorizer, node.clone()))
+            .merge(quotas::router(&authorizer, node.clone()))
+            .merge(security::router(&authorizer, node.clone()))
+            .merge(backup::router(&authorizer, node.clone()))
+            .merge(links::router(&authorizer, node.clone()));
         let (stop, stopped) = watch::channel(false);
         env.spawn("admin", serve_admin(AdminListener::new(env, listener, tls), routes.clone(), stopped));
-        Self { node, gate, routes, stop }
+        Self { node, authorizer, routes, stop }
     }
 
     /// Enables the routes that need the node, and opens the local socket for the machine's owner. Call it once.
@@ -105,10 +104,10 @@ impl AdminServer {
             started;
         let env = cluster.env().clone();
         // The guard comes first, so that no request reaches the node unauthorized.
-        self.gate.guard_with(guard);
+        self.authorizer.guard_with(guard);
         self.node.started(cluster.clone(), client, registry, configured, dir, link_lag_max_s);
         env.spawn("word", status.keep(self.node.clone(), cluster));
-        open_socket(&env, &self.gate, self.routes.clone(), self.stop.subscribe());
+        open_socket(&env, &self.authorizer, self.routes.clone(), self.stop.subscribe());
     }
 
     /// Returns a function that renders all metrics of the node in Prometheus' text format.
@@ -128,11 +127,11 @@ where
     }
 }
 
-fn open_socket(env: &Env, gate: &Gate, resources: Router, stopped: watch::Receiver<bool>) {
+fn open_socket(env: &Env, authorizer: &Authorizer, resources: Router, stopped: watch::Receiver<bool>) {
     let name = local_socket::name(env.random_u64());
     match local_socket::bind(&name) {
         Ok((socket, file)) => {
-            gate.has_socket(name);
+            authorizer.has_socket(name);
             env.spawn("admin socket", async move {
                 let _file = file;
                 serve_admin(socket, resources, stopped).await;

@@ -8,7 +8,7 @@ use crate::{
     },
     serve::{
         cluster::{Answer, Refused, running},
-        word::{self, AskStatus},
+        status_rpc::{self, AskStatus},
     },
 };
 use axum::{Json, extract::State, http::StatusCode};
@@ -30,7 +30,7 @@ pub(super) async fn issue(State(node): State<Node>, wanted: Said<CertificateRequ
     let (authority, now) = (authority(&node).await?, running(&node.node)?.env().unix_time());
     let issued = tls::issue_stamped(&authority, &user, stamp, now).map_err(unable)?;
     let mut warnings = Vec::new();
-    if node.gate.guard().is_some_and(|guard| !guard.tls().accepts(&issued.certificate)) {
+    if node.authorizer.guard().is_some_and(|guard| !guard.tls().accepts(&issued.certificate)) {
         warnings.push(
             "this node refuses the certificate unless tls.client_ca includes `rondel security ca`".into(),
         );
@@ -63,7 +63,7 @@ pub(super) async fn revoke(State(node): State<Node>, wanted: Said<RevokeCertific
             ));
         }
     }
-    let others = word::of_others::<NodeStatus, _>(running(&node.node)?, AskStatus {}).await;
+    let others = status_rpc::of_others::<NodeStatus, _>(running(&node.node)?, AskStatus {}).await;
     let older = others.into_values().filter(|other| !other.checks_revocations);
     let warning =
         |other: NodeStatus| format!("{} accepts revoked certificates until it is upgraded", other.name);
@@ -80,7 +80,7 @@ async fn authority(node: &Node) -> Result<Authority, Refused> {
         .map_err(unable)?;
     let authority = access.authority_or(new).await?;
     // The client may connect at once. The reload task reports any file that can't be used.
-    if let Some(guard) = node.gate.guard() {
+    if let Some(guard) = node.authorizer.guard() {
         let _ = guard.tls().trust(&authority);
     }
     Ok(authority)

@@ -4,8 +4,8 @@ mod certificates;
 mod grants;
 
 use super::{
+    authorization::{Authorizer, Resources},
     cluster::{Answer, Refused, running},
-    gate::{Gate, Resources},
     node::NodeAdmin,
 };
 use crate::api::security::{
@@ -24,13 +24,13 @@ use std::sync::Arc;
 /// A node, and who may ask it for what.
 #[derive(Clone)]
 pub(super) struct Node {
-    pub(super) gate: Gate,
+    pub(super) authorizer: Authorizer,
     pub(super) node: Arc<NodeAdmin>,
 }
 
 /// The resources. All are for administrators: a name tells whom to attack.
-pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(gate)
+pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
         .route(Administer, "/v1/security", get(status))
         .route(Administer, "/v1/security/roles", get(roles))
         .route(Administer, "/v1/security/role", post(role))
@@ -40,13 +40,13 @@ pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/security/ca", post(certificates::ca))
         .route(Administer, "/v1/security/certificate", post(certificates::issue))
         .route(Administer, "/v1/security/revoke-certificate", post(certificates::revoke))
-        .with_state(Node { gate: gate.clone(), node })
+        .with_state(Node { authorizer: authorizer.clone(), node })
 }
 
 impl Node {
     pub(super) fn access(&self) -> Result<&Access, Refused> {
         running(&self.node)?;
-        let access = self.gate.guard().and_then(|guard| guard.access());
+        let access = self.authorizer.guard().and_then(|guard| guard.access());
         access.ok_or_else(|| bad("this node has no users", "ask another"))
     }
 
@@ -244,7 +244,10 @@ async fn source(State(node): State<Node>, wanted: Said<Source>) -> Answer<Outcom
 
 async fn switch(State(node): State<Node>, wanted: Said<Switch>) -> Answer<Value> {
     let (access, Json(Switch { to, anyway, unless_down })) = (node.access()?, wanted?);
-    if to != "off" && access.security() == Is::Off && !node.gate.admits_owner() && !has_administrator(access)
+    if to != "off"
+        && access.security() == Is::Off
+        && !node.authorizer.admits_owner()
+        && !has_administrator(access)
     {
         return Err(bad(
             "no user could turn security off again, and this node has no local socket (see its log)",

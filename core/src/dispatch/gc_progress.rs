@@ -23,7 +23,7 @@ use std::{
 };
 
 #[derive(Debug, Default)]
-pub(crate) struct Reaping {
+pub(crate) struct GcProgress {
     removed: AtomicU64,
     waiting: AtomicU64,
     held_up_by: Mutex<Vec<NodeId>>,
@@ -93,7 +93,7 @@ impl Counts {
     }
 }
 
-impl Reaping {
+impl GcProgress {
     /// What is known of the counts.
     pub(crate) fn counts(&self) -> Counts {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn nothing_has_been_held_for_longer_than_the_slots_are_whose_they_are() {
-        let reaping = Reaping::default();
+        let reaping = GcProgress::default();
         let partition = crate::ring::Bits::DEFAULT.partitions().next().unwrap();
         let since = |ver, now_ms| reaping.slots_since(partition, Ver(ver), now_ms);
         assert_eq!([since(4, 10), since(4, 50)], [(10, true), (10, false)]);
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn others_hear_of_the_own_count_when_it_is_on_the_disk() {
         let (here, there) = (StoreId(1), StoreId(2));
-        let reaping = Reaping::default();
+        let reaping = GcProgress::default();
         let raise = |counts: &mut Counts| [here, there].iter().for_each(|store| counts.raise(*store, 5));
         reaping.count(raise, |_| Ok(Lsn::default())).unwrap();
         let told = || [here, there].map(|store| reaping.counts_to_tell(here).of(store));

@@ -104,7 +104,7 @@ pub(crate) mod core_message {
     }
 }
 
-pub(crate) struct Host {
+pub(crate) struct VnodeMaster {
     pub(crate) services: Arc<Vec<ErasedService>>,
     by_code: FxHashMap<u32, usize>,
     by_wire: FxHashMap<u32, usize>,
@@ -114,7 +114,7 @@ pub(crate) struct Host {
     context: Arc<LaneContext>,
 }
 
-impl Host {
+impl VnodeMaster {
     /// Starts the lanes.
     ///
     /// # Panics

@@ -1,6 +1,6 @@
 //! The rows of one key, as a job finds them and as it leaves them.
 //!
-//! A job writes nothing itself. It says what is to become of the key's item, and [`Family::commit`] writes that with
+//! A job writes nothing itself. It says what is to become of the key's item, and [`KeyRows::commit`] writes that with
 //! all that follows from it: the entries by which the item is found, its share of the sums, its hints, and whether it
 //! is still partial.
 
@@ -49,7 +49,7 @@ impl Target<'_> {
 }
 
 /// What a job has found of a key, and what it makes of it.
-pub(super) struct Family {
+pub(super) struct KeyRows {
     /// The item's row: a hole where the store may lack it, unless whoever asks is told of that.
     pub(super) held: Content,
     /// Who this replica is in version vectors of the item; never sent.
@@ -80,7 +80,7 @@ pub(super) enum After {
     Indexed(Option<Bytes>),
 }
 
-impl Family {
+impl KeyRows {
     pub(super) fn found(held: Content, mine: Option<Actor>, in_gap: bool) -> Self {
         Self { held, mine, in_gap, is_hinted: false, after: After::Same, hints: None, beside: Vec::new() }
     }

@@ -36,13 +36,13 @@ struct Note {
 }
 
 /// Who has to wait.
-pub(crate) struct Patience {
+pub(crate) struct LoginBackoff {
     env: Env,
     key: u64,
     notes: Mutex<FxHashMap<Tried, Note>>,
 }
 
-impl Patience {
+impl LoginBackoff {
     pub(crate) fn new(env: &Env) -> Self {
         Self { env: env.clone(), key: env.random_u64(), notes: Mutex::default() }
     }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn wrong_passwords_hold_up_their_network_alone_and_longer_each_time() {
         let sim = Sim::new(1);
-        let patience = Patience::new(&sim.node_env(0));
+        let patience = LoginBackoff::new(&sim.node_env(0));
         let near: IpAddr = "10.0.0.1".parse().unwrap();
         let (ann, ann_elsewhere) =
             (patience.who("ann", near), patience.who("ann", "10.0.0.2".parse().unwrap()));
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn notes_are_bounded() {
         let sim = Sim::new(1);
-        let patience = Patience::new(&sim.node_env(0));
+        let patience = LoginBackoff::new(&sim.node_env(0));
         for number in 0..20_000u32 {
             patience.was_wrong(patience.who("ann", IpAddr::V4((number << 8).into())));
             assert!(patience.lock().len() <= NOTES_MAX);

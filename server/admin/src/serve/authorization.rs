@@ -25,7 +25,7 @@ pub(crate) const SOCKET_HEADER: &str = "rondel-socket";
 
 /// Lets clients of the admin listener in. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Gate(Arc<Inner>);
+pub(crate) struct Authorizer(Arc<Inner>);
 
 struct Inner {
     env: Env,
@@ -42,7 +42,7 @@ pub(crate) struct Caller {
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
 }
 
-impl Gate {
+impl Authorizer {
     pub(crate) fn new(env: &Env, is_required: bool) -> Self {
         let (guard, socket) = (OnceLock::new(), OnceLock::new());
         Self(Arc::new(Inner { env: env.clone(), guard, socket, is_required }))
@@ -141,7 +141,7 @@ impl Gate {
     }
 }
 
-impl Gate {
+impl Authorizer {
     /// Whoever is refused is told where the machine's owner needs no login.
     fn refuse(&self, refused: Refused) -> Response {
         let status = refused.status;
@@ -177,15 +177,19 @@ struct Needs {
 }
 
 /// Serves a request in a task of its own: a client that hangs up ends nothing half-way, neither a login nor a change.
-async fn check(State((gate, needs)): State<(Gate, Needs)>, request: Request, next: Next) -> Response {
+async fn check(
+    State((authorizer, needs)): State<(Authorizer, Needs)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (answer, answered) = oneshot::channel();
-    gate.0.env.clone().spawn("admin request", async move {
-        let _ = answer.send(serve(&gate, needs, request, next).await);
+    authorizer.0.env.clone().spawn("admin request", async move {
+        let _ = answer.send(serve(&authorizer, needs, request, next).await);
     });
     answered.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> Response {
+async fn serve(authorizer: &Authorizer, needs: Needs, mut request: Request, next: Next) -> Response {
     if is_of_a_browser(&request) {
         let message = "a browser's request changes nothing here".to_owned();
         return Refused { status: StatusCode::FORBIDDEN, message, advice: "use `rondel`" }.into_response();
@@ -193,25 +197,25 @@ async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> R
     let caller = request.extensions().get::<ConnectInfo<Caller>>().map(|ConnectInfo(caller)| caller.clone());
     let said = request.headers().get(header::AUTHORIZATION).cloned();
     let said = said.as_ref().map(|value| value.as_bytes());
-    let (caller, was_starting) = (caller.unwrap_or_default(), gate.guard().is_none());
-    let who = match gate.admit(&caller, said, needs).await {
+    let (caller, was_starting) = (caller.unwrap_or_default(), authorizer.guard().is_none());
+    let who = match authorizer.admit(&caller, said, needs).await {
         Ok(who) => who,
-        Err(refused) => return gate.refuse(refused),
+        Err(refused) => return authorizer.refuse(refused),
     };
     let what = (request.method() != Method::GET).then(|| request.uri().path().to_owned());
-    let was_audited = gate.guard().is_some_and(Guard::is_audited);
+    let was_audited = authorizer.guard().is_some_and(Guard::is_audited);
     request.extensions_mut().insert(who.clone());
-    let guarded = |body| match (gate.guard(), needs.permission) {
+    let guarded = |body| match (authorizer.guard(), needs.permission) {
         (Some(guard), Some(needed)) => while_permitted(body, guard.clone(), who.clone(), needed),
         _ => body,
     };
     // A client could send the headers of a change, and hold its body back until it has lost the permission.
     let response = next.run(request.map(guarded)).await;
     // A guest who was admitted to the progress of the start must not get the status of a node that has started since.
-    if was_starting && let Err(refused) = gate.admit(&caller, said, needs).await {
-        return gate.refuse(refused);
+    if was_starting && let Err(refused) = authorizer.admit(&caller, said, needs).await {
+        return authorizer.refuse(refused);
     }
-    if let (Some(what), Some(guard)) = (what, gate.guard()) {
+    if let (Some(what), Some(guard)) = (what, authorizer.guard()) {
         let result = if response.status().is_success() { "ok" } else { "failed" };
         guard.note_change(&Event { who: &who, what: &what, on: None, result, more: None }, was_audited);
     }
@@ -229,19 +233,19 @@ fn while_permitted(body: Body, guard: Guard, who: Who, needed: Permission) -> Bo
 
 /// Resources with what they need.
 pub(crate) struct Resources<S> {
-    gate: Gate,
+    authorizer: Authorizer,
     tells_of_start: bool,
     router: Router<S>,
 }
 
 impl<S: Clone + Send + Sync + 'static> Resources<S> {
-    pub(crate) fn new(gate: &Gate) -> Self {
-        Self { gate: gate.clone(), tells_of_start: false, router: Router::new() }
+    pub(crate) fn new(authorizer: &Authorizer) -> Self {
+        Self { authorizer: authorizer.clone(), tells_of_start: false, router: Router::new() }
     }
 
     /// Those that tell how far a node has got: they are served before it knows its users, too.
-    pub(crate) fn of_start(gate: &Gate) -> Self {
-        Self { tells_of_start: true, ..Self::new(gate) }
+    pub(crate) fn of_start(authorizer: &Authorizer) -> Self {
+        Self { tells_of_start: true, ..Self::new(authorizer) }
     }
 
     /// Adds one for those who may do this.
@@ -256,7 +260,7 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
 
     fn route_checked(self, permission: Option<Permission>, path: &str, methods: MethodRouter<S>) -> Self {
         let needs = Needs { permission, tells_of_start: self.tells_of_start };
-        let methods = methods.route_layer(from_fn_with_state((self.gate.clone(), needs), check));
+        let methods = methods.route_layer(from_fn_with_state((self.authorizer.clone(), needs), check));
         Self { router: self.router.route(path, methods), ..self }
     }
 
@@ -319,11 +323,11 @@ mod tests {
     #[test]
     fn before_a_node_knows_its_users_it_tells_guests_only_how_far_it_is() {
         rt::single_threaded().unwrap().block_on(async {
-            let gate = Gate::new(&Env::production(), false);
+            let authorizer = Authorizer::new(&Env::production(), false);
             let answer = || get(async || "served");
-            let resources = Resources::of_start(&gate)
+            let resources = Resources::of_start(&authorizer)
                 .route(Permission::View, "/start", answer())
-                .merge(Resources::new(&gate).route(Permission::Administer, "/users", answer()))
+                .merge(Resources::new(&authorizer).route(Permission::Administer, "/users", answer()))
                 .with_state(());
             with_listener(resources, async |address: &str| {
                 let asked = async |path: &str| AdminClient::default().get(address, path).await.unwrap();
@@ -334,7 +338,7 @@ mod tests {
             .await;
             let needs = Needs { permission: Some(Permission::Administer), tells_of_start: false };
             let owner = Caller { guest: Who::owner_of_the_machine(), certificate: None };
-            assert!(gate.admit(&owner, None, needs).await.is_ok());
+            assert!(authorizer.admit(&owner, None, needs).await.is_ok());
         });
     }
 
@@ -349,8 +353,8 @@ mod tests {
                 awaited.notified().await;
                 tell.send("done").await.unwrap();
             });
-            let gate = Gate::new(&Env::production(), false);
-            let resources = Resources::of_start(&gate).route(Permission::Operate, "/change", change);
+            let authorizer = Authorizer::new(&Env::production(), false);
+            let resources = Resources::of_start(&authorizer).route(Permission::Operate, "/change", change);
             with_listener(resources.with_state(()), async |address: &str| {
                 let mut client = TcpStream::connect(address).await.unwrap();
                 client.write_all(b"GET /change HTTP/1.1\r\nHost: n\r\n\r\n").await.unwrap();
@@ -376,10 +380,11 @@ mod tests {
             access.enable(false).await.unwrap();
             let tls = Tls::new(&env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
             let audit = Audit::new(&env, Some(log.clone()), &NoopRecorder).unwrap();
-            let (gate, guard) = (Gate::new(&env, false), Guard::new(&env, access.clone(), tls, audit, &[]));
-            gate.guard_with(guard.clone());
+            let (authorizer, guard) =
+                (Authorizer::new(&env, false), Guard::new(&env, access.clone(), tls, audit, &[]));
+            authorizer.guard_with(guard.clone());
             let end = post(async move || access.disable().await.unwrap());
-            let resources = Resources::new(&gate).route(Permission::Operate, "/end", end);
+            let resources = Resources::new(&authorizer).route(Permission::Operate, "/end", end);
             with_listener(resources.with_state(()), async |address: &str| {
                 let mut client = TcpStream::connect(address).await.unwrap();
                 let request = b"POST /end HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n";

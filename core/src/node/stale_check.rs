@@ -1,7 +1,7 @@
 //! Recognising a data directory that is older than what the others have removed for good since: see
 //! [`gc::stale_replica`](crate::gc::stale_replica).
 
-use super::{Cluster, Node, look_back::AskPast, status::STORE_STOPPED};
+use super::{Cluster, Node, rollback::AskPast, status::STORE_STOPPED};
 use crate::{
     dispatch::Counts,
     gc::{

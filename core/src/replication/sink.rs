@@ -7,10 +7,10 @@
 use super::{
     Carries,
     differences::{Differences, Differing},
-    giving::{BYTES_MAX, ROWS_MAX, first_up, layout_of, sums},
     message::{CellRange, LinkAnswer, LinkAsk, LinkDoor, LinkMap, LinkQuestion, LinkRow, LinkRows, hash_of},
     record::Terms,
     scope::{Scope, Travels},
+    source::{BYTES_MAX, ROWS_MAX, first_up, layout_of, sums},
     window::Window,
 };
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     transport::Visit,
     vnode::{
         CONTROL,
-        host::{absorb_body, core_message},
+        master::{absorb_body, core_message},
         service::items_table,
         service_code,
     },
@@ -295,10 +295,10 @@ impl Taker {
         door: &LinkDoor,
         pieces: &[CellRange],
     ) -> Result<(), Failure> {
-        let (services, mut outcome) = (&self.other.shared.host.services, Ok(()));
+        let (services, mut outcome) = (&self.other.shared.master.services, Ok(()));
         let is_carried =
             |of: &usize| services[*of].is_durable() && self.scope.program().carries(services[*of].name);
-        for service in self.other.shared.host.in_use(topology).into_iter().filter(is_carried) {
+        for service in self.other.shared.master.in_use(topology).into_iter().filter(is_carried) {
             for pieces in pieces.chunks(RANGES_MAX) {
                 outcome = outcome.and(self.compare(topology, door, service, pieces).await);
             }
@@ -371,7 +371,7 @@ impl Taker {
         of: &[CellRange],
     ) -> Result<(Differing, bool), Failure> {
         let shared = self.other.shared.clone();
-        let (code, layout) = (shared.host.services[service].code, layout_of(&shared, service));
+        let (code, layout) = (shared.master.services[service].code, layout_of(&shared, service));
         let ours = sums(&shared, topology, service, of);
         let known = hash_of(&ours);
         let question = LinkQuestion::Sums { service: code, layout, of: of.to_vec(), known };
@@ -401,11 +401,11 @@ impl Taker {
         range: CellRange,
     ) -> Result<Brought, Failure> {
         let shared = self.other.shared.clone();
-        let (code, layout) = (shared.host.services[service].code, layout_of(&shared, service));
+        let (code, layout) = (shared.master.services[service].code, layout_of(&shared, service));
         let (first, last) = (range_of_cell(range.first.into()).0, range_of_cell(range.last.into()).1);
         let (mut next, mut brought) = (Some(first), Brought { rows: 0, is_whole: true });
         while let Some(first) = next.filter(|first| *first <= last) {
-            let store = shared.store(shared.host.services[service].storage);
+            let store = shared.store(shared.master.services[service].storage);
             let has_room = shared.env.timeout(ROOM_WITHIN, turn::comes(&shared.env, &**store)).await;
             has_room.map_err(|_| Failure::because(FailureCode::NotReady, NO_ROOM))?;
             let (digests, upto) = own_rows(&shared, service, first, last).await?;
@@ -452,7 +452,7 @@ impl Taker {
     ) -> Result<Brought, Failure> {
         let (shared, carries) = (&self.other.shared, self.scope.program());
         // The other side may think otherwise of what travels.
-        rows.retain(|row| may_come(self.scope.of(shared.host.services[service].name, &row.key)));
+        rows.retain(|row| may_come(self.scope.of(shared.master.services[service].name, &row.key)));
         let bytes: u64 = rows.iter().map(|row| (row.key.len() + row.item.len()) as u64).sum();
         let written = rows.into_iter().map(async |row| match shared.env.now() < until {
             true => bring(shared, topology, carries, service, row).await,
@@ -532,7 +532,7 @@ async fn own_rows(
     first: Position,
     last: Position,
 ) -> Result<(Vec<u64>, Position), Failure> {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let (table, after) = (items_table(of.code), None);
     let query = RangeQuery { table, first, last, after, rows_max: ROWS_MAX, bytes_max: BYTES_MAX };
     let slice = shared.store(of.storage).range(query).await;
@@ -551,7 +551,7 @@ async fn bring(
     service: usize,
     LinkRow { key, item }: LinkRow,
 ) -> Result<Option<u64>, Failure> {
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let Some(n) = carries.slots(of.name, &key) else { return Ok(None) };
     let n = n.clamp(1, topology.replicas());
     let position = (of.position)(&key);

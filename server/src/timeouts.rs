@@ -20,14 +20,14 @@ pub(crate) fn to_send(bytes: usize, transfer: Duration) -> Duration {
 
 /// A connection that fails when its client takes nothing of an answer for too long. Only a client that is slow costs a
 /// timer.
-pub(crate) struct Impatient<L> {
+pub(crate) struct TimeoutStream<L> {
     pub(crate) line: L,
     env: Env,
     patience: Duration,
     alarm: Option<BoxFuture>,
 }
 
-impl<L> Impatient<L> {
+impl<L> TimeoutStream<L> {
     pub(crate) fn new(line: L, env: &Env, patience: Duration) -> Self {
         Self { line, env: env.clone(), patience, alarm: None }
     }
@@ -43,7 +43,7 @@ impl<L> Impatient<L> {
     }
 }
 
-impl<L: AsyncRead + Unpin> AsyncRead for Impatient<L> {
+impl<L: AsyncRead + Unpin> AsyncRead for TimeoutStream<L> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -53,7 +53,7 @@ impl<L: AsyncRead + Unpin> AsyncRead for Impatient<L> {
     }
 }
 
-impl<L: AsyncWrite + Unpin> AsyncWrite for Impatient<L> {
+impl<L: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<L> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.line).poll_write(cx, bytes);
         self.watched(cx, written)

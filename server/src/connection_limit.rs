@@ -66,7 +66,7 @@ impl Drop for Counted<'_> {
 }
 
 /// A listener, and what happens before a client is served.
-pub(super) struct Door {
+pub(super) struct ConnectionLimit {
     pub(super) env: Env,
     pub(super) listener: Listener,
     /// The tasks of its connections, and what logs call them.
@@ -83,7 +83,7 @@ pub(super) struct Door {
     pub(super) refused: Counter,
 }
 
-impl Door {
+impl ConnectionLimit {
     /// Lets clients in until `stop` turns true (or its sender is gone), and then waits until all are served.
     pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
         mut self,

@@ -15,7 +15,7 @@ use crate::{
         row::{Body, Row},
     },
     topology::Topology,
-    vnode::{host::core_message, service::items_table},
+    vnode::{master::core_message, service::items_table},
 };
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashSet;
@@ -28,7 +28,7 @@ const ROWS_PER_TURN: usize = 32;
 
 /// The number of a service whose items have this layout.
 pub(crate) fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, Failure> {
-    let service = shared.host.service(code).filter(|service| shared.host.services[*service].is_durable());
+    let service = shared.master.service(code).filter(|service| shared.master.services[*service].is_durable());
     let service = shared.in_use(service.ok_or_else(|| Failure::new(FailureCode::Unsupported))?);
     if layout_of(shared, service) == layout {
         return Ok(service);
@@ -41,7 +41,7 @@ pub(crate) fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, 
 
 /// What tells items of this release from others.
 pub(super) fn layout_of(shared: &Shared, service: usize) -> u64 {
-    let mut table = shared.host.services[service].table.iter();
+    let mut table = shared.master.services[service].table.iter();
     table.find(|listed| listed.id == core_message::ABSORB).map_or(0, |listed| listed.released)
 }
 
@@ -89,7 +89,7 @@ fn cells(shared: &Shared, topology: &Topology, service: usize, of: &[CellRange])
     }
     let range = (range_of_cell(of.first()?.first.into()).0, range_of_cell(of.last()?.last.into()).1);
     comparable(shared, topology, service, within_one(topology, range.0, range.1)?.index())?;
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let CellSums { sums, undigested } = shared.store(of.storage).sums(items_table(of.code), range, 0)?;
     Some(sums.into_iter().zip(undigested).map(|(sum, undigested)| (undigested == 0).then_some(sum)).collect())
 }
@@ -98,7 +98,7 @@ fn sum(shared: &Shared, topology: &Topology, service: usize, of: CellRange) -> O
     let (first, last) = (range_of_cell(of.first.into()).0, range_of_cell(of.last.into()).1);
     let partition = within_one(topology, first, last)?;
     comparable(shared, topology, service, partition.index())?;
-    let of = &shared.host.services[service];
+    let of = &shared.master.services[service];
     let (sum, undigested) = shared.store(of.storage).sum(items_table(of.code), (first, last), 0)?;
     (undigested == 0).then_some(sum)
 }
@@ -122,7 +122,7 @@ pub(crate) async fn rows(
         || Failure::because(FailureCode::NotReady, "this node can't answer for that part of the ring now");
     let partition = within_one(topology, first, last).ok_or_else(not_now)?;
     comparable(shared, topology, service, partition.index()).ok_or_else(not_now)?;
-    let (of, known) = (&shared.host.services[service], digests.into_iter().collect::<FxHashSet<u64>>());
+    let (of, known) = (&shared.master.services[service], digests.into_iter().collect::<FxHashSet<u64>>());
     let (mut found, mut bytes) = (LinkRows { upto: last, unread: 0, rows: Vec::new() }, 0);
     let (mut after, mut reached) = (None, None);
     loop {

@@ -13,9 +13,9 @@ const REPLY_BYTES_MAX: usize = 512;
 
 /// Requests, and as whom the lane coordinated them.
 #[derive(Default)]
-pub(crate) struct Window(Lately<RequestId, (Actor, Bytes)>);
+pub(crate) struct DedupCache(Lately<RequestId, (Actor, Bytes)>);
 
-impl Window {
+impl DedupCache {
     /// The reply of a request, if the row is still of the birth that ran it; empty if it was too long to be kept.
     pub(crate) fn find(&self, id: RequestId, mine: Option<Actor>) -> Option<Bytes> {
         let (actor, reply) = self.0.get(&id)?;
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_request_is_known_to_the_birth_that_ran_it_and_to_no_other() {
-        let mut window = Window::default();
+        let mut window = DedupCache::default();
         window.remember(RequestId(1), actor(1), Bytes::from_static(b"reply"), now());
         assert_eq!(window.find(RequestId(1), Some(actor(1))).as_deref(), Some(&b"reply"[..]));
         assert_eq!(window.find(RequestId(1), Some(actor(2))), None);
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn of_a_long_reply_only_that_the_request_ran_is_remembered() {
-        let mut window = Window::default();
+        let mut window = DedupCache::default();
         window.remember(RequestId(1), actor(1), vec![7; REPLY_BYTES_MAX].into(), now());
         window.remember(RequestId(2), actor(1), vec![7; REPLY_BYTES_MAX + 1].into(), now());
         let kept = |id| window.find(RequestId(id), Some(actor(1))).map(|reply| reply.len());

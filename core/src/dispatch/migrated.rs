@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const MIXED: usize = usize::MAX;
 
 /// For each service the index of that whose items all its rows have.
-pub(crate) struct Renewed {
+pub(crate) struct Migrated {
     rows: Vec<AtomicUsize>,
     /// The same once the data directory remembers no others either.
     book: Vec<AtomicUsize>,
 }
 
-impl Renewed {
+impl Migrated {
     pub(super) fn new(services: &[ErasedService]) -> Self {
         let homes = services.iter().filter(|service| !service.is_former());
         let written = || homes.clone().map(|service| AtomicUsize::new(service.written.unwrap_or(MIXED)));

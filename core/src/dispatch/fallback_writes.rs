@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 /// How many such writes are under way, by the owner.
 #[derive(Debug)]
-pub(crate) struct StandsIn(DashMap<NodeId, u32, FxBuildHasher>);
+pub(crate) struct FallbackWrites(DashMap<NodeId, u32, FxBuildHasher>);
 
-impl Default for StandsIn {
+impl Default for FallbackWrites {
     fn default() -> Self {
         Self(DashMap::with_capacity_and_hasher_and_shard_amount(0, FxBuildHasher, MAP_SHARDS))
     }
 }
 
-impl StandsIn {
+impl FallbackWrites {
     pub(crate) fn has(&self, owner: NodeId) -> bool {
         self.0.contains_key(&owner)
     }

@@ -111,7 +111,7 @@ fn refuse_if_unsatisfiable(
     topology: &Topology,
     spec: &WriteSpec,
 ) -> Result<(), RequestError> {
-    let reach = shared.reach(shared.host.services[spec.service].code);
+    let reach = shared.reach(shared.master.services[spec.service].code);
     let list = write::list_of(topology, spec, &reach);
     let tally = Tally::new(spec.quorum, &list);
     tally.map(drop).map_err(|unmet| RequestError::unmet(unmet, Vec::new()))
@@ -119,7 +119,7 @@ fn refuse_if_unsatisfiable(
 
 /// The nodes that may coordinate an update, best first.
 pub(crate) fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Vec<NodeId> {
-    let reach = shared.reach(shared.host.services[spec.service].code);
+    let reach = shared.reach(shared.master.services[spec.service].code);
     let preferences = topology.preference_list(topology.partition(spec.at.position));
     let list = preferences.active(usize::from(spec.quorum.n), Use::Write, |node| reach.up(node));
     let mut entries: Vec<Serving> = list.entries().to_vec();
@@ -220,9 +220,9 @@ pub(crate) async fn serve(
     shared: Arc<Shared>,
     topology: Arc<Topology>,
     service: usize,
-    request: crate::vnode::host::RowRequest,
+    request: crate::vnode::master::RowRequest,
 ) {
-    let crate::vnode::host::RowRequest { head, key, mut body, deadline, reply } = request;
+    let crate::vnode::master::RowRequest { head, key, mut body, deadline, reply } = request;
     let &[n, need, durable, owners, nodes, strict, ..] = body.as_ref() else {
         reply.fail(FailureCode::BadRequest);
         return;
@@ -234,7 +234,7 @@ pub(crate) async fn serve(
     body.advance(QUORUM_BYTES);
     let spec = WriteSpec {
         service,
-        at: shared.host.row(service, head.position, key),
+        at: shared.master.row(service, head.position, key),
         quorum: Quorum { n, need, durable, owners, nodes, strict: strict != 0 },
         deadline,
         request_id: head.request_id,
