@@ -1,8 +1,8 @@
 //! Row-level anti-entropy: compares two nodes' rows of a partition, slice by slice, in row order.
 //!
-//! The requester names the digests of its own rows; the other side answers with the rows that are not among them
-//! ([`missing_here`]), or says which of them it does not have itself ([`missing_there`]). So an empty store gets
-//! everything and one that was away gets the rest, and nobody has to remember how far it had got.
+//! The requester sends the digests of its own rows. The responder returns the rows that are not among them
+//! ([`missing_here`]), or reports which of them it lacks itself ([`missing_there`]). An empty store thus receives
+//! everything and a stale one only the difference, and neither side has to persist its progress.
 
 use crate::{
     dispatch::{Outgoing, Shared},
@@ -29,18 +29,18 @@ use rondel_proto::{
 use rustc_hash::FxHashSet;
 use std::{sync::Arc, time::Duration};
 
-/// Rows that one slice looks at, and the bytes of them after which it ends.
+/// Maximum rows and bytes in one slice.
 pub(crate) const ROWS_MAX: usize = 4_096;
 pub(crate) const BYTES_MAX: usize = 1 << 20;
-/// Rows that are looked at in one go: requests do not wait for a whole slice.
+/// Rows processed between yields, so that requests do not wait for a whole slice.
 pub(crate) const ROWS_PER_TURN: usize = 32;
-/// How long a slice may take: its first waits for what the other side has under way.
+/// Timeout for one slice. The first slice also waits for the responder's writes in flight.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A place between two rows.
+/// A cursor between two rows.
 pub(crate) type RowPlace = (Position, Bytes);
 
-/// Whom to ask, for the slots that it answers for; none for whatever it keeps for others.
+/// The node to query, and the mask of its slots. The mask is 0 for a node that is queried as a fallback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Source {
     pub(crate) node: NodeId,
@@ -48,13 +48,13 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// An owner of a partition, for all its slots there.
+    /// Returns the source for an owner of a partition, with all its slots there.
     pub(crate) fn owner(topology: &Topology, partition: Partition, owner: Occupant) -> Self {
         Self { node: owner.node, slots: topology.slots(partition).written_slots(owner, REPLICAS_MAX) }
     }
 }
 
-/// What is compared: the items of a service in a partition that the slot of whoever asks holds.
+/// The scope of a comparison: the items of one service and partition that the requester's slot holds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Part {
     pub(crate) service: usize,
@@ -62,12 +62,12 @@ pub(crate) struct Part {
     pub(crate) slot: u8,
 }
 
-/// What a slice has brought.
+/// The result of comparing one slice.
 pub(crate) struct Difference {
     pub(crate) copies: Vec<Copy>,
-    /// Rows that are there and can't be read.
+    /// Positions of rows that are corrupt at the source.
     pub(crate) damaged: Vec<Position>,
-    /// Where to go on; none at the end.
+    /// Where the next slice starts; `None` at the end.
     pub(crate) next: Option<RowPlace>,
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct Difference {
 const ROWS: u8 = 0;
 const MISSING: u8 = 1;
 
-/// The next rows that a source has up to a position, and this node has not, or not alike.
+/// Fetches the next slice of rows, up to position `last`, that the source has and that are absent or different here.
 pub(crate) async fn missing_here(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -94,8 +94,8 @@ pub(crate) async fn missing_here(
     parse_difference(body.await?)
 }
 
-/// Which of these digests of rows a node does not hold durably: their places in the list. The rows are those of the
-/// asker's between two places.
+/// Returns the indexes of the `digests` that the source does not hold durably. The digests are those of this node's
+/// rows between `after` and `upto`.
 pub(crate) async fn missing_there(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -115,7 +115,7 @@ pub(crate) async fn missing_there(
 struct Question<'a> {
     kind: u8,
     after: Option<&'a RowPlace>,
-    /// The last row that the digests are about; none if they go to the end of the partition.
+    /// The last row that the digests cover; `None` if they reach the end of the partition.
     upto: Option<&'a RowPlace>,
     digests: &'a [Digest],
 }
@@ -146,7 +146,7 @@ async fn ask(
     shared.ask_bulk(of.node, part.service, outgoing).await
 }
 
-/// The digests of this node's next rows, and the last of these rows if there are more.
+/// Returns the digests of this node's next rows, and the cursor at which they end if more follow.
 async fn own_rows(
     shared: &Shared,
     part: Part,
@@ -200,7 +200,7 @@ pub(crate) fn digest_of(service: &ErasedService, at: &RowKey, bytes: &Bytes) -> 
     }
 }
 
-/// Answers either question from this node's rows.
+/// Serves both kinds of comparison request from this node's rows.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -231,7 +231,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The rows of a slice that are not among the digests.
+/// Returns the rows of a slice that are not among the digests.
 async fn rows_beyond(
     shared: &Arc<Shared>,
     part: Part,
@@ -241,7 +241,7 @@ async fn rows_beyond(
 ) -> Outcome {
     let service = &shared.master.services[part.service];
     if after.is_none() && !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
-        // What this node has let in before it knew the `ver` of the request is in the store then.
+        // Flush the writes that this node admitted before it knew the request's `ver`.
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     }
     let overlaps = |gap: &Gap| gap.first <= part.partition.last() && part.partition.first() <= gap.last;
@@ -257,7 +257,7 @@ async fn rows_beyond(
     let known: FxHashSet<u64> = digests.into_iter().map(|digest| digest.0).collect();
     let mut reached = rows.last().map(|(at, _)| (at.position, at.key.clone()));
     if end && let Some(upto) = &upto {
-        // What comes behind it was not looked at.
+        // Rows after `upto` were not read.
         (reached, end) = (Some(upto.clone()), false);
     }
     let (mut copies, mut damaged) = (BytesMut::with_capacity(4_096), Vec::new());
@@ -266,7 +266,7 @@ async fn rows_beyond(
             tokio::task::yield_now().await;
         }
         if upto.as_ref().is_some_and(|(position, key)| (at.position, &at.key) > (*position, key)) {
-            // What the asker has beyond this it has not said.
+            // The requester's digests end here.
             (reached, end) = (upto, false);
             break;
         }
@@ -291,7 +291,7 @@ async fn rows_beyond(
     Ok(out.freeze())
 }
 
-/// The digests that no row between the two places has, once all rows there are durable.
+/// Returns the indexes of the digests that match no row between the two cursors, once the rows there are durable.
 async fn missing(
     shared: &Arc<Shared>,
     part: Part,

@@ -1,14 +1,13 @@
 //! Anti-entropy exchange between the owners of a partition (docs/protocols.md §9) [Dynamo §4.7].
 //!
-//! Owners continuously compare a two-level hash tree, and each pulls the rows that it lacks. A sum is a hash in that tree,
-//! and a cell is a leaf.
+//! Owners continuously compare a two-level hash tree, and each pulls the rows that it lacks. In identifiers, a sum is a
+//! hash in that tree and a cell is a leaf.
 //!
-//! One message compares the sums of all partitions that two nodes share. Where they differ, the sums of the cells are
-//! compared, and once more a little later: writes that were on their way have arrived by then. Only of cells that differ
-//! both times rows are compared, and those that are missing here are fetched. The other side does the same, so in the end
-//! both have everything.
+//! One message compares the root hashes of all partitions that two nodes share. Where they differ, the leaves are
+//! compared twice, with a pause that filters out writes in flight. For leaves that differ both times, the node compares
+//! rows and fetches those that it lacks. The peer does the same, so both converge.
 //!
-//! A node whose rows lack their digests, as the first releases wrote them, puts these in before it compares.
+//! Rows that the first releases wrote have no digests. The node adds them before it compares.
 
 use super::compare::{Part, Source};
 use crate::{
@@ -30,41 +29,41 @@ use std::{
     time::Duration,
 };
 
-/// How often a node that was away is compared with the other owners, until it has been with all of them.
+/// Pause between rounds after this node was unreachable, until it has compared with all other owners.
 const AFTER_ABSENCE: Duration = Duration::from_secs(2);
-/// Never is as good as this.
+/// Upper bound of the interval; in effect, never.
 const EVERY_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-/// How long writes that are on their way may take before a difference counts.
+/// Pause between the two leaf comparisons, in which writes in flight arrive.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// How long an answer may take.
+/// Request timeout.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Rows that are being written at once: each such portion waits for the disk.
+/// Rows rewritten concurrently. Each such group waits for the disk.
 const WRITTEN_AT_ONCE: usize = 256;
-/// Rounds in which sums may differ though no row does, before they are counted anew.
+/// Rounds in which hashes may differ without a missing row before they are recomputed.
 const IDLE_ROUNDS_MAX: u32 = 2;
 const SLICE_ROWS_MAX: usize = 1024;
 const SLICE_BYTES_MAX: usize = 1 << 20;
 
-/// Request kinds: the hashes of whole partitions, or of one partition's cells.
+/// Request kinds: the hashes of whole partitions, or of one partition's leaves.
 const ROOTS: u8 = 0;
 const CELLS: u8 = 1;
 
-/// What two owners are to one another.
+/// The result of comparing two owners' hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Likeness {
     Same = 0,
     Different = 1,
-    /// One of them can't say now: its slots are moving, its store lacks rows, or rows lack their digests.
+    /// One owner can't compare now: its slots are moving, its store has a lost range, or rows lack digests.
     Unknown = 2,
 }
 
-/// A partition of a service that this node and another own slots of.
+/// A partition of a service in which both this node and a peer own slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Pair {
     with: NodeId,
     service: usize,
     partition: u16,
-    /// Both hold the items of greater n_val classes than this.
+    /// Both owners hold the items whose n_val is greater than this.
     above: u8,
 }
 
@@ -74,7 +73,7 @@ impl Pair {
     }
 }
 
-/// Compares for as long as the node runs.
+/// Runs anti-entropy rounds for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut exchange = Exchange { shared: shared.clone(), idle: BTreeMap::new() };
     let every = shared.anti_entropy.interval.min(EVERY_MAX);
@@ -96,7 +95,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Where this node has slots, and was not compared with every other owner that is up.
+/// Returns the ranges in which this node owns slots and has not compared with every other owner that is up.
 fn uncompared(shared: &Shared, topology: &Topology, compared: &BTreeSet<Pair>) -> Arcs {
     let is_up = |pair: &Pair| shared.reach(shared.master.services[pair.service].code).up(pair.with);
     let pairs = pairs(topology, &shared.master.in_use(topology));
@@ -112,12 +111,13 @@ fn uncompared(shared: &Shared, topology: &Topology, compared: &BTreeSet<Pair>) -
 
 struct Exchange {
     shared: Arc<Shared>,
-    /// In how many rounds in a row a pair has differed, though nothing was missing here.
+    /// Consecutive rounds in which a pair's hashes differed although no row was missing here.
     idle: BTreeMap<Pair, u32>,
 }
 
 impl Exchange {
-    /// Compares all partitions, or only one. Gives those in which this node has everything now that the other owner had.
+    /// Compares all partitions, or `only` one. Returns the pairs for which this node now has everything that the peer
+    /// had.
     async fn round(&mut self, topology: &Arc<Topology>, only: Option<u16>) -> BTreeSet<Pair> {
         let mut pairs = pairs(topology, &self.shared.master.in_use(topology));
         let known: BTreeSet<_> = pairs.iter().map(Pair::key).collect();
@@ -167,7 +167,7 @@ impl Exchange {
         compared
     }
 
-    /// Compares whole partitions with one other owner of them; gives those that are the same, and those that differ.
+    /// Compares root hashes with one peer. Returns the pairs that are equal, and those that differ.
     async fn compare_roots(
         &self,
         topology: &Topology,
@@ -189,7 +189,7 @@ impl Exchange {
             return Ok((Vec::new(), Vec::new()));
         }
         let answer = match self.ask(pairs[0].with, service, body.freeze()).await {
-            // Releases that can't be compared with have nothing but hints.
+            // The peer's release has no anti-entropy and relies on hints alone.
             Err(failure) if failure.code == FailureCode::Unsupported => return Ok((asked, Vec::new())),
             answer => answer?,
         };
@@ -209,7 +209,7 @@ impl Exchange {
         Ok((same, different))
     }
 
-    /// The cells of a partition that another owner does not hold alike.
+    /// Returns the leaves of a partition whose hashes differ from the peer's.
     async fn compare_cells(&self, topology: &Topology, pair: &Pair) -> Result<Vec<usize>, Failure> {
         let unknown = || Failure::because(FailureCode::NotReady, "its rows can't be compared now");
         let sums = own_sums(&self.shared, topology, pair.service, pair.partition, pair.above);
@@ -236,7 +236,7 @@ impl Exchange {
         self.shared.ask_bulk(to, service, Outgoing { head, key: Bytes::new(), body, deadline }).await
     }
 
-    /// Fetches what another owner has in these cells and this node has not.
+    /// Fetches the rows in these leaves that the peer has and this node lacks.
     async fn fetch(&mut self, topology: &Arc<Topology>, pair: &Pair, cells: &[usize]) -> Result<(), Failure> {
         let Some(partition) = Partition::at(pair.partition, topology.placement().bits) else { return Ok(()) };
         let mut rows = 0;
@@ -251,7 +251,7 @@ impl Exchange {
         let idle = self.idle.entry(*pair).or_default();
         *idle += 1;
         if *idle >= IDLE_ROUNDS_MAX {
-            // The other side has what it lacked by now, too: so it is the sums that are wrong, here or there.
+            // The peer has had time to fetch what it lacked, so the hashes must be wrong on one side.
             *idle = 0;
             for range in ranges(cells) {
                 self.digest_range(topology, pair.service, partition, range, false).await;
@@ -284,15 +284,15 @@ impl Exchange {
         transfer.run().await
     }
 
-    /// Puts digests into the rows of these partitions that have none.
+    /// Adds digests to the rows of these partitions that have none.
     async fn digest(&self, topology: &Arc<Topology>, service: usize, pairs: &[Pair]) {
         for pair in pairs {
             let Some(partition) = Partition::at(pair.partition, topology.placement().bits) else { continue };
             let of = &self.shared.master.services[service];
             let range = (partition.first(), partition.last());
             match self.store(service).sum(items_table(of.code), range, 0) {
-                // What is in memory was read from the log of an earlier release, which has none: they are found when it is
-                // written to the tables.
+                // Rows replayed from an earlier release's log have no digests. They are counted when they are flushed
+                // to the data files.
                 None => return self.store(service).settle_sums(),
                 Some((_, 0)) => continue,
                 Some(_) => {}
@@ -309,7 +309,7 @@ impl Exchange {
         }
     }
 
-    /// Writes rows anew whose digests are missing, or, if not only those are meant, wrong.
+    /// Rewrites rows whose digests are missing or, unless `only_missing` is set, wrong.
     async fn digest_range(
         &self,
         topology: &Arc<Topology>,
@@ -330,7 +330,7 @@ impl Exchange {
                 rows_max: SLICE_ROWS_MAX,
                 bytes_max: SLICE_BYTES_MAX,
             };
-            // A store that has stopped says so elsewhere.
+            // A stopped store reports its failure elsewhere.
             let Ok(slice) = self.store(service).range(query).await else { return };
             after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone())).filter(|_| !slice.end);
             let bytes: usize = slice.rows.iter().map(|(_, row)| row.len()).sum();
@@ -352,7 +352,7 @@ impl Exchange {
         let (reply, answer) = ReplyTo::channel();
         let (partition, deadline) = (topology.partition(at.position), self.shared.env.now() + DEADLINE);
         self.shared.master.sum(service, partition, at, deadline, reply);
-        // What was not done is found again.
+        // A later round retries failed rows.
         let _ = answer.await;
     }
 
@@ -361,12 +361,12 @@ impl Exchange {
     }
 }
 
-/// The partitions that this node compares with others.
+/// Returns the partitions that this node compares with other owners.
 pub(crate) fn partitions(topology: &Topology) -> BTreeSet<u16> {
     pairs(topology, &[0]).into_iter().map(|pair| pair.partition).collect()
 }
 
-/// What this node is to compare, by the node and the service to compare it with.
+/// Returns the pairs that this node must compare, sorted by peer and service.
 fn pairs(topology: &Topology, services: &[usize]) -> Vec<Pair> {
     let me = topology.me();
     let mut pairs = Vec::new();
@@ -390,7 +390,7 @@ fn lowest_slot(slots: &PartitionSlots, of: Occupant) -> Option<u8> {
     (slots != 0).then(|| u8::try_from(slots.trailing_zeros()).unwrap_or(u8::MAX))
 }
 
-/// Cells that follow each other, as ranges of positions.
+/// Joins consecutive leaves into ranges of positions.
 fn ranges(cells: &[usize]) -> Vec<(Position, Position)> {
     let follow = cells.chunk_by(|cell, next| cell + 1 == *next);
     follow.map(|cells| (range_of_cell(cells[0]).0, range_of_cell(cells[cells.len() - 1]).1)).collect()
@@ -401,7 +401,7 @@ fn sums_of(shared: &Shared, service: usize, partition: Partition, above: u8) -> 
     shared.store(of.storage).sums(items_table(of.code), (partition.first(), partition.last()), above)
 }
 
-/// A partition, if this node can say now what it holds of it.
+/// Returns the partition if this node can compare it now: it is owned, stable, fully migrated and has no lost range.
 pub(crate) fn comparable(
     shared: &Shared,
     topology: &Topology,
@@ -417,7 +417,7 @@ pub(crate) fn comparable(
     (is_owned && is_renewed && !lacks()).then_some(partition)
 }
 
-/// The sums of a partition's cells.
+/// Returns the leaf hashes of a partition.
 fn own_sums(
     shared: &Shared,
     topology: &Topology,
@@ -430,7 +430,7 @@ fn own_sums(
     undigested.iter().all(|rows| *rows == 0).then_some((partition, sums))
 }
 
-/// The sum of a whole partition.
+/// Returns the root hash of a partition.
 fn own_root(
     shared: &Shared,
     topology: &Topology,
@@ -451,12 +451,12 @@ fn put_what(out: &mut BytesMut, partition: Partition, ver: Ver, above: u8) {
     out.put_u8(above);
 }
 
-/// What a request is about: the partition with its `ver`, and the n_val class above which both hold the items.
+/// Decodes the subject of a request: the partition, its `ver`, and the n_val above which both owners hold items.
 fn take_what(body: &mut Bytes) -> Option<(u16, Ver, u8)> {
     Some((body.try_get_u16_le().ok()?, Ver(body.try_get_u32_le().ok()?), body.try_get_u8().ok()?))
 }
 
-/// Says how the sums of another owner differ from this node's.
+/// Serves an exchange request: reports which of the peer's hashes differ from this node's.
 pub(crate) fn serve(shared: &Shared, topology: &Topology, service: usize, mut body: Bytes) -> Outcome {
     let bad = || Failure::because(FailureCode::BadRequest, "an exchange that does not decode");
     let kind = body.try_get_u8().map_err(|_| bad())?;
