@@ -1,9 +1,10 @@
 //! Hinted handoff: a hint names a slot, and its item goes to the slot's current occupant (docs/protocols.md §5).
 //!
-//! A hint row is removed by comparison, after the item is durable on the slot's whole write set: only if the row
-//! still has the value that was read before the item was. The copy of the item is another matter: see [`strays`]. Walks
-//! run when a peer comes up, at start, and at an easy pace for as long as anything is left. In a walk each node gets what is
-//! for it by itself, many items at once: see [`batch`].
+//! A hint is removed only after its item is durable on the slot's whole write set, and only if the hint row still has
+//! the value that was read before the item was. The local replica of the item is removed separately: see [`strays`].
+//!
+//! Walks over the hints run at startup, when a peer comes up, and periodically while any are left. A walk delivers to
+//! each node independently, in batches: see [`batch`].
 
 pub(crate) mod batch;
 mod strays;
@@ -36,18 +37,18 @@ use rondel_proto::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Between walks, while hints or stray copies are left.
+/// Pause between walks while hints or stray replicas are left.
 const WALK_PERIOD: Duration = Duration::from_secs(5);
-/// Between walks that look only for what was left without anybody noticing.
+/// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
 const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
 const SLICE_ROWS_MAX: usize = 256;
 const SLICE_BYTES_MAX: usize = 1 << 20;
-/// Deliveries under way at once.
+/// Concurrent deliveries of single hints.
 const DELIVERIES_MAX: usize = 32;
-/// How long one delivery may take.
+/// Timeout for one delivery.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Walks for as long as the node runs.
+/// Runs hinted handoff for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let left = match shared.topology() {
@@ -58,8 +59,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Waits until a walk may be of use. A hint may be for a node that nobody takes for down, only for slow: it never comes
-/// up, so what was written since the last walk is looked for too.
+/// Waits until the next walk is due. It also polls for new hints: a slow node gets hints without ever being marked
+/// down, so it never triggers a walk by coming up.
 async fn rest(shared: &Arc<Shared>, left: bool) {
     let idle_until = shared.env.now() + if left { WALK_PERIOD } else { IDLE_WALK_PERIOD };
     loop {
@@ -70,7 +71,7 @@ async fn rest(shared: &Arc<Shared>, left: bool) {
     }
 }
 
-/// Counts what this node keeps for others, before it tells anybody. Tries again until the store answers.
+/// Counts the stored hints before this node reports them to peers. Retries until the store responds.
 pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
     loop {
         let mut left = BTreeMap::new();
@@ -80,7 +81,7 @@ pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
             counted &= walk.count(&mut left).await.is_ok();
         }
         if counted {
-            // What is written from now on counts on top, once more where it was met already.
+            // Hints written from now on are added, even if this scan has already counted them.
             left.into_iter().for_each(|(slot, left)| shared.handoff.hints.found(slot, left));
             return;
         }
@@ -88,7 +89,7 @@ pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
     }
 }
 
-/// Delivers what can be delivered. Says whether anything is left.
+/// Delivers all deliverable hints and removes stray replicas. Returns whether hints are left.
 pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool {
     let walked = async {
         batch::deliver_all(shared).await?;
@@ -98,7 +99,7 @@ pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool
         Ok::<_, StoreError>(())
     };
     if let Err(error) = walked.await {
-        // Of a node that has withdrawn it is known why.
+        // A node that is out of service has already reported the cause.
         if shared.withdrawn().is_none() {
             tracing::warn!(%error, "the hints can't be read");
         }
@@ -113,15 +114,15 @@ struct HintWalk {
     service: usize,
 }
 
-/// The rows of a table on their way through a walk.
+/// A cursor that reads a table in slices.
 struct Rows<'a> {
     store: &'a dyn Store,
-    /// What comes next; nothing at the end.
+    /// The query for the next slice; `None` at the end.
     query: Option<RangeQuery>,
 }
 
 impl Rows<'_> {
-    /// Goes on in slices of so many rows and bytes.
+    /// Sets the size of the following slices.
     fn by(&mut self, rows_max: usize, bytes_max: usize) {
         self.query = self.query.take().map(|query| RangeQuery { rows_max, bytes_max, ..query });
     }
@@ -136,7 +137,7 @@ impl Rows<'_> {
     }
 }
 
-/// A hint as it was read: where it stands, and its value.
+/// A hint row, with the value that it had when it was read.
 struct Hint {
     row: RowKey,
     value: Bytes,
@@ -144,7 +145,7 @@ struct Hint {
     item: RowKey,
 }
 
-/// A row as a delivery needs it.
+/// A local replica, decoded for delivery.
 struct Copy {
     n: u8,
     item: Bytes,
@@ -170,7 +171,7 @@ impl HintWalk {
         Some(Hint { row, value, slot, item })
     }
 
-    /// Brings one item to its slot. Says whether the hint is gone.
+    /// Delivers one hinted item to its slot. Returns the slot, and whether the hint was removed.
     async fn deliver(&self, reach: &Reach, hint: Hint) -> (SlotOf, bool) {
         let partition = self.topology.partition(hint.item.position);
         let slot_of = (partition.index(), hint.slot);
@@ -181,7 +182,7 @@ impl HintWalk {
         if !targets.iter().all(|target| reach.up(target.node)) {
             return (slot_of, false);
         }
-        // The hint was read before the item: whatever is hinted after this changes the hint row.
+        // The hint was read before the item, so any later hinted write changes the hint row.
         let Some(copy) = self.copy(&hint.item, hint.slot).await else { return (slot_of, false) };
         for target in targets {
             if self.push(partition, target, &hint.item, &copy).await.is_none() {
@@ -211,7 +212,7 @@ impl HintWalk {
         removed
     }
 
-    /// Sends an item to an occupant; the digest of what it then holds, durably.
+    /// Sends an item to an occupant. Returns the digest of what the occupant then holds durably.
     async fn push(&self, partition: Partition, to: Occupant, at: &RowKey, copy: &Copy) -> Option<Digest> {
         let body = absorb_body(copy.n, &copy.item, None);
         let slots = self.topology.slots(partition);
@@ -230,7 +231,7 @@ impl HintWalk {
     }
 
     async fn copy(&self, at: &RowKey, slot: u8) -> Option<Copy> {
-        // A hint that is newer than its item may be left alone when the item is lost with a file.
+        // A hint that is newer than its item can survive the loss of the item's data file.
         let Some(bytes) = self.row(at).await.ok()? else { return self.copy_of_an_owner(at, slot).await };
         match self.decode(at, &bytes) {
             Some(copy) => Some(copy),
@@ -238,7 +239,7 @@ impl HintWalk {
         }
     }
 
-    /// A row as this node has it.
+    /// Reads a local row.
     async fn row(&self, at: &RowKey) -> Result<Option<Bytes>, StoreError> {
         match self.store().peek(at) {
             Peek::Known(bytes) => Ok(bytes),
@@ -246,7 +247,7 @@ impl HintWalk {
         }
     }
 
-    /// What an owner holds of an item that a slot is to have, with its class.
+    /// Fetches an item that belongs in `slot`, with its n_val, from another owner.
     async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Option<Copy> {
         let (service, partition) = (self.service, self.topology.partition(at.position));
         let wanted = Wanted { service, partition, first: at.position, last: at.position, slot };
@@ -265,12 +266,12 @@ impl HintWalk {
         None
     }
 
-    /// What other replicas hold of an item that can't be read here: its hint would stand for ever for want of it. The
-    /// read brings this node's own row up to it as well, if it owns one.
+    /// Reads a locally corrupt item from the other replicas; otherwise its hint could never be delivered. If this node
+    /// is an owner, the read also repairs its row.
     async fn copy_of_others(&self, at: &RowKey, unreadable: &Bytes) -> Option<Copy> {
         let replicas = self.topology.replicas();
-        // With too great a class it would get owners that the key does not have. What a damaged row says is better than
-        // nothing.
+        // Too large an n_val would send the item to nodes that do not own it. The n_val in the corrupt row is better
+        // than none.
         let said = || Row::decode_sound(unreadable).ok().map(|row| row.n_val);
         let of_owner = self.copy_of_an_owner(at, 0).await.map(|copy| copy.n);
         let n = of_owner.or_else(said).filter(|n| (1..=replicas).contains(n)).unwrap_or(replicas);

@@ -1,4 +1,4 @@
-//! Bulk loading: merges items that the cluster has never known into all their owners, in batches and without a coordinator.
+//! Bulk loading: merges items with new keys into all their owners, in batches and without a coordinator.
 //!
 //! The loader first asks every owner which of the keys it lacks, and then sends the items of those that all owners lack, as
 //! [hinted handoff](super::hinted::batch) does.
@@ -28,11 +28,11 @@ use std::{
     time::Duration,
 };
 
-/// The items of one message, and the bytes after which it ends.
+/// Maximum items and bytes in one message.
 const BATCH_ITEMS_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 const BATCHES_AT_ONCE: usize = 4;
-/// No longer than hinted handoff may take, so that tombstone collection outwaits an item that is in flight.
+/// No longer than the timeout of hinted handoff, so that tombstone garbage collection outwaits an item in flight.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Items of one partition that have the same number of replicas.
@@ -54,7 +54,7 @@ impl<V: Vnode> Service<V> {
     pub async fn load_absent(&self, items: &[(Bytes, u8, Msg<V::Item>)]) -> Vec<bool> {
         let (shared, mut loaded) = (&self.shared, vec![false; items.len()]);
         let Ok(topology) = shared.topology_for_requests() else { return loaded };
-        // A link sends only coordinated writes at once, and some buckets travel in no other way.
+        // Real-time replication sends only coordinated writes, and some buckets are replicated in no other way.
         if shared.in_use(self.index) != self.index || !topology.links().is_empty() {
             return loaded;
         }

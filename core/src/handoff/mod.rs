@@ -2,9 +2,9 @@
 //!
 //! * [`hinted`]: hinted handoff, from a fallback to an owner that missed writes.
 //! * [`ownership`]: ownership handoff, from the old owner of a slot to the new one.
-//! * [`refill`]: recovery of rows that the local store has lost, from the other owners.
+//! * [`refill`]: rebuild of rows that the local store has lost, from the other owners.
 //!
-//! Ownership handoff, refill and [anti-entropy](crate::anti_entropy) all pull rows through [`transfer`].
+//! Ownership handoff, rebuild and [anti-entropy](crate::anti_entropy) all pull rows through [`transfer`].
 
 pub(crate) mod hinted;
 pub(crate) mod load;

@@ -1,10 +1,9 @@
-//! Ownership handoff ("moves"): transfers slots to their new owners, as the old and the new owner see it
-//! (docs/protocols.md §4).
+//! Ownership handoff: moves slots from their old owners to their new ones (docs/protocols.md §4).
 //!
-//! There is no coordinator. This node looks at the decided state, and proposes the next step of each slot for which it
-//! has the evidence: it opens the slots that it is to take over, fetches what it lacks of them, and says when it has
-//! everything; of those that it gives away it says when it has let go. The evidence is about one `ver` of the partition:
-//! whatever changes there, it compares again, which costs little.
+//! There is no coordinator. Each node watches the cluster state, and proposes the next step of every slot for which it
+//! has the evidence. The new owner opens the move, fetches the rows that it lacks, and reports completion. The old
+//! owner then confirms that it has released the slot. Evidence holds for one `ver` of the partition: after any change
+//! there, the new owner compares again, which is cheap.
 
 use super::transfer::{Transfer, Why};
 use crate::{
@@ -27,23 +26,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often this node looks what there is to do, if nothing happens.
+/// Polling interval while nothing happens.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A move is given up when its other side has been away for this long.
+/// A move is aborted once its other node has been down this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
-/// A step that has had no effect after this long is proposed again.
+/// A step that has not taken effect after this long is proposed again.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(2);
-/// Slots that arrive here at once: written to already, and fetched as their turn comes.
+/// Maximum incoming slots. They already receive writes while they wait to be fetched.
 const ARRIVING_MAX: usize = 32;
-/// Slots that are fetched at once.
+/// Slots fetched concurrently.
 const FETCHED_AT_ONCE: usize = 4;
-/// How long it may take until everything that was let in is durable.
+/// Timeout for making all admitted writes durable.
 const PASS_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A slot, by the numbers of its partition and itself.
+/// A partition index and a slot number.
 type At = (u16, u8);
 
-/// Looks after moves for as long as the node runs.
+/// Drives ownership handoff for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut topologies = shared.topologies();
     let mut moving = Moving {
@@ -72,9 +71,9 @@ struct Moving {
     shared: Arc<Shared>,
     fetching: FuturesUnordered<crate::env::BoxFuture<Fetched>>,
     under_way: BTreeMap<At, Ver>,
-    /// Of these slots this node has everything, as of this `ver`.
+    /// Slots that are completely fetched, each as of a `ver`.
     whole: BTreeMap<At, Ver>,
-    /// When to try again to fetch.
+    /// When a failed fetch may be retried.
     rest_until: BTreeMap<At, Instant>,
     proposed: BTreeMap<(At, Ver, StepKind), Instant>,
     away_since: BTreeMap<NodeId, Instant>,
@@ -140,7 +139,7 @@ impl Moving {
             }
         }
         self.propose(steps, now);
-        // What has lost a copy comes first.
+        // Slots that have lost their replica come first.
         wanted.sort_unstable();
         for (_, at, ver) in wanted {
             self.fetch(topology, at, ver, now);
@@ -164,7 +163,7 @@ impl Moving {
             .is_some_and(|since| now.saturating_duration_since(*since) >= GIVE_UP_AFTER)
     }
 
-    /// The step of a slot for which this node has the evidence.
+    /// Returns the next step of a slot, if this node has the evidence for it.
     fn step(&self, topology: &Topology, at: At, ver: Ver, entry: &SlotEntry) -> Option<StepKind> {
         let me = topology.me();
         let target = topology.target().get(&at).copied();
@@ -185,7 +184,7 @@ impl Moving {
                 let gone = entry.owner == me && entry.next.is_some_and(|next| self.is_gone(next));
                 gone.then_some(StepKind::Abort)
             }
-            // That this node knows of the switch is enough: from now on it answers no read for the slot.
+            // Knowing of the switch suffices: from now on this node serves no reads for the slot.
             Phase::Switch => (entry.owner == me).then_some(StepKind::Settle),
             Phase::Fill => {
                 let is_whole = self.is_whole(topology, at, ver) || self.breaks(MoveMutant::FillAtOnce);
@@ -194,7 +193,7 @@ impl Moving {
         }
     }
 
-    /// Whether this node has everything of a slot, and has lost nothing of it since.
+    /// Whether this node has fetched the whole slot, and has lost none of it since.
     fn is_whole(&self, topology: &Topology, at: At, ver: Ver) -> bool {
         let Some(partition) = Partition::at(at.0, topology.placement().bits) else { return false };
         let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
@@ -237,7 +236,7 @@ impl Moving {
     }
 }
 
-/// Brings here, durably, everything that a slot holds.
+/// Fetches all rows of a slot and makes them durable.
 async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> Result<(), Failure> {
     let partition = Partition::at(at.0, topology.placement().bits);
     let partition = partition.ok_or_else(|| Failure::new(FailureCode::BadRequest))?;
@@ -250,7 +249,7 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
         sources = anybody.map(|node| Source { node, slots: 0 }).into_iter().collect();
     }
     let deadline = || shared.env.now() + PASS_DEADLINE;
-    // Whatever this node was told under an older `ver` has been done or refused before the comparison begins.
+    // Requests admitted under an older `ver` must be applied or refused before the comparison begins.
     if !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
         shared.master.pass(partition, deadline()).await?;
     }
@@ -276,9 +275,9 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
     shared.master.pass(partition, deadline()).await
 }
 
-/// Who has what a slot is to hold: of a move its owner. Where its store is gone, or it may lack something itself: everybody
-/// who keeps something for the partition, then whoever answers for another slot, or is being filled for one. All of them are
-/// needed.
+/// Returns the nodes from which a slot must be fetched, all of which are needed. Normally that is its old owner. If
+/// that owner's store is gone or may be stale, it is every node with hints for the partition, followed by the nodes
+/// that serve or are filling the other slots.
 async fn sources(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -312,7 +311,7 @@ mod tests {
         vnode::fixture::{cluster, partition_of_key, row_of_key, write_to_owner},
     };
 
-    /// Fetches the slot of the key's other owner to node 1.
+    /// Makes node 1 fetch the slot of the key's other owner.
     async fn fetch(cluster: &TestCluster) {
         let shared = cluster.node(1).await.shared().clone();
         let (topology, partition) = (shared.topology().unwrap(), partition_of_key(&shared));
@@ -327,7 +326,7 @@ mod tests {
         node.stored_rows().await.unwrap().iter().any(|row| row.key == key)
     }
 
-    /// Whether node 1 has the key after a schedule in which node 0 is written to alone.
+    /// Whether node 1 has the key after a schedule that writes only to node 0.
     fn has_it_after<F: Future<Output = ()>>(mutants: Mutants, schedule: impl Fn(TestCluster) -> F) -> bool {
         let sim = Sim::new(1);
         let cluster = cluster(&sim, Shape::of(2), mutants);
@@ -338,7 +337,7 @@ mod tests {
         })
     }
 
-    /// The owner has let a write in, and its lane has lost the processor before it ran.
+    /// The owner has admitted a write, and its lane is descheduled before it applies the write.
     async fn a_write_waits(cluster: TestCluster) {
         cluster.control().hold_threads(0, Duration::from_millis(300));
         let written = write_to_owner(cluster.node(0).await.shared());
@@ -353,7 +352,7 @@ mod tests {
         assert!(!has_it_after(broken, a_write_waits), "the switch works");
     }
 
-    /// The power goes as soon as the slot has been fetched, and nobody is there to ask again.
+    /// Power fails right after the fetch, and the source is no longer available.
     async fn the_power_goes(cluster: TestCluster) {
         write_to_owner(cluster.node(0).await.shared()).await.unwrap();
         fetch(&cluster).await;

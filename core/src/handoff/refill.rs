@@ -1,14 +1,14 @@
-//! Replica recovery ("refill"): fetches rows that this node's store lost with a file from the other owners.
+//! Rebuild: fetches from the other owners the rows that this node's store lost with a file.
 //!
-//! For each gap ([`Gap`]) every other owner of every slot that this node shares is walked once, begun after the loss was
-//! known and while nobody keeps hints for that owner there, and what it holds is absorbed here, durably. What was acknowledged
-//! on more stores than were lost is on one of those, so then the gap lacks nothing, and is noted as filled. An owner that
-//! is down is waited for. Where there is no other owner, the gap stays: nobody knows what was there.
+//! For each lost range ([`Gap`]), the node scans every other owner of the affected partitions once, and merges the rows
+//! durably. A scan counts only if it began after the loss was known, while no node held hints for that owner there. A
+//! write that was acknowledged by more stores than were lost is on one of these owners, so the range is then complete.
+//! The rebuild waits for owners that are down. A range without another owner stays lost.
 //!
-//! Rows that this node kept for others' slots are lost as with a lost disk (docs/protocols.md, fault model).
+//! Rows that this node held as a fallback are lost, as with a lost disk (docs/protocols.md, fault model).
 //!
-//! Single rows that are found to be damaged come back in the same way: whatever copy arrives first, a row is whole again
-//! when every other owner was asked.
+//! Single corrupt rows are repaired in the same way. Whichever replica arrives first, the row counts as complete only
+//! after every other owner has been queried.
 
 pub(crate) mod slice;
 
@@ -38,18 +38,18 @@ use std::{
     time::Duration,
 };
 
-/// How often it is looked for gaps, and whether an owner that was missing is there.
+/// Polling interval for lost ranges, and for owners that were down.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Gaps that are noted as filled at once.
+/// Rebuilt ranges that are recorded in one batch.
 const NOTED_AT_ONCE: usize = 16;
-/// How long that may take for one.
+/// Timeout for rewriting one row.
 const ABSORB_DEADLINE: Duration = Duration::from_secs(10);
-/// Damaged rows that wait for an owner that is down; with more than these no further ones are taken.
+/// Maximum corrupt rows queued while an owner is down. A full queue takes no more from the store.
 const DAMAGED_MAX: usize = 4096;
-/// Damaged rows that are looked after at once: each waits for disks.
+/// Corrupt rows repaired concurrently. Each repair waits for disks.
 const REPAIRED_AT_ONCE: usize = 64;
 
-/// Fills gaps for as long as the node runs.
+/// Rebuilds lost ranges and corrupt rows for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut refill = Refill { shared, walked: BTreeSet::new(), since: Epoch(0), damaged: VecDeque::new() };
     loop {
@@ -67,15 +67,15 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 struct Refill {
     shared: Arc<Shared>,
-    /// Whom nothing has to be asked of any more: bounded by the gaps and their owners.
+    /// Completed scans. Bounded by the lost ranges and their owners.
     walked: BTreeSet<(Gap, Position, Occupant)>,
-    /// The decided state in which they owned what they were asked for.
+    /// The epoch for which `walked` is valid.
     since: Epoch,
-    /// Rows that are damaged on disk.
+    /// Rows that are corrupt on disk.
     damaged: VecDeque<RowKey>,
 }
 
-/// What a gap has in common with a partition that this node owns a slot of.
+/// The intersection of a lost range with a partition in which this node owns a slot.
 struct Piece {
     partition: Partition,
     first: Position,
@@ -85,14 +85,14 @@ struct Piece {
 }
 
 impl Refill {
-    /// Goes through all gaps once, as far as their owners are there.
+    /// Tries once to rebuild each lost range, from the owners that are up.
     async fn pass(&mut self, topology: &Arc<Topology>) {
         if self.since != topology.epoch {
             self.walked.clear();
             self.since = topology.epoch;
         }
         let mut filled = Vec::new();
-        // Asked after the loss: what was acknowledged before it and is not with an owner is kept for it now.
+        // Queried after the loss: any earlier acknowledged write that an owner lacks has a hint by now.
         let kept = match missed::ask_all(&self.shared, topology).await {
             Ok(kept) => kept,
             Err(failure) => {
@@ -130,16 +130,16 @@ impl Refill {
         if until_durable(&*self.shared.durable, noted).await.is_err() {
             return;
         }
-        // First: once the gap is closed, this node answers queries there.
+        // This must come first: once the range is rebuilt, this node serves index queries for it.
         filled.iter().for_each(|gap| reindex::doubt(&self.shared, gap.first, gap.last));
-        // A store that ends says so elsewhere; whatever it has not noted is filled again.
+        // A stopped store reports its failure elsewhere. A range that it has not recorded is rebuilt again.
         let _ = self.shared.durable.fill(filled.clone()).await;
         self.walked.retain(|(gap, _, _)| !filled.contains(gap));
         filled.clear();
         self.shared.peers.gossip_due.notify_one();
     }
 
-    /// Whether nothing is missing in a gap any more.
+    /// Fetches a lost range from its other owners. Returns whether it is complete.
     async fn fill(&mut self, topology: &Arc<Topology>, kept: &AllKept, gap: Gap) -> bool {
         let mut filled = true;
         for piece in pieces(topology, gap) {
@@ -169,7 +169,7 @@ impl Refill {
         filled
     }
 
-    /// Asks all other owners for some of the rows that are damaged here; whether any is whole again.
+    /// Repairs a batch of corrupt rows from the other owners. Returns whether any was repaired.
     async fn repair(&mut self, topology: &Arc<Topology>) -> bool {
         if self.damaged.len() < DAMAGED_MAX {
             self.damaged.extend(self.shared.durable.found_damaged());
@@ -188,7 +188,7 @@ impl Refill {
         any
     }
 
-    /// Has a damaged row written anew; whether it is whole then. It fails if an owner could not be asked for it.
+    /// Returns whether the corrupt row is now repaired. Fails if an owner could not be queried.
     async fn repair_row(&self, topology: &Arc<Topology>, at: &RowKey) -> Result<bool, Failure> {
         let mut is_whole = self.rewrite(topology, at, false).await;
         if !is_whole {
@@ -202,8 +202,8 @@ impl Refill {
         Ok(is_whole)
     }
 
-    /// Writes a row anew of which memory has a sound copy: as long as it does, no read sees the damage. A partial one
-    /// becomes whole by it once all other owners have been asked.
+    /// Rewrites a row from an intact version in memory, which hides the corruption from reads. With `asked_all`, a
+    /// partial row becomes complete.
     async fn rewrite(&self, topology: &Arc<Topology>, at: &RowKey, asked_all: bool) -> bool {
         let Some(service) = self.service_of(at) else { return self.is_sound(at).await };
         let (reply, answer) = ReplyTo::channel();
@@ -219,8 +219,7 @@ impl Refill {
         answer.was_done().await
     }
 
-    /// Whose item stands there. Other tables hold no items; what this node keeps for others is filled as it is handed
-    /// over.
+    /// Returns the service whose item table holds the row. Rows held as a fallback are repaired during hinted handoff.
     fn service_of(&self, at: &RowKey) -> Option<usize> {
         let of = |service: &ErasedService| {
             service.storage == Storage::Durable && items_table(service.code) == at.table
@@ -228,7 +227,7 @@ impl Refill {
         self.shared.master.services.iter().position(of).map(|service| self.shared.in_use(service))
     }
 
-    /// Gets what the other owners hold at the position of a row: from those that are there, if not from all.
+    /// Fetches the rows at a row's position from every other owner that is up. Fails if any owner fails.
     async fn bring_row(&self, topology: &Arc<Topology>, at: &RowKey) -> Result<(), Failure> {
         let Some(service) = self.service_of(at) else { return Ok(()) };
         let Some(piece) = piece(topology, at.position, at.position) else { return Ok(()) };
@@ -245,7 +244,7 @@ impl Refill {
         row.is_some_and(|row| Row::is_sound(at, &row))
     }
 
-    /// Brings here what an owner holds of a piece.
+    /// Fetches an owner's rows of a piece, for all durable services.
     async fn walk_all(&self, topology: &Topology, piece: &Piece, of: Occupant) -> Result<(), Failure> {
         for service in self.shared.master.in_use(topology) {
             if self.shared.master.services[service].storage == Storage::Durable {
@@ -284,7 +283,7 @@ impl Piece {
     }
 }
 
-/// Brings here what the other owners hold at one position, but for one of them: it can't read what it has there.
+/// Fetches the rows at one position from the other owners except `but`, whose row there is corrupt.
 pub(super) async fn bring(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -299,7 +298,7 @@ pub(super) async fn bring(
     Ok(())
 }
 
-/// What a gap has in common with the partitions that this node owns slots of.
+/// Splits a lost range by partition, and keeps the pieces in which this node owns a slot.
 fn pieces(topology: &Topology, gap: Gap) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut next = Some(gap.first);
@@ -311,7 +310,7 @@ fn pieces(topology: &Topology, gap: Gap) -> Vec<Piece> {
     pieces
 }
 
-/// A range of positions of one partition, if this node owns a slot of it.
+/// Returns the piece for a range within one partition, if this node owns a slot there.
 fn piece(topology: &Topology, first: Position, last: Position) -> Option<Piece> {
     let (partition, me) = (topology.partition(first), topology.me());
     let slots = topology.slots(partition);

@@ -33,33 +33,34 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Items that are being absorbed at once: each waits for the disk.
+/// Items merged concurrently when each merge waits for the disk.
 const ABSORBED_AT_ONCE: usize = 32;
-/// The same where only the end waits for the disk, and nobody else for the lanes. With fewer, a slot takes longer.
+/// Items merged concurrently when only the end of the transfer waits for the disk and the lanes are otherwise idle. A
+/// lower value slows ownership handoff.
 const ABSORBED_WHILE_QUIET: usize = 256;
-/// How long that may take for one.
+/// Timeout for merging one item.
 const ABSORB_DEADLINE: Duration = Duration::from_secs(10);
-/// How long to wait for a store that is full.
+/// Pause while the store is full.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why rows are fetched.
+/// The purpose of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// This node's store has lost rows. It asks for all, as memory may have what its disks have not; and takes what
-    /// there is from a store that has lost some, too.
+    /// Rebuild of lost rows. It requests all rows, because memory may hold rows that the disk has lost, and it accepts
+    /// a source that has lost rows too.
     Refill,
-    /// Two owners hold different items.
+    /// Anti-entropy between two owners.
     Exchange,
-    /// The slot moves here, which takes so many walks; this is one of them. Whoever asked for it waits for the disk.
+    /// One of the scans of an ownership handoff. The caller makes the rows durable.
     Move {
-        /// The number of this walk.
+        /// The index of this scan.
         walk: usize,
-        /// The total number of walks.
+        /// The total number of scans.
         of: usize,
     },
 }
 
-/// A walk over the rows that a node holds of a part, from one position to another.
+/// A scan that pulls another node's rows in a range of positions.
 pub(crate) struct Transfer<'a> {
     pub(crate) shared: &'a Arc<Shared>,
     pub(crate) topology: &'a Topology,
@@ -67,13 +68,13 @@ pub(crate) struct Transfer<'a> {
     pub(crate) part: Part,
     pub(crate) first: Position,
     pub(crate) last: Position,
-    /// As the owner of which slots this node takes the rows.
+    /// Mask of the slots as whose owner this node stores the rows.
     pub(crate) own_slots: u16,
     pub(crate) why: Why,
 }
 
 impl Transfer<'_> {
-    /// One slice travels while the one before it is written. Gives how many rows have come.
+    /// Returns the number of rows fetched. Each slice is requested while the previous one is written.
     pub(crate) async fn run(&self) -> Result<u64, Failure> {
         let env = &self.shared.env;
         let before = self.first.0.checked_sub(1).filter(|_| self.first != self.part.partition.first());
@@ -113,7 +114,7 @@ impl Transfer<'_> {
         &**self.shared.store(self.shared.master.services[self.part.service].storage)
     }
 
-    /// Asks for the next slice when it is its turn, and waits until there is room for it in the budget of all transfers.
+    /// Fetches the next slice once the store admits background work, and charges it to the transfer rate limit.
     async fn ask(&self, after: Option<RowPlace>) -> Result<Difference, Failure> {
         let (shared, topology, after) = (self.shared, self.topology, after.as_ref());
         if let Why::Move { .. } = self.why {
@@ -126,7 +127,7 @@ impl Transfer<'_> {
         let slice = if self.why == Why::Refill {
             let Part { service, partition, slot } = self.part;
             let wanted = Wanted { service, partition, first: self.first, last: self.last, slot };
-            // The range says where to begin.
+            // A cursor before the range is redundant.
             let after = after.filter(|(position, _)| *position >= self.first);
             let Slice { copies, next } = slice::ask(shared, topology, self.from, wanted, after).await?;
             Difference { copies, damaged: Vec::new(), next }
@@ -172,7 +173,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Merges copies into what is here.
+    /// Merges replicas into the local rows.
     async fn absorb(&self, copies: Vec<Copy>) -> Result<(), Failure> {
         let lazy = matches!(self.why, Why::Move { .. });
         let is_quiet = lazy && !self.shared.master.demand.is_high(self.shared.env.now());
@@ -186,7 +187,7 @@ impl Transfer<'_> {
         stream::iter(copies).map(Ok).try_for_each_concurrent(at_once, absorb).await
     }
 
-    /// Gets rows that the source can't read from the other owners, as far as there are any.
+    /// Fetches rows that are corrupt at the source from the other owners, if there are any.
     fn mend(&self, damaged: Vec<Position>) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
             for position in damaged {
@@ -208,7 +209,7 @@ fn bytes_of(copies: &[Copy]) -> u64 {
     copies.iter().map(|copy| (copy.key.len() + copy.item.len()) as u64).sum()
 }
 
-/// Merges a copy into what is here; done when it is durable, or if `why` has [`flags::LAZY`] when it is in memory.
+/// Merges a replica into the local row. Returns when it is durable or, if `why` has [`flags::LAZY`], in memory.
 pub(crate) async fn absorb(
     shared: &Arc<Shared>,
     topology: &Topology,

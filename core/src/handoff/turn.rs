@@ -7,12 +7,12 @@ use crate::{
 };
 use std::time::Duration;
 
-/// How long a step lets clients go first. One brings up to a megabyte, or some hundred rows.
+/// How long a background step yields to clients. A step writes up to a megabyte, or a few hundred rows.
 const WAIT_MAX: Duration = Duration::from_millis(200);
-/// How often it is looked whether the store is less busy.
+/// Polling interval for the store's load.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Ready when it is the turn of a step of the node's own work.
+/// Waits until the store admits one step of background work.
 pub(crate) async fn comes(env: &Env, store: &dyn Store) {
     let began = env.now();
     while !has_come(store.admission(), env.now() - began) {
@@ -20,12 +20,12 @@ pub(crate) async fn comes(env: &Env, store: &dyn Store) {
     }
 }
 
-/// Whether it has, after so long.
+/// Whether a step that has `waited` this long may run.
 fn has_come(admission: Admission, waited: Duration) -> bool {
     match admission {
         Admission::Open => true,
         Admission::Slow => waited >= WAIT_MAX,
-        // Clients wait, too: it becomes less by itself, or somebody makes room.
+        // Clients are blocked too, until the backlog drains or disk space is freed.
         Admission::Full | Admission::DiskFull => false,
     }
 }

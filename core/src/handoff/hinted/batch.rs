@@ -1,8 +1,8 @@
 //! Batched hinted handoff: sends a node its items in messages of up to a megabyte, in position order, with several in flight.
 //! The receiver answers when all that it accepted is durable.
 //!
-//! Each node is served by itself, so a slow one holds up nobody else. Hints that this is no way for go one by one: those of
-//! a slot that is moving, which two nodes must have, and those whose item can't be read here.
+//! Each node is served independently, so a slow one delays no other. Two kinds of hints are delivered one by one
+//! instead: those for a moving slot, which two nodes must receive, and those whose item can't be read locally.
 
 use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, Hint, HintWalk};
 use crate::{
@@ -34,15 +34,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Partitions whose hints are under way to one node at once, each with one message.
+/// Partitions delivered to one node concurrently, each with one message in flight.
 const PARTITIONS_AT_ONCE: usize = 4;
-/// Hints of one message, and the bytes of items after which it ends. Each becomes a job of a lane there.
+/// Maximum hints and item bytes in one message. Each hint becomes a lane job on the receiver.
 const HINTS_MAX: usize = 512;
 const BYTES_MAX: usize = 1 << 20;
-/// How often it is looked whether another node has come up meanwhile.
+/// Polling interval for nodes that come up during a walk.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Delivers what is kept for nodes that are up, or come up meanwhile.
+/// Delivers the hints for all nodes that are up, or come up meanwhile.
 pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> {
     let mut under_way = FuturesUnordered::new();
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
@@ -56,7 +56,7 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
                     under_way.push(async move { delivery.run(slots).await });
                 }
             }
-            // Whoever went down on the way begins anew when it is back.
+            // A node that went down during its delivery gets a new one when it is back.
             tried.retain(is_up);
         }
         match shared.env.timeout(LOOK_EVERY, under_way.next()).await {
@@ -67,8 +67,8 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
     }
 }
 
-/// The slots that hints are kept for, by who is to get them. Where two must, or this node has the slot itself by now, they
-/// go one by one.
+/// Groups the slots that have hints by recipient. Hints for a slot that has two recipients, or that this node now owns,
+/// are later delivered one by one.
 fn by_node(shared: &Shared, topology: &Topology) -> BTreeMap<NodeId, Vec<SlotOf>> {
     let mut nodes: BTreeMap<NodeId, Vec<SlotOf>> = BTreeMap::new();
     for (index, slot) in shared.handoff.hints.slots() {
@@ -80,7 +80,7 @@ fn by_node(shared: &Shared, topology: &Topology) -> BTreeMap<NodeId, Vec<SlotOf>
     nodes
 }
 
-/// What is on its way to one node.
+/// The delivery of hints to one node.
 struct Delivery {
     shared: Arc<Shared>,
     topology: Arc<Topology>,
@@ -119,8 +119,8 @@ impl Delivery {
         outcome.map(drop)
     }
 
-    /// Delivers the hints of some slots of a partition, and counts those that are left. Says whether it got to the end: not if
-    /// the node went down.
+    /// Delivers the hints for some slots of a partition, and counts the undelivered ones in `left`. Returns false if
+    /// the node went down before the end.
     async fn walk(
         &self,
         walk: &HintWalk,
@@ -150,7 +150,7 @@ impl Delivery {
         Ok(true)
     }
 
-    /// The one node that is to have a slot; none if there are two, or only this one.
+    /// Returns the slot's only recipient; `None` if there are two, or if it is this node.
     fn target(&self, partition: Partition, slot: u8) -> Option<Occupant> {
         let entry = self.topology.slots(partition).slots.get(usize::from(slot))?;
         let mut targets = entry.write_set();
@@ -159,7 +159,8 @@ impl Delivery {
         first.filter(is_alone)
     }
 
-    /// Delivers hints of one partition. Gives the slots of those that are left, and those that must go one by one.
+    /// Delivers hints of one partition in batches. Returns the slot of each undelivered hint, and the hints that must
+    /// be delivered one by one.
     async fn deliver(
         &self,
         walk: &HintWalk,
@@ -189,7 +190,7 @@ impl Delivery {
                 continue;
             }
             let taken = match self.send(walk, partition, to, body.freeze()).await {
-                // It runs an older release.
+                // The receiver runs an earlier release.
                 Err(failure) if failure.code == FailureCode::Unsupported => {
                     alone.extend(message.into_iter().map(|(hint, _)| hint));
                     continue;
@@ -207,7 +208,7 @@ impl Delivery {
         Ok((kept, alone))
     }
 
-    /// The items that hints are about, as far as they can be read here. The hints were read before.
+    /// Reads the item of each hint; `None` where it is unreadable. The hints must have been read first.
     async fn copies(&self, walk: &HintWalk, hints: &[Hint]) -> Result<Vec<Option<Copy>>, StoreError> {
         let mut rows: Vec<Peek> = hints.iter().map(|hint| walk.store().peek(&hint.item)).collect();
         let unknown: Vec<usize> = (0..rows.len()).filter(|at| matches!(rows[*at], Peek::Unknown)).collect();
@@ -224,7 +225,7 @@ impl Delivery {
         Ok(copies.collect())
     }
 
-    /// Sends items to their owner; says of each whether it has it durably.
+    /// Sends a batch to its owner. The reply has one byte per item: whether it is durable there.
     async fn send(&self, walk: &HintWalk, partition: Partition, to: Occupant, body: Bytes) -> Outcome {
         let slots = self.topology.slots(partition);
         let head = Head {
@@ -240,7 +241,7 @@ impl Delivery {
     }
 }
 
-/// Position, lengths of key and of what follows it, key, n_val class, item.
+/// Encodes an entry: position, key length, length of the rest, key, n_val, item.
 pub(in crate::handoff) fn put(out: &mut BytesMut, at: &RowKey, n: u8, item: &[u8]) {
     let key = &at.key;
     out.reserve(ENTRY_BYTES + key.len() + 1 + item.len());
@@ -252,10 +253,10 @@ pub(in crate::handoff) fn put(out: &mut BytesMut, at: &RowKey, n: u8, item: &[u8
     out.put_slice(item);
 }
 
-/// An entry before its key.
+/// Size of an entry's header.
 const ENTRY_BYTES: usize = 8 + 2 + 4;
 
-/// Position, key, and what absorbing takes. They are copied: rows stay for longer than a message.
+/// Decodes an entry into position, key and merge request body. The bytes are copied, because rows outlive the message.
 pub(in crate::handoff) fn take(body: &mut Bytes) -> Option<(Position, Bytes, Bytes)> {
     let (position, key) = (Position(body.try_get_u64_le().ok()?), usize::from(body.try_get_u16_le().ok()?));
     let item = usize::try_from(body.try_get_u32_le().ok()?).ok()?;
@@ -266,7 +267,7 @@ pub(in crate::handoff) fn take(body: &mut Bytes) -> Option<(Position, Bytes, Byt
     Some((position, Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&item)))
 }
 
-/// Takes items that others have kept for this node. Says of each whether it is here, durably.
+/// Merges a batch of hinted items into this node's rows. Reports for each item whether it is durable.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Topology,

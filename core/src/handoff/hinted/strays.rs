@@ -1,13 +1,15 @@
-//! Stray copies: items that this node has kept for others, and owns no slot for. Each is deleted once all of its owners
-//! hold it, under the one condition of docs/protocols.md §4.
+//! Stray replica cleanup: deletes rows for which this node owns no slot, once all their owners hold them
+//! (docs/protocols.md §4).
 //!
-//! Whether a copy is one depends on how many slots hold the item: an owner of the fifth slot of a partition has no
-//! part in items that three hold. So in partitions of which this node owns nothing all rows are strays, and are
-//! looked through. In others strays lie among a node's own rows, too many to look through each time: there a mark is
-//! written before the hint that brought the copy is removed, and goes after the copy. And a partition is looked
-//! through once after its slots have changed hands, since a lower slot than those here may have been on its way to
-//! this node, be it for a moment. The `ver` of the partition when that was last done stands beside the marks. The
-//! same is done after a file of rows was lost: marks and hints may have gone with it.
+//! Whether a row is a stray depends on its n_val: the owner of a partition's fifth slot does not own items with three
+//! replicas. Strays are found in three ways:
+//!
+//! * A partition in which this node owns no slot holds only strays, and is scanned.
+//! * In other partitions a scan on every walk would cost too much. Instead, a mark is written before the row's hint is
+//!   removed, and is deleted after the row.
+//! * Such a partition is also scanned once after its slots have changed owners, because a lower slot may have been
+//!   moving here, however briefly. The `ver` of the last scan is stored beside the marks. The loss of a data file,
+//!   which may have held marks and hints, triggers a scan too.
 
 use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk};
 use crate::{
@@ -30,7 +32,7 @@ use rustc_hash::FxHashSet;
 use std::{collections::BTreeMap, future::ready};
 
 impl HintWalk {
-    /// Looks for items that others own, and deletes those that all of their owners hold.
+    /// Finds stray replicas, and deletes those that all their owners hold.
     pub(super) async fn strays(&self) -> Result<(), StoreError> {
         let partitions: Vec<Partition> = self.topology.placement().iter().map(|(at, _)| at).collect();
         for &partition in partitions.iter().filter(|at| self.topology.my_slots(**at) == 0) {
@@ -53,8 +55,8 @@ impl HintWalk {
         Ok(())
     }
 
-    /// Looks through a partition of which this node owns nothing. When a slot has changed hands that is much, and its
-    /// owners have most of it: they are asked about many rows at once.
+    /// Scans a partition in which this node owns no slot. After ownership handoff there are many rows and the owners
+    /// have most of them, so they are compared in batches.
     async fn strays_alone(&self, partition: Partition) -> Result<(), StoreError> {
         let mut rows = self.rows_of(items_table(self.code()), partition.first(), partition.last());
         rows.by(compare::ROWS_MAX, compare::BYTES_MAX);
@@ -95,11 +97,11 @@ impl HintWalk {
         Ok(())
     }
 
-    /// Looks through a partition if its slots have changed hands since it was last `seen`, and all of them are at rest.
+    /// Scans a partition for strays if its slots have changed since it was last `seen`, and none of them is moving.
     async fn strays_among_own(&self, partition: Partition, seen: Option<&Bytes>) -> Result<(), StoreError> {
         let (mine, ver) = (self.topology.my_slots(partition), self.topology.ver(partition));
         let has_lost_marks = seen.is_some_and(|seen| seen[..] == [SEEN]);
-        // Whoever has the first slot has a part in everything.
+        // The owner of the first slot owns every item.
         if mine == 0 || mine & 1 == 1 || (ver == Ver::default() && !has_lost_marks) {
             return Ok(());
         }
@@ -129,7 +131,8 @@ impl HintWalk {
         Ok(())
     }
 
-    /// Which of these copies each owner holds durably as they are here. The copies are those between two places.
+    /// Returns, for each owner, which of these replicas it holds durably and identically. They lie between the cursors
+    /// `places`.
     async fn held_by_owners(
         &self,
         partition: Partition,
@@ -157,8 +160,8 @@ impl HintWalk {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Notes that an item will be nobody's here once its hint is gone. Only walks change marks, one after the other, and
-    /// the hint is removed later: so no crash takes the mark and leaves the copy.
+    /// Marks an item that becomes a stray once its hint is removed. Only walks change marks, one walk at a time, and
+    /// the hint is removed afterwards, so a crash can't leave the replica without its mark.
     pub(super) fn mark_stray(
         &self,
         partition: Partition,
@@ -185,7 +188,7 @@ impl HintWalk {
         Ok(())
     }
 
-    /// Deletes a copy if it is nobody's here and its owners have it. Says whether there is no stray copy any more.
+    /// Deletes a replica if it is a stray and its owners hold it. Returns whether no stray remains.
     async fn retire(&self, partition: Partition, at: RowKey, bytes: Bytes) -> bool {
         match self.decode(&at, &bytes) {
             Some(copy) if self.topology.is_mine(partition, copy.n) => true,
@@ -200,14 +203,14 @@ impl HintWalk {
         }
     }
 
-    /// Fills a row that can't be read, as any other: the next walk retires it.
+    /// Repairs a corrupt row from the other replicas, so that the next walk can remove it.
     async fn fill(&self, partition: Partition, at: &RowKey, unreadable: &Bytes) {
         if let Some(copy) = self.copy_of_others(at, unreadable).await {
             self.push(partition, self.topology.me(), at, &copy).await;
         }
     }
 
-    /// Whether all owners of a copy are there to say that they have it.
+    /// Whether all owners of a replica are up and can confirm that they hold it.
     fn may_go(&self, reach: &Reach, partition: Partition, copy: &Copy) -> bool {
         !self.is_licensed() || self.owners_of(partition, copy).iter().all(|owner| reach.up(owner.node))
     }
@@ -224,7 +227,7 @@ impl HintWalk {
         !self.shared.mutants.has(Mutant::DropStrayUnlicensed)
     }
 
-    /// Sends a copy to those of its owners that lack it, and deletes it here.
+    /// Sends a replica to the owners that lack it, and deletes it locally.
     async fn retire_copy(&self, partition: Partition, at: RowKey, copy: Copy, held: &Held) -> bool {
         let licensed = self.is_licensed();
         let owners = if licensed { self.owners_of(partition, &copy) } else { Vec::new() };
@@ -241,7 +244,7 @@ impl HintWalk {
             digest: copy.digest,
             n: copy.n,
             ver: self.topology.ver(partition),
-            // Without a replica there is no slot to keep a hint for.
+            // With 0 replicas, the removal checks no slot for hints.
             replicas: if licensed { self.topology.replicas() } else { 0 },
             deadline: self.shared.env.now() + DELIVERY_DEADLINE,
             reply,
@@ -254,22 +257,22 @@ impl HintWalk {
     }
 }
 
-/// Has a partition looked through once more, whatever its `ver`.
+/// Returns the write that forces another scan of a partition, whatever its `ver`.
 pub(in crate::handoff) fn look_again(service: u32, partition: Partition) -> Write {
     let at = RowKey { table: strays_table(service), position: partition.first(), key: Bytes::new() };
     Write { at, value: Some(Bytes::from_static(&[SEEN])) }
 }
 
-/// The rows that owners hold as they are here, by their digests.
+/// For each owner, the digests of the local rows that it holds too.
 type Held = BTreeMap<Occupant, FxHashSet<Digest>>;
 
 fn holds(held: &Held, owner: &Occupant, copy: &Copy) -> bool {
     held.get(owner).is_some_and(|held| held.contains(&copy.digest))
 }
 
-/// Copies that are being deleted at once, where nothing has to be sent.
+/// Concurrent removals of strays that all owners already hold.
 const REMOVED_AT_ONCE: usize = 512;
 
-/// What a note at the beginning of a partition begins with; the `ver` at which it was looked through follows. (2 began
-/// notes of another kind.)
+/// First byte of the scan record at the start of a partition; the `ver` of the scan follows. The value 2 marked an
+/// earlier kind of record.
 const SEEN: u8 = 3;

@@ -12,7 +12,7 @@ use crate::{
 
 const SLOT: u8 = 1;
 
-/// A node that stands in for a slot of one key.
+/// A fallback for one slot of one key.
 struct StandIn {
     walk: HintWalk,
     item: RowKey,
@@ -26,7 +26,7 @@ impl StandIn {
         Self { walk: HintWalk { shared: shared.clone(), topology, service: 0 }, item, hint }
     }
 
-    /// Takes an item for the slot, as a write does.
+    /// Stores an item with a hint for the slot, as a write does.
     async fn take(&self, number: u32) {
         let HintWalk { shared, topology, .. } = &self.walk;
         let as_nobody = Fence { ver: topology.ver(topology.partition(self.item.position)), slots: 0 };
@@ -45,7 +45,7 @@ impl StandIn {
     }
 }
 
-/// Takes two items while the first is being delivered: says whether the hint is gone with the first, and with the second.
+/// Stores a second item while the first is being delivered. Returns whether each delivery removed the hint.
 fn removed_after_each_delivery(second: u32, mutants: Mutants) -> [bool; 2] {
     let sim = Sim::new(1);
     let cluster = cluster(&sim, Shape::of(1), mutants);
@@ -69,13 +69,13 @@ fn a_hint_that_was_written_anew_outlives_the_delivery_of_the_one_before() {
     assert_eq!(removed_after_each_delivery(8, broken), [true, false], "the switch works");
 }
 
-/// The same item again may be there because of another write, of which the delivery knew nothing.
+/// An identical item may come from another write, which the delivery did not cover.
 #[test]
 fn a_hint_is_another_even_if_its_item_is_the_same() {
     assert_eq!(removed_after_each_delivery(7, Mutants::default()), [false, true]);
 }
 
-/// Four slots, of which three hold the key. Gives who has the fourth.
+/// Writes a key with three replicas to a partition with four slots. Returns the owner of the fourth.
 async fn with_a_slot_to_spare(cluster: &TestCluster) -> u32 {
     cluster.form().await;
     let owners = cluster.owners_of(row_of_key(cluster.node(0).await.shared()).position);
@@ -101,7 +101,7 @@ fn a_copy_that_can_not_be_read_is_replaced_by_one_for_as_many_slots() {
     });
 }
 
-/// The hint and the mark that told of a copy were in a file of rows; the copy itself was still in memory.
+/// The replica's hint and stray mark were in the lost data file, while the replica was still in memory.
 #[test]
 fn a_copy_of_which_nothing_tells_any_more_is_found_after_a_loss() {
     let sim = Sim::new(3);
@@ -109,13 +109,13 @@ fn a_copy_of_which_nothing_tells_any_more_is_found_after_a_loss() {
     sim.run_until(async {
         let spare = with_a_slot_to_spare(&cluster).await;
         let item = row_of_key(cluster.node(spare).await.shared());
-        // Two ends in order bring everything into the files.
+        // Two clean shutdowns flush everything to the data files.
         for _ in 0..2 {
             cluster.node(spare).await.shutdown().await;
             cluster.restart(spare);
         }
         cluster.kill(spare);
-        // One of the two that simulated nodes have.
+        // Simulated nodes have two data files.
         let lost = format!("rows-{:03}.redb", item.position.0 >> 63);
         let is_lost = |path: &std::path::Path| path.ends_with(&lost);
         assert_eq!(cluster.control().disk(spare).spoil(Spoil::Garble, is_lost).len(), 1);
@@ -141,7 +141,7 @@ fn both_sides_know_that_hints_go_first() {
         let owners = cluster.owners_of(stand_in.item.position);
         let owner = cluster.node(owners[usize::from(SLOT)]).await;
         let between = async || {
-            // What a node keeps for others is gossip.
+            // Nodes learn of each other's hints by gossip.
             cluster.control().sleep(Duration::from_secs(3)).await;
             let (keeper, topology) = (&stand_in.walk.shared, &stand_in.walk.topology);
             [

@@ -1,11 +1,10 @@
-//! Slices of rows on their way from one owner to another: items as they are kept, with their n_val classes.
+//! Range transfer for rebuilds: one owner sends another a slice of its stored items, with their n_val.
 //!
-//! A request names a range of positions within a partition, where to go on in it, and the lowest slot of whoever asks:
-//! that one holds the items with a greater n_val, and gets no others.
+//! A request carries a range of positions within a partition, a cursor, and the requester's lowest slot. Only items
+//! whose n_val is greater than that slot are returned.
 //!
-//! A refill asks with a message of its own, beside that of [`compare`](crate::anti_entropy::compare): a node that has lost
-//! rows can't name digests to compare with that it could trust, a source that has lost some itself answers this one, too,
-//! and nodes of earlier releases ask it.
+//! A rebuild can't use the message of [`compare`](crate::anti_entropy::compare): a node that has lost rows has no
+//! trustworthy digests, a source that has lost rows itself must still respond, and earlier releases send this message.
 
 use crate::{
     anti_entropy::compare::Source,
@@ -27,26 +26,26 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{frame::Head, id::Position};
 use std::{sync::Arc, time::Duration};
 
-/// Rows of one slice, and the bytes of them after which it ends.
+/// Maximum rows and bytes in one slice.
 const ROWS_MAX: usize = 256;
 const BYTES_MAX: usize = 1 << 20;
-/// How long a slice may take.
+/// Timeout for one slice.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Whether there is a place to go on from, that place, the range, the lowest slot.
+/// Size of a request: cursor flag, cursor position, range, lowest slot.
 const HEAD_BYTES: usize = 1 + 8 + 8 + 8 + 1;
 
-/// A part of a partition, as one slot's owner needs it.
+/// The range of a partition that a requester needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted {
     pub(crate) service: usize,
     pub(crate) partition: Partition,
     pub(crate) first: Position,
     pub(crate) last: Position,
-    /// The lowest slot of whoever asks.
+    /// The requester's lowest slot.
     pub(crate) slot: u8,
 }
 
-/// An item in transfer, with its position, key and n_val class.
+/// An item in transfer, with its position, key and n_val.
 pub(crate) struct Copy {
     pub(crate) position: Position,
     pub(crate) key: Bytes,
@@ -56,11 +55,11 @@ pub(crate) struct Copy {
 
 pub(crate) struct Slice {
     pub(crate) copies: Vec<Copy>,
-    /// Where to go on; none at the end.
+    /// Where the next slice starts; `None` at the end.
     pub(crate) next: Option<(Position, Bytes)>,
 }
 
-/// Asks an owner for a slice.
+/// Requests a slice from an owner.
 pub(crate) async fn ask(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -86,7 +85,7 @@ pub(crate) async fn ask(
     parse(shared.ask_bulk(of.node, wanted.service, outgoing).await?)
 }
 
-/// Answers a slice from this node's rows.
+/// Serves a slice from this node's rows.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -120,7 +119,7 @@ pub(crate) async fn serve(
     let (position, key) = slice.rows.last().map_or((last, &[][..]), |(at, _)| (at.position, &at.key));
     put_place(&mut out, position, key);
     for (at, bytes) in &slice.rows {
-        // What can't be read here is read by another owner, or filled.
+        // Skip corrupt rows: another owner supplies them, or they are repaired later.
         let Ok(Row { n_val, body: Body::Item(item), .. }) = of.row(at, bytes, false) else { continue };
         if n_val > slot {
             put_copy(&mut out, at, n_val, &item);
@@ -157,7 +156,7 @@ pub(crate) fn take_place(body: &mut Bytes) -> Option<(Position, Bytes)> {
     let position = Position(body.try_get_u64_le().ok()?);
     let key_len = usize::from(body.try_get_u16_le().ok()?);
     let key = (body.len() >= key_len).then(|| body.split_to(key_len))?;
-    // It outlives the slice, which is large.
+    // Copy the key, so that it does not keep the large slice alive.
     Some((position, Bytes::copy_from_slice(&key)))
 }
 
