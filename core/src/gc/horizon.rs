@@ -1,4 +1,4 @@
-//! The garbage collection horizon: a decided time after which no delete has been forgotten (docs/protocols.md §6).
+//! Garbage collection horizon: a committed time such that no later tombstone has been collected (docs/protocols.md §6).
 //!
 //! The horizon is advanced before anything is collected. A backup that is newer than the horizon can be merged with this
 //! cluster without bringing deleted keys back.
@@ -12,24 +12,24 @@ use std::{
 
 /// Garbage collection tries again in its next pass if consensus takes longer.
 const DECIDED_WITHIN: Duration = Duration::from_secs(5);
-/// The horizon is advanced by this part of the grace period more than needed, so that it seldom needs consensus.
+/// The horizon is advanced this fraction of the grace period further than needed, so that it seldom needs consensus.
 const STEPS_PER_GRACE_PERIOD: u64 = 48;
 const STEP_MIN_MS: u64 = 1_000;
 
-/// The newest time at which anything that may be collected now was written.
+/// Returns the latest write time of anything that may be collected now.
 fn due_ms(shared: &Shared) -> u64 {
     shared.env.unix_ms().saturating_sub(millis(shared.gc.grace_period))
 }
 
 /// The horizon, in milliseconds since 1970; 0 if nothing was ever collected.
 pub(crate) fn current_ms(shared: &Shared) -> u64 {
-    // Earlier releases have collected without recording it.
+    // Earlier releases collected tombstones without recording a horizon.
     let unrecorded = || if shared.gc.progress.counts().is_any() { due_ms(shared) } else { 0 };
     shared.topology().and_then(|topology| topology.gc_horizon_ms()).unwrap_or_else(unrecorded)
 }
 
-/// Makes sure that a horizon is recorded. Members count every question of garbage collection, and without a record those
-/// counts would be taken for collections by an earlier release.
+/// Ensures that a horizon is recorded. Members count every garbage collection query, and without a record those counts
+/// would be mistaken for collections by an earlier release.
 pub(super) async fn record(shared: &Shared) -> bool {
     reach(shared, 0, current_ms(shared)).await
 }

@@ -1,12 +1,13 @@
-//! Version vector pruning ("forgetting"): removes old causal history from items that are written too often for tombstone
-//! garbage collection ever to reach them (docs/protocols.md §1).
+//! Version vector pruning: removes old causal history from items that are written too often for tombstone garbage
+//! collection ever to reach them (docs/protocols.md §1).
 //!
-//! Each restart of a coordinator leaves an entry in the version vectors of the keys that it wrote before. Such an
-//! entry may go when nobody has an older copy any more, which would need it. The owner of the first slot asks all
-//! members whether they remember exactly this; again, twice, once every message of that time has long arrived, with the
-//! same pause in between as for tombstones; then it tells the owners.
+//! Each restart of a coordinator leaves an entry in the version vectors of the keys that it wrote before. Such an entry
+//! can be removed once no node has an older replica. The owner of the first slot asks all members whether they have
+//! exactly this entry. After the grace period it asks twice more, with the same pause in between as for tombstones, and
+//! then tells the owners to prune.
 //!
-//! It takes part in the passes of [`super::tombstones`], and asks by the same message: so the two know each other.
+//! Pruning runs within the passes of [`super::tombstones`] and shares their message, so the two modules depend on each
+//! other.
 
 use super::tombstones::{DEADLINE, Pass, lacks_rows, millis, pause, put_bytes, take_bytes};
 use crate::{
@@ -30,30 +31,30 @@ use std::{
     sync::Arc,
 };
 
-/// Items with long histories that this node looks after at once.
+/// Maximum items with long histories that this node tracks.
 const KNOWN_MAX: usize = 16_384;
-/// Items of one partition that are asked about at once: their values are read.
+/// Items of one partition per query. Kept small because their values are read.
 const ASKED_AT_ONCE: usize = 16;
 
-/// What is asked for, beside what [`super::tombstones`] asks.
+/// Request kinds, in addition to those of [`super::tombstones`].
 pub(super) const ASK: u8 = 2;
 pub(super) const FORGET: u8 = 3;
 
-/// The items with long histories of which this node speaks, with what all members have agreed on.
+/// The items with long histories that this node prunes, each with what all members have agreed on so far.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting(BTreeMap<RowKey, Option<Agreed>>);
 
-/// Up to which dots all members remembered an item, and since when.
+/// The dots of an item that all members confirmed, and when they first did.
 #[derive(Debug)]
 struct Agreed {
     ver: Ver,
     since_ms: u64,
-    /// When they agreed once more, `reap_after` later.
+    /// When the members confirmed them again, `reap_after` later.
     again_ms: Option<u64>,
     history: Vec<Dot>,
 }
 
-/// A question about an item.
+/// An item and the dots that a query proposes to prune.
 #[derive(Debug, Clone)]
 struct Remembered {
     at: RowKey,
@@ -62,7 +63,7 @@ struct Remembered {
 }
 
 impl Forgetting {
-    /// Goes on with each item as far as that is possible now.
+    /// Advances the pruning of each tracked item as far as is possible now.
     pub(super) async fn look(&mut self, pass: &mut Pass<'_>) -> Result<(), StoreError> {
         for at in pass.shared.master.histories().take_noted(pass.shared.env.now()) {
             if self.0.len() < KNOWN_MAX {
@@ -104,7 +105,7 @@ impl Forgetting {
                 known.remove();
                 continue;
             };
-            // Whoever goes on writing is remembered.
+            // An actor that has written since keeps its entry.
             if let Some(agreed) = known.get_mut() {
                 agreed.history.retain(|dot| agreed.ver == ver && history.contains(dot));
             }
@@ -140,8 +141,8 @@ impl Forgetting {
     }
 }
 
-/// Up to which dots this node remembers items, and how many slots hold them; none of those that it does not have as a
-/// whole.
+/// Returns the n_val and the prunable dots of each item: `None` if it is absent, and no dots if its row is partial or
+/// corrupt.
 async fn remembered(
     shared: &Shared,
     service: usize,
@@ -158,7 +159,7 @@ async fn remembered(
     Ok(items.iter().zip(rows).map(read).collect())
 }
 
-/// The same items, each with those dots to which all of these nodes say yes, if there are any.
+/// Returns the items with only the dots that all `nodes` confirm. Items left without dots are dropped.
 async fn agreed(
     pass: &Pass<'_>,
     service: usize,
@@ -204,7 +205,7 @@ fn take_remembered(table: crate::store::TableId, body: &mut Bytes) -> Option<Rem
     Some(Remembered { at: RowKey { table, position, key }, n, history })
 }
 
-/// Says of each dot whether this node has nothing older, or whether it has forgotten it.
+/// Reports for each dot whether this node has nothing older (`ASK`), or whether it has pruned the dot (`FORGET`).
 pub(super) async fn serve(
     shared: &Arc<Shared>,
     topology: &Topology,

@@ -1,11 +1,12 @@
-//! Stale replica check ("the gate"): a data directory that predates a garbage collection may hold deleted items whose
-//! tombstones no node has any more (docs/protocols.md §6).
+//! Stale replica check, `gate` in identifiers: a data directory that predates a garbage collection may hold deleted
+//! items whose tombstones no node has any more (docs/protocols.md §6).
 //!
-//! Before such a node serves, each of its rows is looked for at the other owners. One that another has exactly so may stay.
-//! One that another's copy has replaced goes. Any other was deleted since, or written here alone: it is set aside, and an
-//! operator says what becomes of it.
+//! Before such a node serves, it compares each row with the other owners. A row that another owner holds identically
+//! stays. A row that another owner's replica supersedes is removed. Any other row was either deleted since or written
+//! only here: it is quarantined until an operator restores or discards it.
 //!
-//! Other nodes at the gate are not asked: they do not know what was deleted since either, and would wait for this one.
+//! Owners that are in this check themselves are skipped: they have missed the same deletes, and would wait for this
+//! node.
 
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
@@ -33,12 +34,12 @@ use std::{sync::Arc, time::Duration};
 
 const ROWS_AT_ONCE: usize = 1_024;
 const BYTES_AT_ONCE: usize = 1 << 20;
-/// How long one row may take.
+/// Timeout for removing or quarantining one row.
 const ROW_DEADLINE: Duration = Duration::from_secs(30);
-/// Before an owner that did not answer is asked again.
+/// Pause before a failed comparison is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Goes through all rows of this node; gives how many were set aside. Waits for owners that are down.
+/// Checks all rows of this node, and returns how many were quarantined. Waits for owners that are down.
 pub(crate) async fn sift(shared: &Arc<Shared>) -> u64 {
     let mut aside = 0;
     let services = shared.master.services.iter().enumerate();
@@ -72,7 +73,7 @@ async fn sift_slice(
     partition: Partition,
     after: Option<RowPlace>,
 ) -> Result<(u64, Option<RowPlace>), Failure> {
-    // It may change while others are waited for.
+    // The topology may change while the check waits for other owners.
     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
     let service = former::in_use(&shared.master.services, &topology, service);
     let of = &shared.master.services[service];
@@ -84,13 +85,13 @@ async fn sift_slice(
     let mut owners = other_owners(&topology, partition);
     let at_gate = shared.gc.progress.others_at_gate();
     if !owners.is_empty() && owners.iter().all(|owner| at_gate.contains(&owner.node)) {
-        // All copies are old ones, as after a cluster was restored: nobody knows of anything newer.
+        // All replicas are stale, as after a cluster restore, so no node has anything newer.
         return Ok((0, None));
     }
     owners.retain(|owner| !at_gate.contains(&owner.node));
     let mut held: Vec<(RowKey, Bytes, Digest)> = Vec::new();
     for (at, bytes) in rows {
-        // What can't be read is filled like any damaged row.
+        // Corrupt rows are left to the usual repair.
         if let Ok(Row { body: Body::Item(item), .. }) = of.row(&at, &bytes, false)
             && let Ok(digest) = (of.digest)(&at.key, &item)
         {
@@ -153,18 +154,18 @@ async fn rows(
     Ok((slice.rows, next))
 }
 
-/// What becomes of items that were set aside.
+/// What to do with quarantined items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Aside {
-    /// They stay where they are.
+    /// Leave them in quarantine.
     Keep,
-    /// They are merged into what the replicas have.
+    /// Merge them into the replicas.
     Restore,
-    /// They are forgotten.
+    /// Delete them.
     Discard,
 }
 
-/// Does so with all of them; gives how many there were.
+/// Applies `what` to all quarantined items, and returns their number.
 pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result<u64, Failure> {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
     let mut count = 0;

@@ -1,18 +1,19 @@
-//! Tombstone garbage collection ("settling"): removes tombstones and expired items once nothing can resurrect the data that
-//! they replaced (docs/protocols.md §6).
+//! Tombstone garbage collection: removes tombstones and expired items once nothing can resurrect the data that they
+//! replaced (docs/protocols.md §6).
 //!
-//! An item may go when every owner has held exactly this for a day, and when no member has an older copy or a
-//! hint of it. The owner of its first slot asks all members, twice: what was handed from one to another in the
-//! first round, or was on its way, is met in the second. Then it tells the owners, and each looks once more
-//! before it lets go. So a member that is down holds this up, for all partitions, and is named.
+//! An item is collected when every owner has held it unchanged for the grace period (a day by default), and no member
+//! has an older replica or a hint for it. The owner of its first slot queries all members in two rounds; the second
+//! catches replicas that were in flight or changed nodes during the first. It then tells the owners, and each checks
+//! once more before it removes the item. A member that is down therefore blocks collection in all partitions, and is
+//! reported.
 //!
-//! A round goes through everything that is due. Nobody remembers what the first one has found but for the items
-//! that may not go: the others are those that were due then and are the same now.
+//! Each round scans everything that is due. The first round records only the items that were refused. The second treats
+//! the others as approved if they were due then and have not changed.
 //!
-//! Linked clusters are asked like members, and let go together with this one ([`PeerClusters`]).
+//! Linked clusters are queried like members, and remove the item together with this one ([`PeerClusters`]).
 //!
-//! History that only older copies needed, such as entries of restarts long ago in a version vector, goes in the
-//! same way.
+//! History that only older replicas needed, such as version vector entries from past restarts, is removed in the same
+//! way.
 
 mod answering;
 
@@ -54,54 +55,54 @@ use std::{
     time::Duration,
 };
 
-/// How often it is looked for what may go: so many times within the time that it must have been over.
+/// Collection passes per grace period.
 const LOOKS: u32 = 8;
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(600);
 const LOOK_EVERY_MIN: Duration = Duration::from_secs(1);
-/// Items of one partition that are asked about at once.
+/// Items of one partition per query.
 const ASKED_AT_ONCE: usize = 512;
-/// Entries that are read at once.
+/// Index entries per read.
 const ENTRIES_AT_ONCE: usize = 4_096;
-/// How long an answer may take.
+/// Request timeout.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
-/// How long the longest message that brings an item without a client may be of use: see [`pause`].
+/// The longest deadline of a background message that carries an item: see [`pause`].
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
-/// The pause where clusters are linked, at least. A copy is on its way from one to the other for 170 seconds at most: it
-/// waits for 20 to be asked for, is handed on within 130, and then waits for its deadline of 10 on either side.
+/// Minimum pause between the rounds if clusters are linked. A replica is in flight between clusters for at most 170
+/// seconds: 20 until it is requested, 130 until it is forwarded, and a deadline of 10 on each side.
 const LINKED_PAUSE: Duration = Duration::from_secs(240);
-/// Where clusters are linked, items must be older by this part of `reap_after` for each [turn](PeerClusters::turn).
+/// If clusters are linked, each [turn](PeerClusters::turn) adds this fraction of `reap_after` to the required age.
 const PART_OF_TURN: u32 = 48;
-/// Partitions whose members are asked at once for another cluster.
+/// Partitions queried concurrently on behalf of another cluster.
 const PARTITIONS_AT_ONCE: usize = 8;
-/// So many items are kept in mind that may not go.
+/// Maximum refused items that a round records.
 const REFUSED_MAX: usize = 16_384;
 
 /// Request kinds: ask whether items may be removed, or remove them.
 pub(crate) const ASK: u8 = 0;
 pub(crate) const LET_GO: u8 = 1;
-/// Added to these where clusters are linked: those that are asked follow.
+/// Flag on the request kind if clusters are linked. The lineages of the queried clusters follow.
 const LINKED: u8 = 0x80;
 const LINEAGE_BYTES: usize = 16;
-/// An answer begins with how often the store has taken part.
+/// A reply starts with the number of queries in which the store has taken part.
 const COUNT_BYTES: usize = 8;
 
-/// An item that may go.
+/// A candidate for collection.
 #[derive(Debug, Clone)]
 pub(crate) struct Due {
     pub(crate) at: RowKey,
-    /// How many slots hold it; 0 if another cluster asks, which can't know.
+    /// The item's n_val; 0 in a query from another cluster, which can't know it.
     pub(crate) n: u8,
-    /// [`ANY_TOMBSTONE`] if another cluster asks that has one.
+    /// [`ANY_TOMBSTONE`] if another cluster asks about a tombstone.
     pub(crate) digest: Digest,
-    /// Nothing is found of it: it is a tombstone.
+    /// Whether the item is a tombstone.
     pub(crate) is_gone: bool,
 }
 
-/// Tombstones of linked clusters need not be the same: where data goes one way, they never become so. Nothing in them could
-/// come back.
+/// A digest that matches any tombstone. With one-way replication, the tombstones of linked clusters never become
+/// identical, and they hold nothing that could be resurrected.
 pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 
-/// Looks for what may go for as long as the node runs.
+/// Runs garbage collection for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
     let mut forgetting = Forgetting::default();
     let every = (shared.gc.grace_period / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
@@ -113,7 +114,7 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
         let mut pass = Pass::new(&shared, &topology, family());
         let is_linked = !pass.family.asked().is_empty();
         pass.look().await;
-        // Linked clusters are not asked about histories, so these stay.
+        // Pruning does not query linked clusters, so it is off while there are any.
         if !is_linked && let Err(error) = forgetting.look(&mut pass).await {
             tracing::debug!(%error, "long histories can't be read now; trying again");
         }
@@ -130,8 +131,8 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
     }
 }
 
-/// How long there is between two rounds of questions. A copy that was on its way in the first is there in the
-/// second, or is void: it may have waited for its whole deadline on either side.
+/// Returns the pause between the two rounds. A replica in flight during the first round has arrived or expired by the
+/// second, even if it waited for its whole deadline on both sides.
 pub(super) fn pause(shared: &Shared) -> Duration {
     match shared.mutants.has_heal(HealMutant::AskTwiceAtOnce) {
         true => Duration::ZERO,
@@ -139,7 +140,7 @@ pub(super) fn pause(shared: &Shared) -> Duration {
     }
 }
 
-/// One look at everything that may go.
+/// One round over all candidates for collection.
 pub(super) struct Pass<'a> {
     pub(super) shared: &'a Arc<Shared>,
     pub(super) topology: &'a Arc<Topology>,
@@ -147,16 +148,16 @@ pub(super) struct Pass<'a> {
     waiting: u64,
     held_up_by: BTreeSet<NodeId>,
     began: Began,
-    /// What the round before this one has found; none in the first.
+    /// The result of the first round; `None` during that round.
     first: Option<First>,
-    /// Items that may go, as far as this round says.
+    /// Number of items that this round has approved.
     found: u64,
-    /// Those that may not, and partitions that could not be asked about or have too many of these.
+    /// Items that were refused. `unasked` has the partitions that could not be queried or had too many refusals.
     refused: BTreeSet<RowKey>,
     unasked: BTreeSet<(usize, Partition)>,
 }
 
-/// When a round began, by the calendar and by the clock that runs only while the node does.
+/// The start of a round, by the wall clock and by the node's uptime clock.
 #[derive(Debug, Clone, Copy)]
 struct Began {
     unix_ms: u64,
@@ -232,7 +233,8 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Asks about those that this node speaks for and that may go; in the second round it lets go of them.
+    /// Queries the members about the due items for which this node is responsible. The second round removes the
+    /// approved ones.
     async fn settle(&mut self, service: usize, due: Vec<DueRow>) -> Result<(), StoreError> {
         let mut by_partition: BTreeMap<Partition, Vec<DueRow>> = BTreeMap::new();
         for row in due {
@@ -284,7 +286,7 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Keeps in mind which of those that were asked about may not go.
+    /// Records the items of `asked` that were not approved.
     fn refuse(&mut self, service: usize, partition: Partition, asked: Vec<RowKey>, agreed: &[Due]) {
         let agreed: BTreeSet<&RowKey> = agreed.iter().map(|due| &due.at).collect();
         let refused: Vec<RowKey> = asked.into_iter().filter(|at| !agreed.contains(at)).collect();
@@ -300,26 +302,25 @@ impl<'a> Pass<'a> {
         self.shared.metrics.settled_items.increment(items);
     }
 
-    /// Whether it is this node that asks the others about items of a partition.
+    /// Whether this node drives garbage collection for a partition: its slots are stable, and this node owns the first.
     pub(super) fn speaks_for(&self, partition: Partition) -> bool {
         let slots = self.topology.slots(partition);
         slots.is_stable() && slots.slots.first().is_some_and(|slot| slot.owner == self.topology.me())
     }
 
-    /// Notes who is missing, if anybody is.
+    /// Whether all members are up and no former member remains. Records the nodes that block collection.
     pub(super) fn all_are_up(&mut self, service: usize) -> bool {
         let reach = self.shared.reach(self.shared.master.services[service].code);
         let missing: Vec<NodeId> =
             self.topology.members.keys().copied().filter(|node| !reach.up(*node)).collect();
-        // What a former member still has may be older.
+        // A former member may still have older replicas.
         let missing: Vec<NodeId> =
             missing.into_iter().chain(self.topology.formers().iter().copied()).collect();
         self.held_up_by.extend(&missing);
         missing.is_empty() || self.shared.mutants.has_heal(HealMutant::RemoveWhileAway)
     }
 
-    /// Those that this node itself has held for long enough. Rows that do not say since when are written anew,
-    /// and do then.
+    /// Returns the items that this node has held long enough. Rows without a timestamp are rewritten to get one.
     async fn held_long_enough(
         &self,
         service: usize,
@@ -335,7 +336,7 @@ impl<'a> Pass<'a> {
         let found = self.shared.store(of.storage).read(rows.iter().map(at).collect()).await?;
         let now_ms = self.shared.gc.uptime.now_ms();
         let slots_ms = slots_since(self.shared, self.topology, partition);
-        // What is to go in the second round was the same, and old enough, when the first one began.
+        // The second round removes only items that were unchanged and old enough when the first round began.
         let until_ms = self.first.as_ref().map_or(now_ms, |first| first.began.uptime_ms);
         let reap_after = self.shared.gc.grace_period;
         let age = reap_after + reap_after / PART_OF_TURN * self.family.turn(self.topology.lineage);
@@ -356,7 +357,7 @@ impl<'a> Pass<'a> {
         Ok(due)
     }
 
-    /// The owners of a partition, and whoever may have something older than they.
+    /// Returns the owners of a partition, and all members, any of which may have an older replica.
     pub(super) fn asked_about(&self, partition: Partition) -> (Vec<NodeId>, Vec<NodeId>) {
         let owners = self.topology.slots(partition).owners(REPLICAS_MAX).map(|owner| owner.node);
         let owners: Vec<NodeId> = owners.collect::<BTreeSet<_>>().into_iter().collect();
@@ -367,9 +368,9 @@ impl<'a> Pass<'a> {
         (owners, members)
     }
 
-    /// Those of these items to which everybody says yes, in this cluster and in those that are linked to it.
+    /// Returns the items that every queried node approves, in this cluster and in the linked ones.
     async fn agreed(&self, service: usize, mut due: Vec<Due>, kind: u8) -> Vec<Due> {
-        // Whoever asks lets go last: if somebody can't be reached, there is still something to ask about.
+        // The initiating cluster removes last, so that it can retry if another cluster is unreachable.
         if kind == LET_GO {
             due = self.family.agreed(self.shared, service, kind, due).await;
         }
@@ -388,7 +389,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Those to which all nodes of this cluster say yes that have a say in it.
+    /// Returns the items that this cluster approves: all members for `ASK`, the owners for `LET_GO`.
     async fn agreed_here(&self, service: usize, partition: Partition, due: Vec<Due>, kind: u8) -> Vec<Due> {
         let (owners, members) = self.asked_about(partition);
         let nodes = if kind == LET_GO { owners } else { members };
@@ -403,7 +404,7 @@ impl<'a> Pass<'a> {
         due.into_iter().zip(yes).filter(|(_, yes)| *yes).map(|(due, _)| due).collect()
     }
 
-    /// Puts so many questions to nodes. Gives to which of them all say yes.
+    /// Sends `count` encoded questions to `nodes`. Returns for each question whether all nodes approved.
     pub(super) async fn all_say(
         &self,
         service: usize,
@@ -467,8 +468,8 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// Says for another cluster of each item whether it may go as far as this one is concerned and those that it is to ask;
-/// or lets go of it.
+/// Serves a linked cluster's request to check or remove items, for this cluster and those in `family`. Returns for each
+/// item whether all of them approved.
 pub(crate) async fn answer(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -489,14 +490,14 @@ pub(crate) async fn answer(
     Ok(due.iter().map(|due| agreed.contains(&due.at)).collect())
 }
 
-/// Since when a partition's slots have been whose they are, on the clock that runs only while the node does. An
-/// owner that was there before may still bring an old copy, so nothing has been held for longer than that.
+/// Returns the uptime since which a partition has had its current owners. An item's age counts from then at the
+/// earliest, because a previous owner may still deliver an old replica.
 fn slots_since(shared: &Shared, topology: &Topology, partition: Partition) -> u64 {
     let (ver, now_ms) = (topology.ver(partition), shared.gc.uptime.now_ms());
     let (since_ms, is_news) = shared.gc.progress.slots_since(partition, ver, now_ms);
     if is_news {
         let value = [&ver.0.to_le_bytes()[..], &since_ms.to_le_bytes()].concat();
-        // A store that has stopped says so elsewhere.
+        // A stopped store reports its failure elsewhere.
         let _ =
             shared.durable.apply_lazily(vec![Write { at: slots_fact(partition), value: Some(value.into()) }]);
     }
@@ -507,7 +508,7 @@ fn slots_fact(partition: Partition) -> RowKey {
     RowKey { table: facts_table(0), position: partition.first(), key: Bytes::from_static(b"slots since") }
 }
 
-/// Takes up what was noted of that before this start, and notes what has changed since.
+/// Loads the persisted times of the last ownership changes, and records changes made since.
 async fn take_up_slots(shared: &Shared) {
     let Some(topology) = shared.topology() else { return };
     let partitions: Vec<Partition> = topology.placement().iter().map(|(partition, _)| partition).collect();
@@ -526,12 +527,12 @@ async fn take_up_slots(shared: &Shared) {
     }
 }
 
-/// Where it stands how often each store has taken part, as far as this node has heard.
+/// Returns the rows that record how many queries each store has taken part in, as far as this node knows.
 pub(crate) fn counts_places(shared: &Shared) -> Vec<RowKey> {
     DataDir::in_each_file(&*shared.durable, facts_table(0), b"removal counts")
 }
 
-/// Each file has what the store itself has said, and the first one all. Of the others, these know as much.
+/// Persists the counts: this store's own in every data file, and all of them in the first. Other stores know their own.
 pub(crate) fn keep_counts(shared: &Shared, me: StoreId, counts: &Counts) -> Result<Lsn, StoreError> {
     let mut own = Counts::default();
     own.raise(me, counts.of(me));
@@ -540,7 +541,7 @@ pub(crate) fn keep_counts(shared: &Shared, me: StoreId, counts: &Counts) -> Resu
     shared.durable.apply_lazily(kept.map(|(at, value)| Write { at, value: Some(value) }).collect())
 }
 
-/// Changes the counts, as this store; gives the batch with which that becomes durable, if it is news.
+/// Applies `change` to the counts. If they changed, returns the log position at which that is durable.
 pub(crate) fn count(
     shared: &Shared,
     me: StoreId,
@@ -559,7 +560,7 @@ pub(super) fn take_bytes(body: &mut Bytes) -> Option<Bytes> {
     (bytes <= body.len()).then(|| body.split_to(bytes))
 }
 
-/// Whether this node's store may have lost rows of a partition, so that it can't say what it has not.
+/// Whether the partition overlaps a lost range, in which case an absent row proves nothing.
 pub(super) fn lacks_rows(shared: &Shared, service: usize, partition: Partition) -> bool {
     let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
     let is_durable = shared.master.services[service].storage == Storage::Durable;

@@ -1,4 +1,4 @@
-//! The replica's side of tombstone garbage collection: reports whether items may be removed, and removes them.
+//! Tombstone garbage collection on a replica: reports whether items may be removed, and removes them.
 
 use super::{
     ANY_TOMBSTONE, ASK, DEADLINE, Due, LET_GO, LINEAGE_BYTES, LINKED, count, lacks_rows, millis, slots_since,
@@ -33,10 +33,11 @@ use rondel_proto::{
 };
 use std::sync::Arc;
 
-/// Items that are being removed at once.
+/// Items removed concurrently.
 const REMOVED_AT_ONCE: usize = 64;
 
-/// Says of each item whether it may go as far as this node is concerned, or lets go of it.
+/// Serves a garbage collection request: reports for each item whether this node approves its removal, or has removed
+/// it.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -99,8 +100,8 @@ pub(crate) async fn serve(
     Ok(answer.freeze())
 }
 
-/// Whether all clusters are asked that are linked to this one. Whoever asks may not have heard of a link, or have begun
-/// before there was one.
+/// Whether the query covers all clusters that are linked to this one. The requester may not know of a link yet, or may
+/// have started before it was created.
 fn are_all_asked(shared: &Shared, asked: &[u8]) -> bool {
     let is_asked =
         |lineage: Lineage| asked.chunks(LINEAGE_BYTES).any(|asked| asked == lineage.0.to_le_bytes());
@@ -108,7 +109,7 @@ fn are_all_asked(shared: &Shared, asked: &[u8]) -> bool {
     shared.mutants.has_heal(HealMutant::RemoveWhileLinked) || shared.topology().is_some_and(are_asked)
 }
 
-/// Whether this node has nothing of each item but what all owners have held for long, and keeps no hint of it.
+/// Returns for each item whether this node has no hint for it, and either no row or the same row for the grace period.
 async fn has_nothing_older(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -138,7 +139,7 @@ async fn has_nothing_older(
             let is_same = digest.is_some() && digest == notes.digest.map(Digest) && !Row::is_partial(row);
             let n = if due.n == 0 { Row::decode_sound(row).map_or(0, |row| row.n_val) } else { due.n };
             let is_mine = topology.is_mine(partition, n);
-            // Whoever was away for long believes an earlier calendar than the others, and they wait for it.
+            // After a long downtime this node assumes an earlier time than the others, and collection waits for it.
             let is_over = is_over(of, due, row, shared.gc.uptime.cautious_unix_ms());
             let may_go = is_mine && is_old && is_same && is_over;
             if !may_go {
@@ -155,7 +156,7 @@ async fn has_nothing_older(
     Ok(of_each.map(settled).collect())
 }
 
-/// Whether anything of an item may go at this time.
+/// Whether any part of an item can be collected at `unix_ms`.
 fn is_over(of: &ErasedService, due: &Due, row: &Bytes, unix_ms: u64) -> bool {
     match of.row(&due.at, row, false) {
         Ok(Row { body: Body::Item(item), .. }) => !matches!((of.settled)(&item, unix_ms), Settled::Same),
@@ -163,7 +164,7 @@ fn is_over(of: &ErasedService, due: &Due, row: &Bytes, unix_ms: u64) -> bool {
     }
 }
 
-/// The digest that a row must have to be what is asked about.
+/// Returns the digest that a row must have to match the query.
 fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> Option<Digest> {
     if due.digest != ANY_TOMBSTONE {
         return Some(due.digest);
@@ -174,7 +175,7 @@ fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> 
     Notes::of(row).digest.filter(|_| is_over).map(Digest)
 }
 
-/// Lets go of an item; whether there is less of it here than there was, or nothing.
+/// Collects an item. Returns whether its row has shrunk or is gone.
 async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head: &Head, due: Due) -> bool {
     let of = &shared.master.services[service];
     let held_ms = shared.gc.uptime.now_ms().saturating_sub(slots_since(
@@ -211,8 +212,8 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
     gone
 }
 
-/// Counts that this store has nothing older. Whoever hears the count can tell every copy that was made of the
-/// store before.
+/// Durably increments and returns this store's count of queries. A node that knows the count can detect any earlier
+/// copy of the store.
 async fn take_part(shared: &Shared, me: StoreId) -> Result<u64, StoreError> {
     let mut told = 0;
     count(shared, me, |counts| {
