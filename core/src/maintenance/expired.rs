@@ -1,4 +1,5 @@
-//! Counts the expired items that this node still stores, so that totals can leave them out (docs/protocols.md §6).
+//! Expiry accounting: counts the expired items that this node still stores, so that totals can leave them out
+//! (docs/protocols.md §6).
 //!
 //! An expired item stays unchanged in the store until garbage collection removes it, so the store's own totals include it.
 //! The count finds such items through the index entries of garbage collection. It writes nothing, so a clock that runs
@@ -21,9 +22,9 @@ use std::sync::{Arc, atomic::Ordering};
 
 /// After a count, the task pauses this many times as long as the count took.
 const PAUSE_PER_WORK: u32 = 20;
-/// Index entries that are read at once.
+/// Index entries per read.
 const ENTRIES_AT_ONCE: usize = 1_024;
-/// Rows that are read at once. Each may hold a large value.
+/// Rows per read. Each may hold a large value.
 const ROWS_AT_ONCE: usize = 16;
 
 /// Counts whenever totals were requested, for as long as the node runs.

@@ -20,12 +20,12 @@ use std::{sync::Arc, time::Duration};
 
 const SLICE_ROWS_MAX: usize = 1024;
 const SLICE_BYTES_MAX: usize = 1 << 20;
-/// Rows that are being written at once: each such portion waits for the disk.
+/// Rows rewritten concurrently. Each such group waits for the disk.
 const WRITTEN_AT_ONCE: usize = 256;
-/// How long one row may take.
+/// Timeout for rewriting one row.
 const ROW_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Goes through all rows of a service once; gives how many had another layout.
+/// Migrates all rows of a service once. Returns how many had another schema version.
 pub(crate) async fn pass(shared: &Arc<Shared>, service: usize) -> Result<u64, Failure> {
     let of = &shared.master.services[service];
     let (mut slices, mut found) = (Slices::new(shared, service, items_table(of.code)), 0);
@@ -34,7 +34,7 @@ pub(crate) async fn pass(shared: &Arc<Shared>, service: usize) -> Result<u64, Fa
         let is_other = |(at, bytes): &(RowKey, Bytes)| match Row::decode(at, bytes) {
             Ok(Row { body: Body::Hole, .. }) => false,
             Ok(row) => row.tag.layout() != layout,
-            // It comes back from the other owners, in the layout that is in use.
+            // A corrupt row is repaired from the other owners, in the current schema version.
             Err(_) => true,
         };
         let others: Vec<RowKey> = rows.into_iter().filter(is_other).map(|(at, _)| at).collect();
@@ -61,15 +61,15 @@ async fn renew(shared: &Arc<Shared>, service: usize, at: RowKey) {
     let (reply, answer) = ReplyTo::channel();
     let deadline = shared.env.now() + ROW_DEADLINE;
     shared.master.sum(service, topology.partition(at.position), at, deadline, reply);
-    // What was not done is found again.
+    // The next pass retries failed rows.
     let _ = answer.await;
 }
 
-/// The rows of a table, at the pace of transfers.
+/// A cursor that reads a table in slices, within the transfer rate limit.
 struct Slices<'a> {
     shared: &'a Arc<Shared>,
     service: usize,
-    /// What comes next; nothing at the end.
+    /// The query for the next slice; `None` at the end.
     query: Option<RangeQuery>,
 }
 

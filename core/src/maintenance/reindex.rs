@@ -1,13 +1,12 @@
 //! Reindexing: builds the secondary index entries of rows that an earlier version of the program wrote.
 //!
-//! For each shard of the ring the store notes of which version its entries are. One without that note is gone through once,
-//! row by row, each on its lane; what is written meanwhile brings its entries itself. A new store has no rows, so this is
-//! over at once.
+//! The store records the index version of each shard of the ring. A shard without the current version is scanned once,
+//! and each row is indexed on its lane. Concurrent writes index themselves. In a new store this finishes at once.
 //!
-//! An entry whose item is gone would be found for ever. The lane removes the entries of what a row replaces; where it can't
-//! read that, or an earlier program did not do so, entries may stand that no item has. So the entries of a shard are compared
-//! with the items they name when the shard is first opened by this program, after a gap in it was filled or a slot has
-//! arrived, after a damaged row has come back, and once a day. Until that is done, queries look at the items themselves.
+//! The lane removes a row's old entries when it replaces the row. If the old row is unreadable, or an earlier release
+//! skipped that step, orphaned entries remain and would match queries forever. A shard's entries are therefore verified
+//! against their items when this release first opens it, after a rebuild, an ownership handoff or the repair of a
+//! corrupt row, and once a day. Until then, queries check the items themselves.
 
 use crate::{
     dispatch::Shared,
@@ -27,24 +26,23 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Rows that are gone through at once.
+/// Rows per page.
 const ROWS_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;
-/// How long one row may take.
+/// Timeout for indexing one row.
 const ROW_DEADLINE: Duration = Duration::from_secs(30);
-/// After an error.
+/// Pause after an error.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How long reasons to compare are gathered: slots and damaged rows arrive one after the other.
+/// Delay that batches verification requests, because slots and repaired rows arrive one after another.
 const GATHERED: Duration = Duration::from_secs(5);
-/// How long entries are relied on without a reason to compare them.
+/// Interval of the routine verification.
 const COMPARED_EVERY: Duration = Duration::from_hours(24);
-/// Of which version the entries of a shard are.
+/// Key of a shard's index version.
 const BUILT: &[u8] = b"entries";
-/// They have been compared with the items since there was a reason to.
+/// Key of the marker that a shard's entries are verified.
 const COMPARED: &[u8] = b"entries compared";
 
-/// Gives every shard its entries, and compares them with the items wherever there is a reason to, for as long as the node
-/// runs.
+/// Builds the index of every shard, and then verifies shards as needed for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let indexed = indexed(&shared);
     for service in &indexed {
@@ -79,27 +77,27 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Has the entries of items between two positions compared with the items: something was written there while not all was
-/// known of what it replaced.
+/// Schedules verification of the index entries between two positions, where rows were written without full knowledge of
+/// what they replaced.
 pub(crate) fn doubt(shared: &Shared, first: Position, last: Position) {
     for service in indexed(shared) {
         for shard in shared.maintenance.indexed.shards_of(service, first, last) {
             let work = Indexing::new(shared, service, shard);
-            // A store that has stopped says so elsewhere.
+            // A stopped store reports its failure elsewhere.
             let _ = work.store().apply_lazily(vec![Write { at: work.fact(COMPARED), value: None }]);
             shared.maintenance.indexed.doubt(service, shard);
         }
     }
 }
 
-/// The services whose items have entries, which are the same in each of their layouts.
+/// Returns the services that have index entries. The entries are the same in all schema versions of a service.
 fn indexed(shared: &Shared) -> Vec<usize> {
     let services = shared.master.services.iter().enumerate();
     let indexed = services.filter(|(_, of)| of.entries.is_some() && !of.is_former());
     indexed.map(|(service, _)| service).collect()
 }
 
-/// What is to be done with a shard.
+/// The operation to run on a shard.
 #[derive(Clone, Copy)]
 enum Work {
     Build,
@@ -133,7 +131,7 @@ impl<'a> Indexing<'a> {
         }
     }
 
-    /// Sees to it that the shard has its entries; how many rows had to be gone through.
+    /// Builds the shard's index unless it is current. Returns the number of rows scanned.
     async fn build(&self) -> Result<u64, StoreError> {
         let (of, store) = (self.of(), self.store());
         let facts = vec![self.fact(BUILT), self.fact(COMPARED)];
@@ -150,7 +148,7 @@ impl<'a> Indexing<'a> {
             return Ok(0);
         }
         if said.is_some() {
-            // Other entries than today's. What is written meanwhile is among the rows that follow.
+            // Drop the entries of the other version. The scan below covers rows written meanwhile.
             let mut pages = TablePages::new(entries_table(of.code), self.range);
             while let Some(rows) = pages.next(self.shared, store).await? {
                 store.apply(rows.into_iter().map(|(at, _)| Write { at, value: None }).collect())?;
@@ -165,7 +163,7 @@ impl<'a> Indexing<'a> {
         Ok(count)
     }
 
-    /// Removes entries of the shard that no item has; gives how many there were.
+    /// Removes the shard's orphaned entries, and returns their number.
     async fn compare(&self) -> Result<u64, StoreError> {
         let (mut pages, mut count) = (TablePages::new(entries_table(self.of().code), self.range), 0);
         while let Some(entries) = pages.next(self.shared, self.store()).await? {
@@ -178,8 +176,8 @@ impl<'a> Indexing<'a> {
         Ok(count)
     }
 
-    /// Those of some entries that their items do not have, each with the place of its item. Nobody writes them meanwhile
-    /// but the lane, which looks once more.
+    /// Returns the orphaned entries among `entries`, each with its item's row key. Only the lane writes entries, and it
+    /// checks again before it removes one.
     async fn strays(
         &self,
         entries: Vec<(RowKey, Bytes)>,
@@ -199,13 +197,13 @@ impl<'a> Indexing<'a> {
         self.shared.store(self.of().storage)
     }
 
-    /// What is noted of the shard.
+    /// Returns the key of one of the shard's metadata rows.
     fn fact(&self, fact: &'static [u8]) -> RowKey {
         let (table, position) = (facts_table(self.of().code), self.range.0);
         RowKey { table, position, key: Bytes::from_static(fact) }
     }
 
-    /// Has the entries of items written anew, each without a stray one.
+    /// Has the lanes rewrite the entries of these items, and remove the orphaned entry given with each.
     async fn index(&self, items: Vec<(RowKey, Option<Bytes>)>) -> Result<(), StoreError> {
         let (sender, mut answers) = mpsc::unbounded_channel();
         let Some(topology) = self.shared.topology() else { return Err(StoreError::Closed) };
@@ -224,10 +222,10 @@ impl<'a> Indexing<'a> {
     }
 }
 
-/// The rows of a table in a part of the ring, page by page.
+/// A cursor that reads a range of a table in pages.
 struct TablePages {
     query: Option<RangeQuery>,
-    /// When the last page was given.
+    /// When the previous page was returned.
     given: Option<Instant>,
 }
 
@@ -238,7 +236,7 @@ impl TablePages {
         Self { query: Some(query), given: None }
     }
 
-    /// Clients come first: what a page took is given back to them before the next one.
+    /// Returns the next page. To leave time for clients, it first sleeps as long as the previous page took to process.
     async fn next(
         &mut self,
         shared: &Shared,

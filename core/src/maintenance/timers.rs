@@ -1,12 +1,11 @@
-//! Timers: a key whose time has come gets an update (docs/protocols.md §13). See
+//! Timers: sends a key an update when its timer is due (docs/protocols.md §13). See
 //! [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
 //!
-//! The time is in the key's item, and so all owners have it in their indexes. The first owner that is up sends the update to
-//! itself, which changes the time; the other owners hear of that as of any write. If it does not happen, another one is
-//! first by then, or takes its turn all the same: it may be that no node takes itself for the first.
+//! The due time is part of the item, so every owner has it in its index. The first owner that is up coordinates the
+//! update, which changes the due time and replicates like any write. If that does not happen, the other owners try in
+//! turn, because it is possible that no node considers itself the first owner.
 //!
-//! Who has missed that a key was woken asks for it once more. The update does nothing then, and a read brings what was
-//! missed.
+//! An owner that missed the update fires the timer again. That update has no effect, and a read repairs the owner.
 
 use crate::{
     dispatch::Shared,
@@ -30,25 +29,25 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use rustc_hash::FxHashMap;
 use std::{sync::Arc, time::Duration};
 
-/// A key whose time is set to now is woken within this time.
+/// Maximum polling interval. A timer that is set to now fires within this time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// One that is known beforehand is woken on time, but for this.
+/// Minimum polling interval, and thus the precision of a timer that is known in advance.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(10);
-/// How long each owner waits for the one before it.
+/// How long each owner waits for the previous one to fire a timer.
 const TURN_MS: u64 = 30_000;
-/// Until a key is tried again: as much as this at first, and then each time twice as much.
+/// Initial retry backoff. It doubles with each attempt.
 const AGAIN_MS: u64 = 1_000;
 const AGAIN_MS_MAX: u64 = 600_000;
-/// Keys that are woken at once.
+/// Timers fired concurrently.
 const AT_ONCE: usize = 64;
-/// How long that may take.
+/// Timeout for one update.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Keys that were tried in vain, and are kept in mind. The others are tried as if it were the first time.
+/// Maximum timers whose backoff is tracked. The others are retried with the initial backoff.
 const TRIED_MAX: usize = 1 << 16;
-/// Entries that are read at once.
+/// Index entries per read.
 const ENTRIES_AT_ONCE: usize = 256;
 
-/// Wakes keys for as long as the node runs.
+/// Fires timers for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let services = shared.master.services.iter().enumerate();
     let services: Vec<(usize, Arc<Wake>)> = services
@@ -76,7 +75,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// A time at which a key is to be woken: where it stands in the index.
+/// A timer, identified by its index entry.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Timer {
     service: usize,
@@ -84,29 +83,29 @@ struct Timer {
     at: RowKey,
 }
 
-/// How often a key was sent its update in vain.
+/// The retry state of a timer whose updates have had no effect.
 #[derive(Clone, Copy, Default)]
 struct Tried {
     times: u32,
-    /// When it is to be sent again; never, while it is under way.
+    /// When to retry; `u64::MAX` while an update is in flight.
     again_ms: u64,
 }
 
 struct Waking {
     shared: Arc<Shared>,
     services: Vec<(usize, Arc<Wake>)>,
-    /// Where to begin: after the part at which the last look ended, so that each has its turn.
+    /// The part of the ring at which the next poll starts, in round-robin order.
     next: usize,
-    /// Since when this node wakes anybody: milliseconds since 1970.
+    /// When this node began to fire timers, in milliseconds since 1970.
     began_ms: u64,
-    /// When it was looked last.
+    /// The time of the last poll.
     looked_ms: u64,
     tried: FxHashMap<Timer, Tried>,
     under_way: FuturesUnordered<BoxFuture<Timer>>,
 }
 
 impl Waking {
-    /// Looks wherever it is time to. Gives how long nobody need look then.
+    /// Polls the parts of the ring that are due. Returns the pause until the next poll.
     async fn look(&mut self) -> Duration {
         let Ok(topology) = self.shared.topology_for_requests() else { return LOOK_EVERY };
         let now_ms = self.shared.env.unix_ms();
@@ -132,14 +131,15 @@ impl Waking {
             }
         }
         if self.tried.len() >= TRIED_MAX {
-            // Of most of them the time is another one by now.
+            // Most of these timers have been rescheduled by now.
             self.tried.retain(|_, tried| tried.again_ms > now_ms);
         }
         let next_ms = self.services.iter().map(|(_, wake)| wake.next_ms()).min().unwrap_or(u64::MAX);
         Duration::from_millis(next_ms.saturating_sub(now_ms)).clamp(LOOK_EVERY_MIN, LOOK_EVERY)
     }
 
-    /// What was put off, or had ended, by the calendar as it was, may be due by the one that holds now.
+    /// Resets all backoffs and schedules after the wall clock has jumped back: postponed or ended timers may be due
+    /// again.
     fn calendar_went_back(&mut self) {
         self.began_ms = self.began_ms.min(self.looked_ms);
         self.tried
@@ -151,7 +151,7 @@ impl Waking {
         }
     }
 
-    /// Begins to wake the keys of a part of the ring whose time has come. Gives when to look there again.
+    /// Fires the due timers in one part of the ring. Returns when to poll that part again.
     async fn look_at(
         &mut self,
         topology: &Arc<Topology>,
@@ -188,7 +188,7 @@ impl Waking {
         Ok(again_ms)
     }
 
-    /// Begins to wake a key, or says when to look at it again.
+    /// Fires a timer if it is this node's turn. Returns when to check the timer again.
     fn take(&mut self, topology: &Arc<Topology>, timer: Timer, due: DueRow, now_ms: u64) -> u64 {
         let tried = self.tried.get(&timer).copied().unwrap_or_default();
         if tried.again_ms > now_ms {
@@ -205,7 +205,7 @@ impl Waking {
             frees_room: false,
             by_first_owner: true,
         };
-        // Whose clock is off would wake it too early or too late, and says that it leaves coordinating to others.
+        // A node with clock skew would fire too early or too late. It avoids coordination, so it comes last.
         let reach = shared.reach(shared.master.services[spec.service].code);
         let mut order = routing::coordinators(shared, topology, &spec);
         let first = order.first().copied();
@@ -219,11 +219,11 @@ impl Waking {
         let from_ms = match turn {
             Some(0) => now_ms,
             Some(turn) => due.after_ms.max(self.began_ms).saturating_add(turn * TURN_MS),
-            // What this node has of the key is on its way to those who have a turn.
+            // This node is no coordinator of the key. Its replica is being handed off to the owners.
             None => u64::MAX,
         };
         if from_ms > now_ms {
-            // Mostly it was woken a moment ago. If not, others may go down in the meantime.
+            // Usually another owner has just fired it. If not, earlier owners may go down meanwhile.
             let look_ms = (now_ms.saturating_sub(due.after_ms) / 2).clamp(AGAIN_MS, TURN_MS);
             return from_ms.min(now_ms + look_ms);
         }
@@ -236,7 +236,7 @@ impl Waking {
         u64::MAX
     }
 
-    /// A key has got its update, or has not. If its time is still the same, it gets it again.
+    /// Handles the end of an update. If the timer's due time is unchanged, schedules a retry.
     fn is_over(&mut self, timer: &Timer) {
         let Some(Tried { times, .. }) = self.tried.remove(timer) else { return };
         let of = &self.shared.master.services[timer.service];
@@ -254,7 +254,7 @@ impl Waking {
     }
 }
 
-/// Sends a key its update.
+/// Sends a key its timer update.
 async fn wake(shared: &Arc<Shared>, topology: &Arc<Topology>, service: usize, spec: WriteSpec) {
     let of = &shared.master.services[service];
     let Some(wake) = &of.wake else { return };
@@ -266,12 +266,12 @@ async fn wake(shared: &Arc<Shared>, topology: &Arc<Topology>, service: usize, sp
         deadline: spec.deadline,
     };
     if !spec.by_first_owner {
-        // The first owner may have changed it a moment ago.
+        // The first owner may just have changed the key.
         let _ = read::read(shared, topology, everybody.clone()).await;
     }
     match routing::update(shared, topology, spec, wake.message, wake.body.clone(), false).await {
         Ok(written) if written.achieved != Achieved::default() => shared.metrics.woken_keys.increment(1),
-        // It was woken before, and this node has missed that.
+        // The timer had already fired, and this node missed that write.
         Ok(_) => drop(read::read(shared, topology, everybody).await),
         Err(RequestError::Refused(why)) => {
             let table = of.name;
