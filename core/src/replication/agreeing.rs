@@ -1,9 +1,9 @@
-//! Tombstone garbage collection across clusters: a deleted or expired item is removed when no linked cluster (the family)
-//! has an older copy, and then it is removed in all of them (docs/protocols.md §12).
+//! Tombstone garbage collection across clusters: a deleted or expired item is removed when no linked cluster has an
+//! older replica, and then in all of them (docs/protocols.md §12).
 //!
-//! A node that asks its own members whether an item may go asks the linked clusters too. Each answers for its members
-//! and for those of its own links that nobody else asks. So the question reaches the whole family, along chains and
-//! around rings, and one cluster that can't be asked keeps everything.
+//! A node that queries its own members about an item also queries the linked clusters. Each answers for its members,
+//! and forwards the query to its own linked clusters that it has not reached yet. The query thus covers all directly
+//! and indirectly linked clusters (the family), and a single unreachable one blocks collection.
 
 use super::{
     Carried,
@@ -34,21 +34,21 @@ use std::{
     time::Duration,
 };
 
-/// How long an answer may take. Whoever is asked has members and links of its own to ask.
+/// Request timeout. The remote cluster has to query its own members and links.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// So many of its nodes are tried. All must be up to say yes, so it does not help to try the others.
+/// Remote nodes tried per query. Approval needs all of them to be up, so trying more does not help.
 const DOORS_TRIED: usize = 2;
-/// Bytes of the keys of one question, with what an item takes beside: a stranger's question has 64 KiB at most.
+/// Maximum bytes of keys in one query, including per-item overhead. A request from a non-member is limited to 64 KiB.
 const QUESTION_BYTES_MAX: usize = 60 << 10;
 const ITEM_BYTES: usize = 32;
-/// How many clusters a family can have.
+/// Maximum number of clusters in a family.
 const FAMILY_MAX: usize = 64;
 
-/// The connections to linked clusters over which they are asked, by the hash of the secret.
+/// Connections to linked clusters for garbage collection queries, by the hash of the link's secret.
 #[derive(Default)]
 pub(crate) struct Neighbours {
     others: Mutex<BTreeMap<[u8; 32], Arc<Other>>>,
-    /// What the program says of its data.
+    /// The application's replication policy.
     pub(crate) carries: Carried,
 }
 
@@ -58,7 +58,7 @@ impl Neighbours {
         others.entry(secret.hash()).or_insert_with(|| Arc::new(Other::new(shared, secret))).clone()
     }
 
-    /// Whom to ask beside this cluster's own members, when these have been asked already or are being asked by others.
+    /// Returns the linked clusters to query, except those in `asked`, which the query has already reached.
     pub(crate) fn to_ask(
         &self,
         shared: &Arc<Shared>,
@@ -100,12 +100,12 @@ impl Neighbours {
     }
 }
 
-/// The clusters that are asked whether something may go, beside this one.
+/// The other clusters that must approve a garbage collection.
 pub(crate) struct PeerClusters {
     others: Vec<Neighbour>,
-    /// This one, and whoever was asked before.
+    /// This cluster, and those that the query reached before it.
     before: Vec<Lineage>,
-    /// These and the others.
+    /// `before`, and the lineages of `others`.
     asked: Vec<Lineage>,
 }
 
@@ -114,22 +114,22 @@ struct Neighbour {
     lineage: Lineage,
     doors: Vec<LinkDoor>,
     other: Arc<Other>,
-    /// What its link carries; none as long as the program has not said what it is to know.
+    /// The link's replication filter; `None` until the application has supplied its policy.
     scope: Option<Scope>,
-    /// It has not answered, or the link is paused: nothing goes before the next round.
+    /// The cluster has not responded, or the link is paused. Its items are not collected in this round.
     is_silent: AtomicBool,
-    /// Items that stay because of it.
+    /// Number of items whose collection this cluster blocks.
     kept: AtomicU64,
 }
 
 impl PeerClusters {
-    /// All that are asked, as their members must hear it. Empty if this cluster has no links.
+    /// Returns all clusters that the query covers, which their members verify. Empty if this cluster has no links.
     pub(crate) fn asked(&self) -> &[Lineage] {
         &self.asked
     }
 
-    /// When it is this cluster's turn to ask: 0 if it has no links, 1 if it begins, and 2 if it leaves that to a linked
-    /// one. It is enough if one asks, and then the others have had time to get the same.
+    /// Returns this cluster's rank in starting a collection: 0 without links, 1 if it goes first, and 2 if a linked
+    /// cluster does. One initiator suffices, and the delay gives the other clusters time to receive the same items.
     pub(crate) fn turn(&self, me: Lineage) -> u32 {
         match self.others.iter().map(|other| other.lineage).min() {
             None => 0,
@@ -138,7 +138,7 @@ impl PeerClusters {
         }
     }
 
-    /// Those of these items that need not stay because somebody does not answer.
+    /// Drops the items whose collection an unresponsive cluster blocks.
     pub(crate) fn without_kept(&self, shared: &Shared, service: usize, mut due: Vec<Due>) -> Vec<Due> {
         let silent: Vec<&Neighbour> = self.others.iter().filter(|other| other.is_silent()).collect();
         due.retain(|due| {
@@ -152,12 +152,12 @@ impl PeerClusters {
         due
     }
 
-    /// How many items stay because of each link.
+    /// Returns the number of blocked items for each link.
     pub(crate) fn kept(&self) -> BTreeMap<String, u64> {
         self.others.iter().map(|other| (other.name.clone(), other.kept.load(Relaxed))).collect()
     }
 
-    /// Those of these items to which all other clusters say yes.
+    /// Returns the items that all other clusters approve.
     pub(crate) async fn agreed(
         &self,
         shared: &Arc<Shared>,
@@ -168,7 +168,7 @@ impl PeerClusters {
         if self.others.is_empty() {
             return due;
         }
-        // Links may carry different parts of the data, so not everybody is asked about every item.
+        // Links may replicate different parts of the data, so not every cluster is asked about every item.
         let mut by_others: BTreeMap<Vec<bool>, Vec<Due>> = BTreeMap::new();
         for due in due {
             let have_a_say = self.others.iter().map(|other| other.has_a_say(shared, service, &due));
@@ -194,13 +194,13 @@ impl Neighbour {
         self.is_silent.load(Relaxed)
     }
 
-    /// Whether it can have something of an item that came from here, or goes there.
+    /// Whether the link replicates the item, so that this cluster must approve its removal.
     fn has_a_say(&self, shared: &Shared, service: usize, due: &Due) -> bool {
         let of = &shared.master.services[service];
         of.is_durable() && self.scope.as_ref().is_none_or(|scope| scope.of(of.name, &due.at.key).compared)
     }
 
-    /// What it says of each of these items.
+    /// Returns for each item whether this cluster approves.
     async fn all_say(
         &self,
         asked: &[Lineage],
@@ -219,7 +219,7 @@ impl Neighbour {
                 bytes <= QUESTION_BYTES_MAX
             };
             let count = left.iter().take_while(fits).count();
-            // A key that fits into no question stays.
+            // An item whose key is too large for a query is never collected.
             let answer = match self.is_silent() || count == 0 {
                 true => Err(odd()),
                 false => self.ask(asked, shared, service, kind, &left[..count]).await,
@@ -268,20 +268,20 @@ impl Neighbour {
             }
         }
         tracing::debug!(link = self.name, %failure, "a linked cluster can't say what may go; everything stays");
-        // One that does not know a service may know the others.
+        // A cluster that lacks this service may still have the others.
         self.is_silent.store(failure.code != FailureCode::Unsupported, Relaxed);
         Err(failure)
     }
 
-    /// Each part of the ring begins with another node.
+    /// Returns the remote nodes in the order to try. The start depends on the items' position, which spreads the load.
     fn doors_from(&self, due: &[Due]) -> impl Iterator<Item = &LinkDoor> {
         let cell = due.first().map_or(0, |due| cell_of(due.at.position));
         self.doors.iter().cycle().skip(cell % self.doors.len().max(1)).take(self.doors.len())
     }
 }
 
-/// Says for another cluster which items may go as far as this one is concerned, and the clusters that are linked to it
-/// alone; or lets go of them.
+/// Serves a linked cluster's request to check or remove items, for this cluster and for linked ones that the request
+/// has not reached yet.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -296,7 +296,7 @@ pub(crate) async fn serve(
     let of = &shared.master.services[service];
     let terms = Terms::of(topology.link_terms(link));
     let scope = neighbours.carries.get().map(|carries| Scope::new(carries, &terms.only));
-    // What does not travel as far as this cluster is concerned, it has no say in.
+    // This cluster approves any item that it does not replicate.
     let has_a_say =
         |item: &OverItem| scope.as_ref().is_none_or(|scope| scope.of(of.name, &item.key).compared);
     let have_a_say: Vec<bool> = items.iter().map(has_a_say).collect();
@@ -305,7 +305,7 @@ pub(crate) async fn serve(
     }
     let due = items.into_iter().zip(&have_a_say).filter(|(_, has)| **has).map(|(item, _)| Due {
         at: RowKey { table: items_table(of.code), position: (of.position)(&item.key), key: item.key.into() },
-        // Each cluster has copies of its own number, and its rows say how many.
+        // Each cluster has its own n_val, which its rows record.
         n: 0,
         digest: Digest(item.digest),
         is_gone: Digest(item.digest) == ANY_TOMBSTONE,

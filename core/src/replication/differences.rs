@@ -1,5 +1,5 @@
-//! Differing hash tree leaves (cells) of two clusters, remembered between replication rounds: which to compare row by row,
-//! and which to leave alone.
+//! Difference tracking for cross-cluster replication: remembers between rounds which hash tree leaves (cells) differ,
+//! to decide which to compare row by row and which to skip.
 
 use super::{message::CellRange, sink::Brought};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -8,46 +8,47 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For how long a difference that brings nothing here is left alone, unless it changes.
+/// How long a differing leaf that yielded no rows is skipped, unless its hashes change.
 const LEFT_ALONE: Duration = Duration::from_secs(600);
-/// Where differences last, as one cluster has what the other is not to get, they change with each write. Then looking them
-/// through in vain takes one part in so many of a node's time.
+/// A permanent difference, where one cluster has data that the other must not get, changes with every write. Fruitless
+/// scans of such leaves are limited to about one part in this many of a node's time.
 const RESTS: u32 = 20;
 
-/// A service and one of its cells.
+/// A service and one of its leaves.
 type Cell = (usize, u16);
-/// Those of a cell here and there.
+/// The local and the remote hash of a leaf.
 type Sums = (u64, u64);
 
-/// Cells that differ, with the sums here and there.
+/// Differing leaves, with their local and remote hashes.
 pub(super) type Differing = Vec<(CellRange, Sums)>;
 
-/// A cell that was looked through and differs all the same.
+/// A leaf that still differs after a scan.
 #[derive(Debug, Clone, Copy)]
 struct Looked {
     sums: Sums,
-    /// Nothing that was there then is missing here; none if rows had to be left out.
+    /// This cluster has every row that the remote leaf had at this time; `None` if rows were skipped.
     whole_at: Option<Instant>,
-    /// It has brought nothing.
+    /// The scan yielded no rows.
     is_vain: bool,
 }
 
-/// The cells that differ.
+/// The differing leaves of one link.
 pub(super) struct Differences {
-    /// Those that were looked through, as the last round left them. If the sums are still the same, it would be in vain: the
-    /// other side lacks something, and not this one.
+    /// Scanned leaves, as of the last round. While their hashes are unchanged, another scan is useless: it is the
+    /// remote cluster that lacks rows.
     looked: FxHashMap<Cell, Looked>,
-    /// The same of this round. Cells that are alike meanwhile are no longer among them.
+    /// Scanned leaves, as of this round. Leaves that have converged drop out.
     looked_now: FxHashMap<Cell, Looked>,
     looked_since: Instant,
-    /// Cells that differed in the last round, and those that do in this one. What was on its way has arrived by the next.
+    /// Leaves that differed in the last round; `differing` has this round's. Writes in flight arrive between the two.
     suspects: FxHashSet<Cell>,
     differing: FxHashSet<Cell>,
     began: Instant,
-    /// What this round has spent on cells in vain, and until when the next ones leave them alone, whatever changes.
+    /// Time that this round has spent on fruitless scans. Later rounds skip those leaves until `rests_until`, even if
+    /// they change.
     spent: Duration,
     rests_until: Instant,
-    /// Since when something may be missing in a cell that is left alone though it has changed.
+    /// The earliest time since which a changed but skipped leaf may lack rows.
     unsure_since: Option<Instant>,
 }
 
@@ -80,8 +81,8 @@ impl Differences {
         }
     }
 
-    /// Leaves those of these cells that are to be looked through now: they have differed before, and not in vain. Says
-    /// whether others rest from which rows had to be left out.
+    /// Retains the leaves to scan now: those that also differed in the last round, and are not being skipped. Returns
+    /// whether a skipped leaf has rows that its last scan left out.
     pub(super) fn keep_suspects(&mut self, service: usize, cells: &mut Differing) -> bool {
         let mut are_left_out = false;
         cells.retain(|(range, sums)| {
@@ -109,8 +110,7 @@ impl Differences {
         are_left_out
     }
 
-    /// These cells were looked through from `since` to `now`, and have brought something or not; whole, unless rows had
-    /// to be left out.
+    /// Records the result of a scan of these leaves that ran from `since` to `now`.
     pub(super) fn looked_through<'a>(
         &mut self,
         service: usize,
@@ -126,9 +126,10 @@ impl Differences {
         self.looked_now.extend(cells.map(|(cell, sums)| ((service, cell.first), looked(*sums))));
     }
 
-    /// Up to when everything is here, if this round has compared all: `before` is when the one before it began.
+    /// Returns the time up to which this cluster has all remote writes, given that this round compared everything.
+    /// `before` is the start of the previous round.
     pub(super) fn whole_at(&self, before: Option<Instant>) -> Option<Instant> {
-        // Cells that differ for the first time lack only what was written since the round before.
+        // Leaves that differ for the first time lack only writes made since the previous round.
         let is_news = self.differing.iter().any(|cell| !self.suspects.contains(cell));
         let whole_at = if is_news { before } else { Some(self.began) };
         whole_at.map(|at| self.unsure_since.map_or(at, |unsure| unsure.min(at)))

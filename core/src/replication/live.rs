@@ -14,17 +14,17 @@ use std::{
     time::Duration,
 };
 
-/// How long a node waits for something to tell.
+/// Maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// Writes that come so soon after the first one travel with it.
+/// Writes within this time after the first one are batched with it.
 const GATHER: Duration = Duration::from_millis(5);
 const BYTES_MAX: usize = 1 << 20;
-/// How long a node that does not answer is left alone.
+/// Pause before an unresponsive node is polled again.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How often it is looked which nodes are to be asked.
+/// Interval for updating the set of remote nodes to poll.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What was written here since the link `name` asked last; waits until there is something, for a while.
+/// Returns the local writes since the link `name` last polled. If there are none, waits up to `WAIT_MAX`.
 pub(crate) async fn give(shared: &Shared, name: &str, scope: &Scope) -> LinkAnswer {
     let until = shared.env.now() + WAIT_MAX;
     let rows = loop {
@@ -47,7 +47,7 @@ pub(crate) async fn give(shared: &Shared, name: &str, scope: &Scope) -> LinkAnsw
     LinkAnswer::Live(told.collect())
 }
 
-/// Asks those nodes of the other cluster that are this one's to ask, for as long as it is polled.
+/// Polls the remote nodes that are assigned to this node, until the future is dropped.
 pub(crate) async fn take(taker: &Taker) {
     let shared = &taker.other.shared;
     let mut polls: FuturesUnordered<BoxFuture<'_, [u8; 32]>> = FuturesUnordered::new();
@@ -68,7 +68,7 @@ pub(crate) async fn take(taker: &Taker) {
     }
 }
 
-/// Each node there is asked by one node here.
+/// Returns the remote nodes that this node polls. Each is assigned to one local node that is up.
 fn mine(shared: &Shared, topology: &Topology, doors: Vec<LinkDoor>) -> Vec<LinkDoor> {
     let peers = shared.peers();
     let is_up = |node| node == shared.me || peers.get(&node).is_some_and(|peer| peer.up);

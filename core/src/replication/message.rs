@@ -7,7 +7,7 @@ use rondel_proto::{
     message, wire,
 };
 
-/// A question of a node of another cluster.
+/// A request from a node of another cluster.
 #[message(id = 49, reply = LinkAnswer, crate = rondel_proto, released = none)]
 pub(crate) struct LinkAsk {
     /// The lineage of the requesting cluster.
@@ -19,34 +19,34 @@ pub(crate) struct LinkAsk {
 
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) enum LinkQuestion {
-    /// Takes an offer up, whose secret is the one of the proof. From then on this one holds.
+    /// Accepts the link offer whose secret the proof uses. `secret` replaces it from then on.
     Accept { secret: JoinSecret, cluster: String, doors: Vec<LinkDoor> },
-    /// The link has ended.
+    /// Ends the link.
     End,
-    /// Who has what, if that has another hash than this.
+    /// Requests the partition map, unless its hash is `known`.
     Map { known: u64 },
-    /// What the node that is asked has written since it was asked last. It waits until there is something.
+    /// Long-polls for the responding node's writes since the previous poll.
     Live,
-    /// The property sets that are made where they are missing.
+    /// Requests the property sets that the requester creates if it lacks them.
     Settings,
-    /// The sums of the digests of some ranges of cells, if all of them together have another hash than this.
+    /// Requests the hashes of ranges of leaves, unless their combined hash is `known`.
     Sums { service: u32, layout: u64, of: Vec<CellRange>, known: u64 },
-    /// The rows between two positions, both included, whose digests are not among these.
+    /// Requests the rows from `first` to `last`, inclusive, whose digests are not in `digests`.
     Rows { service: u32, layout: u64, first: Position, last: Position, digests: Vec<u64> },
 }
 
-/// Whether items that are over may go, or that they go now.
+/// A garbage collection request: asks whether deleted or expired items may be removed, or removes them.
 #[message(id = 50, reply = LinkAgreed, crate = rondel_proto, released = none)]
 pub(crate) struct LinkAgree {
-    /// Whose node asks.
+    /// The lineage of the requesting cluster.
     pub(crate) lineage: Lineage,
     /// See [`JoinSecret::proof`].
     pub(crate) proof: [u8; 32],
-    /// The clusters that somebody else asks, or has asked.
+    /// The clusters that the query already covers.
     pub(crate) asked: Vec<Lineage>,
     pub(crate) service: u32,
     pub(crate) layout: u64,
-    /// They go now: all these clusters have said twice that they may.
+    /// Remove the items now: all these clusters have approved twice.
     pub(crate) let_go: bool,
     pub(crate) items: Vec<OverItem>,
 }
@@ -77,21 +77,21 @@ pub(crate) struct LinkAddresses {
     pub(crate) doors: Vec<LinkDoor>,
 }
 
-/// An item that is over.
+/// A deleted or expired item.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct OverItem {
-    /// That of what all who have it hold; 0 if that is a tombstone, and any other one will do.
+    /// The digest that every replica must have; 0 for a tombstone, which matches any tombstone.
     pub(crate) digest: u64,
     pub(crate) key: Vec<u8>,
 }
 
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct LinkAgreed {
-    /// In the order of the question.
+    /// Whether each item is approved, in the order of the request.
     pub(crate) yes: Vec<bool>,
 }
 
-/// Cells that follow each other, both ends included.
+/// An inclusive range of hash tree leaves.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq)]
 pub(crate) struct CellRange {
@@ -99,11 +99,11 @@ pub(crate) struct CellRange {
     pub(crate) last: u16,
 }
 
-/// A node of a cluster, as the other one finds it.
+/// A node's address and identity, as a linked cluster needs them.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct LinkDoor {
-    /// Where it listens for bulk transfers.
+    /// The address of its bulk listener.
     pub(crate) addr: String,
     /// BLAKE3 of its certificate.
     pub(crate) fingerprint: [u8; 32],
@@ -111,11 +111,11 @@ pub(crate) struct LinkDoor {
 
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) enum LinkAnswer {
-    /// It is done, or as the asker knows it.
+    /// Success, or no change from what the requester knows.
     Done,
     Map(LinkMap),
     Settings(Vec<PropertySet>),
-    /// In the order of the question; none where it can't be said now.
+    /// Hashes in the order of the request; `None` for a range that can't be compared now.
     Sums(Vec<Option<u64>>),
     Rows(LinkRows),
     Live(Vec<LiveRows>),
@@ -129,26 +129,26 @@ pub(crate) struct LiveRows {
     pub(crate) rows: Vec<LinkRow>,
 }
 
-/// Whom to ask for what.
+/// A cluster's partition map: which node to ask for each partition.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct LinkMap {
-    /// What people call the cluster.
+    /// The cluster's name.
     pub(crate) cluster: String,
     pub(crate) doors: Vec<LinkDoor>,
-    /// How many bits of a position name its partition.
+    /// The number of leading bits of a position that select its partition.
     pub(crate) bits: u8,
-    /// For each partition the number of the door to ask; none while nobody can answer for it.
+    /// For each partition, the index in `doors` of the node to ask; `None` while no node can serve it.
     pub(crate) owners: Vec<Option<u16>>,
-    /// A hash of what [`LinkQuestion::Settings`] gives.
+    /// A hash of the reply to [`LinkQuestion::Settings`].
     pub(crate) settings: [u8; 32],
 }
 
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct LinkRows {
-    /// Up to this position everything is there.
+    /// The reply covers all rows up to this position.
     pub(crate) upto: Position,
-    /// Rows that can't be read now, and are being repaired.
+    /// Number of rows left out because they are unreadable and being repaired.
     pub(crate) unread: u32,
     pub(crate) rows: Vec<LinkRow>,
 }
@@ -160,7 +160,7 @@ pub(crate) struct LinkRow {
     pub(crate) item: Vec<u8>,
 }
 
-/// By which both sides know that they would say the same. Never 0, which stands for nothing known.
+/// Hashes a reply, so that an unchanged one need not be sent. Never returns 0, which means that no reply is known.
 pub(crate) fn hash_of<T: rondel_proto::Wire>(what: &T) -> u64 {
     let hash = blake3::hash(&what.encode());
     let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");

@@ -1,12 +1,13 @@
-//! Cross-cluster replication ("links"): two clusters continuously compare their data, and each pulls what it lacks
+//! Cross-cluster replication: two linked clusters continuously compare their data, and each pulls what it lacks
 //! (docs/protocols.md §12).
 //!
-//! A copy means the same in every cluster: positions, cells and digests depend neither on the number of partitions nor
-//! on that of copies. So a link is anti-entropy with another cluster's owners. The first owner of each partition that is
-//! up asks the one of the other cluster ([`taking`], [`giving`]), first for the sums of whole partitions, then for
-//! those of cells, then for rows. What is just being written takes a short cut ([`live`]). Nothing of its progress is
-//! stored: what was missed for whatever reason differs, and is found again. What is over goes in all clusters together
-//! ([`agreeing`]).
+//! Positions, hash tree leaves and digests depend on neither the partition count nor the replication factor, so a
+//! replication link is anti-entropy with another cluster's owners. The first owner of each partition ([`sink`]) asks
+//! its remote counterpart ([`source`]) for partition hashes, then for leaf hashes, then for rows. New writes are also
+//! replicated in real time ([`live`]).
+//!
+//! No progress is persisted: a missed write shows up as a difference in a later round. Tombstones and expired items are
+//! collected in all clusters together ([`agreeing`]).
 
 pub(crate) mod agreeing;
 mod differences;
@@ -27,19 +28,19 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-/// What a program says of its data, so that core can carry it from one cluster to another.
+/// An application's policy for cross-cluster replication: which data is replicated, and how settings are reconciled.
 pub trait Carries: Send + Sync + 'static {
-    /// The services whose property sets are made here where they are missing, as the other cluster has them.
+    /// Returns the services whose property sets are copied from the other cluster if they are missing here.
     fn settings(&self) -> &[&'static str];
 
-    /// Whether this set of such a service is made; not if its absence says something here.
+    /// Whether a missing property set is copied. Return false if its absence is meaningful in this cluster.
     fn makes(&self, service: &str, name: &str) -> bool {
         let _ = (service, name);
         true
     }
 
-    /// Whether a key of a service is in a part of the data, where a link carries only that ([`LinkOffer`]). What a part is
-    /// and how it is called, the program says.
+    /// Whether a key belongs to `part`, for a link that is restricted to parts of the data ([`LinkOffer`]). The
+    /// application defines the parts and their names.
     ///
     /// [`LinkOffer`]: crate::node::LinkOffer
     fn has(&self, part: &str, service: &str, key: &[u8]) -> bool {
@@ -47,33 +48,33 @@ pub trait Carries: Send + Sync + 'static {
         false
     }
 
-    /// Whether a property set belongs to such a part.
+    /// Whether a property set belongs to `part`. The default is false.
     fn has_set(&self, part: &str, service: &str, name: &str) -> bool {
         let _ = (part, service, name);
         false
     }
 
-    /// How the items of a key travel, as far as this cluster is concerned.
+    /// Returns how this cluster replicates a key. The default is both in real time and by comparison.
     fn travels(&self, service: &str, key: &[u8]) -> Travels {
         let _ = (service, key);
         Travels::default()
     }
 
-    /// Whether the items of a service travel. Those of others stay each cluster's own.
+    /// Whether a service is replicated at all. If not, its items stay local to each cluster.
     fn carries(&self, service: &str) -> bool {
         let _ = service;
         true
     }
 
-    /// What is wrong with a set of such a service, if data does not fit that was written under the other cluster's: a
-    /// sentence for operators. `ours` stands before `theirs`.
+    /// Returns a message for operators if data written under the other cluster's property set is incompatible with this
+    /// cluster's. `sets` is `[ours, theirs]`.
     fn differs(&self, service: &str, name: &str, sets: [&PropertySet; 2]) -> Option<String> {
         let _ = (service, name, sets);
         None
     }
 
-    /// Whether the other cluster's set takes the place of this one's, as where this one is only a draft. `ours` stands
-    /// before `theirs`.
+    /// Whether the other cluster's property set replaces this cluster's, for example a draft. `sets` is `[ours,
+    /// theirs]`.
     fn replaces(&self, service: &str, name: &str, sets: [&PropertySet; 2]) -> bool {
         let _ = (service, name, sets);
         false
@@ -97,18 +98,18 @@ pub trait Carries: Send + Sync + 'static {
         Box::pin(ready(Ok(())))
     }
 
-    /// How many slots hold a key of a service here; none if that can't be said yet, or it is no key. Such a row is fetched
-    /// again later.
+    /// Returns a key's number of replicas in this cluster. `None` means that it is not known yet or that the key is
+    /// invalid, and the row is fetched again later.
     fn slots(&self, service: &str, key: &[u8]) -> Option<u8>;
 }
 
-/// What the program says of its data, while somebody keeps the links. It may hold the node itself, which must not hold it
-/// in turn: neither would ever go.
+/// A weak reference to the application's replication policy, valid while the links are running. The policy may own the
+/// node, so a strong reference would form a cycle.
 #[derive(Default)]
 pub(crate) struct Carried(OnceLock<Weak<dyn Carries>>);
 
 impl Carried {
-    /// Whether nobody has said it before.
+    /// Sets the policy. Returns false if one was set before.
     pub(crate) fn set(&self, carries: &Arc<dyn Carries>) -> bool {
         self.0.set(Arc::downgrade(carries)).is_ok()
     }

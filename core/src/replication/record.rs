@@ -9,17 +9,17 @@ use crate::{
 use rondel_proto::{Msg, Wire as _, id::Lineage, wire};
 use std::collections::BTreeMap;
 
-/// What a cluster has decided of a link.
+/// The committed state of a link.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct LinkRecord {
     pub(crate) secret: JoinSecret,
-    /// Milliseconds since 1970.
+    /// When the link was offered, in milliseconds since 1970.
     pub(crate) offered_ms: u64,
-    /// None as long as nobody has taken the offer up.
+    /// `None` until another cluster accepts the offer.
     pub(crate) with: Option<LinkedCluster>,
 }
 
-/// Another cluster.
+/// The cluster at the other end of a link.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct LinkedCluster {
     pub(crate) lineage: Lineage,
@@ -42,23 +42,24 @@ impl LinkRecord {
     }
 }
 
-/// What travels over a link, and how fast.
+/// A link's settings: direction, rate limit and filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Terms {
-    /// Whether the other cluster gets what this one has.
+    /// Whether outbound replication is on.
     pub(crate) gives: bool,
-    /// Whether this cluster takes what the other one has.
+    /// Whether inbound replication is on.
     pub(crate) takes: bool,
-    /// Nothing travels at all.
+    /// Whether replication is paused in both directions.
     pub(crate) is_paused: bool,
-    /// What each node takes at most; no bound if there is none.
+    /// Inbound rate limit per node; `None` for no limit.
     pub(crate) bytes_per_s: Option<u64>,
-    /// The parts of the data that it carries, as the program calls them; none for everything. They never change: what was
-    /// deleted in another part is forgotten, and would come back.
+    /// The application-defined parts of the data to replicate; empty for all. They never change: tombstones outside
+    /// them are collected locally, so adding a part could resurrect deleted items.
     pub(crate) only: Vec<String>,
 }
 
-/// [`Terms`] as they are kept: numbers by name, where they differ from the default. A later release may know of more.
+/// The stored form of [`Terms`]: named numbers for the settings that differ from the default. Later releases may add
+/// names.
 #[wire(crate = rondel_proto, released = none)]
 struct LinkTerms {
     entries: BTreeMap<String, u64>,
@@ -68,11 +69,11 @@ const GIVES_NOTHING: &str = "gives nothing";
 const TAKES_NOTHING: &str = "takes nothing";
 const IS_PAUSED: &str = "is paused";
 const BYTES_PER_S: &str = "bytes per second";
-/// A part follows.
+/// Prefix of an entry that names a replicated part.
 const ONLY: &str = "only ";
 
 impl Default for Terms {
-    /// Everything, both ways.
+    /// Replicates everything in both directions.
     fn default() -> Self {
         Self { gives: true, takes: true, is_paused: false, bytes_per_s: None, only: Vec::new() }
     }
@@ -91,7 +92,7 @@ impl Terms {
         }
     }
 
-    /// None if there is nothing to keep.
+    /// Encodes the settings; `None` if all have their defaults.
     pub(crate) fn to_set(&self) -> Option<PropertySet> {
         let Self { gives, takes, is_paused, bytes_per_s, only } = self;
         let flags = [(GIVES_NOTHING, !gives), (TAKES_NOTHING, !takes), (IS_PAUSED, *is_paused)];
@@ -123,7 +124,7 @@ pub(crate) fn linked(topology: &Topology) -> Vec<Linked> {
     topology.links().iter().filter_map(link).collect()
 }
 
-/// Where the nodes of this cluster are, as other clusters find them.
+/// Returns the addresses and fingerprints by which other clusters reach this cluster's nodes.
 pub(crate) fn doors_of(topology: &Topology) -> Vec<LinkDoor> {
     let door = |member: &Member| LinkDoor {
         addr: topology.link_addr(member).to_string(),

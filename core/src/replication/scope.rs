@@ -4,33 +4,33 @@
 use super::Carries;
 use std::sync::Arc;
 
-/// How the items of a key travel over links.
+/// How a key is replicated to linked clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Travels {
-    /// What is written leaves at once.
+    /// Writes are replicated in real time.
     pub at_once: bool,
-    /// The clusters compare what they hold, and each fetches what it lacks. Only then is a linked cluster asked before a
-    /// deleted key is forgotten.
+    /// The clusters compare the key, and each fetches what it lacks. Only then does tombstone garbage collection of the
+    /// key wait for linked clusters.
     pub compared: bool,
 }
 
 impl Travels {
-    /// Not at all.
+    /// Not replicated.
     pub const NOT: Self = Self { at_once: false, compared: false };
 }
 
 impl Default for Travels {
-    /// Replicated both at once and by comparison.
+    /// Replicated both in real time and by comparison.
     fn default() -> Self {
         Self { at_once: true, compared: true }
     }
 }
 
-/// What one link carries, as a node knows it.
+/// The replication filter of one link.
 #[derive(Clone)]
 pub(crate) struct Scope {
     carries: Arc<dyn Carries>,
-    /// The parts to which it is restricted; none if it carries everything.
+    /// The parts to which the link is restricted; empty if it replicates everything.
     only: Arc<[String]>,
 }
 
@@ -43,7 +43,7 @@ impl Scope {
         &*self.carries
     }
 
-    /// How a key of a service travels.
+    /// Returns how the link replicates a key.
     pub(crate) fn of(&self, service: &str, key: &[u8]) -> Travels {
         let has = |part: &String| self.carries.has(part, service, key);
         match self.carries.carries(service) && (self.only.is_empty() || self.only.iter().any(has)) {
@@ -52,7 +52,7 @@ impl Scope {
         }
     }
 
-    /// Whether a property set belongs to what travels.
+    /// Whether a property set belongs to the replicated data.
     pub(crate) fn has_set(&self, service: &str, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|part| self.carries.has_set(part, service, name))
     }

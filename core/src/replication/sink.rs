@@ -1,8 +1,8 @@
-//! The sink of cross-cluster replication: compares the partitions that this node answers for with the other cluster's
-//! owners, and writes the missing rows to all owners in this cluster.
+//! The sink of cross-cluster replication: compares the partitions of which this node is first owner with the other
+//! cluster, and writes the missing rows to all owners in this cluster.
 //!
-//! An owner that misses such a write gets it by anti-entropy. If this node is lost on the way, the next owner finds
-//! the same difference. So no write needs to be remembered.
+//! An owner that misses such a write gets it by anti-entropy. If this node fails midway, the next owner finds the same
+//! difference, so no write needs to be tracked.
 
 use super::{
     Carries,
@@ -50,44 +50,44 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long an answer may take.
+/// Default request timeout.
 const DEADLINE: Duration = Duration::from_secs(15);
-/// The same where it has rows: up to a megabyte, or one large item.
+/// Timeout for a reply with rows: up to a megabyte, or one large item.
 const DEADLINE_OF_ROWS: Duration = Duration::from_secs(120);
-/// The same where it is in memory: a node that is gone must not hold up the others.
+/// Timeout for a reply from memory. It is short, so that a dead node does not delay the others.
 const DEADLINE_OF_SUMS: Duration = Duration::from_secs(3);
-/// Partitions of one node of the other cluster from which rows come at once.
+/// Partitions fetched concurrently from one remote node.
 const PIECES_AT_ONCE: usize = 4;
-/// How long a row may take to reach the disks here.
+/// Timeout for making a row durable in this cluster.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 const WRITTEN_AT_ONCE: usize = 64;
-/// How long this node waits for its own store to take more.
+/// How long this node waits for its store to admit background writes.
 const ROOM_WITHIN: Duration = Duration::from_secs(10);
-/// What has not been written so long after it was asked for is left out, and found again: it may be gone everywhere by then
-/// (`gc::tombstones`).
+/// A row that is not written this long after it was requested is skipped until a later round, because all clusters may
+/// have collected it by then (`gc::tombstones`).
 pub(super) const BROUGHT_WITHIN: Duration = Duration::from_secs(130);
-/// Ranges that one question names: a stranger's question has 64 KiB at most.
+/// Maximum ranges per request. A request from a non-member is limited to 64 KiB.
 const RANGES_MAX: usize = 4_096;
-/// Cells with no difference that are looked through along with their neighbours: a question takes longer than their digests.
+/// Differing leaves at most this far apart are scanned as one range: the extra digests cost less than another request.
 const GAP_CELLS: u16 = 64;
-/// At least so many pieces are compared, so that the cells of one fit into a question.
+/// The ring is compared in at least 2⁴ pieces, so that the leaves of one piece fit into a request.
 const PIECE_BITS_MIN: u8 = 4;
 const CELL_BITS: u8 = 16;
 
-/// What has come over a link to this node.
+/// This node's inbound statistics for one link.
 #[derive(Debug, Clone)]
 pub(crate) struct Tally {
-    /// Since when there is something to count.
+    /// When counting began.
     pub(crate) since: Instant,
-    /// When the last round began that found everything, or brought it.
+    /// The time up to which this node has all remote writes: the start of the last complete round.
     pub(crate) whole_at: Option<Instant>,
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
-    /// Those of these rows that were missing when the clusters were compared.
+    /// How many of `rows` were fetched by comparison.
     compared_rows: u64,
-    /// Whether this round, or the last one, has brought something.
+    /// Whether the current or the last round has fetched rows.
     pub(crate) is_copying: bool,
-    /// Why the last round was not whole.
+    /// Why the last round was incomplete.
     pub(crate) error: Option<String>,
 }
 
@@ -97,7 +97,7 @@ impl Tally {
     }
 }
 
-/// The other cluster, as this node asks it.
+/// A client of the remote cluster.
 pub(crate) struct Other {
     pub(crate) shared: Arc<Shared>,
     pub(crate) secret: JoinSecret,
@@ -109,7 +109,7 @@ impl Other {
         Self { shared: shared.clone(), secret: secret.clone(), visits: Mutex::default() }
     }
 
-    /// Asks one node of it.
+    /// Sends a request to one remote node.
     pub(crate) async fn ask(&self, door: &LinkDoor, question: LinkQuestion) -> Result<LinkAnswer, Failure> {
         let deadline = match question {
             LinkQuestion::Map { .. } | LinkQuestion::Sums { .. } => DEADLINE_OF_SUMS,
@@ -121,7 +121,7 @@ impl Other {
         Ok(answer.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned())
     }
 
-    /// Sends one node of it a message with this cluster's name and the proof of the secret.
+    /// Sends one remote node a message whose body has this cluster's lineage and the proof of the secret.
     pub(crate) async fn request(
         &self,
         door: &LinkDoor,
@@ -141,7 +141,7 @@ impl Other {
         };
         let mut outcome = self.visit(addr, door.fingerprint).ask(head, &[], body.clone()).await;
         if matches!(&outcome, Err(failure) if failure.code == FailureCode::Disconnected) {
-            // Visits do not last for ever. To ask twice does no harm.
+            // Connections to non-members are closed after a while, and requests are idempotent.
             outcome = self.visit(addr, door.fingerprint).ask(head, &[], body).await;
         }
         outcome
@@ -154,7 +154,7 @@ impl Other {
         visits.entry(fingerprint).or_insert_with(visit).clone()
     }
 
-    /// Asks whoever answers first.
+    /// Tries the remote nodes in order until one responds.
     pub(crate) async fn ask_any(
         &self,
         doors: &[LinkDoor],
@@ -164,7 +164,7 @@ impl Other {
         for door in doors {
             match self.ask(door, question()).await {
                 Ok(answer) => return Ok(answer),
-                // It has answered, and another one would say the same.
+                // The other nodes would refuse too.
                 Err(failure) if failure.code == FailureCode::Refused => return Err(failure),
                 Err(failure) => last = failure,
             }
@@ -188,27 +188,27 @@ fn check_family(local: SocketAddr, remote: SocketAddr) -> Result<(), Failure> {
     Err(Failure::because(FailureCode::Unreachable, why))
 }
 
-/// An answer to another question than the one that was asked.
+/// Returns the error for a reply that does not match its request.
 pub(crate) fn odd() -> Failure {
     Failure::because(FailureCode::BadRequest, "the other cluster answers something else than was asked")
 }
 
-/// What a node takes over one link.
+/// This node's sink for one link.
 pub(crate) struct Taker {
     pub(crate) other: Other,
     scope: Scope,
     tally: Arc<Mutex<Tally>>,
     memory: Mutex<Memory>,
     window: Window,
-    /// Whether anything may come now.
+    /// Whether inbound replication is on and not paused.
     is_open: AtomicBool,
-    /// What may come in a second.
+    /// The inbound rate limit.
     pace: Pace,
 }
 
-/// What a node remembers of the rounds before.
+/// State that is carried from one round to the next.
 struct Memory {
-    /// Where the nodes of the other cluster are.
+    /// The remote cluster's nodes.
     doors: Vec<LinkDoor>,
     differences: Differences,
     /// When the last round began, if it could compare everything.
@@ -217,12 +217,12 @@ struct Memory {
     has_differed: bool,
 }
 
-/// What has come of some cells.
+/// The result of fetching some leaves.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Brought {
-    /// Those that were not here before.
+    /// Number of rows that were new here.
     pub(super) rows: usize,
-    /// Nothing had to be left out.
+    /// No row was skipped.
     pub(super) is_whole: bool,
 }
 
@@ -234,13 +234,13 @@ impl Taker {
         Self { other, scope, tally, memory, window, is_open, pace }
     }
 
-    /// Goes by what is decided of the link now.
+    /// Applies the link's committed settings.
     pub(crate) fn keep_to(&self, terms: &Terms) {
         self.is_open.store(terms.takes && !terms.is_paused, Relaxed);
         self.pace.set(terms.bytes_per_s.unwrap_or(u64::MAX));
     }
 
-    /// Whether a property set belongs to what travels.
+    /// Whether a property set belongs to the replicated data.
     pub(crate) fn has_set(&self, service: &str, name: &str) -> bool {
         self.scope.has_set(service, name)
     }
@@ -249,18 +249,18 @@ impl Taker {
         self.is_open.load(Relaxed)
     }
 
-    /// Nothing comes over this link, so nothing is missing.
+    /// Records zero lag for a link without inbound replication.
     pub(crate) fn takes_nothing(&self) {
         let mut tally = lock(&self.tally);
         (tally.whole_at, tally.error) = (Some(self.other.shared.env.now()), None);
     }
 
-    /// Where the nodes of the other cluster are, as far as one of them has said.
+    /// Returns the remote cluster's nodes, as last reported.
     pub(super) fn doors(&self) -> Vec<LinkDoor> {
         lock(&self.memory).doors.clone()
     }
 
-    /// Compares everything that this node answers for, and brings what is missing here. Says whether all was alike.
+    /// Compares the ranges of which this node is first owner, and fetches missing rows. Returns whether all were equal.
     pub(crate) async fn round(&self, topology: &Topology, map: &LinkMap) -> bool {
         let shared = self.other.shared.clone();
         let began = shared.env.now();
@@ -288,7 +288,7 @@ impl Taker {
         tally.error.is_none() && !memory.has_differed
     }
 
-    /// Compares these pieces with one node of the other cluster. What fails does not hold up the rest.
+    /// Compares these pieces with one remote node. A failure does not stop the remaining comparisons.
     async fn compare_all(
         &self,
         topology: &Topology,
@@ -324,7 +324,7 @@ impl Taker {
         brought.into_iter().fold(unknown, Result::and)
     }
 
-    /// Brings what is missing in a piece that differs.
+    /// Fetches the missing rows of a piece whose hashes differ.
     async fn bring_piece(
         &self,
         topology: &Topology,
@@ -342,7 +342,7 @@ impl Taker {
             let began = self.other.shared.env.now();
             let brought = match self.fetch(topology, door, service, range).await {
                 Ok(brought) => brought,
-                // Others may be smaller.
+                // Other ranges may be small enough to arrive in time.
                 Err(failure) if failure.code == FailureCode::Expired => {
                     outcome = Err(failure);
                     continue;
@@ -362,7 +362,7 @@ impl Taker {
         outcome
     }
 
-    /// Those of these ranges whose sums differ; and whether some can't be compared now.
+    /// Returns the ranges whose hashes differ, and whether any range can't be compared now.
     async fn differing(
         &self,
         topology: &Topology,
@@ -392,7 +392,7 @@ impl Taker {
         Ok((differing, unknown))
     }
 
-    /// Brings what is missing in some cells.
+    /// Fetches the missing rows of a range of leaves.
     async fn fetch(
         &self,
         topology: &Topology,
@@ -439,8 +439,8 @@ impl Taker {
         Ok(brought)
     }
 
-    /// Merges rows into what the owners here have, as long as there is time. Those that become something that was `held`
-    /// before have brought nothing.
+    /// Merges rows into this cluster's owners, and skips those that remain at `until`. A row whose merged digest was
+    /// already `held` does not count as new.
     pub(super) async fn bring_all(
         &self,
         topology: &Topology,
@@ -451,16 +451,16 @@ impl Taker {
         held: impl Fn(u64) -> bool,
     ) -> Result<Brought, Failure> {
         let (shared, carries) = (&self.other.shared, self.scope.program());
-        // The other side may think otherwise of what travels.
+        // The remote cluster may have a different filter.
         rows.retain(|row| may_come(self.scope.of(shared.master.services[service].name, &row.key)));
         let bytes: u64 = rows.iter().map(|row| (row.key.len() + row.item.len()) as u64).sum();
         let written = rows.into_iter().map(async |row| match shared.env.now() < until {
             true => bring(shared, topology, carries, service, row).await,
             false => Ok(None),
         });
-        // One that fails does not hold up those behind it.
+        // A failed row does not stop the others.
         let written: Vec<_> = stream::iter(written).buffer_unordered(WRITTEN_AT_ONCE).collect().await;
-        // What has come does not wait, and the next question does.
+        // Rate limits delay the next request, not the rows that have already arrived.
         shared.handoff.transfer_limit.take(&shared.env, bytes).await;
         self.pace.take(&shared.env, bytes).await;
         let written = written.into_iter().collect::<Result<Vec<Option<u64>>, Failure>>()?;
@@ -478,7 +478,7 @@ const NO_ROOM: &str = "this node's disk is full, or can't keep up with what is w
 const LEFT_OUT: &str = "rows were left out for now: their bucket type is not here yet, all their owners are down, they are \
                         being repaired there, or this node is busy";
 
-/// What this node compares, by the door of the other cluster to ask; and why that is not everything, if so.
+/// Returns the ranges that this node compares, grouped by remote node, and the reason if some had to be left out.
 fn pieces(
     shared: &Shared,
     topology: &Topology,
@@ -500,7 +500,7 @@ fn pieces(
         if answers != Some(shared.me) {
             continue;
         }
-        // What the other side says is not to be relied on.
+        // The remote map is untrusted input.
         let there =
             usize::from(first.checked_shr(u32::from(CELL_BITS.saturating_sub(map.bits))).unwrap_or(0));
         match map.owners.get(there).copied().flatten() {
@@ -513,7 +513,7 @@ fn pieces(
     (pieces, error)
 }
 
-/// Cells with those between them, where few are.
+/// Joins nearby leaves into ranges, including the leaves between them.
 fn joined(cells: &[(CellRange, (u64, u64))]) -> Vec<CellRange> {
     let mut joined: Vec<CellRange> = Vec::new();
     for (cell, _) in cells {
@@ -525,7 +525,7 @@ fn joined(cells: &[(CellRange, (u64, u64))]) -> Vec<CellRange> {
     joined
 }
 
-/// The digests of this node's next rows, and up to which position these are all.
+/// Returns the digests of this node's next rows, and the position up to which they are complete.
 async fn own_rows(
     shared: &Shared,
     service: usize,
@@ -542,8 +542,8 @@ async fn own_rows(
     Ok((digests.map(|digest| digest.0).collect(), upto))
 }
 
-/// Merges a row into what the owners here have. Done when it is on this node's disk, and on those of the others that are up;
-/// then gives the digest of what they hold. None if nobody can say yet where it belongs, or all who own it are down.
+/// Merges a row into this cluster's owners, and returns the merged digest once it is durable here and on the other
+/// owners that are up. Returns `None` if the row's n_val is not known yet, or all its owners are down.
 async fn bring(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -580,7 +580,7 @@ async fn bring(
         }
     });
     let written = join_all(written).await;
-    // Other owners find what they lack here. If this node is none for so few slots, any of them will do.
+    // Other owners catch up from this node by anti-entropy. If this node is no owner at this n_val, any owner suffices.
     let mine = written
         .iter()
         .find(|(is_me, _)| *is_me)
@@ -596,7 +596,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether a ring can have so many bits.
+/// Whether a map has a valid partition count and one entry per partition.
 pub(crate) fn is_ring(map: &LinkMap) -> bool {
     Bits::of_count(1u32.checked_shl(map.bits.into()).unwrap_or(0))
         .is_ok_and(|bits| bits.count() == map.owners.len())

@@ -20,13 +20,13 @@ use crate::{
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashSet;
 
-/// Rows that are looked at in one go, and the bytes of an answer after which it ends.
+/// Maximum rows per read, and bytes per reply.
 pub(super) const ROWS_MAX: usize = 4_096;
 pub(super) const BYTES_MAX: usize = 1 << 20;
-/// Rows after which others get their turn.
+/// Rows processed between yields.
 const ROWS_PER_TURN: usize = 32;
 
-/// The number of a service whose items have this layout.
+/// Returns the index of the service with this code. Fails if its schema version here is not `layout`.
 pub(crate) fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, Failure> {
     let service = shared.master.service(code).filter(|service| shared.master.services[*service].is_durable());
     let service = shared.in_use(service.ok_or_else(|| Failure::new(FailureCode::Unsupported))?);
@@ -39,13 +39,13 @@ pub(crate) fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, 
     ))
 }
 
-/// What tells items of this release from others.
+/// Returns the schema hash of a service's items.
 pub(super) fn layout_of(shared: &Shared, service: usize) -> u64 {
     let mut table = shared.master.services[service].table.iter();
     table.find(|listed| listed.id == core_message::ABSORB).map_or(0, |listed| listed.released)
 }
 
-/// Who answers for a partition: its first owner that is up. That of slot 0 holds everything.
+/// Returns the partition's first owner that is up; `None` while its slots move. Slot 0 holds every item.
 pub(crate) fn first_up(shared: &Shared, topology: &Topology, partition: Partition) -> Option<NodeId> {
     let slots = topology.slots(partition);
     let peers = shared.peers();
@@ -53,7 +53,7 @@ pub(crate) fn first_up(shared: &Shared, topology: &Topology, partition: Partitio
     slots.is_stable().then(|| slots.owners(REPLICAS_MAX).map(|owner| owner.node).find(is_up)).flatten()
 }
 
-/// Whom to ask for what in this cluster.
+/// Returns this cluster's partition map.
 pub(crate) fn map(shared: &Shared, topology: &Topology, settings: [u8; 32]) -> LinkMap {
     let door_of = |node: NodeId| {
         let at = topology.members.keys().position(|member| *member == node)?;
@@ -70,7 +70,7 @@ pub(crate) fn map(shared: &Shared, topology: &Topology, settings: [u8; 32]) -> L
     }
 }
 
-/// For each of these ranges the sum of the digests, if this node can answer for it now.
+/// Returns the hash of each range; `None` for a range that this node can't compare now.
 pub(crate) fn sums(
     shared: &Shared,
     topology: &Topology,
@@ -81,7 +81,7 @@ pub(crate) fn sums(
         .unwrap_or_else(|| of.iter().map(|range| sum(shared, topology, service, *range)).collect())
 }
 
-/// The same where they are single cells that follow each other in one partition, which is looked at once.
+/// Fast path for consecutive single leaves of one partition, which needs only one lookup.
 fn cells(shared: &Shared, topology: &Topology, service: usize, of: &[CellRange]) -> Option<Vec<Option<u64>>> {
     let follow = |cells: &[CellRange]| cells[0].last.checked_add(1) == Some(cells[1].first);
     if !of.iter().all(|range| range.first == range.last) || !of.windows(2).all(follow) {
@@ -103,13 +103,13 @@ fn sum(shared: &Shared, topology: &Topology, service: usize, of: CellRange) -> O
     (undigested == 0).then_some(sum)
 }
 
-/// The partition that two positions have in common.
+/// Returns the partition that contains both positions, if there is one.
 fn within_one(topology: &Topology, first: Position, last: Position) -> Option<Partition> {
     let partition = topology.partition(first);
     (first <= last && partition.contains(last)).then_some(partition)
 }
 
-/// The rows between two positions that travel and are not among those of the asker.
+/// Returns the replicated rows between two positions that are not among the requester's digests.
 pub(crate) async fn rows(
     shared: &Shared,
     topology: &Topology,
@@ -141,7 +141,7 @@ pub(crate) async fn rows(
             if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 tokio::task::yield_now().await;
             }
-            // Keys at one position travel together, so that a position says how far an answer goes.
+            // Keys at one position stay in one reply, so that a position can serve as the cursor.
             if let Some(reached) = reached.filter(|reached| bytes >= BYTES_MAX && *reached != at.position) {
                 found.upto = reached;
                 shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;

@@ -1,5 +1,5 @@
-//! Flow control for cross-cluster replication: limits a node's row requests in flight on one link to as many as are answered
-//! in time. On a slow line a few concurrent requests complete, whereas many would all time out.
+//! Flow control for cross-cluster replication: limits a node's row requests in flight on one link to as many as are
+//! answered in time. On a slow network a few concurrent requests complete, whereas many would all time out.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
@@ -15,11 +15,11 @@ pub(super) struct Window {
 struct State {
     size: u32,
     under_way: u32,
-    /// Answers in time since the size has changed.
+    /// Timely replies since the size last changed.
     in_time: u32,
 }
 
-/// One question; it is over when this is dropped.
+/// A permit for one request, released on drop.
 pub(super) struct Turn<'a>(&'a Window);
 
 impl Default for Window {
@@ -29,7 +29,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Waits until one more question may be asked.
+    /// Waits until the window has room for another request.
     pub(super) async fn enter(&self) -> Turn<'_> {
         loop {
             if let Some(turn) = self.try_enter() {
@@ -52,7 +52,7 @@ impl Window {
 }
 
 impl Turn<'_> {
-    /// There was an answer.
+    /// Records a timely reply. A full window of them grows the window by one.
     pub(super) fn was_in_time(self) {
         let mut state = self.0.state();
         state.in_time += 1;
@@ -63,7 +63,7 @@ impl Turn<'_> {
         }
     }
 
-    /// There was none within its deadline.
+    /// Records a timeout, which halves the window.
     pub(super) fn was_late(self) {
         let mut state = self.0.state();
         (state.size, state.in_time) = ((state.size / 2).max(1), 0);
