@@ -81,7 +81,7 @@ impl Cluster {
     pub async fn stored_rows(&self) -> Result<Vec<StoredRow>, StoreError> {
         let shared = self.shared();
         let mut rows = Vec::new();
-        for service in shared.host.services.iter().filter(|service| !service.is_former()) {
+        for service in shared.master.services.iter().filter(|service| !service.is_former()) {
             let store = shared.store(service.storage);
             for (at, bytes) in walk(store, items_table(service.code)).await? {
                 let row = Row::decode(&at, &bytes);
@@ -106,7 +106,7 @@ impl Cluster {
     /// [`StoreError`]: the store does not answer.
     pub async fn stray_entries(&self) -> Result<Vec<Bytes>, StoreError> {
         let mut strays = Vec::new();
-        for service in self.shared().host.services.iter().filter(|service| !service.is_former()) {
+        for service in self.shared().master.services.iter().filter(|service| !service.is_former()) {
             let store = self.shared().store(service.storage);
             let items: BTreeMap<_, _> = walk(store, items_table(service.code)).await?.into_iter().collect();
             for (at, value) in walk(store, entries_table(service.code)).await? {
@@ -132,7 +132,7 @@ impl Cluster {
     pub fn forget_row(&self, row: &StoredRow) -> Result<(), StoreError> {
         let shared = self.shared();
         for service in
-            shared.host.services.iter().filter(|service| !service.is_former() && service.name == row.service)
+            shared.master.services.iter().filter(|service| !service.is_former() && service.name == row.service)
         {
             let at =
                 RowKey { table: items_table(service.code), position: row.position, key: row.key.clone() };
