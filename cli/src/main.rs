@@ -16,6 +16,8 @@ mod failure;
 mod logging;
 mod memory;
 mod output;
+#[cfg(test)]
+mod reference;
 mod reports;
 mod rt;
 mod targets;

@@ -33,6 +33,7 @@ mod operator_commands;
 mod python_client;
 mod quotas;
 mod recovery;
+mod reference;
 mod released;
 mod repair;
 mod revocation;

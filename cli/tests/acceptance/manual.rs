@@ -86,7 +86,7 @@ fn the_examples_for_security_are_true() {
 fn the_examples_for_backups_are_true() {
     let folder = tempfile::tempdir().unwrap();
     let page = include_str!("../../../docs/backup.md");
-    let (before, after) = page.split_once("## Everything is gone").unwrap();
+    let (before, after) = page.split_once("## Disaster recovery").unwrap();
     for (name, part) in [("old", before), ("new", after)] {
         let node = Node::start(&folder.path().join(name), &[]);
         node.serves();

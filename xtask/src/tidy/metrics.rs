@@ -3,7 +3,7 @@
 use super::{Finding, source::Source};
 
 /// The page.
-pub(super) const PAGE: &str = "docs/operations.md";
+pub(super) const PAGE: &str = "docs/metrics.md";
 
 /// Names in code (string literals) that the page does not have.
 pub(super) fn check(sources: &[Source], page: &str) -> Vec<Finding> {
