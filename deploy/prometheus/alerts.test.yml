@@ -62,12 +62,12 @@ tests:
             exp_annotations:
               summary: Clients of one node can't use it. The other nodes stand in for it, and it misses writes.
               description: b does not answer, or says that it does not serve.
-              runbook: docs/operations.md#a-node-does-not-serve
+              runbook: docs/operations.md#a-node-is-not-ready
           - exp_labels: { severity: warning, job: rondel, instance: c }
             exp_annotations:
               summary: Clients of one node can't use it. The other nodes stand in for it, and it misses writes.
               description: c does not answer, or says that it does not serve.
-              runbook: docs/operations.md#a-node-does-not-serve
+              runbook: docs/operations.md#a-node-is-not-ready
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 3m

@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: Every read and write fails.
           description: No node of {{ $labels.job }} serves clients.
-          runbook: docs/operations.md#a-node-does-not-serve
+          runbook: docs/operations.md#a-node-is-not-ready
 
       # Members on another branch count as down, and some withdraw. Starting them or a recovery would not help.
       - alert: RondelStateForked
@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: Reads and writes rely on the few copies that are left, and no node can be added or removed.
           description: "{{ $value }} of the nodes of {{ $labels.job }} that decide changes of the cluster are down."
-          runbook: docs/operations.md#most-of-the-nodes-are-down
+          runbook: docs/operations.md#most-voters-are-down
 
       - alert: RondelNodeDoesNotServe
         expr: |
@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: Clients of one node can't use it. The other nodes stand in for it, and it misses writes.
           description: "{{ $labels.instance }} does not answer, or says that it does not serve."
-          runbook: docs/operations.md#a-node-does-not-serve
+          runbook: docs/operations.md#a-node-is-not-ready
 
       - alert: RondelNodeRestarts
         expr: changes(process_start_time_seconds{job=~"rondel.*"}[1h]) >= 3
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: Connections to one node break again and again.
           description: "{{ $labels.instance }} was started again {{ $value }} times within an hour."
-          runbook: docs/operations.md#a-node-is-restarted-again-and-again
+          runbook: docs/operations.md#a-node-restarts-repeatedly
 
   - name: rondel-requests
     rules:
@@ -105,7 +105,7 @@ groups:
         annotations:
           summary: Some clients can't connect.
           description: "{{ $labels.instance }} closed {{ $value | humanize }} new connections within 5 minutes, since it has too many."
-          runbook: docs/operations.md#clients-are-turned-away
+          runbook: docs/operations.md#connections-are-refused
 
       # Nodes renew their own ones long before. One that is starting has none yet, and says 0.
       - alert: RondelCertificateEnds
@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: Clients that check certificates can't connect once this one has ended.
           description: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#a-certificate-ends
+          runbook: docs/operations.md#a-certificate-is-expiring
 
   - name: rondel-disks
     rules:
@@ -143,7 +143,7 @@ groups:
         annotations:
           summary: Some keys have one copy less, and can't be read if another node fails.
           description: "{{ $labels.instance }} still lacks {{ $value | humanizePercentage }} of the positions that it lost with a file."
-          runbook: docs/operations.md#a-file-of-rows-is-damaged-or-missing
+          runbook: docs/operations.md#a-data-file-is-corrupt-or-missing
 
       - alert: RondelRowsDamaged
         expr: rondel_core_store_damaged_rows > 0
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: Some keys have one copy less, since their rows are damaged on disk and are not repaired.
           description: "{{ $value }} rows of {{ $labels.instance }} are damaged."
-          runbook: docs/operations.md#rows-are-damaged-on-disk
+          runbook: docs/operations.md#rows-are-corrupt-on-disk
 
   - name: rondel-copies
     rules:
@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: Writes do not reach one of their owners, so they have one copy less there.
           description: "{{ $value }} writes wait for {{ $labels.member }}, and do not become fewer."
-          runbook: docs/operations.md#writes-wait-for-a-member
+          runbook: docs/operations.md#hinted-handoff-is-stalled
 
       - alert: RondelCopiesDiffer
         expr: increase(rondel_core_exchanged_rows_total[10m]) > 0
@@ -179,7 +179,7 @@ groups:
         annotations:
           summary: A read of a single copy may give an old value.
           description: "{{ $labels.instance }} has lacked items of other owners for an hour: {{ $value | humanize }} in 10 minutes."
-          runbook: docs/operations.md#copies-differ-or-are-not-compared
+          runbook: docs/operations.md#replicas-differ-or-are-not-compared
 
       # A member without data has nothing to compare, and nobody compares anything with one whose disk is full.
       - alert: RondelCopiesNotCompared
@@ -193,7 +193,7 @@ groups:
         annotations:
           summary: Copies that differ stay so, and a read of a single copy may give an old value.
           description: "{{ $labels.instance }} has compared nothing with other owners for an hour."
-          runbook: docs/operations.md#copies-differ-or-are-not-compared
+          runbook: docs/operations.md#replicas-differ-or-are-not-compared
 
       - alert: RondelClocksApart
         expr: abs(rondel_core_clock_behind_seconds) > 1
@@ -202,7 +202,7 @@ groups:
         annotations:
           summary: Writes through one node take a detour, and items may expire too early or too late.
           description: "The clock of {{ $labels.instance }} differs by {{ $value | humanizeDuration }} from those of the others."
-          runbook: docs/operations.md#clocks-are-apart
+          runbook: docs/operations.md#clock-skew
 
       - alert: RondelLinkLags
         expr: |
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: If the linked cluster fails now, its last writes are lost.
           description: "{{ $labels.instance }} may lack what a linked cluster has written within {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#a-link-lags
+          runbook: docs/operations.md#replication-lag
 
       - alert: RondelWritesUnknown
         expr: increase(rondel_core_foreign_dots_total[1h]) > 0
@@ -230,4 +230,4 @@ groups:
         annotations:
           summary: Deleted keys and expired values take more and more room, since a linked cluster can't be asked about them.
           description: "{{ $labels.instance }} keeps {{ $value | humanize }} more of them than a day ago."
-          runbook: docs/links.md#while-a-cluster-is-away
+          runbook: docs/links.md#while-a-cluster-is-unreachable
