@@ -1,4 +1,5 @@
-//! How far back to go for everything that has come since a time: see [`crate::vnode::belated`].
+//! Late writes, queried across the cluster: how far back an incremental backup must read. See
+//! [`crate::vnode::belated`].
 
 use super::{Cluster, Node};
 use crate::{
@@ -12,38 +13,42 @@ use futures_util::future::join_all;
 use rondel_proto::{id::NodeId, message, wire};
 use std::{sync::Arc, time::Duration};
 
-/// How long a member may take to read its marks.
+/// Timeout for a member to read its late-write marks.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 const ROWS_AT_ONCE: usize = 1_024;
 const BYTES_AT_ONCE: usize = 1 << 20;
 
-/// Asks a member what has come to it late.
+/// Asks a member for the oldest late write that it has received since `since_ms`.
 #[message(id = 45, reply = Belated, crate = rondel_proto, released = none)]
 pub(super) struct AskBelated {
     since_ms: u64,
 }
 
-/// When the oldest of that was written.
+/// The timestamp of the member's oldest late write, if it has any.
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct Belated {
     written_ms: Option<u64>,
 }
 
 impl Cluster {
-    /// When the oldest of the writes was made that have come to members since a time, more than a minute after they were
-    /// made: over a link, or from what had been set aside. Those count as well that an owner lacked and nobody kept hints
-    /// for. None if there was none; 0 if a member of an earlier release can't say it. Both times in milliseconds since 1970.
+    /// Returns the timestamp of the oldest late write that any member has received since `since_ms`.
     ///
-    /// It may be told as up to twice as old, and is remembered for a week. Members that do not answer are left out: what
-    /// they alone have is marked once more when the other owners get it.
+    /// A write is late if it arrives more than a minute after it was made, over a replication link or from quarantine.
+    /// Writes that an owner missed and that had no hint count too. Returns `None` if there was no late write, and 0 if
+    /// a member runs an earlier release that can't report them. Both times are Unix milliseconds.
+    ///
+    /// The result may overstate the write's age by up to a factor of two, and marks are kept for a week. Members that
+    /// do not answer are skipped: a write that only they have is marked again when the other owners receive it.
+    #[doc(alias = "late write")]
     pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
         self.0.belated_since(&AskBelated { since_ms }).await
     }
 
-    /// The members that have not been here all the time for so long, as far as this node has seen, and those that were
-    /// taken out by force and may still come back. What they have written alone, the others get once they are back, with
-    /// its old time and without a mark: so who asks for what was written since a time goes back to when everybody was
-    /// there.
+    /// Returns the members that this node has not seen up for all of the last `time`, and the forcibly removed nodes
+    /// that may still return.
+    ///
+    /// Writes that only such a node has reach the others later, with their original timestamps and without a late-write
+    /// mark. A caller that reads changes since some time must therefore go back to when all members were up.
     pub async fn away_within(&self, time: Duration) -> Vec<NodeId> {
         let (shared, state) = (&self.0.shared, self.0.sequence.state().await);
         let (peers, now) = (shared.peers(), shared.env.now());

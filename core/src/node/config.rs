@@ -1,4 +1,4 @@
-//! How a node is set up.
+//! Node configuration.
 
 use crate::{
     liveness, membership::JoinToken, mutant::Mutants, request::DEADLINE_MAX, ring::Bits,
@@ -6,73 +6,81 @@ use crate::{
 };
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-/// Slots of each partition when a cluster is founded without a wish.
+/// The default number of slots per partition in a new cluster.
 pub const REPLICAS_DEFAULT: u8 = 3;
 
-/// How a node is set up. [`NodeConfig::new`] gives a node that founds a cluster of its own.
+/// The configuration of a node. [`NodeConfig::new`] configures a node that bootstraps a single-node cluster.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
-    /// Where everything durable is kept; made if it is missing.
+    /// The directory for all durable state. It is created if it is missing.
     pub data_dir: PathBuf,
-    /// The node's name, for people. Unique in the cluster.
+    /// The node's human-readable name, unique in the cluster.
     pub name: String,
-    /// Where it listens for other nodes' requests (UDP); port 0 takes any.
+    /// The UDP address for requests from other nodes. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Where it listens for bulk transfers (UDP); port 0 takes any.
+    /// The UDP address for bulk transfers. Port 0 picks a free port.
     pub bulk_listen: SocketAddr,
-    /// The address that other nodes reach `listen` at; `listen` itself if that is not given.
+    /// The address at which other nodes reach `listen`. Defaults to `listen`.
     pub advertise: Option<SocketAddr>,
-    /// The address that other nodes reach `bulk_listen` at; `bulk_listen` itself if that is not given.
+    /// The address at which other nodes reach `bulk_listen`. Defaults to `bulk_listen`.
     pub bulk_advertise: Option<SocketAddr>,
-    /// Nodes of one zone fail together: replicas are spread over zones.
+    /// The node's failure domain. Replicas are spread over zones.
     pub zone: String,
-    /// How much of the data it takes, relative to other members.
+    /// The node's share of the data, as a weight relative to the other members.
     pub capacity: u32,
-    /// What an empty data directory becomes a part of. A directory that belongs to a cluster stays with it.
+    /// Whether the node bootstraps or joins a cluster if its data directory is empty. A directory never changes
+    /// clusters.
     pub origin: Origin,
-    /// What a cluster that this node founds has from its first moment: see [`NodeConfig::found_with`].
+    /// The initial property sets of a cluster that this node bootstraps: see [`NodeConfig::found_with`].
     pub founding_properties: Vec<PropertySet>,
-    /// Lanes that run the vnodes; at least 1.
+    /// The number of lanes, the worker threads that run the vnodes. At least 1.
+    #[doc(alias = "worker threads")]
     pub lanes: usize,
-    /// The store.
+    /// The storage engine's configuration.
     pub store: StoreConfig,
-    /// How many bytes it takes in a second of slots that move to it. It can be changed while it runs:
-    /// [`Cluster::limit_transfers`](crate::Cluster::limit_transfers). Default 64 MiB.
+    /// The rate limit for incoming ownership handoff, in bytes per second. Default 64 MiB.
+    /// [`Cluster::limit_transfers`](crate::Cluster::limit_transfers) changes it at run time.
     pub transfer_bytes_per_s: u64,
-    /// How often it compares what it holds with the other owners. Default 10 s.
+    /// The interval between anti-entropy rounds. Default 10 s.
+    #[doc(alias = "anti-entropy")]
     pub exchange_every: Duration,
-    /// How long every owner must have held a tombstone or an expired item before it is removed for good. It must be well
-    /// above the longest time that a request or a transfer of an item may take: below ten minutes only for tests. Default
-    /// 24 h.
+    /// The grace period of tombstone garbage collection: how long every owner must have held a tombstone or an expired
+    /// item before it is collected. Default 24 h.
+    ///
+    /// It must be well above the longest time that a request or the transfer of an item can take. Use less than ten
+    /// minutes only in tests.
+    #[doc(alias = "tombstone garbage collection")]
     pub reap_after: Duration,
-    /// The longest deadline of a request; longer ones are cut. Whatever waits until no message of an earlier time can have an
-    /// effect waits twice as long. At most, and by default, [`DEADLINE_MAX`].
+    /// The upper bound on request deadlines; longer ones are shortened. A protocol step that must outwait all earlier
+    /// messages waits twice this long. The default and maximum is [`DEADLINE_MAX`].
     pub deadline_max: Duration,
     /// The failure detector's timings.
     pub liveness: liveness::Config,
-    /// Rules to break, in tests.
+    /// Faults to inject, for mutation tests.
     pub mutants: Mutants,
 }
 
-/// What a node with an empty data directory becomes a part of.
+/// How a node with an empty data directory gets its cluster.
 #[derive(Debug, Clone)]
 pub enum Origin {
-    /// A new cluster.
+    /// Bootstraps a new cluster.
     Found(Founding),
-    /// The cluster that gave this token.
+    /// Joins the cluster that issued this token.
     Join(JoinToken),
 }
 
-/// What a new cluster is to be.
+/// The parameters for bootstrapping a cluster.
+#[doc(alias = "bootstrap")]
 #[derive(Debug, Clone)]
 pub struct Founding {
-    /// Its name, for people.
+    /// The cluster's human-readable name.
     pub cluster: String,
-    /// How many members form it, this node included: it serves once all of them are there.
+    /// The number of initial members, including this node. The cluster serves once all of them have joined.
+    #[doc(alias = "initial members")]
     pub founders: u16,
-    /// How many partitions its ring has.
+    /// The number of partitions of the ring, as a power of two.
     pub bits: Bits,
-    /// How many slots each partition has: the largest n_val.
+    /// The number of slots per partition, which is the largest possible `n_val`.
     pub replicas: u8,
 }
 
@@ -83,7 +91,7 @@ impl Default for Founding {
 }
 
 impl NodeConfig {
-    /// A node that founds a cluster of its own, on the loopback interface.
+    /// Returns the configuration of a node that bootstraps a single-node cluster on the loopback interface.
     #[must_use]
     pub fn new(data_dir: impl Into<PathBuf>, name: impl Into<String>) -> Self {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));

@@ -1,7 +1,7 @@
-//! The control service: liveness, gossip and the decided sequence, on the control stream of each connection.
+//! Control plane: failure detection, gossip and consensus messages on the control stream of each connection.
 //!
-//! Every node speaks it with every other, also before the cluster is formed. Its messages are those of the pure
-//! machines; this file carries them, and nothing else.
+//! All nodes run this service, even before the cluster is formed. The protocols are pure state machines; this module
+//! only carries their messages.
 
 use super::{
     Node, NodeState, handlers,
@@ -20,10 +20,10 @@ use bytes::{Buf, Bytes};
 use rondel_proto::{Message, Msg, Wire, frame::Head, id::NodeId};
 use std::{sync::Arc, time::Duration};
 
-/// How long the answer to a control message is of use.
+/// The default deadline of a control request.
 const CONTROL_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The number of the control service.
+/// Returns the service code of the control service.
 pub(super) fn control_code() -> u32 {
     service_code(CONTROL)
 }
@@ -68,7 +68,7 @@ impl Node {
         self.sequence.serve(self, request, is_unanimous).await
     }
 
-    /// Sends what the machines want sent, and fetches what a peer has that this node lacks.
+    /// Sends the state machines' messages, handles identity clashes, and pulls log entries from a peer that is ahead.
     pub(super) fn carry_out(self: &Arc<Self>, wanted: Wanted) {
         for (to, message) in wanted.messages {
             self.send_liveness(to, message);
@@ -91,19 +91,19 @@ impl Node {
         }
     }
 
-    /// Sends a message whose answer says only that the peer is there.
+    /// Sends a one-way message. A refusal or a connection failure is reported to the failure detector.
     pub(super) fn tell<M: Message>(self: &Arc<Self>, to: NodeId, message: &M) {
         let node = Arc::downgrade(self);
         let reply = ReplyTo::new(move |outcome| {
             let (Some(node), Err(failure)) = (node.upgrade(), outcome) else { return };
             node.on_refusal(&failure);
             let is_there = match failure.code {
-                // Who refuses is not silent: nobody stands in for it.
+                // A peer that refuses is alive, so no fallback may replace it.
                 FailureCode::NotAllowed => true,
                 FailureCode::Disconnected | FailureCode::Unreachable => false,
                 _ => return,
             };
-            // Not from within the machine's own step: this may be called while it runs.
+            // Spawned, because this callback may run inside a step of the failure detector.
             node.shared.env.clone().spawn("heard-of", async move {
                 node.carry_out(match is_there {
                     true => node.health.refused(&node.shared, to),
@@ -114,8 +114,8 @@ impl Node {
         self.shared.transport.control(to, head::<M>(CONTROL_DEADLINE), &[], message.encode(), reply);
     }
 
-    /// Withdraws if a member that knows more of the decided state does not take this node for a member: it was removed
-    /// while it was away, and would go on acknowledging writes alone.
+    /// Takes this node out of service if a member with a newer cluster state refuses it as a non-member. It was removed
+    /// while it was down, and would otherwise keep acknowledging writes alone.
     fn on_refusal(&self, failure: &Failure) {
         let Some(topology) = self.shared.topology().filter(|_| failure.code == FailureCode::NotAllowed)
         else {
@@ -130,12 +130,12 @@ impl Node {
         }
     }
 
-    /// Asks a peer on the control stream.
+    /// Sends a request to a peer on the control stream.
     pub(super) async fn ask<M: Message>(&self, to: NodeId, message: &M) -> Result<M::Reply, Failure> {
         self.ask_within(to, message, CONTROL_DEADLINE).await
     }
 
-    /// The same with an answer that may take longer.
+    /// Sends a request to a peer on the control stream, with the given deadline.
     pub(super) async fn ask_within<M: Message>(
         &self,
         to: NodeId,
@@ -148,19 +148,19 @@ impl Node {
         owned::<M::Reply>(body)
     }
 
-    /// Probes members for as long as the node runs.
+    /// Runs the failure detector until the node stops.
     pub(super) async fn run_liveness(self: Arc<Self>) {
         loop {
             self.shared.handoff.missed_writes.tick(self.shared.env.now());
             self.carry_out(self.health.tick(&self.shared));
             let until = self.health.deadline();
-            // Every message that came meanwhile may have brought the deadline forward; look again soon.
+            // An incoming message may move the deadline forward, so the sleep is bounded.
             let soon = self.shared.env.now() + LIVENESS_STEP;
             self.shared.env.sleep_until(until.min(soon)).await;
         }
     }
 
-    /// Exchanges facts with other members for as long as the node runs.
+    /// Gossips with other members until the node stops.
     pub(super) async fn run_gossip(self: Arc<Self>) {
         loop {
             self.health.set_own(self.own_facts(), self.batches());
@@ -185,22 +185,22 @@ impl Node {
         }
         self.carry_out(self.health.contact(&self.shared, partner));
         let (delta, mut wanted) = self.health.on_answer(&self.shared, answer);
-        // What the partner has is fetched below.
+        // The partner's entries are pulled below.
         wanted.behind = wanted.behind.filter(|ahead| *ahead != partner);
         self.carry_out(wanted);
         if let Some(delta) = delta {
             self.tell(partner, &delta);
         }
-        // Facts are news once; who could not fetch what they told of tries again.
+        // Gossip reports each update only once, so check every round in order to retry a failed pull.
         if self.health.is_ahead(&self.shared, partner) {
             self.sequence.pull(self, partner).await;
         }
     }
 }
 
-/// A clock that took longer to read says too little.
+/// A slower round trip gives no usable estimate of a peer's clock offset.
 const CLOCK_READ_MAX: Duration = Duration::from_millis(500);
-/// How long the failure detector may sleep at most.
+/// The longest sleep between two ticks of the failure detector.
 const LIVENESS_STEP: Duration = Duration::from_millis(50);
 
 pub(super) fn owned<T: Wire>(body: Bytes) -> Result<T, Failure> {

@@ -1,7 +1,7 @@
-//! Members that come and go, as events.
+//! Membership events: members that join, leave, come up and go down.
 //!
-//! A reader gets no list of what has happened, but the next difference between what it was told and what is so. So nothing
-//! piles up for one that is slow, and it is right in the end.
+//! Events are not queued. Each one is the next difference between what the subscriber has seen and the current state,
+//! so a slow subscriber needs no buffer and still converges.
 
 use super::{Cluster, Members, NodeState};
 use crate::dispatch::{Presence, Shared};
@@ -9,32 +9,32 @@ use rondel_proto::id::{NodeId, StoreId};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 use tokio::sync::watch;
 
-/// What has become of a member, as this node sees it.
+/// A change of a member, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberEvent {
-    /// It belongs to the cluster. Whether it is up comes next.
+    /// The node is a member of the cluster. An `Up` or `Down` event follows.
     Joined {
         /// The node.
         node: NodeId,
         /// The member's name.
         name: String,
     },
-    /// It answers and serves.
+    /// The member is reachable and serves requests.
     Up {
         /// The node.
         node: NodeId,
         /// The member's name.
         name: String,
     },
-    /// It does not answer, or does not serve. Its process may have ended: what it had only in memory is gone then.
+    /// The member is unreachable or does not serve. If its process has exited, its in-memory data is lost.
     Down {
         /// The node.
         node: NodeId,
         /// The member's name.
         name: String,
     },
-    /// It belongs to the cluster no more, whether it was up or down.
+    /// The node is no longer a member. It may have been up or down.
     Left {
         /// The node.
         node: NodeId,
@@ -43,7 +43,7 @@ pub enum MemberEvent {
     },
 }
 
-/// The members that come and go: see [`Cluster::member_events`].
+/// A stream of membership events: see [`Cluster::member_events`].
 pub struct MemberEvents {
     shared: Arc<Shared>,
     members: watch::Receiver<Members>,
@@ -59,10 +59,11 @@ impl fmt::Debug for MemberEvents {
 }
 
 impl Cluster {
-    /// The members, this node included, and what becomes of them, in the order in which this node sees it. Those that are
-    /// there already come first, as [`Joined`](MemberEvent::Joined), and then `Up` or `Down` as soon as that is known.
+    /// Subscribes to events about all members, including this node, in the order in which this node observes them.
     ///
-    /// Who reads late gets what is true by then. But a member that was away meanwhile is `Down` and `Up` again all the same.
+    /// Existing members are reported first, as [`Joined`](MemberEvent::Joined), and then as `Up` or `Down` once that is
+    /// known. A slow subscriber skips to the current state, but still gets `Down` and `Up` for a member that was down
+    /// in between.
     #[must_use]
     pub fn member_events(&self) -> MemberEvents {
         let shared = self.0.shared.clone();
@@ -77,7 +78,7 @@ impl Cluster {
 }
 
 impl MemberEvents {
-    /// The next event; `None` once this node has ended.
+    /// Waits for the next event. Returns `None` once this node has stopped.
     pub async fn next(&mut self) -> Option<MemberEvent> {
         loop {
             if *self.state.borrow_and_update() == NodeState::Stopped {
@@ -121,12 +122,12 @@ struct Seen {
     is: Presence,
 }
 
-/// What a reader was told.
+/// The members as last reported to one subscriber.
 #[derive(Debug, Default)]
 struct Told(BTreeMap<NodeId, Seen>);
 
 impl Told {
-    /// What it is told next.
+    /// Returns the next event that brings the subscriber closer to `now`.
     fn next(&mut self, now: &BTreeMap<NodeId, Seen>) -> Option<MemberEvent> {
         let is_there =
             |node: &NodeId, told: &Seen| now.get(node).is_some_and(|seen| seen.store == told.store);
@@ -146,7 +147,7 @@ impl Told {
                     told.is = seen.is;
                     Some(MemberEvent::Up { node, name })
                 }
-                // It has been away, if it is up.
+                // A member that is up again was down in between, which is reported first.
                 (_, Presence::Up(_) | Presence::Down) => {
                     told.is = Presence::Down;
                     Some(MemberEvent::Down { node, name })
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// What a reader is told that has been told everything before.
+    /// Returns all pending events for a subscriber, given the current members.
     fn told(reader: &mut Told, members: &[(u128, u128, Presence)]) -> Vec<String> {
         let seen = |(node, store, is): &(u128, u128, Presence)| {
             (NodeId(*node), Seen { name: format!("n{node}"), store: StoreId(*store), is: *is })

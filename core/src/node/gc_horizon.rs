@@ -1,12 +1,15 @@
-//! Gets the [garbage collection horizon](crate::gc::horizon) decided.
+//! Commits the [garbage collection horizon](crate::gc::horizon) to the consensus log.
 
 use super::{ChangeError, Cluster, Node};
 use crate::{gc::horizon, sequence::PropertySet, topology::GC_HORIZON};
 use std::sync::{Arc, atomic::Ordering};
 
 impl Cluster {
-    /// The time, in milliseconds since 1970, after which the cluster has forgotten no delete and no overwritten version; 0
-    /// if it has never collected any. Data from before that time may bring deleted keys back when it is merged in.
+    /// Returns the garbage collection horizon in Unix milliseconds, or 0 if the cluster has never collected anything.
+    ///
+    /// No tombstone and no overwritten version from after this time has been collected. Merging older data into the
+    /// cluster may resurrect deleted keys.
+    #[doc(alias = "garbage collection horizon")]
     #[must_use]
     pub fn collected_until_ms(&self) -> u64 {
         horizon::current_ms(&self.0.shared)

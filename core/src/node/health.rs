@@ -1,5 +1,7 @@
-//! What this node believes of its peers, from liveness and gossip together: who answers, what they serve, which hints
-//! they keep. Both machines are pure; this file drives them and tells the rest of the node what has changed.
+//! Peer health: combines the failure detector and gossip into this node's view of which peers are up, what they serve
+//! and which hints they hold.
+//!
+//! Both protocols are pure state machines. This module drives them and publishes changes to the rest of the node.
 
 use super::status::is_passed;
 use crate::{
@@ -17,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a connection to a process that has ended may stand, at most.
+/// The longest time that a connection to an exited process can remain open.
 const PASSED_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Health(Mutex<Machines>);
@@ -28,21 +30,21 @@ struct Machines {
     rng: Rng,
     peers: BTreeMap<NodeId, PeerStatus>,
     members: Vec<NodeId>,
-    /// How many writes each peer had answered when its speed was last looked at.
+    /// Each peer's count of answered writes when its latency was last sampled.
     answers: BTreeMap<NodeId, u32>,
-    /// Since when this node is connected to another run of a member than the last one.
+    /// For each member, since when this node has been connected to a run of it other than the latest.
     passed: BTreeMap<NodeId, Instant>,
-    /// How often others had taken this node for dead, or nearly, when that was last looked at.
+    /// The failure detector's generation at the last check. It rises when peers suspect this node or mark it down.
     accusations: Generation,
 }
 
-/// What a call of one of the machines wants done.
+/// The effects of one step of the state machines.
 #[derive(Default)]
 pub(super) struct Wanted {
     pub(super) messages: Vec<(NodeId, Message)>,
-    /// A member has a newer decided state than this node.
+    /// A member whose cluster state is newer than this node's.
     pub(super) behind: Option<NodeId>,
-    /// Whose identity is used twice, and the number of the other run.
+    /// Nodes whose identity two processes use, each with the boot number of the other run.
     pub(super) clashes: Vec<(NodeId, u64)>,
 }
 
@@ -108,14 +110,14 @@ impl Health {
         partners.into_iter().map(|node| (node, gossip.begin())).collect()
     }
 
-    /// Begins an exchange with every member.
+    /// Begins a gossip round with every member.
     pub(super) fn gossip_with_all(&self, me: NodeId) -> Vec<(NodeId, Digest)> {
         let machines = self.lock();
         let others = machines.members.iter().filter(|node| **node != me);
         others.map(|node| (*node, machines.gossip.begin())).collect()
     }
 
-    /// Whether the others are told nothing of this node yet.
+    /// Sets listen-only mode, in which this node gossips nothing about itself.
     pub(super) fn listen(&self, listens: bool) {
         self.lock().gossip.listen(listens);
     }
@@ -124,7 +126,7 @@ impl Health {
         self.lock().gossip.listens()
     }
 
-    /// How far this node's store had got in an earlier run, as far as the others know.
+    /// Returns the batch count that this node's store reached in an earlier run, according to gossip.
     pub(super) fn batches_before(&self) -> u64 {
         self.lock().gossip.batches_before()
     }
@@ -152,17 +154,17 @@ impl Health {
         self.with(shared, |machines, _| machines.gossip.handle_delta(delta))
     }
 
-    /// Whether a member knows, or may know, decided states that this node does not.
+    /// Whether a member has, or may have, a newer cluster state than this node.
     pub(super) fn is_ahead(&self, shared: &Shared, node: NodeId) -> bool {
         self.lock().is_ahead(shared, node)
     }
 
-    /// The facts of every member that is known, this node included.
+    /// Returns the gossiped facts of all known members, including this node.
     pub(super) fn facts(&self) -> BTreeMap<NodeId, Facts> {
         self.lock().gossip.iter().map(|(node, facts)| (node, facts.clone())).collect()
     }
 
-    /// The decided state that each member has last gossiped.
+    /// Returns the lineage, epoch and state hash that each member last gossiped.
     pub(super) fn decided_states(&self) -> Vec<(NodeId, Lineage, Epoch, Root)> {
         self.lock()
             .gossip
@@ -198,7 +200,8 @@ impl Machines {
                     tracing::info!(%node, ?status, "a peer's status has changed");
                     changed = true;
                     if status == Status::Dead {
-                        // Whoever waits for it goes on without it. Not from here: an answer may ask these machines.
+                        // Fail the requests that wait for the peer. Spawned, since their callbacks may lock these
+                        // machines.
                         let links = [shared.transport.clone(), shared.bulk.clone()];
                         shared.env.spawn("give-up", async move {
                             links.iter().for_each(|link| link.give_up(node));
@@ -218,7 +221,7 @@ impl Machines {
                     self.learnt(shared, node, now, &mut wanted);
                 }
                 Event::Clash { node, boot, .. } => {
-                    // Both runs withdraw, and the one whose facts are known may have ended.
+                    // Both runs go out of service, and the one whose facts are known may have exited.
                     if let Some(peer) = self.peers.get_mut(&node) {
                         peer.services = Some(Vec::new());
                         changed = true;
@@ -232,13 +235,13 @@ impl Machines {
         }
         if std::mem::replace(&mut self.accusations, self.liveness.generation()) != self.liveness.generation()
         {
-            // Whoever took this node for down took writes without it.
+            // Peers that marked this node down have accepted writes without it.
             shared.handoff.missed_writes.doubt(now);
         }
         wanted
     }
 
-    /// Tells liveness how fast those write to whom this node has sent something since the last time.
+    /// Reports to the failure detector the write latency of each peer that has answered since the last call.
     fn time_peers(&mut self, shared: &Shared, now: Instant) {
         for node in &self.members {
             let (answers, mean) = shared.score(*node).writes();
@@ -248,7 +251,7 @@ impl Machines {
         }
     }
 
-    /// Whether somebody is out for good depends on time alone, too.
+    /// Marks a peer down once this node has been connected to a superseded run of it for `PASSED_MAX`.
     fn leave_passed(&mut self, shared: &Shared, now: Instant) {
         let is_up = |node| self.peers.get(node).is_some_and(|peer| peer.up);
         if self.passed.iter().any(|(node, since)| is_out(*since, now) && is_up(node)) {
@@ -268,10 +271,10 @@ impl Machines {
         peer.hints = facts.hints.iter().copied().collect();
         peer.hear(now);
         if peer.run != (facts.boot, facts.nonce) {
-            // A restart so quick that nobody missed it: what it did not get while it was away, it lacks all the same.
+            // The peer restarted too quickly to be marked down, but may still have missed writes.
             if peer.run != (0, 0) {
                 peer.came_back = Some(now);
-                // Writes that it had under way may have reached nobody but those that acknowledged them.
+                // Its in-flight writes may have reached only the replicas that acknowledged them.
                 shared.handoff.missed_writes.has_ended(owned_by(shared, node));
                 shared.anti_entropy.comparisons.ask(None);
             }
@@ -283,14 +286,14 @@ impl Machines {
         }
     }
 
-    /// Whether a member knows, or may know, decided states that this node does not.
+    /// Whether a member has, or may have, a newer cluster state than this node.
     fn is_ahead(&self, shared: &Shared, node: NodeId) -> bool {
         let Some(facts) = self.gossip.facts(node) else { return false };
         let ours = shared.topology().map(|topology| (topology.lineage, topology.epoch));
         ours.is_none_or(|(lineage, epoch)| facts.lineage == lineage && facts.epoch > epoch)
     }
 
-    /// What is known of a peer is what it says now.
+    /// Notes that the known facts of a peer are current.
     fn heard(&mut self, shared: &Shared, node: NodeId, now: Instant) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.hear(now);
@@ -311,15 +314,15 @@ impl Machines {
             } else {
                 passed.remove(node);
             }
-            // An earlier run that goes on answering there: the last one is a copy elsewhere, whom nobody reaches.
+            // If an earlier run keeps answering at the address, the latest run is an unreachable clone elsewhere.
             let is_out = passed.get(node).is_some_and(|since| is_out(*since, now));
             let up = alive && !is_out && peer.services.as_ref().is_none_or(|services| !services.is_empty());
             if up && !peer.up {
                 peer.up_since = Some(now);
-                // Who was not heard of before has not been away.
+                // First contact does not count as a return from an outage.
                 peer.came_back = peer.heard.map_or(peer.came_back, |_| Some(now));
             }
-            // Before it has served, to serve nothing is no absence.
+            // A peer that has not begun to serve yet is not having an outage.
             has_changed |= peer.up != up && (peer.up || peer.heard.is_some());
             peer.down_since = if up { None } else { peer.down_since.or(Some(now)) };
             peer.up = up;
@@ -332,13 +335,13 @@ impl Machines {
         }
         shared.set_peers(peers.clone());
         if has_changed {
-            // After that, so that a write that sees the old state is under way when others are asked.
+            // After `set_peers`, so that any write that saw the old state is in flight when peers are asked for hints.
             shared.handoff.missed_writes.doubt(now);
         }
     }
 }
 
-/// Where a member has slots, and so coordinates most writes.
+/// Returns the ranges in which a member owns slots, and therefore coordinates most writes.
 fn owned_by(shared: &Shared, node: NodeId) -> Arcs {
     let Some(topology) = shared.topology() else { return Arcs::ALL };
     let of_node = |slots: &PartitionSlots| slots.owners(REPLICAS_MAX).any(|owner| owner.node == node);
@@ -353,7 +356,7 @@ fn is_out(since: Instant, now: Instant) -> bool {
     now.saturating_duration_since(since) > PASSED_MAX
 }
 
-/// Remembers how far stores had got, whoever tells of it and of whichever run.
+/// Records the batch count of each store in the gossip entries, from any sender and any run.
 fn hear_reached(shared: &Shared, entries: &[Entry]) {
     let mut reached = shared.gc.progress.reached();
     for entry in entries {
@@ -361,5 +364,5 @@ fn hear_reached(shared: &Shared, entries: &[Entry]) {
     }
 }
 
-/// How often facts are exchanged with another member.
+/// The interval between gossip rounds.
 pub(super) const GOSSIP_PERIOD: Duration = Duration::from_secs(1);

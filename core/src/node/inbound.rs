@@ -1,4 +1,4 @@
-//! Where requests of other nodes enter: told apart by service, refused here when they can't be served.
+//! Inbound request dispatch: admits or refuses requests from other nodes, and routes them by service.
 //!
 //! An admitted request goes to a coordinator, to its handler in [`handlers`], or to a vnode.
 
@@ -29,16 +29,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a request waits for this node to hear of the state that its sender knows.
+/// How long a request waits for this node to learn the sender's newer cluster state.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 
-/// The door of a node: it exists before the node does, and refuses until then.
+/// The transport's entry point into the node. It exists before the node does, and refuses requests until then.
 #[derive(Default)]
 pub(super) struct Door(OnceLock<Weak<Node>>);
 
 impl Door {
     pub(super) fn open_for(&self, node: &Arc<Node>) {
-        // A second node behind one door would be a mistake of this crate; the first one stays.
+        // Setting a second node would be a bug in this crate; the first one stays.
         let _ = self.0.set(Arc::downgrade(node));
     }
 }
@@ -64,7 +64,7 @@ impl Inbound for Door {
         if head.service == control_code() {
             node.request_of_control(from, &head, body, reply);
         } else {
-            // Rows keep their keys for long, and this one is a slice of a receive buffer.
+            // Rows hold their keys for a long time, and this slice would pin a receive buffer.
             let key = Bytes::copy_from_slice(&key);
             node.request_of_service(from.node, head, RowRequest { head, key, body, deadline, reply });
         }
@@ -89,8 +89,8 @@ impl Inbound for Door {
 }
 
 impl Node {
-    /// Whether the sender was taken out by force, and asks for more than it needs to hand over what it has: the decided
-    /// state, what others lack of it, that they take it, and that it is forgotten then.
+    /// Whether to refuse a request because its sender was forcibly removed. Such a node may only hand off its data:
+    /// fetch the cluster state, compare and send rows, and then ask to be forgotten.
     fn is_refused(&self, from: &PeerInfo, head: &Head, body: &Bytes) -> bool {
         let Some(topology) =
             self.shared.topology().filter(|topology| topology.formers().contains(&from.node))
@@ -107,7 +107,7 @@ impl Node {
         !may && !topology.members.contains_key(&from.node)
     }
 
-    /// What whoever takes itself for a member learns by that it was one.
+    /// The refusal from which a removed node learns that it is no longer a member.
     fn no_member(&self) -> Failure {
         let known = self.shared.topology().map(|topology| (topology.lineage, topology.epoch));
         let (lineage, epoch) = known.unwrap_or_default();
@@ -117,7 +117,7 @@ impl Node {
         Failure { code: FailureCode::NotAllowed, detail: detail.freeze() }
     }
 
-    /// Takes a request whose sender knows of a newer state than this node, as soon as this node knows it too.
+    /// Defers a request until this node has learnt the sender's newer cluster state.
     fn catch_up(self: Arc<Self>, from: NodeId, partition: Partition, request: RowRequest) {
         let env = self.shared.env.clone();
         let until = request.deadline.min(env.now() + CATCH_UP_MAX);
@@ -162,7 +162,7 @@ impl Node {
         };
         let service = match self.shared.master.admit(&topology, service, &head) {
             Ok(service) => service,
-            // The sender knows of a layout that this node has not heard of.
+            // The sender uses a schema version that this node has not learnt of yet.
             Err(failure) if failure.code == FailureCode::NotReady && head.ver > topology.ver(partition) => {
                 return self.catch_up(from, partition, request);
             }
@@ -170,7 +170,7 @@ impl Node {
         };
         let coordinate = head.flags & flags::COORDINATE != 0;
         if coordinate && let Err(why) = self.shared.topology_for_requests() {
-            // It may know too few of the others to tell alone from among many.
+            // This node may have seen too few peers to know whether it is isolated.
             request.reply.send(Err(Failure::because(FailureCode::NotServing, why)));
             return;
         }

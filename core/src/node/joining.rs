@@ -1,4 +1,4 @@
-//! Founding a cluster, joining one that is being formed, and letting others in.
+//! Cluster bootstrap and joining: both the joining node's side and the admitting member's.
 
 use super::{Node, NodeConfig, StartPhase, config::Founding};
 use crate::{
@@ -22,46 +22,46 @@ use rondel_proto::{Msg, Wire, id::Lineage};
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// How long a node that wants to join waits for an answer, and between two attempts.
+/// The timeout of one join request.
 const JOIN_DEADLINE: Duration = Duration::from_secs(30);
 const JOIN_RETRY: Duration = Duration::from_millis(500);
-/// A member that does not run any more is seen to be down within this time.
+/// The failure detector marks a stopped member as down within this time.
 const SEEN_DOWN_WITHIN: Duration = Duration::from_secs(8);
-/// How often a join is tried before the node gives up.
+/// The number of join attempts before the node gives up.
 const JOIN_ATTEMPTS_MAX: u32 = 120;
-/// The founder's file with the secret of its token.
+/// The file in which the bootstrapping node keeps the secret of its join token.
 const SECRET: &str = "join-secret";
 
-/// Why a cluster could not be founded or joined.
+/// Why a node could not bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The cluster can't be as it was asked for.
+    /// The bootstrap parameters are invalid.
     #[error(transparent)]
     Found(#[from] FoundError),
-    /// The ring can't be given out.
+    /// The claim algorithm found no placement.
     #[error(transparent)]
     Claim(#[from] ClaimError),
-    /// The token can't be made.
+    /// The join token could not be created.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The member at the door said no.
+    /// The contacted member refused the node.
     #[error("the cluster does not let this node in: {0}")]
     Refused(JoinRefusal),
-    /// Nobody answered.
+    /// No member answered.
     #[error("no member answered at {doors}: see that one of them runs and can be reached; last: {last}")]
     NoAnswer {
         /// The addresses that were tried.
         doors: String,
-        /// What the last attempt came to.
+        /// The error of the last attempt.
         last: String,
     },
-    /// What the member sent can't be installed.
+    /// The cluster state that the member sent could not be installed.
     #[error(transparent)]
     Install(#[from] InstallError),
-    /// The founder's secret can't be kept.
+    /// The join secret could not be stored in the data directory.
     #[error("the join token can't be kept in the data directory: {0}")]
     Keep(#[from] DurableError),
-    /// Blocking work was lost: the process is ending.
+    /// A blocking task was cancelled because the process is exiting.
     #[error(transparent)]
     Lost(#[from] WorkLost),
 }
@@ -94,7 +94,7 @@ fn candidate(config: &NodeConfig, data: &DataDir, at: &Addresses) -> Candidate {
     }
 }
 
-/// The first state of a cluster that this node founds; formed at once if nobody else is to come.
+/// Returns the initial state of a cluster that this node bootstraps. A single-node cluster is formed at once.
 pub(super) async fn found(
     env: &Env,
     config: &NodeConfig,
@@ -122,7 +122,7 @@ fn secret_path(data: &DataDir) -> PathBuf {
     data.path().join(SECRET)
 }
 
-/// Draws the secret that lets founding members in and keeps it; an interrupted founding finds the one it drew.
+/// Generates and stores the join secret for the initial members. An interrupted bootstrap reuses the stored secret.
 async fn keep_secret(env: &Env, data: &Arc<DataDir>) -> Result<JoinSecret, JoinError> {
     let (inner, data) = (env.clone(), data.clone());
     let kept = move || {
@@ -137,7 +137,8 @@ async fn keep_secret(env: &Env, data: &Arc<DataDir>) -> Result<JoinSecret, JoinE
     Ok(env.block(kept).await??)
 }
 
-/// The text that lets founding members in; none on a node that did not found its cluster, or once it is formed.
+/// Returns the join token for the initial members, or `None` if this node did not bootstrap the cluster or it is
+/// formed.
 pub(super) async fn token_of(
     env: &Env,
     data: &Arc<DataDir>,
@@ -152,7 +153,7 @@ pub(super) async fn token_of(
     Ok(Some(JoinToken::new(state.lineage, secret, vec![door])?.to_text()))
 }
 
-/// Knocks at the token's doors until one of them lets this node in.
+/// Tries the token's addresses until a member admits this node.
 pub(super) async fn join(
     env: &Env,
     config: &NodeConfig,
@@ -175,7 +176,7 @@ pub(super) async fn join(
                 Ok(JoinReply::Refused(JoinRefusal::Undecided)) => last = JoinRefusal::Undecided.to_string(),
                 Ok(JoinReply::Refused(refusal)) => return Err(JoinError::Refused(refusal)),
                 Err(why) => {
-                    // Once for each reason: there are many attempts, and somebody may be waiting in front of them.
+                    // Log each distinct error once: attempts are many, and an operator may be watching.
                     if why != last {
                         tracing::warn!(addr = %door.addr, why, "the cluster does not answer; trying again");
                     }
@@ -233,7 +234,7 @@ impl Node {
             let deltas = deltas.into_iter().map(AnyDelta::Delta).collect();
             if let Err(error) = self.propose(change, deltas).await {
                 tracing::warn!(node = %request.candidate.node, %error, "a node could not be let in");
-                // Others may have come first, and nobody else is waited for.
+                // Other nodes may have joined first and completed the cluster.
                 forming::admit(&*self.sequence.state().await, request, from.fingerprint)?;
                 return Err(JoinRefusal::Undecided);
             }
@@ -242,7 +243,7 @@ impl Node {
         Ok(self.sequence.state().await)
     }
 
-    /// A member that lost its data directory comes back under its name. While the old one runs, it is somebody else.
+    /// Lets a member that has lost its data directory rejoin under its name. Refuses while the old process is still up.
     async fn let_take_place(
         self: &Arc<Self>,
         from: &PeerInfo,
@@ -262,7 +263,7 @@ impl Node {
         }
         let name = place.member.name.clone();
         let change = ChangeId(self.shared.env.random_u128());
-        // What was on its way to the store that is gone sets out once more for the new one.
+        // Handoffs to the lost store are cancelled, and start again for the new one.
         let given_up = Change::Steps(self.sequence.state().await.moves_towards(place.old));
         if let Err(error) = self.propose(change, vec![given_up.into(), Change::TakePlace(place).into()]).await
         {
@@ -276,7 +277,7 @@ impl Node {
         Some(self.sequence.state().await)
     }
 
-    /// Goes on with forming the cluster, as far as the state is ready for it.
+    /// Proposes the next bootstrap step, if the state is ready for one.
     pub(super) fn go_on_forming(self: &Arc<Self>, state: &DecidedState) {
         match forming::next_step(state) {
             Ok(Some(Proposal { change, deltas })) if state.is_voter(self.occupant()) => {

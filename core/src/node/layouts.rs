@@ -1,4 +1,4 @@
-//! Before a node reads its rows: are they of the layouts that the application declares?
+//! Schema version check at startup: verifies that the application can read the stored rows.
 
 use super::StartError;
 use crate::{
@@ -16,7 +16,8 @@ use crate::{
 use rondel_proto::id::Position;
 use std::{io, sync::Arc};
 
-/// Compares the directory's book of layouts, and what the cluster has decided, with the services, and enters what is new.
+/// Checks the services against the schema versions in the data directory and the cluster state, and records new
+/// versions.
 pub(super) async fn enter(
     env: &Env,
     data: &DataDir,
@@ -40,7 +41,7 @@ pub(super) async fn enter(
                 let fresh = is_empty(store, service).await?;
                 service.layouts.enter(name, &mut book, fresh, &of_cluster)
             }
-            // Nothing is left of what was there before.
+            // In-memory rows do not survive a restart.
             Storage::Memory => service.layouts.enter(name, &mut LayoutBook::default(), true, &of_cluster),
         };
         entered.map_err(|unknown| OpenError::Io {
@@ -62,7 +63,7 @@ pub(super) async fn enter(
     Ok(written.await?.map_err(of_file)?)
 }
 
-/// Notes that all rows of a service have the layout of these items, so that a later program need not know the others.
+/// Records that all rows of a service have this schema version, so that later builds need not know the others.
 pub(super) async fn forget_others(
     env: &Env,
     data: &Arc<DataDir>,

@@ -1,4 +1,4 @@
-//! The end of a member's life in its cluster: it has given everything away, says so, and ends by itself.
+//! Decommissioning: a leaving member hands off all its data, has itself removed, and shuts down.
 
 use super::{
     Node,
@@ -17,13 +17,13 @@ use std::{
     time::Duration,
 };
 
-/// How often a member that is leaving looks whether it is done.
+/// How often a leaving member checks whether it is done.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How often one that was taken out by force does.
+/// How often a forcibly removed node checks whether its data is handed off.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
-/// How long the requests that it has begun may take.
+/// The time that in-flight requests get to finish.
 const DRAIN: Duration = Duration::from_secs(2);
-/// How long a voter may take to remove it.
+/// The timeout for a voter to commit this member's removal.
 const REMOVED_WITHIN: Duration = Duration::from_secs(3);
 
 impl Node {
@@ -38,7 +38,7 @@ impl Node {
                     self.try_to(id, Change::Exit(self.shared.me)).await;
                 }
                 MemberStatus::Exiting if self.keeps_nothing().await.unwrap_or(false) => {
-                    // Clients go elsewhere first. Those that are still here are served meanwhile.
+                    // Drain clients first. Those that remain are still served.
                     self.shared.lifecycle.left.send_replace(true);
                     self.shared.env.sleep(DRAIN).await;
                     self.shared.lifecycle.is_closed.store(true, Ordering::Relaxed);
@@ -51,7 +51,7 @@ impl Node {
                     }
                     return self.has_left();
                 }
-                // What has come late can go now. For an owner that is away it has to wait.
+                // Hand off rows that arrived late, unless their owner may be down.
                 MemberStatus::Exiting if self.shared.peers().values().all(|peer| peer.up) => {
                     self.shared.handoff.hints_due.notify_one();
                 }
@@ -60,8 +60,8 @@ impl Node {
         }
     }
 
-    /// Brings the members what this node has: it was taken out by force, and they remember that. Ends when nothing is left,
-    /// or they do not wait for it any more.
+    /// Hands off this node's data after its forced removal. Returns when nothing is left, or the members have stopped
+    /// waiting for it.
     pub(super) async fn hand_over(self: &Arc<Self>) {
         let me = self.shared.me;
         if !self.life.works() {
@@ -80,7 +80,7 @@ impl Node {
                 if self.shared.gc.progress.is_in_doubt() {
                     self.ask_in_doubt().await;
                 }
-                // The rows of an old copy may include keys whose tombstones were collected.
+                // A stale data directory may hold keys whose tombstones were collected.
                 if self.shared.gc.progress.is_old_copy() || self.franchise.is_duplicate() {
                     return;
                 }
@@ -107,7 +107,8 @@ impl Node {
         }
     }
 
-    /// Asks the voters to remove this member. Those who have done so do not talk to it any more: their answer may be that.
+    /// Asks the voters to remove this member. A voter that has done so refuses its requests, which also counts as
+    /// success.
     async fn is_removed(&self, state: &DecidedState) -> bool {
         let id = ChangeId(self.shared.env.random_u128());
         let deltas = vec![Change::RemoveMember(self.shared.me).record()];
@@ -121,7 +122,7 @@ impl Node {
         false
     }
 
-    /// Whether no row is left here: all of them are with their owners.
+    /// Whether all rows and hints have been handed off to their owners.
     async fn keeps_nothing(&self) -> Result<bool, StoreError> {
         for service in self.shared.master.services.iter().filter(|service| !service.is_former()) {
             for table in [items_table(service.code), hints_table(service.code)] {

@@ -1,8 +1,8 @@
-//! The life of a node: one task, from `Starting` to `Stopped`, that alone changes the node's state.
+//! Node lifecycle: the single task that moves a node from `Starting` to `Stopped`.
 //!
-//! A node learns what concerns its state in many places: a newer decided state, a store that has failed, members that know
-//! a later run of it. All of them only tell [`Life`], which wakes the task. So each step of a start is taken once and to its
-//! end, whatever is learnt meanwhile, and no two conclusions overtake each other.
+//! Events that affect the lifecycle arise in many places: a newer cluster state, a failed store, a peer that knows a
+//! later run of this node. They are only reported to [`Life`], which wakes the task. Each startup step therefore runs
+//! once and to completion, and state transitions never race.
 
 use super::{Node, NodeState, rollback::LookBack};
 use crate::{
@@ -25,52 +25,52 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long a node that is ready waits for a majority of the members, and for what they keep for it, before it takes
-/// requests without that.
+/// How long a node warms up at most. It waits for a majority of the members and for their reports of hints, and then
+/// accepts requests without them.
 const MEETING_MAX: Duration = Duration::from_secs(5);
-/// How often it looks, and tells the others that it is there.
+/// The polling and gossip interval while the node warms up.
 pub(super) const MEETING_STEP: Duration = Duration::from_millis(100);
-/// How often a node that serves looks whether others have said that its data is older than it took it for.
+/// How often a running node checks whether peers have reported a rollback of its data.
 const LOOK_BACK_EVERY: Duration = Duration::from_secs(1);
-/// How often it asks while nobody has said anything of its data.
+/// The retry interval of the stale replica check while no peer has answered.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// What the task goes by. Each of these only grows.
+/// The inputs of the lifecycle task. All of them are monotonic.
 #[derive(Default)]
 pub(super) struct Life {
-    /// The newest decided state.
+    /// The newest cluster state.
     decided: watch::Sender<Option<Arc<DecidedState>>>,
-    /// Why the node is to withdraw from service; the first reason stands.
+    /// Why the node must go out of service. The first reason is kept.
     fault: watch::Sender<Option<String>>,
-    /// The others have taken it out while it was away.
+    /// The node was forcibly removed while it was down.
     is_removed: watch::Sender<bool>,
-    /// After its removal, it has given the members what they still wait for.
+    /// The removed node has finished handing off its data.
     has_handed_over: watch::Sender<bool>,
-    /// What it does of its own accord has begun.
+    /// The background tasks have started.
     works: AtomicBool,
-    /// It was told to stop.
+    /// Shutdown was requested.
     stops: watch::Sender<bool>,
-    /// It has, and everything is closed.
+    /// Shutdown is complete.
     ended: watch::Sender<bool>,
 }
 
 impl Life {
-    /// Tells of a newer decided state.
+    /// Reports a newer cluster state.
     pub(super) fn decided(&self, state: &Arc<DecidedState>) {
         self.decided.send_replace(Some(state.clone()));
     }
 
-    /// Whether the node does already what it does of its own accord.
+    /// Whether the background tasks have started.
     pub(super) fn works(&self) -> bool {
         self.works.load(Ordering::Relaxed)
     }
 
-    /// Whether the node was told to stop.
+    /// Whether shutdown was requested.
     pub(super) fn stops(&self) -> bool {
         *self.stops.borrow()
     }
 
-    /// Gives a reason to withdraw. Says whether it is the first, and the node was not to end anyway.
+    /// Records a reason to go out of service. Returns true if it is the first, and the node is not shutting down.
     fn fault(&self, why: &str) -> bool {
         let stops = self.stops();
         self.fault.send_if_modified(|fault| {
@@ -84,8 +84,8 @@ impl Life {
 }
 
 impl super::Cluster {
-    /// Waits until a node that was removed by force has given the members the writes that only it has. Returns at once on
-    /// any other node.
+    /// Waits until a forcibly removed node has handed off the writes that only it has. Returns at once on any other
+    /// node.
     ///
     /// A program that exits when [`serving`](Self::serving) fails should wait for this first.
     pub async fn handed_over(&self) {
@@ -96,7 +96,7 @@ impl super::Cluster {
     }
 }
 
-/// Says that a life has ended, however it did.
+/// Signals the end of the lifecycle task when dropped, however the task ended.
 struct End(Arc<Node>);
 
 impl Drop for End {
@@ -105,7 +105,7 @@ impl Drop for End {
     }
 }
 
-/// Ready when a watched value is one of those; never if it can't change any more.
+/// Waits until the watched value satisfies `is_it`. Never returns if the channel closes first.
 async fn until<T: Clone>(watched: &watch::Sender<T>, is_it: impl Fn(&T) -> bool) -> T {
     match watched.subscribe().wait_for(is_it).await.map(|value| value.clone()) {
         Ok(value) => value,
@@ -113,9 +113,9 @@ async fn until<T: Clone>(watched: &watch::Sender<T>, is_it: impl Fn(&T) -> bool)
     }
 }
 
-/// What others tell the task.
+/// Inputs to the lifecycle task.
 impl Node {
-    /// Has the node withdraw from service for good: something durable can't be relied on any more.
+    /// Takes the node out of service permanently, because its durable state can't be relied on.
     pub(crate) fn fail(&self, why: &str) {
         if self.life.fault(why) {
             self.shared.withdraw();
@@ -123,7 +123,7 @@ impl Node {
         }
     }
 
-    /// The same, because the others go on without it: they may lack what it has.
+    /// Takes the node out of service because it was forcibly removed. It may hold writes that the members lack.
     pub(super) fn fail_as_removed(&self) {
         self.life.is_removed.send_replace(true);
         self.fail(
@@ -133,7 +133,7 @@ impl Node {
         );
     }
 
-    /// `boot` is the number of the other run, as far as it is known.
+    /// Handles two processes that use the identity `whose`. `boot` is the boot number of the other run, if known.
     pub(super) fn on_clash(self: &Arc<Self>, whose: NodeId, boot: u64) {
         if whose == self.shared.me {
             self.franchise.set_duplicate();
@@ -163,14 +163,14 @@ impl Node {
         }
     }
 
-    /// Ends the node; ready when everything is closed.
+    /// Stops the node, and waits until everything is closed.
     pub(super) async fn shutdown(&self) {
         self.life.stops.send_replace(true);
         until(&self.life.ended, |ended| *ended).await;
     }
 }
 
-/// What the task does.
+/// The lifecycle task.
 impl Node {
     pub(super) async fn run_life(self: Arc<Self>) {
         let end = End(self);
@@ -183,7 +183,7 @@ impl Node {
         node.close().await;
     }
 
-    /// Goes from one state to the next, until there is a reason to withdraw. Then the node waits for its end.
+    /// Runs the node until it must go out of service, and then waits for shutdown.
     async fn live(self: &Arc<Self>) {
         let fault = until(&self.life.fault, Option::is_some);
         if let Either::Right((why, _)) = select(pin!(fault), pin!(self.serve())).await {
@@ -199,7 +199,7 @@ impl Node {
         pending().await
     }
 
-    /// The way of a node that nothing goes wrong with. Gives what does in the end.
+    /// Starts up and serves. Returns only with a reason to go out of service.
     async fn serve(self: &Arc<Self>) -> String {
         let topology = match self.taken_in().await {
             Ok(topology) => topology,
@@ -223,7 +223,7 @@ impl Node {
         select(pin!(self.keep_looking_back(past)), pin!(served)).await.factor_first().0
     }
 
-    /// Waits until the cluster is formed, or says why this node is none of its members.
+    /// Waits until the cluster is formed. Fails if this node is not a member.
     async fn taken_in(&self) -> Result<Arc<Topology>, String> {
         let mut decided = self.life.decided.subscribe();
         loop {
@@ -242,7 +242,7 @@ impl Node {
         }
     }
 
-    /// Ready with the reason when the cluster has decided that this node is none of its members any more.
+    /// Waits until the cluster state no longer has this node as a member, and returns the reason.
     async fn shut_out(&self) -> String {
         let mut decided = self.life.decided.subscribe();
         loop {
@@ -268,14 +268,14 @@ impl Node {
         }
     }
 
-    /// Counts the hints that are kept here before anybody relies on the count, and looks how old the data is.
+    /// Counts the local hints before the count is gossiped, and runs the rollback and stale replica checks.
     async fn prepare(self: &Arc<Self>, past: &mut LookBack, topology: &Arc<Topology>) {
         hinted::count(&self.shared, topology).await;
         self.look_back(past, topology).await;
         self.pass_gate(topology).await;
     }
 
-    /// Starts what a node does of its own accord.
+    /// Starts the background tasks.
     fn begin_work(self: &Arc<Self>) {
         let (env, shared) = (&self.shared.env, &self.shared);
         self.life.works.store(true, Ordering::Relaxed);
@@ -291,9 +291,11 @@ impl Node {
         self.keep(env.spawn("renewing", self.clone().run_renewing()));
     }
 
-    /// Waits until most members are known to serve, so that no write is acknowledged by this node alone only because
-    /// it has not heard of the others; but not for long, as they may be down. And until it knows who keeps something for it:
-    /// then the next node can be restarted, and no read fails.
+    /// Warms up, for at most `MEETING_MAX` since peers may be down.
+    ///
+    /// Waits for a majority of the members, so that this node does not acknowledge writes alone merely because it has
+    /// not heard from the others. Also waits until it knows which nodes hold hints for it, so that a rolling restart
+    /// can move on to the next node without failed reads.
     async fn meet(&self, topology: &Topology, needed: usize) {
         let (until, mut are_enough) = (self.shared.env.now() + MEETING_MAX, false);
         while self.shared.env.now() < until {
@@ -314,7 +316,8 @@ impl Node {
         }
     }
 
-    /// Takes in what others say of this node's data after it has begun to serve; ready when it can't go on with it.
+    /// Continues the rollback and stale replica checks while the node serves. Returns the reason if its data proves
+    /// stale.
     async fn keep_looking_back(&self, mut past: LookBack) -> String {
         loop {
             if self.shared.gc.progress.is_in_doubt() {

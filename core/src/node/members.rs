@@ -1,4 +1,4 @@
-//! Changing the members of a cluster, for operators and for applications: wishes, plans, and what is on its way.
+//! Membership changes: the API to stage, plan and commit them, and to follow the resulting ownership handoff.
 
 use super::{
     ChangeError, Cluster, Node,
@@ -17,111 +17,114 @@ use rondel_proto::id::{Epoch, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// The members of a cluster, as decided.
+/// The committed membership of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
-    /// Which entry of the decided sequence it was.
+    /// The epoch of the cluster state that this was taken from.
     pub epoch: Epoch,
-    /// The members, in the order of their ids, this node included.
+    /// All members including this node, sorted by id.
     pub members: Vec<Member>,
-    /// Those whose majority decides changes of the cluster.
+    /// The voters. A majority of them commits each change of the cluster state.
     pub voters: Vec<NodeId>,
 }
 
-/// What comes of a plan for one member.
+/// The effect of a plan on one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedMember {
     /// The member.
     pub node: NodeId,
     /// The member's name.
     pub name: String,
-    /// Its zone, once the plan is committed.
+    /// The member's zone once the plan is committed.
     pub zone: String,
     /// The member's current status.
     pub status: MemberStatus,
-    /// Whether it goes.
+    /// Whether the plan removes the member.
     pub leaves: bool,
-    /// How many slots it has, or will have when everything committed before has moved.
+    /// The number of slots that the member owns once all earlier plans have been carried out.
     pub slots_before: usize,
-    /// How many it will have then.
+    /// The number of slots that the member owns after this plan.
     pub slots_after: usize,
 }
 
-/// What would change if a plan were committed.
+/// A preview of what committing a plan would change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanView {
-    /// Names the plan: committing it does exactly this, or nothing.
+    /// The plan's id. A commit with this id applies exactly this plan, or fails.
     pub id: ChangeId,
-    /// What it was made of; members that have joined are in it too.
+    /// The staged changes in the plan. The plan also includes all members that are joining.
     pub wishes: Vec<Wish>,
     /// All members of the cluster, with what the plan changes for each.
     pub members: Vec<PlannedMember>,
-    /// How many slots change hands.
+    /// The number of slots that change owners.
     pub moves: usize,
-    /// About how many bytes that is.
+    /// The estimated number of bytes to transfer.
     pub bytes: u64,
-    /// About how long it takes, in seconds.
+    /// The estimated duration of the transfers, in seconds.
     pub seconds: u64,
-    /// How many replicas there will be.
+    /// The number of slots per partition after the plan.
     pub replicas: u8,
-    /// Partitions with fewer distinct nodes than replicas, once it has moved.
+    /// The number of partitions that will have fewer distinct owners than slots.
     pub under_replicated: usize,
-    /// Partitions with two replicas in one zone though there are enough zones, once it has moved.
+    /// The number of partitions that will have two replicas in one zone although there are enough zones.
     pub sharing_zones: usize,
 }
 
-/// A slot on its way to a member.
+/// The ownership handoff of one slot.
+#[doc(alias = "ownership handoff")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
     /// The partition of the slot that is moving.
     pub partition: u16,
     /// The slot's number within its partition.
     pub slot: u8,
-    /// Who gives it; none if its store is gone, and the other replicas fill the slot.
+    /// The current owner, or `None` if its store is lost and the slot is rebuilt from the other replicas.
     pub from: Option<NodeId>,
-    /// Who gets it.
+    /// The new owner.
     pub to: NodeId,
-    /// Rows that have come.
+    /// The number of rows received so far.
     pub rows: u64,
-    /// Their bytes.
+    /// The size of the received rows, in bytes.
     pub bytes: u64,
-    /// How much of the partition has been compared, in thousandths.
+    /// The share of the partition that has been compared, in thousandths.
     pub done: u16,
-    /// For how long it has been under way.
+    /// The time since the transfer began.
     pub running: Duration,
 }
 
-/// All that is on its way in a cluster.
+/// The progress of ownership handoff in the whole cluster.
+#[doc(alias = "ownership handoff")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Transfers {
-    /// What is being fetched now.
+    /// The transfers in progress.
     pub running: Vec<Transfer>,
-    /// By member: the slots that it is to get and does not have yet, those being fetched included.
+    /// The number of slots that each member has yet to receive, including those in progress.
     pub arriving: BTreeMap<NodeId, usize>,
-    /// By member: the slots that it is to give away and still has.
+    /// The number of slots that each member has yet to hand off.
     pub leaving: BTreeMap<NodeId, usize>,
-    /// Members that did not say what they fetch.
+    /// The members that did not report their progress.
     pub silent: Vec<NodeId>,
 }
 
 impl Cluster {
-    /// The members, and every change of them.
+    /// Subscribes to the committed membership.
     #[must_use]
     pub fn members(&self) -> watch::Receiver<Members> {
         self.0.members.subscribe()
     }
 
-    /// Ready once this node has left its cluster: it has given everything away. Clients are to go elsewhere; soon after, it
-    /// ends by itself ([`NodeState::Stopped`](super::NodeState::Stopped)).
+    /// Waits until this node has been decommissioned and has handed off all its data. The application should then drain
+    /// its clients, since the node soon stops by itself ([`NodeState::Stopped`](super::NodeState::Stopped)).
+    #[doc(alias = "decommission")]
     pub async fn left(&self) {
         // The node lives as long as its handle.
         let _ = self.0.shared.lifecycle.left.subscribe().wait_for(|left| *left).await;
     }
 
-    /// Draws a new join token. The one before it lets nobody in any more.
+    /// Generates a new join token, and revokes the previous one.
     ///
     /// # Errors
-    /// [`ChangeError`].
+    /// [`ChangeError`] if the change could not be committed.
     pub async fn new_join_token(&self) -> Result<String, ChangeError> {
         let node = &self.0;
         let secret = JoinSecret::draw(&node.shared.env);
@@ -132,11 +135,11 @@ impl Cluster {
         token.map(|token| token.to_text()).map_err(|error| ChangeError::Refused(error.to_string()))
     }
 
-    /// Says what an operator wants. Nothing changes before a plan is made of it and committed. To want what is so
-    /// already takes back what was staged about it.
+    /// Stages a membership change. It has no effect until it is planned and committed. To unstage a change, stage the
+    /// current value.
     ///
     /// # Errors
-    /// [`ChangeError`]; `Refused` also if it would change nothing.
+    /// [`ChangeError`]; `Refused` also if the change would have no effect.
     pub async fn stage(&self, wish: Wish) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
         let judged = self.0.sequence.state().await.judge(&wish).map_err(ChangeError::Refused)?;
@@ -147,24 +150,24 @@ impl Cluster {
         self.0.propose(id, vec![change.into()]).await
     }
 
-    /// Withdraws everything that is staged.
+    /// Discards all staged changes.
     ///
     /// # Errors
-    /// [`ChangeError`].
+    /// [`ChangeError`] if the change could not be committed.
     pub async fn clear_staged(&self) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
         self.0.propose(id, vec![Change::Unstage(None).into()]).await
     }
 
-    /// What is staged.
+    /// Returns the staged changes.
     pub async fn staged(&self) -> Vec<Wish> {
         self.0.sequence.state().await.wishes().into_iter().map(|stage| stage.wish).collect()
     }
 
-    /// Makes a plan of what is staged and of the nodes that have joined.
+    /// Computes and stores a plan for the staged changes and the joining members, and returns its preview.
     ///
     /// # Errors
-    /// [`ChangeError`]; `Refused` if there is nothing to plan, or it can't be.
+    /// [`ChangeError`]; `Refused` if there is nothing to plan, or no valid plan exists.
     pub async fn plan(&self) -> Result<PlanView, ChangeError> {
         let node = &self.0;
         let id = ChangeId(node.shared.env.random_u128());
@@ -174,14 +177,14 @@ impl Cluster {
         Ok(node.view_of(&state, &plan).await)
     }
 
-    /// The plan that waits to be committed.
+    /// Returns the plan that is waiting to be committed, unless it is out of date.
     pub async fn planned(&self) -> Option<PlanView> {
         let state = self.0.sequence.state().await;
         let plan = state.plan().filter(|plan| plan.basis == state.basis())?;
         Some(self.0.view_of(&state, &plan).await)
     }
 
-    /// Makes a plan take place: exactly this one, or the last one without a name; or nothing.
+    /// Commits the plan with this id, or the latest plan if `plan` is `None`. The plan applies in full or not at all.
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` if the cluster has changed since the plan was made.
@@ -194,16 +197,16 @@ impl Cluster {
         self.0.propose(id, vec![Change::Commit(plan).into()]).await
     }
 
-    /// Nodes that were taken out by force and may still bring what only they have. Deleted keys are not removed for good
-    /// until each has, or was forgotten.
+    /// Returns the forcibly removed nodes that may still hand off writes that only they have. Tombstone garbage
+    /// collection waits until each of them has done so or is forgotten.
     pub async fn removed(&self) -> Vec<Member> {
         self.0.sequence.state().await.formers().collect()
     }
 
-    /// Nobody waits any more for what a node has that was taken out by force: it is gone for good.
+    /// Stops waiting for the data of a forcibly removed node that will never return.
     ///
     /// # Errors
-    /// [`ChangeError`]; `Refused` if nobody waits for it.
+    /// [`ChangeError`]; `Refused` if the cluster is not waiting for this node.
     pub async fn forget_removed(&self, node: NodeId) -> Result<(), ChangeError> {
         if !self.removed().await.iter().any(|removed| removed.node == node) {
             return Err(ChangeError::Refused("nobody waits for what this node has".into()));
@@ -212,19 +215,21 @@ impl Cluster {
         self.0.propose(id, vec![Change::StrikeOff(node).into()]).await
     }
 
-    /// What is on its way, in the whole cluster.
+    /// Returns the progress of ownership handoff in the whole cluster.
+    #[doc(alias = "ownership handoff")]
     pub async fn transfers(&self) -> Transfers {
         self.0.transfers().await
     }
 
-    /// Limits how many bytes this node takes of others in a second, from now on.
+    /// Sets this node's rate limit for incoming transfers, in bytes per second.
+    #[doc(alias = "rate limit")]
     pub fn limit_transfers(&self, bytes_per_s: u64) {
         self.0.shared.handoff.transfer_limit.set(bytes_per_s);
     }
 }
 
 impl Node {
-    /// Where a node that wants to join may knock: here, and at other members that are up.
+    /// Returns the addresses for a join token: this node's first, then those of other members that are up.
     fn doors(&self, state: &DecidedState) -> Vec<Door> {
         let peers = self.shared.peers();
         let itself = |member: &&Member| member.node == self.shared.me;
@@ -234,7 +239,7 @@ impl Node {
         doors.map(|member| Door { addr: member.addr.clone(), fingerprint: member.fingerprint }).collect()
     }
 
-    /// What each member says of its data; none of those that do not answer.
+    /// Returns each member's report, or `None` for a member that does not answer.
     async fn reports(self: &Arc<Self>, state: &DecidedState) -> BTreeMap<NodeId, Option<Report>> {
         let ask = |member: &Member| {
             let (node, to) = (self.clone(), member.node);
@@ -278,7 +283,7 @@ impl Node {
             members: state.topology.members.iter().map(member).collect(),
             moves: plan.moves.len(),
             bytes: bytes_of_slot * plan.moves.len() as u64,
-            // The node that gets most is the last to be done.
+            // The node that receives the most slots finishes last.
             seconds: (bytes_of_slot * most).div_ceil(rate),
             replicas: u8::try_from(after.replicas()).unwrap_or(u8::MAX),
             under_replicated: planning::under_replicated(&after),

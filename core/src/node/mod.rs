@@ -1,11 +1,11 @@
-//! A running node: the one place where everything is wired.
+//! The node runtime and its public API: startup, membership changes, status and shutdown.
 //!
-//! [`Cluster::builder`] takes what the application is made of; [`Builder::start`] opens the data directory and the
-//! store, founds or joins a cluster, and starts the lanes and the tasks. What it gives is a [`Cluster`]: this node's
-//! handle to the cluster, from which the application takes its [`Service`]s.
+//! [`Cluster::builder`] collects the application's services. [`Builder::start`] opens the data directory and the store,
+//! bootstraps or joins a cluster, and starts the lanes and background tasks. It returns a [`Cluster`], this node's
+//! handle to the cluster, from which the application gets its [`Service`]s.
 //!
-//! The order of a start is the order of trust: nothing is answered before the directory is known to be ours, whole,
-//! and of this cluster; services are announced only once the hints that this node keeps have been counted.
+//! A node answers no request until it has verified that the data directory is its own, is intact and belongs to this
+//! cluster. It announces its services only after it has counted the hints that it holds.
 
 mod belated;
 mod config;
@@ -93,15 +93,15 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long the others may take to remove a node that has left, before it ends all the same.
+/// How long shutdown waits for the voters to remove a decommissioned node.
 const REMOVED_WITHIN: Duration = Duration::from_secs(30);
 /// How often the node records that it is alive.
 const ALIVE_PERIOD: Duration = Duration::from_secs(60);
-/// How often at most it records how far its clock may go: half of what that leads.
+/// The shortest interval between writes of the clock's durable upper bound: half of that bound's lead.
 const HORIZON_PERIOD: Duration = Duration::from_millis(Horizon::LEAD_MS / 2);
-/// How long the node waits with a small file that it has no room or no descriptor for.
+/// The pause before a small file's write is retried after the disk was full or file descriptors ran out.
 const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
-/// How much the others are told of why a node has withdrawn.
+/// The longest out-of-service reason that is gossiped.
 const REASON_CHARS_MAX: usize = 1000;
 
 /// A node's handle to its cluster. Cheap to clone.
@@ -128,7 +128,7 @@ pub(crate) struct Node {
     name: String,
     founder_token: Mutex<Option<String>>,
     hello: Hello,
-    /// How many batches more than its store has this node counts, since it has lost so many.
+    /// The offset that is added to the store's batch count, to make up for batches lost in a rollback.
     lead: AtomicU64,
     members: watch::Sender<Members>,
     /// The property sets of all services.
@@ -138,10 +138,10 @@ pub(crate) struct Node {
 }
 
 impl Cluster {
-    /// The service of a vnode that was given to the builder.
+    /// Returns the service for a vnode type that was added to the builder.
     ///
     /// # Panics
-    /// If it was not: a mistake of the application, shown by its first start.
+    /// If the service was not added. This is a bug in the application, and shows on its first start.
     #[must_use]
     pub fn service<V: Vnode>(&self) -> Service<V> {
         let services = &self.0.shared.master.services;
@@ -152,10 +152,10 @@ impl Cluster {
         Service::new(self.0.shared.clone(), index)
     }
 
-    /// The table of an entry that was given to the builder.
+    /// Returns the table for an entry type that was added to the builder.
     ///
     /// # Panics
-    /// As [`Cluster::service`].
+    /// If the table was not added, like [`Cluster::service`].
     #[must_use]
     pub fn table<E: Entry>(&self) -> Table<E> {
         self.service::<Keyed<E>>()
@@ -167,50 +167,51 @@ impl Cluster {
         self.0.shared.me
     }
 
-    /// This node's name.
+    /// Returns this node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// Where it listens for other nodes.
+    /// Returns the address on which this node listens for requests from other nodes.
     #[must_use]
     pub fn listen_addr(&self) -> SocketAddr {
         self.0.shared.transport.local_addr()
     }
 
-    /// The environment that the node runs in.
+    /// Returns the environment that the node runs in.
     #[must_use]
     pub fn env(&self) -> &crate::env::Env {
         &self.0.shared.env
     }
 
-    /// For how long deletes are remembered, at least: [`NodeConfig::reap_after`].
+    /// Returns the minimum time for which tombstones are kept: [`NodeConfig::reap_after`].
+    #[doc(alias = "tombstone garbage collection")]
     #[must_use]
     pub fn reap_after(&self) -> Duration {
         self.0.shared.gc.grace_period
     }
 
-    /// The longest deadline that this node gives a request: [`NodeConfig::deadline_max`].
+    /// Returns this node's upper bound on request deadlines: [`NodeConfig::deadline_max`].
     #[must_use]
     pub fn deadline_max(&self) -> Duration {
         self.0.shared.requests.deadline_max
     }
 
-    /// The token that lets founding members in; none unless this node founded the cluster.
+    /// Returns the join token for the initial members, or `None` unless this node bootstrapped the cluster.
     #[must_use]
     pub fn join_token(&self) -> Option<String> {
         self.0.founder_token.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What state the node is in, and every change of it.
+    /// Subscribes to the node's lifecycle state.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<NodeState> {
         self.0.shared.lifecycle.state.subscribe()
     }
 
-    /// Whether the node has withdrawn for no other reason than that its disk had no room, or that the process had too many
-    /// files open. Nothing is lost: once that is over, another start serves.
+    /// Whether the node is out of service only because its disk was full or the process ran out of file descriptors. No
+    /// data is lost, and the node serves again if it is restarted after the shortage.
     #[must_use]
     pub fn has_run_short(&self) -> bool {
         let progress = self.0.shared.durable.progress();
@@ -218,10 +219,11 @@ impl Cluster {
         failed && self.0.shared.withdrawn().is_some()
     }
 
-    /// Waits until the node serves.
+    /// Waits until the node is ready for client requests.
     ///
     /// # Errors
-    /// Why it never will, if it has failed.
+    /// The reason, if the node has gone out of service or has stopped.
+    #[doc(alias = "ready")]
     pub async fn serving(&self) -> Result<(), String> {
         let mut state = self.state();
         loop {
@@ -242,50 +244,53 @@ impl Cluster {
         &self.0.shared
     }
 
-    /// What the node knows of itself and of the others.
+    /// Returns this node's status, and its view of the other members.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.0.status()
     }
 
-    /// The hints that this node keeps, by the node that they are for: those of [`Cluster::status`], at less cost.
+    /// Returns the number of hints that this node holds for each owner. Cheaper than [`Cluster::status`], which
+    /// includes them.
+    #[doc(alias = "hinted handoff")]
     #[must_use]
     pub fn hints(&self) -> Vec<(NodeId, u64)> {
         self.0.hints()
     }
 
-    /// Whether this node had been started more than three times within an hour when it was started last.
+    /// Whether, at its last start, this node had been started more than three times within an hour.
     #[must_use]
     pub fn was_started_often(&self) -> bool {
         self.0.reluctance.started_often()
     }
 
-    /// The members at whose address somebody else answers, or that follow another cluster.
+    /// Returns the members at whose address a different node answers, or that belong to another cluster.
     #[must_use]
     pub fn estranged(&self) -> Vec<NodeId> {
         self.0.shared.transport.estranged()
     }
 
-    /// The members that this node can't reach at their addresses for bulk transfers, though it tries again and again: what
-    /// it keeps for them waits, and nothing is compared with them.
+    /// Returns the members whose bulk address this node has repeatedly failed to reach. Hinted handoff and anti-entropy
+    /// with them are stalled.
     #[must_use]
     pub fn unreachable_for_transfers(&self) -> Vec<NodeId> {
         self.0.shared.bulk.unreachable()
     }
 
-    /// Brings the gauges up to date, for a scrape.
+    /// Updates the gauges. Call it before a metrics scrape.
     pub fn refresh_metrics(&self) {
         self.0.publish_metrics();
     }
 
-    /// Ends the node: takes no new requests, answers those under way, makes everything durable, closes the store, and
-    /// gives the data directory free for another start. A node that [leaves](Cluster::left) is removed by the others first,
-    /// if they do it within 30 s.
+    /// Shuts the node down gracefully: stops accepting requests, finishes those in flight, syncs and closes the store,
+    /// and releases the data directory.
+    ///
+    /// A node that has [left](Cluster::left) first waits up to 30 s for the voters to remove it.
     pub async fn shutdown(&self) {
         if *self.0.shared.lifecycle.left.borrow() {
             let mut state = self.state();
             let removed = state.wait_for(|state| *state == NodeState::Stopped);
-            // Else it stays a member, and somebody has to remove it by force.
+            // After a timeout the node stays a member, and an operator must remove it by force.
             let _ = self.env().timeout(REMOVED_WITHIN, removed).await;
         }
         self.0.shutdown().await;
@@ -301,7 +306,7 @@ impl Node {
         Occupant { node: self.shared.me, store: self.data.store() }
     }
 
-    /// Takes in a newly decided state.
+    /// Applies a newly committed cluster state.
     fn learnt(self: &Arc<Self>, state: &Arc<DecidedState>, root: Root) {
         let me = self.occupant();
         let peers = |bulk: bool| -> Vec<Peer> {
@@ -357,14 +362,14 @@ impl Node {
         let members: Vec<NodeId> = state.topology.members.iter().map(|member| member.node).collect();
         self.reluctance.set_members(&members);
         self.health.set_members(&self.shared, members);
-        // One that leaves by itself learns it from whoever it asks to remove it, and has nothing left.
+        // A decommissioned node learns of its removal from the voter that it asked, and has no data left.
         if state.is_formed() && state.member(me.node).is_none() && !*self.shared.lifecycle.left.borrow() {
             self.fail_as_removed();
         }
         self.life.decided(state);
     }
 
-    /// Whether another owner should coordinate, as requests here and the other nodes are told.
+    /// Whether this node avoids coordination. Also publishes the result to local request routing.
     fn is_reluctant(&self) -> bool {
         let reluctant = self.reluctance.is_reluctant(self.shared.env.now());
         self.shared.routing.is_reluctant.store(reluctant, Ordering::Relaxed);
@@ -402,7 +407,7 @@ impl Node {
         }
     }
 
-    /// Records now and then that the node is alive.
+    /// Periodically records in the data directory that the node is alive.
     async fn run_alive(self: Arc<Self>) {
         loop {
             let now = later_than(self.clock.last(), self.shared.env.unix_ms(), []);
@@ -414,7 +419,7 @@ impl Node {
         }
     }
 
-    /// Records how far the clock may go before it gets there: as often as it is used, and once a second at most.
+    /// Persists an upper bound for the clock before the clock reaches it. Writes on demand, at most once a second.
     async fn run_clock(self: Arc<Self>) {
         let mut horizon = Horizon::resume(self.data.clock_bound());
         loop {
@@ -430,7 +435,7 @@ impl Node {
         }
     }
 
-    /// Changes the data directory's own record; whether that could be done.
+    /// Updates the data directory's metadata record. Returns false if the write failed.
     async fn record(
         &self,
         change: impl Fn(&DataDir) -> Result<(), DataDirError> + Copy + Send + 'static,
@@ -447,7 +452,7 @@ impl Node {
         !matches!(recorded, Ok(Err(_)))
     }
 
-    /// Writes a small durable file, and waits out a full disk and a lack of file descriptors.
+    /// Writes a small durable file, and retries while the disk is full or file descriptors are exhausted.
     async fn write_durably<W>(&self, write: impl Fn() -> W) -> Result<Result<(), DataDirError>, WorkLost>
     where
         W: FnOnce() -> Result<(), DataDirError> + Send + 'static,
@@ -463,7 +468,7 @@ impl Node {
         }
     }
 
-    /// Withdraws when the store stops.
+    /// Takes the node out of service if the store fails.
     async fn run_store_watch(self: Arc<Self>) {
         let mut progress = self.shared.durable.progress();
         loop {
@@ -482,7 +487,7 @@ impl Node {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
     }
 
-    /// Takes no new requests, answers those under way, makes everything durable, and gives the data directory free.
+    /// Stops accepting requests, finishes those in flight, syncs the store, and releases the data directory.
     async fn close(&self) {
         for task in self.tasks.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
             task.abort();
@@ -500,7 +505,7 @@ impl Node {
     }
 }
 
-/// What others are told of a reason.
+/// Truncates an out-of-service reason for gossip.
 fn cut(why: &str) -> String {
     why.chars().take(REASON_CHARS_MAX).collect()
 }

@@ -1,7 +1,7 @@
-//! Property sets: small settings of an application that all members agree on, by name.
+//! Property sets: small named settings of an application, replicated to all members by consensus.
 //!
-//! They are part of the decided state. Reading one asks nobody; changing one takes a majority of the voters and then waits
-//! until the other members that answer know it, too.
+//! They form the catalog of the cluster state. Reads are local. A change is committed by a majority of the voters, and
+//! then waits until the reachable members have learnt it.
 
 use super::{ChangeError, Cluster, Node, NodeConfig};
 use crate::{
@@ -17,14 +17,15 @@ use rondel_proto::id::{Epoch, NodeId};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// Between a service and the name of its set: no service has it in its name.
+/// Separates the service from the set's name. No service name contains it.
 const SEPARATOR: char = '/';
-/// How often a change is made anew because somebody else was faster.
+/// The most attempts at a change that conflicts with concurrent ones.
 const TRIES_MAX: usize = 16;
-/// How long the other members have to say that they know a change. Who does not say so hears of it by gossip.
+/// How long a change waits for the other members to acknowledge it. The rest learn it by gossip.
 const KNOWN_WITHIN: Duration = Duration::from_secs(3);
 
-/// The sets of one service: see [`Cluster::properties`]. Cheap to clone.
+/// A handle to the property sets of one service: see [`Cluster::properties`]. Cheap to clone.
+#[doc(alias = "catalog")]
 #[derive(Clone)]
 pub struct Properties {
     node: Arc<Node>,
@@ -32,7 +33,7 @@ pub struct Properties {
     catalog: watch::Receiver<Arc<Vec<PropertySet>>>,
 }
 
-/// The sets of one service, as they were at one time. Cheap to clone.
+/// A snapshot of the property sets of one service. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct PropertySets {
     service: &'static str,
@@ -40,13 +41,13 @@ pub struct PropertySets {
 }
 
 impl Cluster {
-    /// The property sets of a service. No other service sees them.
+    /// Returns a handle to the property sets of a service. Each service has its own namespace.
     ///
     /// ```no_run
     /// # use rondel_core::{Cluster, node::ChangeError, sequence::PropertySet, vnode::Vnode};
     /// # async fn run<V: Vnode>(cluster: Cluster) -> Result<(), ChangeError> {
     /// let properties = cluster.properties::<V>();
-    /// // One more than there were, whoever else does the same at this moment.
+    /// // An atomic increment, even if other nodes change the set concurrently.
     /// properties
     ///     .change("limits", |held| {
     ///         let most = held.and_then(|set| set.properties.first()).copied().unwrap_or(0);
@@ -62,7 +63,7 @@ impl Cluster {
         self.properties_of(V::NAME)
     }
 
-    /// As [`Cluster::properties`], for who knows the name of a service alone: [`Vnode::NAME`].
+    /// Like [`Cluster::properties`], with the service given by its [`Vnode::NAME`].
     #[must_use]
     pub fn properties_of(&self, service: &'static str) -> Properties {
         Properties { node: self.0.clone(), service, catalog: self.0.catalog.subscribe() }
@@ -70,21 +71,22 @@ impl Cluster {
 }
 
 impl NodeConfig {
-    /// Gives a cluster that this node founds a property set of a service from its first moment. A node that joins one takes
-    /// what that has.
+    /// Adds a property set to the initial state of the cluster that this node bootstraps. It has no effect on a node
+    /// that joins a cluster.
+    #[doc(alias = "bootstrap")]
     pub fn found_with<V: Vnode>(&mut self, name: &str, set: PropertySet) {
         self.found_with_of(V::NAME, name, set);
     }
 
-    /// As [`NodeConfig::found_with`], for who knows the name of the service alone: [`Vnode::NAME`].
+    /// Like [`NodeConfig::found_with`], with the service given by its [`Vnode::NAME`].
     pub fn found_with_of(&mut self, service: &str, name: &str, set: PropertySet) {
         self.founding_properties.push(PropertySet { name: full_name(service, name), ..set });
     }
 }
 
 impl PropertySet {
-    /// A set that has no name yet: who keeps it gives it one. `n_val` says how many slots hold what is under it, at least
-    /// one.
+    /// Returns an unnamed set, which gets its name when it is stored. `n_val` is the replication factor of the keys
+    /// that use the set, and is raised to at least 1.
     #[must_use]
     pub fn new(n_val: u8, properties: Vec<u8>) -> Self {
         let n_val = n_val.max(1);
@@ -99,30 +101,30 @@ impl fmt::Debug for Properties {
 }
 
 impl Properties {
-    /// The sets as this node knows them. It costs about as much as cloning an `Arc`.
+    /// Returns a snapshot of the sets as this node knows them. It costs about as much as cloning an `Arc`.
     #[must_use]
     pub fn current(&self) -> PropertySets {
         PropertySets { service: self.service, catalog: self.catalog.borrow().clone() }
     }
 
-    /// Waits until a set of any service has changed since this was last called, or since this handle was made.
+    /// Waits until a set of any service has changed since the last call, or since this handle was created.
     ///
-    /// Returns `false` if the node has ended.
+    /// Returns `false` if the node has stopped.
     pub async fn changed(&mut self) -> bool {
         self.catalog.changed().await.is_ok()
     }
 
-    /// Makes, replaces or removes a set. `to` is given what there is and says what there shall be; none for nothing. It is
-    /// asked again if somebody else changes the set at the same time, so that no change is lost.
+    /// Creates, replaces or removes a set by compare-and-swap. `to` maps the current set to the new one, with `None`
+    /// for no set. It is called again after a concurrent change, so that no update is lost.
     ///
-    /// A set whose `n_val` is more than the cluster's replicas raises those, from three on, as
-    /// [`Wish::SetReplicas`](crate::sequence::Wish) does.
+    /// If the set's `n_val` exceeds the cluster's slots per partition, and there are at least three, their number is
+    /// raised as by [`Wish::SetReplicas`](crate::sequence::Wish).
     ///
-    /// When this returns, the other members know it that are up and have answered within three seconds.
+    /// On return, every member that is up and has answered within three seconds knows the change.
     ///
     /// # Errors
-    /// What `to` says; or [`ChangeError`]: `Refused` if the set has more than
-    /// [`PROPERTY_SET_BYTES_MAX`](crate::sequence::PROPERTY_SET_BYTES_MAX) bytes, or all sets together more than
+    /// The error of `to`, or a [`ChangeError`]: `Refused` if the set exceeds
+    /// [`PROPERTY_SET_BYTES_MAX`](crate::sequence::PROPERTY_SET_BYTES_MAX) bytes, or all sets together exceed
     /// [`CATALOG_BYTES_MAX`](crate::sequence::CATALOG_BYTES_MAX).
     pub async fn change<E: From<ChangeError>>(
         &self,
@@ -160,7 +162,7 @@ impl Properties {
 }
 
 impl PropertySets {
-    /// The set of a name.
+    /// Returns the set with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&PropertySet> {
         let name = full_name(self.service, name);
@@ -168,7 +170,7 @@ impl PropertySets {
         self.catalog.get(at).filter(|set| !set.is_removed())
     }
 
-    /// All sets with their names, in the order of those.
+    /// Iterates over all sets and their names, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &PropertySet)> {
         let sets = self.catalog.iter().filter(|set| !set.is_removed());
         sets.filter_map(|set| {
@@ -177,7 +179,7 @@ impl PropertySets {
         })
     }
 
-    /// Whether nothing has changed from one to the other. What was made of one still holds for the other then.
+    /// Whether no set has changed between the two snapshots. If so, values derived from one are valid for the other.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.catalog, &other.catalog)
@@ -188,14 +190,14 @@ fn full_name(service: &str, name: &str) -> String {
     format!("{service}{SEPARATOR}{name}")
 }
 
-/// Whether partitions need more slots for this. A cluster that was founded with one or two keeps them:
-/// [`Wish::SetReplicas`](crate::sequence::Wish).
+/// Whether `n_val` requires more slots per partition. A cluster that was bootstrapped with one or two keeps that
+/// number: see [`Wish::SetReplicas`](crate::sequence::Wish).
 fn has_too_few_slots(state: &DecidedState, n_val: u8) -> bool {
     let replicas = state.topology.replicas;
     state.is_formed() && replicas >= 3 && n_val > replicas
 }
 
-/// The first release can't remove a set: while it takes part, an empty one stays.
+/// Returns the delta that stores or removes a set. The first format can't remove one, and stores an empty set instead.
 fn change_to(state: &DecidedState, name: &str, wanted: Option<PropertySet>) -> AnyDelta {
     match wanted {
         Some(set) => Delta::PutProperties(set).into(),
@@ -205,7 +207,7 @@ fn change_to(state: &DecidedState, name: &str, wanted: Option<PropertySet>) -> A
 }
 
 impl Node {
-    /// Tells every member that is up what has been decided since, and waits until it says that it knows.
+    /// Sends the entries after `since` to every member that is up, and waits for the acknowledgements.
     pub(super) async fn until_known(self: &Arc<Self>, since: Epoch) {
         let peers = self.shared.peers();
         let up = peers.iter().filter(|(_, peer)| peer.up).map(|(node, _)| *node);
@@ -217,7 +219,7 @@ impl Node {
         let reply = self.ask_within(node, &news, KNOWN_WITHIN).await;
         if let Ok(DecidedReply::Refused(Refused::Behind { have })) = reply {
             let news = self.sequence.news(have).await;
-            // It is told by gossip if this fails, too.
+            // If this fails too, the member catches up through gossip.
             let _ = self.ask_within(node, &news, KNOWN_WITHIN).await;
         }
     }

@@ -1,8 +1,8 @@
-//! Getting changes of a formed cluster decided, wherever they are wanted.
+//! Consensus proposals: gets changes of a formed cluster committed, from any member.
 //!
-//! A change goes to the live voter with the lowest id, so that proposers rarely get into each other's way; if that one
-//! does not answer, to the next, and in the end this node proposes itself. All of it is harmless twice: a change has an id,
-//! and a step names the `ver` that it fits.
+//! A change is forwarded to the live voter with the lowest id, so that proposers rarely compete. If that voter does not
+//! answer, the next is tried, and finally this node proposes the change itself. Retries are idempotent: a change has an
+//! id, and a handoff step names the partition version (`ver`) that it applies to.
 
 use super::{ChangeError, Cluster, Node, sequence::NOTHING_CHANGED};
 use crate::{
@@ -23,18 +23,18 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// How often the voters are compared with what they should be.
+/// How often the voter set is checked for needed changes.
 const VOTERS_EVERY: Duration = Duration::from_secs(1);
-/// Another member votes in the stead of one that has been away for this long.
+/// A voter that has been down this long is replaced by another member.
 const VOTER_GONE_AFTER: Duration = Duration::from_secs(300);
-/// How long a voter may take to get a change decided before another is asked.
+/// How long a voter may take to commit a change before the next one is asked.
 const VOTER_PATIENCE: Duration = Duration::from_secs(3);
-/// A member that runs says within this time what it reads.
+/// A running member gossips the format that it supports within this time.
 const FACTS_WITHIN: Duration = Duration::from_secs(5);
-/// The most steps of one entry.
+/// The most handoff steps in one entry.
 const STEPS_MAX: usize = 1_024;
 
-/// Asks a voter to get a change decided.
+/// Asks a voter to propose a change.
 #[message(id = 36, reply = Proposed, crate = rondel_proto, released = none)]
 pub(super) struct Propose {
     pub(super) id: ChangeId,
@@ -45,25 +45,25 @@ pub(super) struct Propose {
 #[wire(crate = rondel_proto, released = none)]
 pub(super) enum Proposed {
     Done,
-    /// The state does not allow it.
+    /// The change is invalid in the current state.
     Refused(String),
-    /// It may still be decided.
+    /// The change may still be committed.
     Undecided(String),
 }
 
 impl Cluster {
-    /// From now on only members take part whose release is as new as this node's. For what an application decides and an
-    /// earlier release would pass over, to somebody's harm. There is no way back.
+    /// Permanently excludes members whose release is older than this node's. Call it before committing a setting that
+    /// an earlier release would ignore with harmful results.
     ///
     /// # Errors
-    /// [`ChangeError::Refused`] names the members that run an earlier release, or are down and have not said what they
-    /// run.
+    /// [`ChangeError::Refused`] names the members that run an earlier release, or are down and have not reported
+    /// theirs.
     pub async fn exclude_earlier_releases(&self) -> Result<(), ChangeError> {
         self.0.exclude_earlier_releases().await
     }
 }
 
-/// Whether a proposal does nothing but to forget a former member.
+/// Whether a proposal only forgets the removed node `former`.
 pub(super) fn strikes_off(propose: &Bytes, former: NodeId) -> bool {
     let Ok(propose) = Msg::<Propose>::from_bytes(propose.clone()) else { return false };
     let deltas: Vec<_> = propose.to_owned().deltas.iter().map(AnyDelta::proposed).collect();
@@ -71,7 +71,7 @@ pub(super) fn strikes_off(propose: &Bytes, former: NodeId) -> bool {
 }
 
 impl Node {
-    /// Gets a change decided, here or by a voter; it is durable on a majority of the voters when this returns.
+    /// Commits a change, through a voter or from this node. On success it is durable on a majority of the voters.
     pub(super) async fn propose(
         self: &Arc<Self>,
         id: ChangeId,
@@ -91,14 +91,14 @@ impl Node {
             let propose = Propose { id, deltas: deltas.iter().map(AnyDelta::record).collect() };
             match self.ask_within(voter, &propose, VOTER_PATIENCE).await {
                 Ok(Proposed::Done) => {
-                    // Who asked for a change sees it at once.
+                    // The caller must be able to read its own change.
                     if !self.sequence.state().await.has_change(id) {
                         self.sequence.pull(self, voter).await;
                     }
                     return Ok(());
                 }
                 Ok(Proposed::Refused(why)) => {
-                    // Whoever is refused sees what it was refused for.
+                    // The caller must see the state that caused the refusal.
                     self.sequence.pull(self, voter).await;
                     return Err(ChangeError::Refused(why));
                 }
@@ -114,7 +114,7 @@ impl Node {
         let outcome = self.decide_here(id, deltas).await;
         let peers = self.shared.peers();
         match outcome {
-            // One that runs all the same goes on with it when it can.
+            // A voter that timed out but is still up may yet commit the change.
             Err(ChangeError::Undecided(why))
                 if silent.iter().any(|voter| peers.get(voter).is_some_and(|peer| peer.up)) =>
             {
@@ -140,7 +140,7 @@ impl Node {
         Ok(proposed.encode())
     }
 
-    /// Proposes a change from this node, in the format that it needs.
+    /// Proposes a change from this node, and raises the state's format if the change needs that.
     async fn decide_here(
         self: &Arc<Self>,
         id: ChangeId,
@@ -166,7 +166,7 @@ impl Node {
             deltas.insert(0, AnyDelta::Delta(Delta::RaiseFormat(FORMAT_OF_CHANGES)));
         } else if state.format < FORMAT_OF_FORMERS
             && takes_out_by_force(&state, &deltas)
-            // Without it nobody waits for what the node may still bring.
+            // Without this format the cluster does not wait for the removed node's data.
             && self.until_all_read(FORMAT_OF_FORMERS, &state, &deltas).await.is_ok()
         {
             deltas.insert(0, AnyDelta::Delta(Delta::RaiseFormat(FORMAT_OF_FORMERS)));
@@ -185,7 +185,7 @@ impl Node {
         self.propose(id, vec![Delta::RaiseFormat(FORMAT_READ).into()]).await
     }
 
-    /// Waits a moment for members that have just come to say what they read.
+    /// Checks that all members support `format`, and waits briefly for new members to report theirs.
     async fn until_all_read(
         &self,
         format: u32,
@@ -201,7 +201,7 @@ impl Node {
         }
     }
 
-    /// Whether every member that stays reads a format: there is no way back from it.
+    /// Checks that every remaining member supports format `to`, since raising the format is irreversible.
     fn may_raise_format(
         &self,
         state: &DecidedState,
@@ -246,8 +246,8 @@ impl Node {
         }
     }
 
-    /// Gets the steps decided that this node has the evidence for: what comes while an entry is under way goes into the
-    /// next.
+    /// Proposes the handoff steps that this node has evidence for. Steps that arrive during a proposal are batched into
+    /// the next entry.
     pub(super) async fn run_steps(self: Arc<Self>, mut wanted: mpsc::UnboundedReceiver<Vec<Step>>) {
         while let Some(mut steps) = wanted.recv().await {
             while steps.len() < STEPS_MAX
@@ -266,7 +266,7 @@ impl Node {
         }
     }
 
-    /// Fetches what has been decided from whoever has shown to know more.
+    /// Pulls committed entries from peers that are known to be ahead.
     pub(super) async fn run_pulls(self: Arc<Self>, mut ahead: mpsc::UnboundedReceiver<NodeId>) {
         while let Some(node) = ahead.recv().await {
             let mut nodes = vec![node];
@@ -281,7 +281,7 @@ impl Node {
         }
     }
 
-    /// Tells everybody at once what this node has seen decided: who has not heard costs a request one more round trip.
+    /// Pushes a committed entry to the non-voters at once, since a stale member costs a request an extra round trip.
     pub(super) fn spread(self: &Arc<Self>, state: &DecidedState, news: Decided) {
         let peers = self.shared.peers();
         let votes = |node: &NodeId| state.voters.iter().any(|voter| voter.node == *node);
@@ -290,7 +290,7 @@ impl Node {
         }
     }
 
-    /// Sees to it that those vote who should.
+    /// Maintains the voter set, until the node stops.
     pub(super) async fn run_voters(self: Arc<Self>) {
         let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         let mut formers_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
@@ -326,7 +326,7 @@ impl Node {
         }
     }
 
-    /// Former members are not waited for longer than tombstones are kept: what such a one has after that is old.
+    /// Forgets removed nodes after the tombstone grace period, since their data is stale by then.
     async fn strike_off_the_late(
         self: &Arc<Self>,
         state: &DecidedState,
@@ -347,13 +347,13 @@ impl Node {
         }
     }
 
-    /// One is enough: the live voter with the lowest id.
+    /// Whether this node maintains the voter set. Only the live voter with the lowest id does.
     fn looks_after_voters(&self, state: &DecidedState, here: impl Fn(&NodeId) -> bool) -> bool {
         let first = state.voters.iter().map(|voter| voter.node).filter(here).min();
         first == Some(self.shared.me)
     }
 
-    /// Whether it is this node that has decided what any member may want decided.
+    /// Whether this node is the one that proposes cluster-wide maintenance changes.
     pub(super) async fn decides_for_others(&self) -> bool {
         let (state, peers) = (self.sequence.state().await, self.shared.peers());
         let here = |node: &NodeId| *node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up);
@@ -374,7 +374,7 @@ impl Node {
     }
 }
 
-/// Those that the next plan takes out by force.
+/// Returns the members whose forced removal is staged.
 fn forced_out(state: &DecidedState) -> impl Iterator<Item = NodeId> {
     let leavers = state.wishes().into_iter().filter_map(|stage| stage.wish.leaver());
     leavers.filter(|(_, forced)| *forced).map(|(node, _)| node)
@@ -395,7 +395,7 @@ fn presence_of(
     match away_since.get(&member.node) {
         Some(since) if now.saturating_duration_since(*since) >= VOTER_GONE_AFTER => Presence::Gone,
         Some(_) => Presence::Away,
-        // One that has said nothing yet may run anything.
+        // A member that has not gossiped yet may run any release.
         None if member.node == me
             || facts.get(&member.node).is_some_and(|facts| facts.store == member.store) =>
         {

@@ -1,7 +1,7 @@
-//! Letting the members that are left decide again, when most of those that decide are gone for good.
+//! Disaster recovery of consensus, after a majority of the voters is permanently lost.
 //!
-//! First every survivor says that it knows the same state and misses the same majority; then each follows the new lineage;
-//! and only when all have answered do they leave the old one on their connections.
+//! First every survivor confirms that it has the same state and can't reach a majority either. Then each adopts the new
+//! lineage. The survivors switch their connections to it only after they have answered.
 
 use super::{ChangeError, Cluster, Node, forks::FORKED};
 use crate::{
@@ -17,11 +17,11 @@ use rondel_proto::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long a node stays on its old connections after it has answered.
+/// How long a node keeps its old connections after it has answered.
 const LINGER: Duration = Duration::from_millis(500);
-/// How long a survivor may take to say something.
+/// The timeout of one request to a survivor.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// And to go along, once it has said that it can.
+/// How long a survivor that has agreed to the recovery may take to adopt it.
 const ADOPTED_WITHIN: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 #[message(id = 37, reply = Adopted, crate = rondel_proto, released = none)]
 pub(super) struct Adopt {
     recovery: Recovery,
-    /// Do it; otherwise nothing changes yet.
+    /// Adopt the lineage. If false, only check that it is possible.
     now: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) enum Adopted {
     No(String),
 }
 
-/// Who goes on, and who does not.
+/// The outcome of a recovery: the new lineage, and the surviving and lost members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     /// The lineage that the cluster follows now.
@@ -52,15 +52,17 @@ pub struct Recovered {
 }
 
 impl Cluster {
-    /// Lets the members that answer decide again, although most of those that decide do not: these must be gone for good.
-    /// What the lost ones had decided last is unknown. Remove them with
-    /// [`Wish::Leave`](crate::sequence::Wish::Leave), forced, afterwards.
+    /// Restores consensus among the reachable members after the loss of a majority of the voters.
     ///
-    /// A lost node that returns rejoins, or hands over its data if it was removed. If it has decided changes that the survivors
-    /// lack, it withdraws until the [fork](Cluster::fork) is resolved.
+    /// The lost voters must be gone permanently, and the changes that they committed last are unknown. Afterwards,
+    /// remove them with a forced [`Wish::Leave`](crate::sequence::Wish::Leave).
+    ///
+    /// A lost node that returns rejoins, or hands off its data if it was removed. If it has committed changes that the
+    /// survivors lack, it stays out of service until the [fork](Cluster::fork) is resolved.
     ///
     /// # Errors
-    /// [`ChangeError`]; `Refused` if enough of those that decide are up: then there is nothing to recover.
+    /// [`ChangeError`]; `Refused` if a majority of the voters is up, so that there is nothing to recover.
+    #[doc(alias = "disaster recovery")]
     pub async fn recover(&self) -> Result<Recovered, ChangeError> {
         self.0.recover().await
     }
@@ -102,7 +104,7 @@ impl Node {
         state.topology.members.iter().map(|member| member.node).filter(up).collect()
     }
 
-    /// The names of the voters that are down, if the others are too few to decide.
+    /// Returns the names of the voters that are down, or nothing if the rest form a majority.
     pub(super) fn voters_lost(&self, state: &DecidedState) -> Vec<String> {
         let up = self.members_up(state);
         let here = |node: NodeId| node == self.shared.me || up.contains(&node);
@@ -118,7 +120,7 @@ impl Node {
         names
     }
 
-    /// Checks that the voters that are up cannot decide. An unconfirmed one counts only if all of them are up.
+    /// Checks that the voters that are up cannot commit. An unconfirmed voter counts only if all voters are up.
     async fn misses_a_majority(&self, state: &Arc<DecidedState>) -> Result<(), String> {
         if self.safeguards.current().fork_in(state.lineage).is_some() {
             return Err(FORKED.into());
@@ -200,10 +202,10 @@ impl Node {
         }
         let state = self.sequence.state().await;
         if state.lineage == recovery.lineage {
-            // Its answer was lost.
+            // This is a retry after a lost reply.
             return Ok(Adopted::Yes.encode());
         }
-        // Once the first survivor has adopted the recovery, it is confirmed, and the count would come out otherwise.
+        // A survivor that has adopted the recovery is confirmed, which would change the result of this check.
         let possible = if now { Ok(()) } else { self.misses_a_majority(&state).await };
         let possible = possible.and_then(|()| state.recovered(&recovery).map_err(|why| why.to_string()));
         let outcome = match possible {

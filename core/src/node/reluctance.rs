@@ -1,8 +1,8 @@
-//! Why a node would rather not coordinate updates while another owner can (docs/protocols.md §1, §6).
+//! Avoiding coordination: when a node leaves writes to another owner (docs/protocols.md §1, §6).
 //!
-//! A node that is restarted over and over adds an entry to the version vector of every key that it coordinates; so it
-//! waits until a run has lasted. A node whose calendar clock is wrong would make its writes look newer or older than
-//! they are. No update is ever refused for either: if there is nobody else, the node coordinates.
+//! Each restart adds an actor to the version vector of every key that the node coordinates, so a node that restarts
+//! often waits until it has been up for a while. A node with clock skew would give its writes wrong timestamps. Neither
+//! condition refuses a write: the node coordinates if no other owner can.
 
 use crate::env::Env;
 use rondel_proto::id::NodeId;
@@ -12,11 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a node that was started often lately must run before it coordinates as others do.
+/// How long a node that restarts often must be up before it coordinates normally.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-/// How far a clock may be off the median of its peers' clocks.
+/// The largest tolerated offset from the median of the peers' clocks.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
-/// A reading that is older says nothing of a peer any more: it may be down, and clocks may have been set.
+/// Older clock samples are discarded: the peer may be down, and clocks may have been adjusted.
 const READING_AGE_MAX: Duration = Duration::from_secs(120);
 
 pub(super) struct Reluctance {
@@ -26,7 +26,7 @@ pub(super) struct Reluctance {
 
 #[derive(Default)]
 struct Clocks {
-    /// How far each peer's clock is ahead of this node's, in milliseconds, and when that was read.
+    /// How far each peer's clock is ahead of this node's, in milliseconds, and when that was sampled.
     ahead: BTreeMap<NodeId, (i64, Instant)>,
     off: bool,
 }
@@ -43,7 +43,7 @@ impl Reluctance {
         Self { settled_at, clocks: Mutex::default() }
     }
 
-    /// A peer's clock was read: it is so far ahead of this node's.
+    /// Records that a peer's clock is `ahead_ms` ahead of this node's.
     pub(super) fn peer_clock(&self, node: NodeId, ahead_ms: i64, now: Instant) {
         let mut clocks = self.clocks();
         clocks.ahead.insert(node, (ahead_ms, now));
@@ -60,12 +60,12 @@ impl Reluctance {
         clocks.off = off;
     }
 
-    /// Forgets those who are no members any more.
+    /// Drops the clock samples of nodes that are no longer members.
     pub(super) fn set_members(&self, members: &[NodeId]) {
         self.clocks().ahead.retain(|node, _| members.contains(node));
     }
 
-    /// Whether the node had been started more than three times within an hour when it was started last.
+    /// Whether, at its last start, the node had been started more than three times within an hour.
     pub(super) fn started_often(&self) -> bool {
         self.settled_at.is_some()
     }
@@ -91,7 +91,7 @@ impl Clocks {
     }
 }
 
-/// The middle one; of the two in the middle the one that is nearer to this node's clock, as either may be wrong.
+/// Returns the median. Of two middle values it takes the one nearer to zero, since either clock may be wrong.
 fn median(offsets: impl Iterator<Item = i64>) -> i64 {
     let mut offsets: Vec<i64> = offsets.collect();
     offsets.sort_unstable();

@@ -1,28 +1,28 @@
-//! How alike the replicas are, for operators: what every member says of its comparisons with the others.
+//! Anti-entropy status for operators: collects each member's results of comparing its replicas.
 
 use super::{Cluster, Node};
 use crate::anti_entropy::exchange;
 use rondel_proto::{id::NodeId, message, wire};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// A comparison that is older than this waits for somebody.
+/// A comparison that last succeeded longer ago than this is reported as blocked by the peer.
 const LATELY: Duration = Duration::from_secs(60);
 
-/// Asks a member how alike its replicas are.
+/// Asks a member for its anti-entropy status.
 #[message(id = 39, reply = RepairReport, crate = rondel_proto, released = none)]
 pub(super) struct AskRepair {
-    /// Compare first what is named by the next field.
+    /// Also start a comparison of `partition` now.
     now: bool,
-    /// A partition, or all of them.
+    /// One partition, or `None` for all.
     partition: Option<u16>,
 }
 
-/// What a member has found.
+/// A member's anti-entropy status.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Default)]
 pub(super) struct RepairReport {
     partitions: Vec<ReportedPartition>,
-    /// Members that it can't compare itself with.
+    /// Members with which no recent comparison has succeeded.
     waits_for: Vec<NodeId>,
     rows: u64,
     bytes: u64,
@@ -39,53 +39,57 @@ struct ReportedPartition {
     differing: u32,
 }
 
-/// How alike one member's replicas are to those of the others.
+/// The status of anti-entropy and tombstone garbage collection on one member.
+#[doc(alias = "anti-entropy")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberRepair {
-    /// By partition that it owns with others.
+    /// The status of each partition that the member shares with other owners.
     pub partitions: BTreeMap<u16, PartitionRepair>,
-    /// Members that it has not been able to compare itself with lately.
+    /// The members with which no recent comparison has succeeded.
     pub waits_for: Vec<NodeId>,
-    /// Items that it lacked and has fetched since its start.
+    /// The number of items that anti-entropy has fetched since the member started.
     pub rows: u64,
-    /// Their bytes.
+    /// The size of the fetched items, in bytes.
     pub bytes: u64,
-    /// Tombstones and expired items that it has had removed for good since its start, from all owners, and items that were
-    /// freed of old history.
+    /// The number of tombstones and expired items that the member has collected from all owners since it started, plus
+    /// the items whose version vectors it has pruned.
     pub removed: u64,
-    /// Such items that could go, and wait for a member that is down or holds something older.
+    /// The number of items that are due for collection, but wait for a member that is down or has an older version.
     pub removable: u64,
-    /// Members that are down: without them nothing is removed.
+    /// The members that are down and block garbage collection.
     pub held_up_by: Vec<NodeId>,
 }
 
-/// How alike a member's replica of one partition is to those of the others.
+/// The anti-entropy status of one partition on one member.
+#[doc(alias = "anti-entropy")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PartitionRepair {
-    /// How long ago it was last found to hold the same as every other owner, but for writes on their way; none if that has
-    /// not been yet.
+    /// The time since the replica last matched all other owners, apart from writes in flight. `None` if it has not yet.
     pub alike: Option<Duration>,
-    /// Cells (65,536ths of the ring) that differed when they were last compared.
+    /// The number of hash tree leaves (65,536ths of the ring) that differed in the last comparison.
     pub differing: u32,
 }
 
-/// How alike the replicas of a cluster are.
+/// The anti-entropy status of a cluster.
+#[doc(alias = "anti-entropy")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Repairs {
-    /// By member.
+    /// The status of each member that answered.
     pub members: BTreeMap<NodeId, MemberRepair>,
     /// Members that did not answer.
     pub silent: Vec<NodeId>,
 }
 
 impl Cluster {
-    /// How alike the replicas are, as every member has found.
+    /// Returns the anti-entropy status of every member.
+    #[doc(alias = "anti-entropy")]
     pub async fn repairs(&self) -> Repairs {
         self.0.repairs(&AskRepair { now: false, partition: None }).await
     }
 
-    /// Has every member compare a partition with its other owners now, or all partitions, and fetch what it lacks. It does so
-    /// anyway, every few seconds: see [`Cluster::repairs`] for the result.
+    /// Starts an anti-entropy round on every member, for one partition or for all. Rounds also run by themselves every
+    /// few seconds. Poll [`Cluster::repairs`] for the result.
+    #[doc(alias = "anti-entropy")]
     pub async fn repair_now(&self, partition: Option<u16>) -> Repairs {
         self.0.repairs(&AskRepair { now: true, partition }).await
     }

@@ -1,4 +1,4 @@
-//! What a member tells the others of its data: how much it has, and what is on its way to it.
+//! Transfer reports: a member's data size and the progress of its incoming ownership handoffs.
 
 use super::Node;
 use rondel_proto::{id::NodeId, message, wire};
@@ -7,29 +7,29 @@ use rondel_proto::{id::NodeId, message, wire};
 #[message(id = 38, reply = Report, crate = rondel_proto, released = none)]
 pub(super) struct AskReport {}
 
-/// What one member has, and what it waits for.
+/// One member's data size and incoming handoffs.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Default)]
 pub(super) struct Report {
-    /// Bytes in its store's files.
+    /// The size of the store's files.
     pub(super) stored_bytes: u64,
-    /// How much it takes of others in a second at most.
+    /// The rate limit for incoming transfers.
     pub(super) bytes_per_s: u64,
-    /// The slots that are on their way to it.
+    /// The slots that the member is receiving.
     pub(super) arriving: Vec<Arriving>,
 }
 
-/// A slot on its way.
+/// The progress of one incoming slot.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq)]
 pub(super) struct Arriving {
     pub(super) partition: u16,
     pub(super) slot: u8,
-    /// Who gives it; none if its store is gone, and the other replicas fill the slot.
+    /// The current owner, or `None` if its store is lost and the slot is rebuilt from the other replicas.
     pub(super) from: Option<NodeId>,
     pub(super) rows: u64,
     pub(super) bytes: u64,
-    /// How much of it has been compared, in thousandths.
+    /// The share that has been compared, in thousandths.
     pub(super) done: u16,
     pub(super) running_ms: u64,
 }

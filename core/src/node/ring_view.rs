@@ -1,4 +1,4 @@
-//! Who owns which slot, as decided: for people who want to see it.
+//! Ring inspection: read-only views of the placement and of a key's preference list.
 
 use super::Cluster;
 use crate::{
@@ -7,27 +7,29 @@ use crate::{
 };
 use rondel_proto::id::{Epoch, NodeId};
 
-/// The slots of a ring.
+/// The committed placement of all slots.
+#[doc(alias = "placement")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RingView {
-    /// Which entry of the decided sequence it was.
+    /// The epoch of the cluster state that this was taken from.
     pub epoch: Epoch,
-    /// The slots of each partition, both in order.
+    /// The slots, indexed by partition and then by slot number.
     pub partitions: Vec<Vec<SlotView>>,
 }
 
-/// A slot.
+/// The ownership of one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotView {
-    /// The owner; in [`Phase::Fill`] the one whose store is gone.
+    /// The owner. In [`Phase::Fill`] it is the node whose store is lost.
     pub owner: NodeId,
-    /// Who is to own it. That is decided before the slot begins to move, while it is still [`Phase::Stable`].
+    /// The next owner. It is committed before handoff begins, while the slot is still [`Phase::Stable`].
     pub next: Option<NodeId>,
-    /// How far the move has got.
+    /// The phase of the slot's ownership handoff.
     pub phase: Phase,
 }
 
-/// Who serves a slot of a key at this moment.
+/// An entry of a key's active preference list: the node that currently serves one slot.
+#[doc(alias = "preference list")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedSlot {
     /// The partition of the key.
@@ -36,13 +38,15 @@ pub struct ServedSlot {
     pub node: NodeId,
     /// The node's name.
     pub name: String,
-    /// Whether it owns the slot. If not, it stands in for the owner.
+    /// Whether the node owns the slot. Otherwise it is a fallback.
     pub is_owner: bool,
 }
 
 impl Cluster {
-    /// Who would serve a request for a key now, for each of its first `n` slots, as this node sees it; nothing until the
-    /// cluster is formed.
+    /// Returns the active preference list for a key's first `n` slots, as this node sees it. Empty until the cluster is
+    /// formed.
+    #[doc(alias = "preference list")]
+    #[doc(alias = "preflist")]
     #[must_use]
     pub fn serves_key<V: Vnode>(&self, key: &[u8], n: u8) -> Vec<ServedSlot> {
         let shared = &self.0.shared;
@@ -63,13 +67,15 @@ impl Cluster {
         (0..n).filter_map(slot).collect()
     }
 
-    /// How many slots each partition has: the most copies that a key can have. Nothing while this node takes no requests.
+    /// Returns the number of slots per partition, which is the largest replication factor. `None` while this node is
+    /// not ready.
+    #[doc(alias = "replication factor")]
     #[must_use]
     pub fn replicas(&self) -> Option<u8> {
         self.0.shared.topology_for_requests().ok().map(|topology| topology.replicas())
     }
 
-    /// Who owns which slot, as far as this node knows; nothing until the cluster is formed.
+    /// Returns the placement as this node knows it, or `None` until the cluster is formed.
     #[must_use]
     pub fn ring(&self) -> Option<RingView> {
         let topology = self.0.shared.topology()?;

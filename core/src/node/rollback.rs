@@ -1,11 +1,13 @@
-//! Whether this node's store still has what it had acknowledged (docs/protocols.md §8).
+//! Rollback detection: checks that the store still has every write that it acknowledged (docs/protocols.md §8).
 //!
-//! A data directory that was put back to an older state looks whole, and so does one whose file system has lost what it had
-//! reported as synced. But every member remembers how far each store had got, and keeps that on its disk. So a node that
-//! starts listens before it says anything of itself. If its store has less than they know of, or has stopped after an error
-//! of its disk, all of it is a gap: what it holds counts as a stand-in's, it is asked last, and the other owners fill it.
-//! Then it counts on from where it had got: its *lead* over the batches that it has. Otherwise each later start would find
-//! it short once more.
+//! A data directory looks intact after it was restored to an older state, or after its file system lost synced data.
+//! Every member therefore persists the highest batch count that it has seen for each store, and a starting node listens
+//! before it gossips about itself. If its store has fewer batches than its peers know of, or stopped after a disk
+//! error, the whole store becomes a lost range: its rows count like a fallback's, it is read last, and it is rebuilt
+//! from the other owners.
+//!
+//! The node then adds an offset, its *lead*, to its batch count. Otherwise every later start would detect the same
+//! rollback.
 
 use super::{Node, control::control_code, status::STORE_STOPPED};
 use crate::{
@@ -28,13 +30,13 @@ use std::{
     time::Duration,
 };
 
-/// How long a node that starts waits for what others know of it. Those that are up answer at once.
+/// How long a starting node waits for its peers' batch counts. Peers that are up answer at once.
 const LISTEN_MAX: Duration = Duration::from_millis(500);
-/// After an error of its disk a store may have less than it had reported, and more than it had: it is told to have had so
-/// many batches more, which is more than any store has under way.
+/// Added to the reported batch count after a disk error, when the store may have lost synced batches or kept unsynced
+/// ones. It exceeds the number of batches that any store has in flight.
 const FAILED_LEAD: u64 = 1 << 30;
 
-/// Asks a member how far the stores of all members have got, as far as it has ever heard.
+/// Asks a member for the highest batch count that it has seen for each member's store.
 #[message(id = 42, reply = Past, crate = rondel_proto, released = none)]
 pub(super) struct AskPast {}
 
@@ -43,21 +45,22 @@ pub(super) struct AskPast {}
 pub(super) struct Past {
     /// The bytes of [`Reached`].
     reached: Vec<u8>,
-    /// Its own store is an old copy, which it compares with those of others.
+    /// The responder's own store is stale, and its stale replica check is running.
     pub(super) is_at_gate: bool,
 }
 
-/// What a node has heard of its own past.
+/// The progress of rollback detection in this run.
 #[derive(Default)]
 pub(super) struct LookBack {
-    /// Who has said all that it knows.
+    /// The members that have answered.
     heard: BTreeSet<NodeId>,
-    /// The most batches that the store was found to have had before, and not to have.
+    /// The highest batch count for which a rollback has already been handled.
     missed: u64,
 }
 
 impl Node {
-    /// Hears from the others how far this node had got, and only then lets them know of it.
+    /// Runs the startup check: asks the peers for this store's batch count, and only then begins to gossip about this
+    /// node.
     pub(super) async fn look_back(self: &Arc<Self>, past: &mut LookBack, topology: &Topology) {
         if self.data.boot_number() > 1 {
             let members = self.health.gossip_with_all(self.shared.me);
@@ -68,7 +71,7 @@ impl Node {
             let others = topology.members.keys().copied().filter(|node| *node != self.shared.me);
             let others: Vec<NodeId> = others.collect();
             let heard = async { join(join_all(asking), self.ask_of_the_past(past, others)).await };
-            // Who is late is heard later.
+            // `look_back_again` handles members that answer too late.
             let _ = self.shared.env.timeout(LISTEN_MAX, heard).await;
             self.fill_what_is_missing(past, topology).await;
         }
@@ -76,7 +79,7 @@ impl Node {
         self.health.listen(false);
     }
 
-    /// The same for what is heard later, of members that did not answer in time.
+    /// Repeats the check with the members that have not answered yet.
     pub(super) async fn look_back_again(&self, past: &mut LookBack) {
         let Some(topology) = self.shared.topology() else { return };
         let peers = self.shared.peers();
@@ -93,7 +96,7 @@ impl Node {
             let said = self.ask_within(member, &AskPast {}, LISTEN_MAX).await;
             match said {
                 Ok(said) => self.shared.gc.progress.reached().learn(&Reached::from_bytes(&said.reached)),
-                // The release before does not know the question. What it knows comes by gossip.
+                // The previous release does not support this request, and gossips its counts instead.
                 Err(failure) if failure.code == FailureCode::Unsupported => {}
                 Err(_) => return None,
             }
@@ -103,11 +106,11 @@ impl Node {
         past.heard.extend(join_all(asking).await.into_iter().flatten());
     }
 
-    /// Takes the store for a gap if it was opened with less than others have said that it had.
+    /// Marks the whole store as lost if it was opened with fewer batches than the peers have seen.
     async fn fill_what_is_missing(&self, past: &mut LookBack, topology: &Topology) {
         let Some(before) = self.shared.durable.batches_before() else { return };
         let me = topology.me();
-        // While this run has said nothing, all that others know is of other runs, also of one with the same number.
+        // Until this run gossips, all known counts are from other runs, even one with the same boot number.
         let boot = if self.health.listens() { u64::MAX } else { self.data.boot_number() };
         let told = self.shared.gc.progress.reached().before(me.store, boot);
         let had = told.max(self.health.batches_before());
@@ -118,7 +121,7 @@ impl Node {
         }
         past.missed = had;
         tracing::warn!(node = %me.node, has, had, "this node's store has fewer batches than it had");
-        // Once the gap is on the disk it is filled, whatever ends the node.
+        // Once the lost range is durable, the rebuild survives a restart.
         let noted = self.become_unconfirmed().await && self.take_for_a_gap(topology).await;
         if noted
             && had < BATCHES_UNKNOWN
@@ -137,9 +140,9 @@ impl Node {
         Ok(())
     }
 
-    /// How many batches the store has durably, those of earlier openings included, and its lead; 0 if it does not count them.
-    /// After an error of the disk nobody knows, as it may have lost what it had reported as synced: then more than there can
-    /// be.
+    /// Returns the batch count to gossip: the store's durable batches over all incarnations plus the lead, or 0 if the
+    /// store does not count them. After a disk error the count is unknown, since synced data may be lost, so the result
+    /// exceeds any possible count.
     pub(super) fn batches(&self) -> u64 {
         let Some(before) = self.shared.durable.batches_before() else { return 0 };
         let progress = self.shared.durable.progress();
@@ -160,7 +163,8 @@ impl Node {
         Past { reached: reached.to_bytes().to_vec(), is_at_gate: reaping.is_at_gate() }
     }
 
-    /// Has the other replicas fill the store, if there are any; whether that is noted.
+    /// Marks the whole store as lost, so that it is rebuilt. Returns false if there are no other replicas, or the store
+    /// fails.
     pub(super) async fn take_for_a_gap(&self, topology: &Topology) -> bool {
         let can_be_filled = topology.replicas() > 1 && topology.members.len() > 1;
         if can_be_filled {
@@ -178,25 +182,25 @@ impl Node {
     }
 }
 
-/// Where the lead stands.
+/// Returns the keys of the rows that store the lead.
 fn lead_places(store: &dyn Store) -> Vec<RowKey> {
     DataDir::in_each_file(store, facts_table(control_code()), b"lead")
 }
 
-/// How far a store is ahead of the batches that it has.
+/// Reads the offset that is added to the store's batch count.
 pub(super) async fn lead_of(store: &dyn Store) -> Result<u64, StoreError> {
     let kept = store.read(lead_places(store)).await?;
     let leads = kept.iter().flatten().filter_map(|kept| Some(u64::from_le_bytes(*kept.first_chunk()?)));
     Ok(leads.max().unwrap_or(0))
 }
 
-/// Where it stands how far the stores of all members had got.
+/// Returns the key of the row that stores all members' batch counts.
 fn reached_place() -> RowKey {
     let (position, key) = (Position(0), Bytes::from_static(b"reached"));
     RowKey { table: facts_table(control_code()), position, key }
 }
 
-/// Takes up what the store has kept of that.
+/// Loads the members' batch counts from the store.
 pub(super) async fn take_up_reached(shared: &Shared) -> Result<(), StoreError> {
     if let Some(kept) = shared.durable.read(vec![reached_place()]).await?.pop().flatten() {
         shared.gc.progress.reached().learn(&Reached::from_bytes(&kept));
@@ -204,7 +208,7 @@ pub(super) async fn take_up_reached(shared: &Shared) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// What is to be kept of it. The stores of those that are no members any more are forgotten.
+/// Returns the write that persists the members' batch counts. Stores of former members are dropped.
 pub(super) fn reached_to_keep(shared: &Shared) -> Option<Write> {
     let topology = shared.topology()?;
     let is_member = |store| topology.members.values().any(|member| member.occupant.store == store);

@@ -1,7 +1,7 @@
-//! What a node must remember across restarts so that it does no harm to consensus: that its data directory was rolled
-//! back, and that the cluster's state has forked.
+//! Consensus safeguards that must survive a restart: whether the data directory was rolled back, and whether the
+//! cluster state has forked.
 //!
-//! The file exists only once there is something to remember.
+//! The file is created only when there is something to record.
 
 use super::{Node, StartError, status::DIRECTORY_FAILED};
 use crate::{
@@ -21,9 +21,9 @@ use tokio::sync::{Mutex, watch};
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq, Default)]
 pub(super) struct Safeguards {
-    /// The node may have forgotten votes, and has not yet seen an entry of its own decided.
+    /// The node may have forgotten votes, and has not yet seen an entry of its own committed.
     pub(super) is_unconfirmed: bool,
-    /// Void once the node follows another lineage than the fork's.
+    /// Ignored once the node follows a different lineage from the fork's.
     pub(super) fork: Option<KnownFork>,
     /// The lineages that the node has followed before. Its configuration may have a join token of any of them.
     pub(super) earlier_lineages: Vec<Lineage>,
@@ -37,11 +37,11 @@ pub(super) struct KnownFork {
     pub(super) lineage: Lineage,
     /// The last known states of the members on other branches; empty if none of them has answered yet.
     pub(super) branches: Vec<Branch>,
-    /// Why this node must not serve meanwhile.
+    /// Why this node must stay out of service until the fork is resolved.
     pub(super) withdrawal: Option<String>,
 }
 
-/// A decided state, and the nodes that have it.
+/// A cluster state, and the nodes that have it.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(super) struct Branch {
@@ -79,8 +79,8 @@ impl Safeguards {
 }
 
 impl Node {
-    /// Changes the safeguards at once in memory, and then on disk. Returns false if the disk has failed: the node has
-    /// withdrawn then.
+    /// Changes the safeguards at once in memory, and then on disk. Returns false if the disk has failed, which takes
+    /// the node out of service.
     pub(super) async fn change_safeguards(&self, change: impl FnOnce(&mut Safeguards)) -> bool {
         let is_changed = self.safeguards.current.send_if_modified(|current| {
             let before = current.clone();

@@ -1,5 +1,5 @@
-//! Drives this node's part in the decided sequence: carries out the replica's effects in order, persists before
-//! anything that rests on it leaves, and tells the node of each new state.
+//! The consensus driver: executes the effects of this node's Paxos replica in order, and reports each new cluster state
+//! to the node. State is persisted before any message that depends on it is sent.
 
 use super::{
     Node,
@@ -27,11 +27,11 @@ use std::{
 };
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard, oneshot};
 
-/// How long an attempt may take before it is made again.
+/// The timeout after which an attempt is retried.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
-/// How long a change may take before its proposer gives it up.
+/// How long a proposer tries to commit a change before it gives up.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
-/// The same once most voters are seen to be down.
+/// How long a proposer tries while a majority of the voters is down.
 const HOPELESS_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) struct Sequence {
@@ -43,21 +43,21 @@ pub(super) struct Sequence {
 struct Driver {
     replica: Replica,
     file: Arc<Mutex<DecidedFile>>,
-    /// The node has ended, and another start of it may write the file.
+    /// The node has stopped, and a later run may be writing the file.
     ended: bool,
 }
 
-/// How the text ends where a change can't take place any more.
+/// The suffix of an error message for a change that can no longer be committed.
 pub(super) const NOTHING_CHANGED: &str = ": nothing was changed";
 
-/// Why a change was not made.
+/// Why a change of the cluster state failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ChangeError {
-    /// The state does not allow it.
+    /// The change is invalid in the current state.
     #[error("{0}")]
     Refused(String),
-    /// Too many changes wait, or no majority of the voters answers. The text says whether the change may still take
-    /// place: it may if some of them had been asked for it when they stopped answering.
+    /// Too many changes are queued, or no majority of the voters answered. The message says whether the change may
+    /// still be committed, which is possible if it reached some voters before they stopped answering.
     #[error("{0}")]
     Undecided(String),
 }
@@ -90,17 +90,17 @@ impl Sequence {
         replica.root_at(epoch).filter(|_| replica.state().lineage == lineage)
     }
 
-    /// What tells somebody who knows all up to `since` of the rest.
+    /// Returns the message that brings a peer at epoch `since` up to date.
     pub(super) async fn news(&self, since: Epoch) -> Decided {
         self.driver.lock().await.replica.news(since)
     }
 
-    /// Takes part no more.
+    /// Stops taking part in consensus.
     pub(super) async fn end(&self) {
         self.driver.lock().await.ended = true;
     }
 
-    /// Gets a change decided; it is durable on a majority of the voters when this returns.
+    /// Commits a change. On success it is durable on a majority of the voters.
     pub(super) async fn change(
         &self,
         node: &Arc<Node>,
@@ -119,7 +119,7 @@ impl Sequence {
         self.decide(node, Wanted { change: id, deltas }, CHANGE_MAX).await
     }
 
-    /// Tries for a few seconds to get a new entry without deltas decided, by a majority or by all voters.
+    /// Tries for a few seconds to commit a new empty entry, by a majority or by all voters.
     pub(super) async fn decide_empty_entry(&self, node: &Arc<Node>, is_unanimous: bool) -> bool {
         let change = ChangeId(node.shared.env.random_u128());
         if is_unanimous {
@@ -170,7 +170,7 @@ impl Sequence {
                 Err(_) => {}
             }
             let mut driver = self.step(node).await;
-            // It may have been decided while this waited for the driver.
+            // The change may have been committed while this task waited for the lock.
             if let Ok(outcome) = decided.try_recv() {
                 return outcome;
             }
@@ -200,8 +200,7 @@ impl Sequence {
         })
     }
 
-    /// Begins a new lineage with what this node knows. Nothing but this node's votes follows it before
-    /// [`Sequence::announce`].
+    /// Starts a new lineage from this node's state. Until [`Sequence::announce`], only this node's votes follow it.
     pub(super) async fn adopt(&self, node: &Arc<Node>, recovery: &Recovery) -> Result<(), ChangeError> {
         let own = self.state().await;
         let state = own.recovered(recovery).map_err(|why| ChangeError::Refused(why.to_string()))?;
@@ -236,7 +235,7 @@ impl Sequence {
         Ok(())
     }
 
-    /// Has the node follow the state as it is.
+    /// Applies the replica's current state to the rest of the node.
     pub(super) async fn announce(&self, node: &Arc<Node>) {
         let driver = self.driver.lock().await;
         node.learnt(driver.replica.state(), driver.replica.root());
@@ -246,7 +245,7 @@ impl Sequence {
         Ok(self.driver.lock().await.replica.on_pull(pull).encode())
     }
 
-    /// Fetches what a peer knows of the sequence and this node does not.
+    /// Fetches the committed entries that a peer has and this node lacks.
     pub(super) async fn pull(&self, node: &Arc<Node>, from: NodeId) {
         let pull = self.driver.lock().await.replica.pull();
         let Ok(StatePullReply::Catchup(catchup)) = node.ask(from, &pull).await else { return };
@@ -257,7 +256,7 @@ impl Sequence {
         }
     }
 
-    /// Carries effects out in order. The driver stays locked: what is persisted is persisted in the order of the steps.
+    /// Executes effects in order. The driver stays locked, so records are persisted in the order of the steps.
     async fn carry_out(
         &self,
         node: &Arc<Node>,
@@ -305,7 +304,7 @@ impl Sequence {
             let Ok(reply) = reply else { return };
             let mut driver = node.sequence.step(&node).await;
             let effects = driver.replica.on_reply(to, reply);
-            // A failure has stopped the node already.
+            // A failure has already taken the node out of service.
             let _ = node.sequence.carry_out(&node, &mut driver, effects).await;
         });
     }
@@ -347,7 +346,7 @@ async fn ask(node: &Node, to: NodeId, request: &Request, is_unanimous: bool) -> 
     }
 }
 
-/// What is said of a change that nobody works at any more. `lost` voters are down, if those are too many.
+/// Returns the error for an abandoned change. `lost` names the voters that are down, if they prevent a majority.
 fn given_up(lost: &[String], is_certain: bool) -> ChangeError {
     let why = match lost {
         [] => "too few of the nodes that decide changes of the cluster have answered".to_owned(),

@@ -1,4 +1,4 @@
-//! Recognising a data directory that is older than what the others have removed for good since: see
+//! The stale replica check: detects a data directory that predates a tombstone garbage collection. See
 //! [`gc::stale_replica`](crate::gc::stale_replica).
 
 use super::{Cluster, Node, rollback::AskPast, status::STORE_STOPPED};
@@ -16,17 +16,17 @@ use futures_util::future::{Either, join_all, select};
 use rondel_proto::{Wire, id::NodeId, message, wire};
 use std::{collections::BTreeMap, convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
-/// How long a node that starts waits for somebody who knows.
+/// How long a starting node waits for any member's collection counts.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
-/// How long for each of them: those that are up answer at once.
+/// The timeout of one request. Members that are up answer at once.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// How often a node at the gate looks who else is there.
+/// How often a stale node asks which other members are stale too.
 const LOOK_ROUND_EVERY: Duration = Duration::from_secs(1);
-/// How long a member may take to deal with what it has set aside.
+/// The timeout for a member to count, restore or discard its quarantined items.
 const ASIDE_ANSWERED_WITHIN: Duration = Duration::from_secs(600);
 
-/// Asks a member how often it has heard each store take part in removals for good.
+/// Asks a member for its collection counts: how many garbage collections each store has taken part in.
 #[message(id = 40, reply = Reaped, crate = rondel_proto, released = none)]
 pub(super) struct AskReaped {}
 
@@ -36,39 +36,44 @@ pub(super) struct Reaped {
     counts: Vec<u8>,
 }
 
-/// Asks a member what it has set aside, or tells it what becomes of that.
+/// Asks a member to count, restore or discard its quarantined items.
 #[message(id = 41, reply = SetAside, crate = rondel_proto, released = none)]
 pub(super) struct AskAside {
     restore: bool,
     discard: bool,
 }
 
-/// How many items that are, or were.
+/// The number of items that are, or were, in quarantine.
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct SetAside {
     items: u64,
 }
 
 impl Cluster {
-    /// How many items each member has set aside: its data directory was older than what had been deleted for good, and no
-    /// other member had these. Members that do not answer are missing.
+    /// Returns the number of quarantined items on each member that answers.
+    ///
+    /// A member quarantines an item if its data directory predates a garbage collection and no other member has the
+    /// item.
+    #[doc(alias = "quarantine")]
     pub async fn set_aside(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: false }).await
     }
 
-    /// Brings them back, as if they had never been missing. Gives how many there were.
+    /// Restores all quarantined items as ordinary data. Returns their number on each member that answers.
+    #[doc(alias = "quarantine")]
     pub async fn restore_set_aside(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: true, discard: false }).await
     }
 
-    /// Forgets them. Gives how many there were.
+    /// Discards all quarantined items. Returns their number on each member that answers.
+    #[doc(alias = "quarantine")]
     pub async fn discard_set_aside(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: true }).await
     }
 }
 
 impl Node {
-    /// Looks through this node's rows before it serves, if they are from before something was removed for good.
+    /// Runs the stale replica check before the node serves, and compares its rows if they predate a garbage collection.
     pub(super) async fn pass_gate(self: &Arc<Self>, topology: &Topology) {
         if topology.members.len() <= 1 {
             return;
@@ -84,21 +89,22 @@ impl Node {
         if self.is_older_than(topology, &heard) {
             self.sift(topology).await;
         }
-        // Only now: if the node ends before, it begins again. And it may be the last one that knows of the others.
+        // Only after the comparison, so that a crash repeats it. This node may also be the last to know the peers'
+        // counts.
         self.learn_removals(topology, &heard);
         self.shared.gc.progress.pass();
     }
 
-    /// Whether others have heard more of this node's store than it knows itself. One that has lost its counts with a
-    /// file is no old copy: it is filled.
+    /// Whether the peers have a higher collection count for this store than the store itself. A store that lost its
+    /// counts with a file is not stale, and is rebuilt instead.
     fn is_older_than(&self, topology: &Topology, heard: &Counts) -> bool {
         let (reaping, me) = (&self.shared.gc.progress, topology.me().store);
         let is_older = reaping.counts().of(me) < heard.of(me);
         is_older && !reaping.is_lost() && !self.shared.mutants.has_heal(HealMutant::SkipGate)
     }
 
-    /// Asks once more while the node serves alone. Until somebody answers, it neither takes requests of members nor sends
-    /// any.
+    /// Retries the check while the node serves alone. Until a member answers, the node exchanges no data requests with
+    /// members.
     pub(super) async fn ask_in_doubt(&self) {
         let Some(topology) = self.shared.topology() else { return };
         if topology.members.keys().all(|node| *node == self.shared.me) {
@@ -145,7 +151,7 @@ impl Node {
         }
     }
 
-    /// Whose stores are old copies as well can't say what has been deleted since, and wait for this one in turn.
+    /// Tracks which other members are stale. They can't tell what was deleted, and are waiting for this node in turn.
     async fn look_who_else_is_at_the_gate(&self) -> Infallible {
         loop {
             let members = self.shared.topology().map(|topology| topology.members.keys().copied().collect());
@@ -161,14 +167,14 @@ impl Node {
         }
     }
 
-    /// Why the node can't go on, if it has begun to serve before anybody could say that its data is an old copy.
+    /// Returns the reason to go out of service if the node's data proved stale after it had begun to serve.
     pub(super) fn has_old_copy(&self) -> Option<String> {
         let why = "this node's data is older than what has been deleted for good since, and no other member could say so \
                    when it started. Start it again: it is compared with the other replicas first";
         self.shared.gc.progress.is_old_copy().then(|| why.into())
     }
 
-    /// What others have heard, if anybody says it in time.
+    /// Returns the peers' collection counts, or `None` if no peer answers in time.
     async fn removals_heard(&self, topology: &Topology) -> Option<Counts> {
         let until = self.shared.env.now() + KNOWN_WITHIN;
         loop {
@@ -186,7 +192,7 @@ impl Node {
             join_all(others.map(|node| self.ask_within(*node, &AskReaped {}, ANSWERED_WITHIN))).await;
         let said = |answer: Result<Reaped, Failure>| match answer {
             Ok(reaped) => Some(Counts::from_bytes(&reaped.counts)),
-            // The release before removes nothing.
+            // The previous release collects no tombstones.
             Err(failure) => (failure.code == FailureCode::Unsupported).then(Counts::default),
         };
         answers.into_iter().filter_map(said).reduce(|mut all, more| {

@@ -1,4 +1,4 @@
-//! Starting a node: from a directory and an application to a node that serves.
+//! Node startup: opens the data directory and the store, bootstraps or joins a cluster, and starts the tasks.
 
 use super::{
     Cluster, Node, NodeConfig, Origin, StartPhase, control,
@@ -56,13 +56,13 @@ use std::{
 };
 use tokio::sync::{mpsc, watch};
 
-/// What a node is made of.
+/// Collects the configuration and services of a node, and starts it.
 pub struct Builder {
     env: Env,
     config: NodeConfig,
     recorder: SharedRecorder,
     services: Vec<ErasedService>,
-    /// Those of them whose items still have the layout of the program before, with these items.
+    /// The services that also support the previous schema version, instantiated for that version.
     formers: Vec<ErasedService>,
     upgrade_after: Duration,
     phase: watch::Sender<StartPhase>,
@@ -75,7 +75,7 @@ impl std::fmt::Debug for Builder {
     }
 }
 
-/// Why a node does not start. Nothing of it is left running.
+/// Why a node failed to start. No part of it is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory can't be used.
@@ -84,22 +84,22 @@ pub enum StartError {
     /// The store can't be opened.
     #[error(transparent)]
     Store(#[from] OpenError),
-    /// The store was opened and failed at once.
+    /// The store failed right after it was opened.
     #[error("the store failed: {0}")]
     StoreFailed(#[from] StoreError),
-    /// The directory's rows are kept by another backend.
+    /// The data directory was created with a different storage backend.
     #[error(
         "the data directory {} was made with the store backend `{}`: start it with that one (`store.backend`)",
         path.display(),
         if *found == Backend::Log { "log" } else { "redb" }
     )]
     OtherBackend {
-        /// The directory.
+        /// The data directory.
         path: PathBuf,
-        /// What it was made with.
+        /// The backend that created it.
         found: Backend,
     },
-    /// The other members would not find it.
+    /// The node's advertised address differs from the one in the cluster state, so its peers could not reach it.
     #[error(
         "the cluster knows this node, {name}, at {known}, and it was started at {told}, where the others would not look \
          for it: start it at {known}. If this directory is a copy of that node's, leave it: a node runs once"
@@ -107,27 +107,27 @@ pub enum StartError {
     Elsewhere {
         /// The node's name.
         name: String,
-        /// Where the others look for it.
+        /// The address in the cluster state.
         known: SocketAddr,
-        /// Where it would be.
+        /// The configured address.
         told: SocketAddr,
     },
-    /// It can't listen.
+    /// The node could not listen on its addresses.
     #[error(transparent)]
     Transport(#[from] transport::StartError),
-    /// The cluster can't be founded or joined.
+    /// The node could not bootstrap or join a cluster.
     #[error(transparent)]
     Join(#[from] joining::JoinError),
-    /// The node says more of itself than fits into gossip.
+    /// The node's description of itself exceeds the size limit of gossip.
     #[error(transparent)]
     Facts(#[from] FactsTooLong),
-    /// Blocking work was lost: the process is ending.
+    /// A blocking task was cancelled because the process is exiting.
     #[error(transparent)]
     Ended(#[from] WorkLost),
 }
 
 impl Cluster {
-    /// A node in this environment. In production it is started within a tokio runtime.
+    /// Returns a builder for a node that runs in `env`. In production the node must be started inside a tokio runtime.
     #[must_use]
     pub fn builder(env: Env, config: NodeConfig) -> Builder {
         let recorder = Arc::new(metrics::NoopRecorder);
@@ -178,8 +178,8 @@ impl Builder {
         self
     }
 
-    /// For how long all members must have run programs that know a new layout of items before the cluster decides for it,
-    /// without a restart of any of them. Until then a node can go back to the program before. Default: 10 minutes. See
+    /// Sets how long all members must support a new schema version, with no restart, before the cluster commits to it.
+    /// Until then a node can be downgraded to the previous build. Default: 10 minutes. See
     /// [`Layouts::until_all_upgraded`](crate::vnode::Layouts::until_all_upgraded).
     #[must_use]
     pub fn upgrade_after(mut self, quiet: Duration) -> Self {
@@ -187,26 +187,26 @@ impl Builder {
         self
     }
 
-    /// Where the node's metrics go. By default nowhere.
+    /// Sets the recorder for the node's metrics. By default they are discarded.
     #[must_use]
     pub fn recorder(mut self, recorder: SharedRecorder) -> Self {
         self.recorder = recorder;
         self
     }
 
-    /// How far [`Builder::start`] has got: for who has to wait.
+    /// Subscribes to the progress of [`Builder::start`].
     #[must_use]
     pub fn phase(&self) -> watch::Receiver<StartPhase> {
         self.phase.subscribe()
     }
 
-    /// Starts the node. It serves once its cluster is formed: see [`Cluster::serving`].
+    /// Starts the node. It becomes ready once its cluster is formed: see [`Cluster::serving`].
     ///
     /// # Errors
-    /// [`StartError`], in words that say what to do.
+    /// [`StartError`], whose message tells the operator what to do.
     ///
     /// # Panics
-    /// If two services or two messages of one service have the same name or number: a mistake in the application.
+    /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
     pub async fn start(self) -> Result<Cluster, StartError> {
         let Self { env, mut config, recorder, services, formers, upgrade_after, phase } = self;
         if services.is_empty() {
@@ -215,7 +215,7 @@ impl Builder {
             );
         }
         let mut services = former::together(services, formers);
-        // A new cluster has no program before.
+        // A new cluster starts with the newest schema versions.
         let new = services.iter().filter(|service| service.former.is_some());
         let new = new.map(|service| PropertySet::of_layouts(service.name, &[service.layouts.shape()]));
         config.founding_properties.extend(new);
@@ -297,7 +297,7 @@ impl Builder {
             gc: GcState::new(config.reap_after, uptime, config.mutants),
         };
         let mut gossip = Gossip::new(me.node, facts)?;
-        // A member that starts anew hears first what the others know of it.
+        // A restarted member first listens to what its peers know about it, to detect a rollback.
         let is_restart = state.is_formed() && data.boot_number() > 1;
         gossip.listen(is_restart);
         let node = Arc::new(Node {
@@ -356,7 +356,7 @@ async fn open_store(
     let path = config.data_dir.join(backend.name_in_directory());
     let (disk, directory) = (env.disk(), config.data_dir.clone());
     match env.block(move || Backend::found_in(&*disk, &directory)).await? {
-        // Before a new one is made in its place.
+        // Checked before opening, which would create an empty store in its place.
         None if data.holds_store() => {
             return Err(DataDirError::StoreMissing { path: config.data_dir.clone() }.into());
         }
@@ -376,7 +376,7 @@ async fn open_store(
     }
 }
 
-/// How the store is kept; without its syncs, where a test says so.
+/// Returns the store's configuration, with syncs disabled if a test injects that fault.
 fn store_config(config: &NodeConfig) -> StoreConfig {
     let settings = config.store.clone();
     #[cfg(feature = "testing")]
@@ -387,9 +387,9 @@ fn store_config(config: &NodeConfig) -> StoreConfig {
     settings
 }
 
-/// Makes sure that the store is the one of the directory, and marks a new one.
+/// Checks that the store belongs to the data directory, and marks a new store as belonging to it.
 async fn tie_store(env: &Env, data: &Arc<DataDir>, store: &Arc<dyn Store>) -> Result<(), StartError> {
-    // A mark in every file, as they can be lost.
+    // Every data file has a mark, since any of them can be lost.
     let wanted = DataDir::store_mark_keys(store.files());
     let found = store.read(wanted.clone()).await?;
     let mut check = data.check_store(found.iter().flatten().next())?;
@@ -464,7 +464,7 @@ fn listen(
     Ok(Transport::start(env.clone(), settings, identity, hello.clone(), door.clone())?)
 }
 
-/// Reads this node's part in the sequence, or founds or joins a cluster.
+/// Loads this node's consensus state, or bootstraps or joins a cluster if it has none.
 async fn take_part(
     env: &Env,
     config: &NodeConfig,
@@ -499,7 +499,7 @@ async fn take_part(
     Ok((Replica::new(record, data.start_nonce()), file))
 }
 
-/// A node that is told to join one cluster does not go on in another.
+/// Checks that the data directory belongs to the cluster of the configured join token.
 fn check_cluster(
     config: &NodeConfig,
     data: &DataDir,
@@ -520,7 +520,7 @@ fn check_cluster(
     }
 }
 
-/// The others look for a member where the cluster has decided that it is, and find whoever is there.
+/// Checks that the advertised addresses match the cluster state, since peers connect only to those.
 fn check_address(config: &NodeConfig, state: &DecidedState, me: Occupant) -> Result<(), StartError> {
     let Some(member) = state.member(me.node).filter(|_| state.topology.members.len() > 1) else {
         return Ok(());

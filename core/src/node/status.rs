@@ -1,4 +1,4 @@
-//! What a node can say of itself and of the others: for people, for the admin API, for tests.
+//! Node status: this node's view of itself and of the other members, for operators, the admin API and tests.
 
 use super::Node;
 use crate::{
@@ -11,33 +11,33 @@ use crate::{
 use rondel_proto::id::{Epoch, Lineage, NodeId};
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
-/// What is told of a member at whose address another run of it answers than the last one that gossip knows.
+/// The trouble reported for a member whose address is answered by a run other than the latest in gossip.
 const OTHER_RUN: &str = "another run of it answers at its address than was seen last: its data directory was \
                            restored from an older copy, or another process runs on a copy of it. Stop both, and start \
                            the one whose data is to stay";
 
-/// How the reasons begin why nodes withdraw whose disks have failed them.
+/// Prefixes of the out-of-service reasons that mean a disk failure.
 pub(super) const STORE_STOPPED: &str = "the store has stopped";
 pub(super) const DIRECTORY_FAILED: &str = "the data directory can't be written";
 pub(super) const SEQUENCE_FAILED: &str = "the decided sequence can't be persisted";
 
-/// Whether a node has withdrawn because its disk has failed it, by the reason that it gives.
+/// Whether the out-of-service reason `trouble` means a disk failure.
 #[must_use]
 pub fn is_disk_failure(trouble: &str) -> bool {
     [STORE_STOPPED, DIRECTORY_FAILED, SEQUENCE_FAILED].iter().any(|cause| trouble.starts_with(cause))
 }
 
-/// How far a start has got.
+/// The phase of a node's startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum StartPhase {
-    /// It takes the data directory.
+    /// The node is opening its data directory.
     #[default]
     Directory,
-    /// It opens the store, which takes what its log holds into its tables.
+    /// The node is opening its store and replaying the write-ahead log.
     Store,
-    /// It has asked to be let into its cluster.
+    /// The node has asked to join its cluster.
     Joining {
-        /// What came of the last attempt, if that was not enough.
+        /// The error of the last attempt, if any.
         last: Option<String>,
     },
 }
@@ -53,62 +53,66 @@ impl std::fmt::Display for StartPhase {
     }
 }
 
-/// What a member is to this node.
+/// A member's availability, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberState {
-    /// It answers and serves.
+    /// The member is reachable and serves requests.
     Up,
-    /// It did not answer somebody, and has not objected yet.
+    /// The member has missed a probe, and has not yet refuted the suspicion.
     Suspect,
-    /// It does not answer, or does not serve.
+    /// The member is unreachable or does not serve.
     Down,
 }
 
-/// One member, as this node sees it.
+/// The status of one member, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
     /// The node.
     pub node: NodeId,
     /// The member's name.
     pub name: String,
-    /// Where it listens for requests.
+    /// The member's address for requests.
     pub addr: SocketAddr,
     /// The member's zone.
     pub zone: String,
-    /// What it is to this node.
+    /// The member's availability.
     pub state: MemberState,
-    /// For how long it has been down, if this node has seen it so.
+    /// How long this node has seen the member down, if it has.
     pub down_for: Option<Duration>,
-    /// Whether it answers slowly.
+    /// Whether the member responds slowly.
     pub slow: bool,
-    /// How many slots it owns.
+    /// The number of slots that the member owns.
     pub slots: usize,
-    /// The hints that it says it keeps for others.
+    /// The number of hints that the member reports holding for other nodes.
     pub hints: u64,
-    /// Whether it may still lack what it missed while it was down.
+    /// Whether the member is catching up: it may still lack writes that it missed during an outage.
+    #[doc(alias = "catching up")]
     pub behind: bool,
-    /// The share of all positions at which its store has lost rows that have not come back yet, in millionths.
+    /// The share of the ring that is in the member's lost ranges and not yet rebuilt, in millionths.
+    #[doc(alias = "lost range")]
     pub lacking_ppm: u32,
-    /// It leaves coordinating updates to others: it was restarted often lately, or its clock is off.
+    /// Whether the member avoids coordination, because of frequent restarts or clock skew.
+    #[doc(alias = "avoiding coordination")]
     pub reluctant: bool,
-    /// Why somebody must act before it serves again, if that is so.
+    /// Why the member is out of service and needs an operator, if it is.
+    #[doc(alias = "out of service")]
     pub trouble: Option<String>,
 }
 
-/// The store, as the node sees it.
+/// The status of this node's store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreState {
-    /// Whether it takes client writes.
+    /// Whether the store accepts client writes.
     pub admission: Admission,
     /// The store's statistics.
     pub stats: StoreStats,
-    /// Whether it has stopped after an error.
+    /// Whether the store has stopped after an error.
     pub failed: bool,
-    /// The files that could not be read any more and lie beside the store's.
+    /// Unreadable files that the store has moved aside, next to its own.
     pub set_aside: Vec<PathBuf>,
 }
 
-/// All that a node says of itself and of the others.
+/// A node's status, and its view of the other members.
 #[derive(Debug, Clone)]
 pub struct NodeStatus {
     /// This node's id.
@@ -117,23 +121,23 @@ pub struct NodeStatus {
     pub name: String,
     /// This node's lifecycle state.
     pub state: NodeState,
-    /// The cluster's name; none until it is formed.
+    /// The cluster's name, or `None` until it is formed.
     pub cluster: Option<String>,
-    /// The line of decided states.
+    /// The id of the consensus log that this node follows.
     pub lineage: Option<Lineage>,
-    /// How many entries have been decided, as far as this node knows.
+    /// The number of committed entries that this node knows.
     pub epoch: Option<Epoch>,
-    /// How many partitions there are.
+    /// The number of partitions.
     pub partitions: usize,
-    /// How many slots each has.
+    /// The number of slots per partition.
     pub replicas: u8,
-    /// Partitions whose slots are on fewer distinct nodes than there are slots.
+    /// The number of partitions with fewer distinct owners than slots.
     pub under_replicated: usize,
     /// Every member, this node included.
     pub members: Vec<MemberStatus>,
-    /// The hints that this node keeps, by the node that they are for.
+    /// The number of hints that this node holds for each owner.
     pub hints: Vec<(NodeId, u64)>,
-    /// The store.
+    /// The status of this node's store.
     pub store: StoreState,
     /// The connections to the other members.
     pub connections: Vec<PeerStats>,
@@ -144,8 +148,8 @@ impl Node {
         let topology = self.shared.topology();
         let store = &self.shared.durable;
         let replicas = topology.as_ref().map_or(0, |topology| topology.replicas());
-        // Not within the expression below: what is borrowed there stays locked to its end, and `members` looks at the
-        // state, too. With a change of it in between both would wait for ever.
+        // Read outside the expression below, whose temporaries hold their locks to its end. `members` reads the state
+        // too, so a concurrent state change would deadlock.
         let (state, failed) = (self.shared.state(), store.progress().borrow().failed.is_some());
         let under = |topology: &crate::topology::Topology| {
             let n = usize::from(topology.replicas());
@@ -303,7 +307,7 @@ impl Node {
     }
 }
 
-/// Whether a run is over, as far as gossip knows, or is one of two that go by the same number.
+/// Whether gossip shows that a run is superseded, or that another run has the same boot number.
 pub(super) fn is_passed((boot, nonce): (u64, u64), facts: &Facts) -> bool {
     boot <= facts.boot && (boot, nonce) != (facts.boot, facts.nonce)
 }

@@ -1,8 +1,8 @@
-//! New layouts of items while nodes are upgraded one by one: who knows them, and when the cluster decides for them
+//! Rolling upgrades of schema versions: tracks which members support a new version, and commits the cluster to it
 //! ([`Layouts::until_all_upgraded`](crate::vnode::Layouts::until_all_upgraded)).
 //!
-//! There is no way back from the decision. So it waits for members that are down, which may return with the earlier
-//! program, and for a while after the last start of any, in which an operator may still want to go back.
+//! The commit is irreversible. It therefore waits for members that are down, which may return with the previous build,
+//! and for a period after the last restart of any member, in which an operator can still downgrade.
 
 use super::{ChangeError, Cluster, Node, layouts};
 use crate::{
@@ -19,38 +19,42 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For how long all members must have known a layout, if nobody says otherwise: time to see that a new program is good.
+/// The default time for which all members must support a new schema version, so that operators can validate a build.
 pub(super) const UPGRADE_AFTER: Duration = Duration::from_secs(600);
-/// How often rows are gone through that may have another layout than the one in use. It is over once none has.
+/// The interval between migration passes over rows that may have another schema version. Passes end when none has.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
-/// How often it is looked.
+/// How often the members' support for new schema versions is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How long a member that has just been started may take to say what it knows.
+/// How long a member that has just started may take to announce its schema versions.
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 
-/// A service of which not all items have today's layout yet.
+/// A service whose items do not all have this build's schema version yet.
+#[doc(alias = "schema version")]
+#[doc(alias = "rolling upgrade")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Upgrade {
     /// The name of the service.
     pub service: &'static str,
-    /// Whether the cluster has decided for today's layout, or need not. If not, and if the layout has a way back, a node
-    /// can still go back to the program before.
+    /// Whether the cluster has committed to this build's schema version, or needs no commit. If false, and the version
+    /// converts back to the previous one, a node can still be downgraded.
     pub is_decided: bool,
-    /// The members that do not know today's layout, or are down. Once there are none, the cluster decides for it after a
-    /// while.
+    /// The members that are down or do not support this build's schema version. Some time after this becomes empty, the
+    /// cluster commits to the version.
     pub lacking: Vec<NodeId>,
 }
 
-/// The run of each member, by which it is known whether one was started anew.
+/// The boot number and nonce of each member, which reveal restarts.
 type Runs = Vec<(u64, u64)>;
 
 impl Cluster {
-    /// The services of which not all items have today's layout: the cluster has not decided for it yet, or this node still
-    /// writes its rows anew. Once this is empty on all nodes, the next program need not know the earlier layouts any more.
+    /// Returns the services with an unfinished schema upgrade: the cluster has not committed to this build's version,
+    /// or this node is still migrating rows. Once this is empty on all nodes, the next build can drop the earlier
+    /// versions.
     ///
-    /// A layout without a way back needs no decision in a cluster that has never made one. Then the service stays here
-    /// until [`Cluster::use_new_layouts`] is called, so that earlier releases of Rondel can still read the data directory.
+    /// A version that does not convert back needs no commit in a cluster that has never committed one. Its service
+    /// stays in the list until [`Cluster::use_new_layouts`] is called, so that earlier releases of Rondel can still
+    /// read the data directory.
     #[must_use]
     pub fn upgrades(&self) -> Vec<Upgrade> {
         let (node, shared) = (&self.0, &self.0.shared);
@@ -72,12 +76,13 @@ impl Cluster {
         left.into_iter().map(upgrade).collect()
     }
 
-    /// Has the cluster decide now for the layouts of this program, and not only
-    /// [after a while](crate::node::Builder::upgrade_after). From then on no node can go back to the program before, or to a
-    /// release of Rondel that knows no such decisions.
+    /// Commits the cluster to this build's schema versions now, instead of [after a
+    /// delay](crate::node::Builder::upgrade_after). Afterwards no node can be downgraded to the previous build, or to a
+    /// release of Rondel without committed schema versions.
     ///
     /// # Errors
-    /// [`ChangeError::Refused`] names the members that do not know them, or are down.
+    /// [`ChangeError::Refused`] names the members that are down or do not support the versions.
+    #[doc(alias = "schema version")]
     pub async fn use_new_layouts(&self) -> Result<(), ChangeError> {
         let node = &self.0;
         let since = node.sequence.state().await.epoch;
@@ -88,7 +93,7 @@ impl Cluster {
             node.until_all_know(service).await?;
             node.use_layout(service).await?;
         }
-        // Else the directories go on remembering earlier layouts, for the sake of earlier releases.
+        // Otherwise the data directories keep listing the earlier versions, for earlier releases.
         if !self.upgrades().is_empty() && node.sequence.state().await.format < FORMAT_OF_LAYOUTS {
             self.exclude_earlier_releases().await?;
         }
@@ -98,19 +103,21 @@ impl Cluster {
 }
 
 impl Node {
-    /// The services of which another layout than today's is in use.
+    /// Returns the services whose schema version in use is not this build's.
     fn undecided(&self, topology: &Topology) -> Vec<usize> {
         let services = &self.shared.master.services;
         let homes = (0..services.len()).filter(|service| !services[*service].is_former());
         let is_undecided = |service: &usize| {
             let of = &services[*service];
-            // Also one that came without a way back: else later programs would have to know the one before for ever.
+            // This includes versions that do not convert back, or later builds would have to support the old one
+            // forever.
             topology.layout_of(of.name).map_or(of.former.is_some(), |last| last != of.layouts.shape())
         };
         homes.filter(is_undecided).collect()
     }
 
-    /// The runs of all members, if all of them are there and know today's layout of a service; or those that don't.
+    /// Returns the runs of all members if all are up and support this build's schema version, or else the other
+    /// members.
     fn runs(&self, topology: &Topology, service: usize) -> Result<Runs, Vec<NodeId>> {
         let (peers, wire) = (self.shared.peers(), self.shared.master.services[service].wire);
         let run = |node: &NodeId| match *node == self.shared.me {
@@ -149,7 +156,7 @@ impl Node {
         }
     }
 
-    /// Has today's layout of a service decided for, as long as the members are those that know it.
+    /// Commits this build's schema version of a service, provided that the membership has not changed since the check.
     async fn use_layout(self: &Arc<Self>, service: usize) -> Result<(), ChangeError> {
         let state = self.sequence.state().await;
         let of = &self.shared.master.services[service];
@@ -174,7 +181,7 @@ impl Node {
         Ok(())
     }
 
-    /// Writes rows of other layouts than the one in use anew, until there are none.
+    /// Migrates rows to the schema version in use, until none of another version remains.
     pub(super) async fn run_renewing(self: Arc<Self>) {
         let (shared, mut before) = (&self.shared, Vec::new());
         loop {
@@ -182,7 +189,7 @@ impl Node {
             let Some(topology) = shared.topology() else { continue };
             let in_use = shared.master.in_use(&topology);
             let before = std::mem::replace(&mut before, in_use.clone());
-            // What was let in before a layout was decided for is done by the next time.
+            // Wait one more interval after a commit, so that requests admitted under the old version have finished.
             for service in in_use.into_iter().filter(|service| before.contains(service)) {
                 let of = &shared.master.services[service];
                 if shared.maintenance.migrated.has_forgotten(&shared.master.services, service) {
@@ -204,7 +211,7 @@ impl Node {
                         continue;
                     }
                 }
-                // An earlier release can't start on a directory that has forgotten something.
+                // An earlier release can't open a data directory whose list of schema versions was pruned.
                 if of.is_durable() && self.sequence.state().await.format < FORMAT_OF_LAYOUTS {
                     continue;
                 }
@@ -219,7 +226,7 @@ impl Node {
         }
     }
 
-    /// Has new layouts decided for once all members have known them for so long.
+    /// Commits each new schema version once all members have supported it for `after`.
     pub(super) async fn run_upgrades(self: Arc<Self>, after: Duration) {
         let mut known: BTreeMap<usize, (Instant, Runs)> = BTreeMap::new();
         loop {

@@ -1,5 +1,5 @@
-//! What a store says of itself: how long it has been open in all, what the calendar has shown meanwhile, and how often
-//! it has taken part in removals for good. Each of its files has all that, so that it goes on where some are lost.
+//! Persistent store metadata: total uptime, the wall-clock times seen during it, and garbage collection counts. Every
+//! data file has a copy, so the metadata survives the loss of some files.
 
 use super::{control::control_code, rollback};
 use crate::{
@@ -18,7 +18,7 @@ fn places(store: &dyn Store) -> Vec<RowKey> {
     DataDir::in_each_file(store, facts_table(control_code()), b"uptime")
 }
 
-/// Goes on where the store has left off.
+/// Loads the store's uptime, and resumes counting.
 pub(super) async fn open(
     env: &Env,
     store: &Arc<dyn Store>,
@@ -28,8 +28,8 @@ pub(super) async fn open(
     Ok(Uptime::resume(env, reap_after, kept.iter().flatten().map(|kept| &**kept)))
 }
 
-/// Takes up what it knows of removals. Every store has rows for that: where all are missing together with others, they were
-/// lost, and say nothing of the age of the rest.
+/// Loads the collection counts. Every store has rows for them, so if they are all missing in a lost range, they were
+/// lost and say nothing about the age of the other rows.
 pub(super) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), StoreError> {
     let kept = shared.durable.read(tombstones::counts_places(shared)).await?;
     let is_everywhere = kept.iter().all(Option::is_some);
@@ -49,18 +49,18 @@ pub(super) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), 
             };
             shared.gc.progress.count(|counts| *counts = known, keep)?;
         }
-        // Earlier releases had them only there.
+        // Earlier releases stored the counts only at position 0.
         None if shared.durable.lacks(Position(0)) => shared.gc.progress.note_lost(),
         None => drop(tombstones::count(shared, me, |counts| counts.raise(me, 0))?),
     }
     Ok(())
 }
 
-/// Keeps the first two, and what is known of the batches that stores have had. In one batch: others count it, and keep
-/// that in turn.
+/// Persists the uptime, the clock history and the members' batch counts. It uses a single batch, because peers count
+/// each batch and persist that count in turn.
 pub(super) fn keep(shared: &Shared) {
     let value = shared.gc.uptime.to_bytes();
     let uptime = places(&*shared.durable).into_iter().map(|at| Write { at, value: Some(value.clone()) });
-    // A store that has stopped says so elsewhere.
+    // A failed store is reported by `run_store_watch`.
     let _ = shared.durable.apply_lazily(uptime.chain(rollback::reached_to_keep(shared)).collect());
 }

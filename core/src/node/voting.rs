@@ -1,8 +1,8 @@
-//! Whether this node may vote in consensus (docs/protocols.md §3).
+//! Voting eligibility: whether this node may vote in consensus (docs/protocols.md §3).
 //!
-//! A voter that was restored from an older disk has forgotten promises. Once the node finds that out, it is
-//! *unconfirmed*: it takes part only in unanimous ballots, until it has seen an empty entry of its own decided. No earlier
-//! run of it can have voted on the entries after that one.
+//! A voter that was restored from an older disk has forgotten promises. Once the node detects that, it is
+//! *unconfirmed*: it takes part only in unanimous ballots, until it has seen an empty entry of its own committed. No
+//! earlier run of it can have voted on the entries after that one.
 
 use super::{Cluster, Node};
 use crate::{
@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long a request for a vote waits for the check at the node's start. Shorter than the request's deadline.
+/// How long a request for a vote waits for the rollback check at startup. Shorter than the request's deadline.
 const CHECKED_WITHIN: Duration = Duration::from_millis(1_500);
 /// The pause between two attempts at confirmation. Each attempt delays other proposals for a moment.
 const CONFIRM_AGAIN: Duration = Duration::from_secs(2);
@@ -37,13 +37,13 @@ pub(super) struct UnanimousAccept {
     pub(super) accept: Accept,
 }
 
-/// What this run of the node knows of its right to vote.
+/// The in-memory state that determines whether this node may vote.
 pub(super) struct Franchise {
-    /// The node has asked the other members whether its data directory is an old copy.
+    /// The node has asked the other members whether its data directory was rolled back.
     is_checked: watch::Sender<bool>,
     /// Another process uses this node's identity.
     is_duplicate: AtomicBool,
-    /// A member has answered that check, or none was needed.
+    /// A member has answered the rollback check, or no check was needed.
     is_vouched_for: AtomicBool,
 }
 
@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Waits a moment for the check at the node's start, so that a proposer need not retry.
+    /// Waits briefly for the rollback check at startup, so that a proposer need not retry.
     pub(super) async fn until_checked(&self) {
         let mut is_checked = self.franchise.is_checked.subscribe();
         if !*is_checked.borrow() {

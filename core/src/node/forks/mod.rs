@@ -1,4 +1,4 @@
-//! Fork detection: finds members whose decided state is on another branch, and rejoins a cluster that was recovered
+//! Fork detection: finds members whose cluster state is on another branch, and rejoins a cluster that was recovered
 //! (docs/protocols.md §3).
 //!
 //! Nodes gossip the hashes of their states. When two differ at one epoch, or a member follows another lineage, the node
@@ -31,9 +31,9 @@ use tokio::sync::Notify;
 
 /// How often the gossiped hashes are compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
-/// How often the members are surveyed while nothing new is known.
+/// The interval between surveys while there is no new evidence.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
-/// A member that stays so long at an older state whose hash is unknown here is asked for that state.
+/// A member that stays this long at an older state whose hash is unknown here is asked for that state.
 const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Why a change is refused during a fork.
@@ -48,7 +48,7 @@ const LEFT_BEHIND: &str = "the cluster was recovered while this node was away, a
 const BRANCH_DROPPED: &str = "a fork was resolved in favour of a branch that places data differently. Start this node again: it \
                               is then filled from the other replicas";
 
-/// A fork of the cluster's state, as one node knows it.
+/// A fork of the cluster state, as one node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fork {
@@ -56,7 +56,7 @@ pub struct Fork {
     pub others: Vec<NodeId>,
 }
 
-/// What fork detection knows in this run of the node.
+/// The in-memory state of fork detection.
 #[derive(Default)]
 pub(super) struct Forks {
     evidence: Mutex<Evidence>,
@@ -75,18 +75,19 @@ struct Evidence {
     lineages: BTreeMap<Lineage, Epoch>,
 }
 
-/// Members at older states whose hashes are unknown here, with the time of the next question; `None` once answered.
+/// Members at older states whose hashes are unknown here, each with the time of the next request, or `None` once it has
+/// answered.
 type Laggards = BTreeMap<(NodeId, Root), Option<Instant>>;
 
 impl Cluster {
-    /// The fork that this node knows of, if any. [`Cluster::resolve_fork`] ends it.
+    /// Returns the fork that this node knows of, if any. [`Cluster::resolve_fork`] ends it.
     #[must_use]
     pub fn fork(&self) -> Option<Fork> {
         self.0.fork()
     }
 
-    /// The members that answer at their addresses, and follow another lineage: either they or this node have missed a
-    /// recovery. They are among the [estranged](Cluster::estranged) ones.
+    /// Returns the reachable members that follow another lineage: either they or this node have missed a recovery. They
+    /// are a subset of the [estranged](Cluster::estranged) members.
     #[must_use]
     pub fn on_other_lineage(&self) -> Vec<NodeId> {
         self.0.shared.transport.on_other_lineage()
@@ -102,21 +103,21 @@ impl Node {
         (recorded.is_some() || !others.is_empty()).then(|| Fork { others: others.into_iter().collect() })
     }
 
-    /// A member has a state of this lineage that is on another branch.
+    /// Notes that a member has a state of this lineage on another branch.
     pub(super) fn on_fork(&self, lineage: Lineage) {
         if lock(&self.forks.evidence).forked.replace(lineage).is_none() {
             self.forks.noticed.notify_one();
         }
     }
 
-    /// A member follows another lineage.
+    /// Notes that a member follows another lineage.
     pub(super) fn on_other_lineage(&self, lineage: Lineage, epoch: Epoch) {
         if lock(&self.forks.evidence).lineages.insert(lineage, epoch).is_none() {
             self.forks.noticed.notify_one();
         }
     }
 
-    /// Withdraws if an earlier run has done so because of a fork that is still unresolved.
+    /// Keeps the node out of service if a fork put it there before the restart and is still unresolved.
     pub(super) fn withdraw_if_forked(&self, lineage: Lineage) {
         if let Some(why) =
             self.safeguards.current().fork_in(lineage).and_then(|fork| fork.withdrawal.as_ref())
@@ -155,8 +156,8 @@ impl Node {
         }
     }
 
-    /// Compares the gossiped hashes with this node's at the same epochs. A member that is ahead is found out when its
-    /// entries are pulled.
+    /// Compares the gossiped state hashes with this node's at the same epochs. A fork on a member that is ahead is
+    /// detected when its entries are pulled.
     async fn compare_hashes(&self, state: &Arc<DecidedState>, laggards: &mut Laggards) {
         let (now, statuses) = (self.shared.env.now(), self.health.statuses());
         let mut unknown = Laggards::new();
@@ -221,7 +222,7 @@ impl Node {
         };
         if let Some(Branch { state, .. }) = branches.iter().find(has_left_us) {
             if state.formers().any(|former| former.occupant() == self.occupant()) {
-                // The operator has removed this node, so all that is left to do is to hand over its data.
+                // The operator has removed this node, so it only has to hand off its data.
                 self.adopt_branch(&own, state.clone()).await;
             } else {
                 self.record_fork(&own, branches, Some(AHEAD_OF_RECOVERY)).await;
@@ -281,7 +282,7 @@ impl Node {
             && !successor.has_ring_of(own)
             && successor.topology.members.iter().any(is_me)
         {
-            // On its own branch this node may have given away slots that it now owns again.
+            // On its own branch this node may have handed off slots that it now owns again.
             self.fail(BRANCH_DROPPED);
             if let Some(topology) = self.shared.topology() {
                 self.take_for_a_gap(&topology).await;

@@ -21,7 +21,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 pub struct ForkResolution {
     /// The branches that are dropped.
     pub dropped: Vec<DroppedBranch>,
-    /// Members that have withdrawn from service, and must be started again. Empty after a dry run.
+    /// Members that are out of service and must be restarted. Empty after a dry run.
     pub to_restart: Vec<String>,
     /// Members that do not have the new state yet, or do not answer. They adopt it when they reach a node that has it.
     pub pending: Vec<String>,
@@ -33,18 +33,18 @@ pub struct ForkResolution {
 pub struct DroppedBranch {
     /// The nodes that were on it.
     pub nodes: Vec<String>,
-    /// The number of entries that it had decided since the fork.
+    /// The number of entries that the branch committed after the fork.
     pub entries: u64,
-    /// What it had otherwise than the kept branch.
+    /// How the branch differs from the one that is kept.
     pub differences: Vec<Difference>,
 }
 
 impl Cluster {
-    /// Ends a [fork](Cluster::fork) in the branch of the member `keep`, and drops what the other branches have decided. No
-    /// stored item is dropped. A dry run only reports the outcome.
+    /// Resolves a [fork](Cluster::fork) by keeping the branch of the member `keep` and dropping the changes of all
+    /// other branches. No stored item is dropped. A dry run only reports the outcome.
     ///
     /// # Errors
-    /// [`ChangeError::Refused`] if there is no fork, or the branch cannot be kept; nothing has changed then.
+    /// [`ChangeError::Refused`] if there is no fork, or the branch cannot be kept. Nothing has changed.
     pub async fn resolve_fork(&self, keep: NodeId, is_dry_run: bool) -> Result<ForkResolution, ChangeError> {
         self.0.resolve_fork(keep, is_dry_run).await
     }

@@ -1,7 +1,7 @@
-//! Asks members for their whole decided state, whatever lineage they follow.
+//! Cluster state survey: fetches the full state of each member, whichever lineage it follows.
 //!
-//! A node of another lineage is a stranger to the transport. So each request has a connection of its own, and the
-//! responder authenticates the requester by its certificate.
+//! The transport treats a node of another lineage as a non-member. Each request therefore has its own connection, and
+//! the responder authenticates the requester by its certificate.
 
 use crate::{
     node::{
@@ -23,17 +23,17 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// A member that takes longer to answer is left out.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Asks for the responder's decided state.
+/// Asks for the responder's cluster state.
 #[message(id = 51, reply = StateReply, crate = rondel_proto, released = none)]
 pub(in crate::node) struct AskState {
-    /// The root of the requester's state.
+    /// The hash of the requester's state.
     known: Root,
 }
 
 /// The reply to [`AskState`].
 #[wire(crate = rondel_proto, released = none)]
 pub(in crate::node) struct StateReply {
-    /// `None` if it is the requester's.
+    /// `None` if the state equals the requester's.
     state: Option<DecidedState>,
     is_unconfirmed: bool,
     has_fork: bool,
@@ -44,17 +44,17 @@ pub(in crate::node) struct StateReply {
 pub(in crate::node) struct Surveyed {
     pub(in crate::node) state: Arc<DecidedState>,
     pub(in crate::node) is_unconfirmed: bool,
-    /// It has recorded a fork, and does not vote.
+    /// The member has recorded a fork, and does not vote.
     pub(super) has_fork: bool,
     pub(super) has_withdrawn: bool,
-    /// It runs a release that cannot adopt another branch.
+    /// The member runs a release that cannot adopt another branch.
     pub(super) is_earlier_release: bool,
 }
 
-/// The answers of all members that have given one, this node included.
+/// The answers of all members that responded, including this node.
 pub(in crate::node) struct Survey {
     pub(in crate::node) answers: BTreeMap<NodeId, Surveyed>,
-    /// A member runs, and does not give its state: it has an earlier release and another lineage, or does not know this node.
+    /// A running member withheld its state: it has an earlier release and another lineage, or does not know this node.
     pub(super) is_refused: bool,
 }
 
@@ -86,7 +86,7 @@ impl Node {
         }
     }
 
-    /// Asks `members` at once. `own` is this node's state.
+    /// Queries `members` concurrently. `own` is this node's state.
     pub(in crate::node) async fn survey(&self, own: &Arc<DecidedState>, members: &[Member]) -> Survey {
         let known = own.root();
         let others = members.iter().filter(|member| member.node != self.shared.me);
@@ -123,7 +123,7 @@ impl Node {
                 Ok(Surveyed { state, is_unconfirmed, has_fork, has_withdrawn, is_earlier_release: false })
             }
             Err(failure) if failure.code == FailureCode::Unsupported => {
-                // No entry leads to the first state, so a pull from the beginning gives the whole state.
+                // No entry leads to the first state, so a pull from epoch 0 returns a snapshot.
                 let pull = StatePull { lineage: own.lineage, epoch: Epoch(0) };
                 let Ok(StatePullReply::Catchup(Catchup::Snapshot { state, .. })) =
                     self.ask(member.node, &pull).await

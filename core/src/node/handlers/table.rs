@@ -73,7 +73,7 @@ pub(in crate::node) struct ControlHandler {
 
 type ServeControl = dyn Fn(Arc<Node>, PeerInfo, Bytes, ReplyTo) + Send + Sync;
 
-/// Handlers of the control service's messages. Only members may send a message unless it is opened to strangers.
+/// Handlers of the control service's messages. Only members may send a message, unless its handler admits non-members.
 #[derive(Default)]
 pub(in crate::node) struct ControlTable {
     handlers: FxHashMap<u16, ControlHandler>,

@@ -1,4 +1,4 @@
-//! Tells a linked cluster where this cluster's nodes are, also while the link is paused.
+//! Address announcements: tells a linked cluster where this cluster's nodes are, even while the link is paused.
 //!
 //! A cluster otherwise learns addresses only from answers to its own requests. It would lose track of the other cluster if
 //! all nodes there were replaced during a pause or an outage.

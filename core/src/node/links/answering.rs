@@ -1,4 +1,4 @@
-//! What a node answers another cluster: nothing, unless it proves the secret of an offer or of a link.
+//! Cross-cluster replication, serving side: answers a remote cluster once it proves the secret of an offer or a link.
 
 use super::OFFERED_FOR;
 use crate::{
@@ -31,7 +31,7 @@ impl Node {
         let proves = |link: &LinkRecord| link.secret.is_proved(&proof, &from.fingerprint);
         let links = self.links();
         if let LinkQuestion::Accept { secret, cluster, doors } = question {
-            // Whoever did not hear the answer asks again, or asks another node.
+            // Idempotent: a requester that missed the reply retries, possibly at another node.
             if links.values().any(|link| link.is_with(lineage) && link.secret.hash() == secret.hash()) {
                 return Ok(LinkAnswer::Done.encode());
             }
@@ -46,7 +46,7 @@ impl Node {
         Ok(self.give(&name, question).await?.encode())
     }
 
-    /// Says what may go, or lets go of it, for another cluster that is about to do the same.
+    /// Answers a remote cluster's garbage collection: reports which items may be collected, or collects them.
     pub(in crate::node) async fn on_agree(self: &Arc<Self>, from: &PeerInfo, body: Bytes) -> Outcome {
         let ask = Msg::<LinkAgree>::from_bytes(body);
         let ask = ask.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
@@ -139,7 +139,7 @@ impl Node {
         })
     }
 
-    /// Changes with the property sets that belong to the data.
+    /// Returns the hash of the replicated property sets.
     pub(super) fn settings_hash(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         for set in self.carried_settings() {
@@ -148,7 +148,7 @@ impl Node {
         hasher.finalize().into()
     }
 
-    /// The property sets that belong to the data.
+    /// Returns the property sets that are replicated with the data.
     fn carried_settings(&self) -> Vec<PropertySet> {
         let services =
             self.links.carries.get().map(|carries| carries.settings().to_vec()).unwrap_or_default();
@@ -159,7 +159,7 @@ impl Node {
         self.catalog.borrow().iter().filter(is_carried).cloned().collect()
     }
 
-    /// Takes in where the nodes of another cluster are now.
+    /// Records the current addresses of a remote cluster.
     pub(super) async fn learn_doors(
         self: &Arc<Self>,
         name: &str,

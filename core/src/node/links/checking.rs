@@ -21,8 +21,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 const DEADLINE: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// The lineages under which this cluster's data may have been backed up: its own, those from before a recovery, and
-    /// those of the clusters to which it is or was linked.
+    /// Returns the lineages under which this cluster's data may have been backed up: its own, those from before a
+    /// recovery, and those of the clusters to which it is or was linked.
     pub async fn related_lineages(&self) -> BTreeSet<Lineage> {
         let (node, state) = (&self.0, self.0.sequence.state().await);
         let mut related = BTreeSet::from([state.lineage]);

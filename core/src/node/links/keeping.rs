@@ -1,4 +1,5 @@
-//! Keeping links: for each of them a node compares its part of the ring with the other cluster, again and again.
+//! Cross-cluster replication, pulling side: for each link, a node periodically compares its part of the ring with the
+//! remote cluster and fetches what it lacks.
 
 use super::{LinkStatus, LinkWay};
 use crate::{
@@ -23,24 +24,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long there is between two comparisons: twice as long each time that all was alike.
+/// The shortest pause between rounds. The pause doubles after each round that finds no difference.
 const EVERY_MIN: Duration = Duration::from_secs(2);
 const EVERY_MAX: Duration = Duration::from_secs(10);
-/// So many differences are told of each link.
+/// The most settings differences that are reported per link.
 const REMARKS_MAX: usize = 20;
 
-/// Asks a member what it takes over links. One that does not answer can't take part.
+/// Asks a member for its replication progress. A member that does not answer can't take part in links.
 #[message(id = 43, reply = LinkReports, crate = rondel_proto, released = none)]
 pub(in crate::node) struct AskLinks {}
 
-/// By name.
+/// A member's replication progress, by link name.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Default)]
 pub(in crate::node) struct LinkReports {
     links: BTreeMap<String, LinkReport>,
 }
 
-/// What a member has taken over one link.
+/// A member's replication progress on one link.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Default)]
 struct LinkReport {
@@ -51,23 +52,23 @@ struct LinkReport {
     error: Option<String>,
 }
 
-/// Asks a member what there is to say of links, beside what it takes over them.
+/// Asks a member for its retained tombstones and warnings.
 #[message(id = 44, reply = LinkNotes, crate = rondel_proto, released = none)]
 pub(in crate::node) struct AskLinkNotes {}
 
-/// By the name of the link.
+/// A member's retained tombstones and warnings, by link name.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Default)]
 pub(in crate::node) struct LinkNotes {
-    /// Deletes and expired items that it keeps because of the other cluster.
+    /// The number of tombstones and expired items that the member retains because of the remote cluster.
     kept: BTreeMap<String, u64>,
-    /// What operators should know.
+    /// Warnings for operators.
     remarks: BTreeMap<String, Vec<String>>,
 }
 
 impl Cluster {
-    /// The [remarks](LinkStatus::remarks) that this node has on links, each with the link's name. Unlike
-    /// [`Cluster::links`], this asks no other node.
+    /// Returns this node's [remarks](LinkStatus::remarks) as pairs of link name and text. Unlike [`Cluster::links`],
+    /// this contacts no other node.
     #[must_use]
     pub fn link_remarks(&self) -> Vec<(String, String)> {
         let remarks = lock(&self.0.links.remarks);
@@ -79,7 +80,7 @@ impl Cluster {
 }
 
 impl Node {
-    /// Sees to it that each link is kept, for as long as the node runs.
+    /// Spawns a task for each link, until the node stops.
     pub(super) async fn run_links(self: Arc<Self>) {
         let (mut records, mut kept) = (self.link_records(), BTreeMap::new());
         loop {
@@ -95,11 +96,11 @@ impl Node {
         }
     }
 
-    /// Keeps one link, until it has ended or there is another one of that name.
+    /// Replicates over one link, until it is removed or replaced by another of the same name.
     async fn run_link(self: Arc<Self>, name: String, id: [u8; 32]) {
         let tally = Arc::new(Mutex::new(Tally::new(self.shared.env.now())));
         self.tallies().insert(name.clone(), tally.clone());
-        // Nothing may come any more then, in the middle of a long round either: what is deleted is forgotten again.
+        // Stop as soon as the link ends, even in mid-round: garbage collection no longer waits for the remote cluster.
         let (ends, takes) = (self.link_ends(&name, id), self.take_again_and_again(&name, &tally));
         select(ends, takes).await;
         let mut tallies = self.tallies();
@@ -147,7 +148,7 @@ impl Node {
                         }
                     }
                     pause = if is_alike { (pause * 2).min(EVERY_MAX) } else { EVERY_MIN };
-                    // New terms hold at once.
+                    // Changed link settings take effect at once.
                     match self.shared.env.timeout(pause, all_terms.changed()).await {
                         Ok(true) => pause = EVERY_MIN,
                         Ok(false) => return,
@@ -159,7 +160,8 @@ impl Node {
         })
     }
 
-    /// One round; whether all was alike. Of the other cluster's settings and addresses one node takes care for all.
+    /// Runs one round, and returns whether nothing differed. One node also syncs settings and addresses for the
+    /// cluster.
     async fn take(
         self: &Arc<Self>,
         name: &str,
@@ -171,7 +173,7 @@ impl Node {
         let mut doors = with.doors.clone();
         let turn = self.shared.random_below(doors.len().max(1) as u64);
         doors.rotate_left(usize::try_from(turn).unwrap_or(0));
-        // Whoever has answered last answers again, and one that is down costs time.
+        // Try the node that answered last first, since a node that is down costs a timeout.
         let doors: Vec<LinkDoor> = known.best.take().into_iter().chain(doors).collect();
         let (door, map) = map_of(taker, &doors, known.map.take()).await?;
         if self.speaks_for_links(topology) {
@@ -179,7 +181,7 @@ impl Node {
                 let learnt = self.learn_doors(name, with.lineage, &map.cluster, &map.doors).await;
                 learnt.map_err(|error| Failure::because(FailureCode::NotReady, error))?;
             }
-            // What differs may have changed on either side.
+            // The settings may have changed on either side.
             let settings = blake3::hash(&[map.settings, self.settings_hash()].concat()).into();
             if taker.is_open() && settings != known.adopted {
                 let remarks = self.adopt(topology, taker, &door).await?;
@@ -208,8 +210,8 @@ impl Node {
             && owners.find(|node| *node == me || peers.get(node).is_some_and(|it| it.up)) == Some(me)
     }
 
-    /// Makes the property sets that are missing here, such as bucket types. What is here stays, but for drafts; gives what
-    /// should not differ.
+    /// Creates the remote property sets that are missing here, such as bucket types. Existing sets are kept unless they
+    /// are drafts. Returns warnings about sets that should not differ.
     async fn adopt(
         self: &Arc<Self>,
         topology: &Topology,
@@ -238,7 +240,7 @@ impl Node {
             if !carries.makes(service, name) {
                 continue;
             }
-            // This cluster may have fewer slots, and keeps them.
+            // This cluster may have fewer slots per partition, and replication must not raise that number.
             let set = PropertySet { n_val: set.n_val.clamp(1, topology.replicas()), ..set.clone() };
             let to = |held: Option<&PropertySet>| {
                 let stays = |ours: &&PropertySet| !carries.replaces(service, name, [*ours, &set]);
@@ -273,7 +275,7 @@ impl Node {
         LinkNotes { kept: self.shared.gc.progress.kept(), remarks }
     }
 
-    /// The links as all members see them.
+    /// Returns the status of each link, aggregated over all members.
     pub(super) async fn link_status(self: &Arc<Self>) -> Vec<LinkStatus> {
         let Some(topology) = self.shared.topology() else { return Vec::new() };
         let (mut reports, mut kept) = (Vec::new(), BTreeMap::<String, u64>::new());
@@ -326,7 +328,7 @@ impl Node {
         self.links().into_iter().map(status).collect()
     }
 
-    /// For how long this node may have lacked something of a linked cluster.
+    /// Returns this node's largest replication lag over all links.
     pub(in crate::node) fn link_lag(&self) -> Duration {
         let now = self.shared.env.now();
         let lag = |tally: &Arc<Mutex<Tally>>| {
@@ -337,17 +339,17 @@ impl Node {
     }
 }
 
-/// What is known of the other cluster from the rounds before.
+/// What earlier rounds have learnt about the remote cluster.
 #[derive(Default)]
 struct Known {
-    /// The hash of the settings that were taken up.
+    /// The hash of the settings that were last synced.
     adopted: [u8; 32],
-    /// Whoever has answered last.
+    /// The remote node that answered last.
     best: Option<LinkDoor>,
     map: Option<LinkMap>,
 }
 
-/// Who answers, and what it says of its cluster.
+/// Fetches the remote cluster's map from the first of `doors` that answers, and returns both.
 async fn map_of(
     taker: &Taker,
     doors: &[LinkDoor],

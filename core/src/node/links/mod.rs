@@ -1,7 +1,7 @@
-//! Links to other clusters: how operators make and end them, and what they are told of them.
+//! Cross-cluster replication: the API to create, change, remove and inspect replication links.
 //!
-//! A link is a property set of core's own on both sides, with a secret that both know. An offer is one whose other side is
-//! not known yet.
+//! Each cluster stores a link as an internal property set, with a shared secret. An offer is a link whose remote
+//! cluster is not known yet.
 
 mod addresses;
 mod answering;
@@ -36,76 +36,76 @@ use std::{
     time::Duration,
 };
 
-/// How long an offer can be taken up.
+/// How long an offer can be accepted.
 const OFFERED_FOR: Duration = Duration::from_secs(24 * 3600);
 const NAME_CHARS_MAX: usize = 64;
-/// How many parts a link can be restricted to, and how long their names may be.
+/// The most parts that a link can be restricted to.
 const PARTS_MAX: usize = 100;
 const PART_BYTES_MAX: usize = 4_096;
 const CHECK_BYTES: usize = 4;
-/// The clusters to which there was a link, by their lineage.
+/// The service of the property sets that name formerly linked clusters, by lineage.
 const ENDED_LINKS: &str = "rondel-ended-links";
 /// The service of the property sets that name the lineages which linked clusters had before a recovery.
 const EARLIER_LINEAGES: &str = "rondel-earlier-lineages";
-/// How long a node waits before it tries again to have its address decided.
+/// The pause before a node retries committing its address for links.
 const TELL_AGAIN: Duration = Duration::from_secs(2);
 
-/// What a node knows of the links while it runs.
+/// A node's in-memory state of the replication links.
 #[derive(Default)]
 pub(super) struct Links {
     carries: Carried,
     tallies: Mutex<BTreeMap<String, Arc<Mutex<Tally>>>>,
-    /// What differs in the settings of linked clusters and should not, by the name of the link.
+    /// Warnings about settings that differ between the clusters, by link name.
     remarks: Mutex<BTreeMap<String, Vec<String>>>,
     pub(super) neighbours: Arc<Neighbours>,
 }
 
-/// Why a link was not made or ended.
+/// Why an operation on a replication link failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// It can't be called so.
+    /// The link name is invalid.
     #[error(
         "`{0}` can't be the name of a link: it may have letters, digits, `-`, `_` and `.`, {NAME_CHARS_MAX} at most"
     )]
     Name(String),
-    /// The name or the cluster has one.
+    /// A link with this name, or to this cluster, already exists.
     #[error("there is a link `{0}` to it already")]
     Taken(String),
-    /// There is none.
+    /// No link has this name.
     #[error("there is no link `{0}`")]
     Unknown(String),
-    /// It could not take part.
+    /// The named member is down or runs an earlier release.
     #[error("{0} is down or runs an earlier release, and could not take part")]
     Member(String),
-    /// The token can't be used.
+    /// The token is invalid.
     #[error("it is no token of `rondel link offer`: {0}")]
     Token(#[from] TokenError),
-    /// The token is of this cluster.
+    /// The token was issued by this cluster.
     #[error("the token is of this cluster itself")]
     Oneself,
-    /// It names a part that can't be one.
+    /// The name of a part in the link's filter is invalid.
     #[error("`{0}` can't be a part of the data")]
     Part(String),
-    /// There are too many.
+    /// The link's filter has too many parts.
     #[error("a link is restricted to {PARTS_MAX} parts of the data at most")]
     Parts,
-    /// The two clusters had a link that has ended.
+    /// The two clusters were linked before, so a new link could resurrect deleted keys.
     #[error(
         "these two clusters had a link that has ended: what one of them has deleted since would come back from the other"
     )]
     Before,
-    /// The other cluster does not want it.
+    /// The remote cluster refused the request.
     #[error("the other cluster refuses: {0}")]
     Refused(String),
-    /// The other cluster can't be asked.
+    /// No node of the remote cluster answered.
     #[error("no node of the other cluster answers at {doors}: {last}")]
     NoAnswer {
         /// The addresses that were tried.
         doors: String,
-        /// What the last attempt came to.
+        /// The error of the last attempt.
         last: String,
     },
-    /// It could not be decided.
+    /// The change of the cluster state failed.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
@@ -121,36 +121,38 @@ impl LinkError {
     }
 }
 
-/// Which way data goes over a link.
+/// The direction of a replication link.
+#[doc(alias = "replication direction")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LinkWay {
-    /// Each cluster gets what the other one has.
+    /// Bidirectional replication.
     #[default]
     BothWays,
-    /// The other cluster gets what this one has, and this one takes nothing.
+    /// Outbound only: the remote cluster replicates from this one.
     Gives,
-    /// This cluster takes what the other one has, and gives nothing.
+    /// Inbound only: this cluster replicates from the remote one.
     Takes,
 }
 
-/// What another cluster is offered.
+/// The settings of a replication link that is offered to another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LinkOffer {
-    /// Which way data goes.
+    /// The direction of replication, as the offering cluster sees it.
     pub way: LinkWay,
-    /// The parts of the data that are to travel, by the names that the program gives them ([`Carries::has`]); all of it if
-    /// there are none. They hold for both ways, and as long as there is the link.
+    /// The parts of the data to replicate, as the application names them ([`Carries::has`]). Empty means all data. The
+    /// filter applies in both directions, and is fixed for the life of the link.
     pub only: Vec<String>,
 }
 
-/// What an operator changes of a link. The other cluster keeps to its own terms.
+/// A change to this cluster's settings for a link. The remote cluster keeps its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkChange {
-    /// Nothing travels any more, in either direction.
+    /// Pauses replication in both directions.
     Pause,
-    /// Replication continues after a pause.
+    /// Resumes replication after a pause.
     Resume,
-    /// Each node takes so many bytes in a second at most; none for no bound but the one for all transfers.
+    /// Limits each node's inbound replication, in bytes per second. With `None`, only the limit on all transfers
+    /// applies.
     Limit(Option<u64>),
 }
 
@@ -163,7 +165,7 @@ impl LinkWay {
         }
     }
 
-    /// The same as the other cluster sees it.
+    /// Returns the direction as the remote cluster sees it.
     fn over_there(self) -> Self {
         match self {
             Self::BothWays => Self::BothWays,
@@ -172,7 +174,7 @@ impl LinkWay {
         }
     }
 
-    /// What a token begins with that offers this.
+    /// Returns the prefix of a token that offers this direction.
     fn prefix(self) -> &'static str {
         match self {
             Self::BothWays => "link-",
@@ -189,7 +191,7 @@ impl LinkOffer {
         Terms { gives, takes, only: only.clone(), ..Terms::default() }
     }
 
-    /// The offer with its secret, as one text.
+    /// Encodes the offer and its secret as a token.
     fn to_text(&self, token: &JoinToken) -> String {
         let mut only = String::new();
         if !self.only.is_empty() {
@@ -201,9 +203,9 @@ impl LinkOffer {
         format!("{}{only}{}", self.way.prefix(), token.to_text())
     }
 
-    /// What a text offers, as whoever takes it up sees it.
+    /// Parses a token. The offer's direction is that of the accepting cluster.
     fn read(text: &str) -> Result<(Self, JoinToken), TokenError> {
-        // Terminals and mails break long lines.
+        // Terminals and email wrap long lines.
         let text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
         // The longer prefixes first.
         let ways = [LinkWay::Gives, LinkWay::Takes, LinkWay::BothWays];
@@ -225,44 +227,47 @@ fn parts_of(text: &str) -> Option<Vec<String>> {
     Some(parts.split('\n').map(str::to_owned).collect())
 }
 
-/// A link, as all members see it.
+/// The status of a replication link, aggregated over all members.
+#[doc(alias = "cross-cluster replication")]
+#[doc(alias = "replication lag")]
 #[derive(Debug, Clone, Default)]
 pub struct LinkStatus {
-    /// What this cluster calls it.
+    /// The link's name in this cluster.
     pub name: String,
-    /// What the people there call their cluster; none while nobody has taken the offer up.
+    /// The remote cluster's name, or `None` until the offer is accepted.
     pub cluster: Option<String>,
-    /// Which way data goes.
+    /// The direction of replication.
     pub way: LinkWay,
-    /// Whether nothing travels now because an operator of this cluster wants it so.
+    /// Whether an operator of this cluster has paused the link.
     pub is_paused: bool,
-    /// How much each node takes in a second at most, if that is bounded.
+    /// Each node's inbound rate limit in bytes per second, if any.
     pub bytes_per_s: Option<u64>,
-    /// The parts of the data that travel; all of it if there are none.
+    /// The parts of the data that are replicated. Empty means all data.
     pub only: Vec<String>,
-    /// How old the news is that may be missing here: since when some member has not had everything that the other cluster
-    /// had. None if that has not been yet.
+    /// The replication lag: every member has all remote writes that are older than this. `None` until the first full
+    /// sync.
     pub lag: Option<Duration>,
-    /// Rows that were brought from there, since the members were started.
+    /// The number of rows received since the members started.
     pub rows: u64,
-    /// Their bytes.
+    /// The size of the received rows, in bytes.
     pub bytes: u64,
-    /// Deleted keys and expired values that stay because that cluster was away when they could have gone, or still has
-    /// something older.
+    /// The number of tombstones and expired items that can't be collected because the remote cluster was unreachable,
+    /// or still has an older version.
     pub kept_deletes: u64,
-    /// Whether the last comparison found something to bring.
+    /// Whether the last comparison found rows to fetch.
     pub is_copying: bool,
-    /// What keeps members from comparing, by their names.
+    /// The errors that keep members from replicating, by member name.
     pub errors: BTreeMap<String, String>,
-    /// What differs in the settings of the two clusters and should not.
+    /// Warnings about settings that should not differ between the two clusters.
     pub remarks: Vec<String>,
-    /// Members that did not answer. Others take over what they compare.
+    /// The members that did not answer. Other members replicate their ranges.
     pub silent: Vec<String>,
 }
 
 impl Cluster {
-    /// Begins to keep the links that the cluster has decided, with what the program says of its data. Without this, a node
-    /// neither gives nor takes anything.
+    /// Starts cross-cluster replication on this node. `carries` describes the application's data. Until this is called,
+    /// the node neither sends nor receives data over links.
+    #[doc(alias = "cross-cluster replication")]
     pub fn keep_links(&self, carries: Arc<dyn Carries>) {
         // The two are set together, and once.
         self.0.links.neighbours.carries.set(&carries);
@@ -276,22 +281,23 @@ impl Cluster {
         }
     }
 
-    /// Says under which IP address the nodes of other clusters reach this one, at the port of its bulk transfers; none
-    /// if it is the one that its own cluster uses. It is decided as soon as that is possible.
+    /// Sets the IP address at which remote clusters reach this node's bulk port. `None` uses the address that its own
+    /// cluster uses. The change is committed in the background, as soon as possible.
     pub fn reach_for_links(&self, master: Option<IpAddr>) {
         self.0.keep(self.0.shared.env.spawn("link-host", self.0.clone().tell_link_host(master)));
     }
 
-    /// Offers another cluster a link. Gives a token with which it can be taken up within a day, once. An earlier offer of
-    /// that name is void.
+    /// Offers a bidirectional replication link, and returns a token that another cluster can accept once, within a day.
+    /// Replaces any earlier offer of that name.
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
+    #[doc(alias = "replication link")]
     pub async fn offer_link(&self, name: &str) -> Result<String, LinkError> {
         self.offer_link_for(name, LinkWay::BothWays).await
     }
 
-    /// As [`Cluster::offer_link`], for data that goes one way.
+    /// Like [`Cluster::offer_link`], with a direction.
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
@@ -299,7 +305,7 @@ impl Cluster {
         self.offer_link_of(name, &LinkOffer { way, ..LinkOffer::default() }).await
     }
 
-    /// As [`Cluster::offer_link`], for some of the data, or for one way.
+    /// Like [`Cluster::offer_link`], with a direction and a filter on the data.
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
@@ -326,10 +332,10 @@ impl Cluster {
         Ok(offer.to_text(&token))
     }
 
-    /// Takes up what another cluster has offered.
+    /// Accepts another cluster's offer, and creates the replication link `name`.
     ///
     /// # Errors
-    /// [`LinkError`]; there is no link. [`LinkError::Before`] if these clusters had one that has ended;
+    /// [`LinkError`]; no link is created. [`LinkError::Before`] if the two clusters were linked before;
     /// [`ChangeError::Refused`] if [`Carries::check_provenance`] finds the link unsafe.
     pub async fn accept_link(&self, name: &str, token: &str) -> Result<(), LinkError> {
         let (_, offered) = LinkOffer::read(token)?;
@@ -339,11 +345,11 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::accept_link`], without its safety checks. Keys that one of the two clusters has deleted may come back
-    /// from the other, and restored counters may count twice.
+    /// Like [`Cluster::accept_link`], without its safety checks. Keys that one cluster has deleted may be resurrected
+    /// by the other, and restored counters may count twice.
     ///
     /// # Errors
-    /// [`LinkError`]; there is no link.
+    /// [`LinkError`]; no link is created.
     pub async fn accept_link_again(&self, name: &str, token: &str) -> Result<(), LinkError> {
         self.take_up_link(name, token, false).await
     }
@@ -366,7 +372,7 @@ impl Cluster {
         if is_checked {
             node.check_link(&token, &doors).await?;
         }
-        // The token may be seen by others: from now on another secret holds.
+        // The token may have leaked, so the link gets a new secret.
         let secret = JoinSecret::draw(&node.shared.env);
         let with = LinkedCluster { lineage: token.lineage(), cluster: String::new(), doors: doors.clone() };
         let offered_ms = node.shared.env.unix_ms();
@@ -375,7 +381,7 @@ impl Cluster {
             Some(_) => Err(LinkError::Taken(name.to_owned())),
             None => Ok(Some(record.clone())),
         };
-        // First here: nothing is forgotten any more when the first copy leaves.
+        // Commit locally first, so that garbage collection waits for the link before any data is sent.
         node.set_link_terms(name, &offer.terms()).await?;
         node.link_records().change(name, accept).await?;
         let question = || LinkQuestion::Accept {
@@ -396,10 +402,10 @@ impl Cluster {
         Err(LinkError::of_request(&failure, &doors))
     }
 
-    /// Ends a link, here and on the other side. Gives whether that one has heard of it.
+    /// Removes a link from both clusters. Returns whether the remote cluster has confirmed the removal.
     ///
     /// # Errors
-    /// [`LinkError`]; the link is still there.
+    /// [`LinkError`]; the link remains.
     pub async fn remove_link(&self, name: &str) -> Result<bool, LinkError> {
         let node = &self.0;
         let link = node.links().remove(name).ok_or_else(|| LinkError::Unknown(name.to_owned()))?;
@@ -408,7 +414,7 @@ impl Cluster {
             Some(with) => {
                 let other = Other::new(&node.shared, &link.secret);
                 let answer = other.ask_any(&with.doors, || LinkQuestion::End).await;
-                // One that refuses knows of no such link.
+                // A refusal means that the remote cluster has no such link.
                 matches!(answer, Ok(LinkAnswer::Done))
                     || matches!(answer, Err(Failure { code: FailureCode::Refused, .. }))
             }
@@ -417,7 +423,7 @@ impl Cluster {
         Ok(has_heard)
     }
 
-    /// Changes what travels over a link. Every node keeps to it within a few seconds.
+    /// Pauses, resumes or rate-limits a link. The change takes effect on every node within a few seconds.
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
@@ -436,13 +442,14 @@ impl Cluster {
         Ok(node.set_link_terms(name, &terms).await?)
     }
 
-    /// Whether the cluster has a link, or has offered one. Unlike [`Cluster::links`], this asks no other node.
+    /// Whether the cluster has a link or an open offer. Unlike [`Cluster::links`], this contacts no other node.
     #[must_use]
     pub fn has_links(&self) -> bool {
         !self.0.links().is_empty()
     }
 
-    /// All links, by name.
+    /// Queries all members, and returns the status of every link, sorted by name.
+    #[doc(alias = "cross-cluster replication")]
     pub async fn links(&self) -> Vec<LinkStatus> {
         self.0.link_status().await
     }
@@ -468,13 +475,13 @@ impl Node {
         Cluster(self.clone()).properties_of(LINKS)
     }
 
-    /// All links that this cluster has decided, by name.
+    /// Returns the committed links, by name.
     fn links(self: &Arc<Self>) -> BTreeMap<String, LinkRecord> {
         let sets = self.link_records().current();
         sets.iter().filter_map(|(name, set)| Some((name.to_owned(), LinkRecord::of(set)?))).collect()
     }
 
-    /// What travels over a link.
+    /// Returns a link's settings: direction, filter, pause and rate limit.
     fn link_terms(self: &Arc<Self>, name: &str) -> Terms {
         Terms::of(Cluster(self.clone()).properties_of(LINK_TERMS).current().get(name))
     }
@@ -489,7 +496,7 @@ impl Node {
         self.set_link_terms(name, &Terms::default()).await
     }
 
-    /// Drops a link, and remembers which cluster it led to.
+    /// Drops a link, and records the remote cluster as formerly linked.
     async fn end_link(self: &Arc<Self>, name: &str) -> Result<(), ChangeError> {
         if let Some(with) = self.links().remove(name).and_then(|link| link.with) {
             let ended_ms = self.shared.env.unix_ms().to_le_bytes().to_vec();
@@ -501,7 +508,8 @@ impl Node {
         self.drop_link(name).await
     }
 
-    /// Members of an earlier release would remove tombstones and copy nothing, or copy everything whatever the terms.
+    /// Checks that all members support links with these settings. An earlier release would collect tombstones without
+    /// replicating, or ignore the settings and replicate everything.
     async fn all_take_part(self: &Arc<Self>, topology: &Topology, terms: &Terms) -> Result<(), LinkError> {
         for (node, member) in topology.members.iter().filter(|(node, _)| **node != self.shared.me) {
             let knows_terms = *terms == Terms::default() || self.ask(*node, &AskLinkNotes {}).await.is_ok();
@@ -513,7 +521,7 @@ impl Node {
     }
 }
 
-/// The set under which a cluster is remembered.
+/// Returns the name of the property set that records a lineage.
 fn set_of(lineage: Lineage) -> String {
     format!("{:032x}", lineage.0)
 }
