@@ -1,8 +1,7 @@
-//! The voter's side of one instance: what it has promised and accepted for the entry after its last.
+//! The Paxos acceptor: what a voter has promised and accepted for the next entry of the consensus log.
 //!
-//! The invariant is Paxos's: after a promise nothing of a lower ballot is accepted, and both survive a crash,
-//! because the [`Record`] is durable before the reply leaves. What was promised and accepted concerns the next entry
-//! only; learning that entry clears it.
+//! After a promise, no lower ballot is accepted. Promises and accepted entries survive a crash, because the [`Record`]
+//! is durable before the reply is sent. Both apply only to the next entry, and are cleared when it is learnt.
 
 use super::{
     entry::Entry,
@@ -17,15 +16,15 @@ use rondel_proto::{
 };
 use std::sync::Arc;
 
-/// In whose name an entry is proposed. No two attempts have the same.
+/// A Paxos ballot (proposal number), unique to one attempt.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
-    /// Grows with every attempt of a proposer and past every ballot it has heard of.
+    /// Increases with every attempt, past every ballot that the proposer has seen.
     pub round: u64,
     /// The proposer.
     pub node: NodeId,
-    /// Which start of that node: after a restart it may not know its rounds.
+    /// The proposer's start nonce, which keeps ballots unique if it reuses a round after a restart.
     pub nonce: u64,
 }
 
@@ -33,37 +32,37 @@ pub struct Ballot {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Accepted {
-    /// In whose name.
+    /// The ballot in which it was accepted.
     pub ballot: Ballot,
     /// The entry.
     pub entry: Entry,
 }
 
-/// All that a node keeps of the sequence. It is durable before any reply that rests on it leaves.
+/// A node's persistent consensus state. It is durable before any reply that depends on it is sent.
 #[wire(crate = rondel_proto, released = 0x1f89_d3ce_d31c_9608)]
 #[derive(PartialEq, Eq)]
 pub struct Record {
-    /// Whose it is: a node with a store.
+    /// The node and store that the record belongs to.
     pub owner: Occupant,
     /// The last state learnt.
     pub state: DecidedState,
-    /// The root hash of the last state learnt.
+    /// The hash of the last state learnt.
     pub root: Root,
-    /// For the next entry: nothing below this is accepted.
+    /// The promise for the next entry: no lower ballot is accepted.
     pub promised: Option<Ballot>,
-    /// For the next entry: what was accepted last.
+    /// The last proposal accepted for the next entry.
     pub accepted: Option<Accepted>,
 }
 
 impl Record {
-    /// The record of a node that has just learnt this state.
+    /// Returns the record of a node that has just learnt this state.
     #[must_use]
     pub fn new(owner: Occupant, state: DecidedState) -> Self {
         Self { owner, root: state.root(), state, promised: None, accepted: None }
     }
 }
 
-/// A node's part in deciding entries. Replies may leave once [`Acceptor::record`] is durable, if it changed.
+/// The acceptor role of a node. If its record has changed, the record must be durable before a reply is sent.
 #[derive(Debug)]
 pub(super) struct Acceptor {
     me: Occupant,
@@ -91,7 +90,7 @@ impl Acceptor {
         self.promised
     }
 
-    /// The record to make durable before the next reply leaves, if it has changed since it was last taken.
+    /// Returns the record to persist before the next reply, if it has changed since the last call.
     pub(super) fn take_changed(&mut self) -> Option<Record> {
         std::mem::take(&mut self.changed).then(|| Record {
             owner: self.me,
@@ -147,7 +146,7 @@ impl Acceptor {
         (reply, learnt)
     }
 
-    /// Takes what has been decided. What was promised and accepted concerned an entry that is decided now.
+    /// Learns committed entries, and returns whether any was new. New entries clear the promise and the accepted entry.
     pub(super) fn learn(&mut self, catchup: Catchup) -> Result<bool, LearnError> {
         let grown = self.chain.learn(catchup)?;
         if grown {
@@ -156,13 +155,13 @@ impl Acceptor {
         Ok(grown)
     }
 
-    /// Takes an entry that this node itself saw decided, and the state that it made of ours.
+    /// Appends an entry that this node's own proposer has committed, with the resulting state.
     pub(super) fn advance(&mut self, entry: Entry, state: Arc<DecidedState>) {
         self.chain.advance(entry, state);
         self.forget_instance();
     }
 
-    /// Says which state this node has at its last epoch: another one there is a fork.
+    /// Returns a refusal with this node's epoch and state hash, from which the proposer can detect a fork.
     pub(super) fn fork(&self) -> Refused {
         Refused::Fork { epoch: self.chain.epoch(), root: self.chain.root() }
     }
@@ -171,7 +170,7 @@ impl Acceptor {
         (self.promised, self.accepted, self.changed) = (None, None, true);
     }
 
-    /// The gates that a prepare and an accept have in common.
+    /// The preconditions that prepare and accept share.
     fn may_vote(&self, lineage: Lineage, epoch: Epoch, parent: Root) -> Result<(), Refused> {
         let state = self.chain.state();
         if lineage != state.lineage {

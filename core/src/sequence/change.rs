@@ -1,8 +1,9 @@
-//! Changes of a formed cluster: who joins, leaves and is replaced, what is to move, and each step of a move.
+//! Membership changes of a formed cluster, as deltas of the consensus log: leaves, replacements, plans and handoff
+//! steps.
 //!
-//! They came with format 2. The public [`Delta`](super::Delta) names what the first release knew, and stays as it is.
-//! An operator's wishes are staged, a plan says what they move, and committing it makes the plan's moves the target:
-//! from then on the nodes that take a slot over, and those that give it away, propose the steps.
+//! These deltas came with format 2. The public [`Delta`](super::Delta) has those of the first release, and is frozen.
+//! An operator stages changes, a plan lists the slots that they move, and committing the plan makes those moves the
+//! target. The old and new owners of each slot then propose its handoff steps.
 
 use super::{
     entry::{Refusal, deltas},
@@ -14,50 +15,52 @@ use rondel_proto::{
     wire,
 };
 
-/// From this format on the sequence may hold these changes.
+/// The first format that allows membership changes of a formed cluster.
 pub const FORMAT_OF_CHANGES: u32 = 2;
-/// From this format on the state remembers members that were taken out by force, until they have handed over what they had.
+/// The first format that records forcibly removed members until they have handed off their data.
 pub const FORMAT_OF_FORMERS: u32 = 3;
-/// From this format on an application may have decided what releases before it would pass over. They take no part.
+/// The first format that excludes earlier releases, which would ignore settings that an application has committed.
 pub const FORMAT_OF_EXCLUSION: u32 = 4;
-/// From this format on a cluster may have decided for a layout of items.
+/// The first format that allows committed schema versions.
 pub const FORMAT_OF_LAYOUTS: u32 = 5;
 
-/// What an operator wants of the members. It takes place with the plan that is made of it.
+/// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
+#[doc(alias = "staged change")]
+#[doc(alias = "decommission")]
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub enum Wish {
-    /// A member hands over what it owns, and leaves.
+    /// Decommissions a member: it hands off its slots and leaves.
     Leave {
         /// The member that leaves.
         node: NodeId,
-        /// It is gone for good: what it owned is filled from the other replicas.
+        /// The member is permanently lost, and its slots are rebuilt from the other replicas.
         forced: bool,
     },
-    /// A member takes over all slots of another, which leaves.
+    /// Moves all slots of one member to another, and removes the first.
     Replace {
         /// The member that is replaced.
         old: NodeId,
-        /// Who takes its place.
+        /// The member that takes its place.
         new: NodeId,
-        /// The old one is gone for good.
+        /// The old member is permanently lost.
         forced: bool,
     },
-    /// A member takes another share of the data.
+    /// Changes a member's share of the data.
     SetCapacity {
         /// The member whose capacity changes.
         node: NodeId,
-        /// How much, in relation to the others.
+        /// The new capacity, as a weight relative to the other members.
         capacity: u32,
     },
-    /// A member stands elsewhere.
+    /// Moves a member to another zone.
     SetZone {
         /// The member whose zone changes.
         node: NodeId,
         /// The new zone.
         zone: String,
     },
-    /// Each partition has more slots.
+    /// Raises the number of slots per partition.
     SetReplicas {
         /// The new number of replicas.
         replicas: u8,
@@ -65,7 +68,7 @@ pub enum Wish {
 }
 
 impl Wish {
-    /// The members that it names.
+    /// Returns the members that the change refers to.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         match self {
             Self::Leave { node, .. } | Self::SetCapacity { node, .. } | Self::SetZone { node, .. } => {
@@ -76,7 +79,7 @@ impl Wish {
         }
     }
 
-    /// Who is to leave, and whether it is gone already.
+    /// Returns the member that the change removes, and whether the removal is forced.
     pub(crate) fn leaver(&self) -> Option<(NodeId, bool)> {
         match self {
             Self::Leave { node, forced } | Self::Replace { old: node, forced, .. } => Some((*node, *forced)),
@@ -85,7 +88,7 @@ impl Wish {
     }
 }
 
-/// A wish with its name.
+/// A staged change with its id.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct Stage {
@@ -93,7 +96,7 @@ pub(crate) struct Stage {
     pub(crate) wish: Wish,
 }
 
-/// A slot that is to be another member's.
+/// The planned move of a slot to another member.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq)]
 pub(crate) struct PlannedMove {
@@ -102,7 +105,7 @@ pub(crate) struct PlannedMove {
     pub(crate) node: NodeId,
 }
 
-/// One step of the move of a slot. It fits only the `ver` that its evidence was gathered at.
+/// One step of a slot's ownership handoff. It applies only at the partition version at which its evidence was gathered.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq)]
 pub(crate) struct Step {
@@ -116,17 +119,17 @@ pub(crate) struct Step {
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StepKind {
-    /// The next owner is written to as well.
+    /// Writes begin to go to the next owner too.
     Open,
-    /// The next owner has everything, and answers reads.
+    /// The next owner has all data, and begins to serve reads.
     Switch,
-    /// The next owner is the owner.
+    /// The next owner becomes the owner.
     Settle,
-    /// The move is given up for now.
+    /// The handoff is aborted, to be retried later.
     Abort,
 }
 
-/// A member comes back with nothing of what it had.
+/// Replaces a member that has lost its data directory by a new node with the same name.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct TakePlace {
@@ -134,51 +137,52 @@ pub(crate) struct TakePlace {
     pub(crate) member: Member,
 }
 
-/// Items of a service are kept in another layout from now on. It fits only the members that were seen to know that.
+/// Commits a new schema version for a service. It applies only if the members are still those that were seen to support
+/// it.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct UseLayout {
     pub(crate) service: String,
     pub(crate) shape: u64,
-    /// In the order of their ids, with their stores.
+    /// The members and their stores, sorted by id.
     pub(crate) members: Vec<Occupant>,
 }
 
 deltas! {
-    /// A change that came with format 2, or later.
+    /// A delta of format 2 or later.
     pub(crate) Change {
-        /// A member that lost its data directory takes its place again, under its name.
+        /// A member that has lost its data directory rejoins under its name.
         TakePlace(TakePlace) = 9;
-        /// An operator wants this.
+        /// Stages a membership change.
         Stage(Stage) = 10;
-        /// A wish is withdrawn; without a name all of them, and the plan.
+        /// Unstages one change, or with `None` all changes and the plan.
         Unstage(Option<ChangeId>) = 11;
-        /// This would come of the wishes.
+        /// Stores the plan for the staged changes.
         PutPlan(super::plan::Plan) = 12;
-        /// The plan takes place.
+        /// Commits the stored plan.
         Commit(ChangeId) = 13;
-        /// Slots move. A step that does not fit the state any more changes nothing.
+        /// Advances ownership handoff. A step that no longer applies is ignored.
         Steps(Vec<Step>) = 14;
-        /// A member that was leaving owns nothing any more.
+        /// Marks a leaving member that owns no more slots as exiting.
         Exit(NodeId) = 15;
-        /// A member that owns nothing is one no more.
+        /// Removes a member that owns no slots.
         RemoveMember(NodeId) = 16;
-        /// A property set is removed.
+        /// Removes a property set.
         DropProperties(String) = 17;
-        /// A former member has nothing to hand over any more, or nobody waits for it.
+        /// Forgets a forcibly removed member, because it has handed off its data or the cluster has stopped waiting.
         StrikeOff(NodeId) = 18;
-        /// All members know another layout of a service's items: it is used from now on. It came with format 5.
+        /// Switches a service to a schema version that all members support. Requires format 5.
         UseLayout(UseLayout) = 19;
     }
 }
 
-/// Says why the members, as they are, do not allow a change.
+/// Refuses a change that the current membership does not allow.
 pub(super) fn refuse<T>(reason: impl Into<String>) -> Result<T, Refusal> {
     Err(Refusal::BadPlacement { reason: reason.into() })
 }
 
 impl DecidedState {
-    /// Makes a change of those that came with format 2.
+    /// Applies a delta of format 2 or later.
     pub(super) fn make(&mut self, change: &Change) -> Result<(), Refusal> {
         if self.format < FORMAT_OF_CHANGES {
             return refuse("the cluster still writes the format of a release that can't change a cluster");
@@ -243,7 +247,7 @@ impl DecidedState {
         }
     }
 
-    /// Whether a member has a part in any slot, or will have.
+    /// Whether a member owns, is receiving, or is planned to receive any slot.
     pub(crate) fn is_involved(&self, node: NodeId) -> bool {
         let partitions = self.topology.placement.iter().flat_map(|placement| &placement.partitions);
         let slots = || partitions.clone().flat_map(|partition| &partition.slots);

@@ -1,11 +1,11 @@
-//! Entries: what leads from one state to the next.
+//! Entries of the consensus log, and how they are applied to the cluster state.
 //!
-//! An entry carries deltas and the root of what they make of the state before, so whoever applies it knows at once
-//! whether it has the same state. A delta says under which condition it may be applied; one that may not makes the
-//! whole entry impossible, and a proposer finds that out before it proposes.
+//! An entry carries deltas and the hash of the resulting state, so a node that applies it detects divergence at once.
+//! Each delta has preconditions. If one fails, the whole entry is invalid, which the proposer checks before it
+//! proposes.
 //!
-//! Deltas travel as (kind, archive): a new kind is a new number, and a release that does not know it says so
-//! instead of reading it as something else.
+//! A delta is encoded as a kind number and an archive. New kinds get new numbers, so a release that does not know a
+//! kind reports it instead of misreading it.
 
 use super::{
     change::{Change, FORMAT_OF_CHANGES},
@@ -22,7 +22,7 @@ use rondel_proto::{
     wire,
 };
 
-/// One step of the sequence.
+/// One entry of the consensus log.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Entry {
@@ -30,39 +30,39 @@ pub struct Entry {
     pub lineage: Lineage,
     /// The entry's position in the consensus log.
     pub epoch: Epoch,
-    /// The root of the state before.
+    /// The hash of the previous state.
     pub parent: Root,
-    /// Names the change over all its retries.
+    /// The change's id, which is the same in all retries.
     pub change: ChangeId,
-    /// What changes, in order.
+    /// The deltas, applied in order.
     pub deltas: Vec<DeltaRecord>,
-    /// The root of the state after.
+    /// The hash of the resulting state.
     pub root: Root,
 }
 
-/// A delta as it travels and rests.
+/// An encoded delta, as it is sent and stored.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct DeltaRecord {
-    /// Which kind, numbered for ever.
+    /// The kind of delta. Numbers are never reused.
     pub kind: u16,
-    /// The archive of what that kind says.
+    /// The archived body.
     pub body: Vec<u8>,
 }
 
-/// Where a member is reached from now on.
+/// The new addresses of a member.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct SetAddress {
     /// The member whose addresses change.
     pub node: NodeId,
-    /// Where it is asked, `host:port`.
+    /// The address for requests, as `host:port`.
     pub addr: String,
-    /// Where bulk goes to, `host:port`.
+    /// The address for bulk transfers, as `host:port`.
     pub bulk_addr: String,
 }
 
-/// The store that a member has from now on: its old one is gone.
+/// The new store of a member that has lost its old one.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct SetStore {
@@ -79,7 +79,7 @@ macro_rules! deltas {
         $vis enum $deltas { $($(#[$doc])* $name($body),)* }
 
         impl $deltas {
-            /// As it travels and rests.
+            /// Encodes the delta.
             #[must_use]
             $vis fn record(&self) -> $crate::sequence::DeltaRecord {
                 use rondel_proto::Wire as _;
@@ -90,7 +90,7 @@ macro_rules! deltas {
                 }
             }
 
-            /// Reads one that comes from outside.
+            /// Validates and decodes a delta.
             ///
             /// # Errors
             /// [`Refusal::UnknownDelta`], [`Refusal::BadDelta`].
@@ -111,35 +111,36 @@ pub(super) use deltas;
 deltas! {
     /// A change of one part of the state.
     pub Delta {
-        /// A node is admitted. No other member may have its id, name or certificate.
+        /// Admits a node. No other member may have its id, name or certificate.
         AddMember(Member) = 1;
-        /// A member moved to another address.
+        /// Changes a member's addresses.
         SetMemberAddress(SetAddress) = 2;
-        /// The cluster is formed: its founding members, all of them there, own this, and are full members.
+        /// Completes the bootstrap: sets the initial placement, and makes the initial members valid. All must have
+        /// joined.
         Form(Placement) = 3;
-        /// Others vote from the next entry on: one is added or replaced.
+        /// Sets the voters from the next entry on. Format 1 allows only one to be added or replaced at a time.
         SetVoters(Vec<Occupant>) = 4;
-        /// More may be written. It never goes back.
+        /// Raises the format of the state. It can never be lowered.
         RaiseFormat(u32) = 5;
-        /// A property set is made or replaced.
+        /// Creates or replaces a property set.
         PutProperties(PropertySet) = 6;
-        /// Another secret lets nodes in; none lets nobody in.
+        /// Sets the hash of the join secret. `None` disables joining.
         SetJoinSecret(Option<[u8; 32]>) = 7;
-        /// A member lost its store and has another one. Its votes and slots stay in the name of the old one.
+        /// Gives a member a new store after a loss. Its votes and slots remain those of the old store.
         SetMemberStore(SetStore) = 8;
     }
 }
 
-/// A delta of this release: one that the first release knew, or one that came with format 2; or a condition.
+/// Any delta of this release, or a precondition of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AnyDelta {
     Delta(Delta),
     Change(Change),
-    /// Changes nothing, and is in no entry: without it the others are not made.
+    /// A precondition for the other deltas. It changes nothing, and is not stored in the entry.
     Seen(Seen),
 }
 
-/// The kind of [`AnyDelta::Seen`] where a change is proposed to another node.
+/// The kind number of [`AnyDelta::Seen`] in a forwarded proposal.
 const SEEN: u16 = 0x8001;
 
 impl AnyDelta {
@@ -151,7 +152,7 @@ impl AnyDelta {
         }
     }
 
-    /// Reads one that is proposed.
+    /// Decodes a delta of a proposal, which may be a precondition.
     pub(crate) fn proposed(record: &DeltaRecord) -> Result<Self, Refusal> {
         match record.kind {
             SEEN => read(&record.body).map(Self::Seen),
@@ -159,7 +160,7 @@ impl AnyDelta {
         }
     }
 
-    /// Reads one that is in an entry.
+    /// Decodes a delta of an entry.
     pub(crate) fn of(record: &DeltaRecord) -> Result<Self, Refusal> {
         match Delta::of(record) {
             Err(Refusal::UnknownDelta { .. }) => Change::of(record).map(Self::Change),
@@ -186,10 +187,10 @@ pub(super) fn read<T: Wire>(archive: &[u8]) -> Result<T, Refusal> {
     Ok(msg.to_owned())
 }
 
-/// Why an entry can't follow a state. Nothing is changed.
+/// Why an entry can't be applied to a state. The state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It belongs to another sequence.
+    /// The entry belongs to another lineage.
     #[error("the entry belongs to the lineage {found}, not to {expected}")]
     OtherLineage {
         /// The local state's lineage.
@@ -197,7 +198,7 @@ pub enum Refusal {
         /// The entry's lineage.
         found: Lineage,
     },
-    /// It is not the next one.
+    /// The entry is not for the next epoch.
     #[error("entry {found} does not follow epoch {have}")]
     NotNext {
         /// The local state's epoch.
@@ -205,68 +206,68 @@ pub enum Refusal {
         /// The entry's epoch.
         found: Epoch,
     },
-    /// It follows another state of this epoch: the sequence has forked.
+    /// The entry follows a different state of this epoch: the log has forked.
     #[error("entry {epoch} follows another state than ours")]
     OtherParent {
         /// The entry's epoch.
         epoch: Epoch,
     },
-    /// It makes something else of our state than of the proposer's.
+    /// The entry produces a different state here than at the proposer.
     #[error("entry {epoch} leads to another state here than where it was made")]
     OtherRoot {
         /// The entry's epoch.
         epoch: Epoch,
     },
-    /// It has been applied already.
+    /// The change has already been applied.
     #[error("the change {0} has already taken place")]
     Repeated(ChangeId),
-    /// A newer release made it.
+    /// The entry has a delta of a newer release.
     #[error("a delta of kind {kind}, which this release does not know")]
     UnknownDelta {
         /// The number of the unknown kind.
         kind: u16,
     },
-    /// Its bytes are not what its kind says.
+    /// A delta's body does not decode as its kind.
     #[error("a delta does not decode: {reason}")]
     BadDelta {
         /// Why the delta does not decode.
         reason: String,
     },
-    /// A member has this already.
+    /// Another member has the same unique attribute.
     #[error("a member with this {what} exists already: {member}")]
     MemberExists {
-        /// What the two would share.
+        /// The attribute that is duplicated.
         what: &'static str,
-        /// The name of the one that exists.
+        /// The name of the existing member.
         member: String,
     },
     /// There is no such member.
     #[error("no member {0}")]
     NoSuchMember(NodeId),
-    /// The cluster is formed only once.
+    /// The cluster is already formed.
     #[error("the cluster has been formed already")]
     Formed,
-    /// Not all founders are there, or there are no more to come.
+    /// The number of members does not fit the number of initial members.
     #[error("the cluster waits for {founders} members and has {have}")]
     FoundersMissing {
-        /// How many it waits for.
+        /// The number of initial members.
         founders: u16,
         /// The current number of members.
         have: usize,
     },
-    /// The placement is none, or not of this cluster; or the members, as they are, do not allow the change.
+    /// The placement is invalid for this cluster, or the current membership does not allow the change.
     #[error("{reason}")]
     BadPlacement {
         /// Why the placement or the change is invalid.
         reason: String,
     },
-    /// Voters are members, 1 to 5, and change one at a time.
+    /// The voter set is invalid. It must have 1 to 5 members, and in format 1 change one at a time.
     #[error("not a possible set of voters: {reason}")]
     BadVoters {
         /// Why the set of voters is invalid.
         reason: &'static str,
     },
-    /// The format never goes back.
+    /// The format can only be raised.
     #[error("the format is {have} already")]
     FormatBelow {
         /// The cluster's current format.
@@ -281,10 +282,10 @@ impl From<BadPlacement> for Refusal {
 }
 
 impl DecidedState {
-    /// The entry that makes these changes, and the state after it.
+    /// Builds the entry for these deltas, and returns it with the resulting state.
     ///
     /// # Errors
-    /// [`Refusal`] if a condition of a delta is not met, or if the change has already taken place.
+    /// [`Refusal`] if a delta's precondition fails, or the change has already been applied.
     pub fn next(&self, change: ChangeId, deltas: &[Delta]) -> Result<(Entry, Self), Refusal> {
         let deltas: Vec<AnyDelta> = deltas.iter().cloned().map(AnyDelta::Delta).collect();
         self.next_of_any(change, &deltas)
@@ -313,8 +314,8 @@ impl DecidedState {
         Ok((entry, after))
     }
 
-    /// A cluster is formed of as many members as it waits for. Several nodes may ask at once, each let in by a state that
-    /// does not have the others yet; so it is looked again when the entry is made. An entry that was decided stands.
+    /// Checks that a bootstrap admits no more than the initial members. Concurrent joins may each pass the check
+    /// against an older state, so it is repeated when the entry is built. Committed entries are not checked.
     fn has_room(&self, deltas: &[AnyDelta]) -> Result<(), Refusal> {
         let joins = |delta: &&AnyDelta| matches!(delta, AnyDelta::Delta(Delta::AddMember(_)));
         let new = deltas.iter().filter(joins).count();
@@ -327,10 +328,10 @@ impl DecidedState {
         }
     }
 
-    /// The state after an entry.
+    /// Applies an entry, and returns the resulting state.
     ///
     /// # Errors
-    /// [`Refusal`]. `OtherParent` and `OtherRoot` mean that two nodes do not have the same sequence.
+    /// [`Refusal`]. `OtherParent` and `OtherRoot` mean that two nodes' logs have diverged.
     pub fn apply(&self, entry: &Entry) -> Result<Self, Refusal> {
         if entry.lineage != self.lineage {
             return Err(Refusal::OtherLineage { expected: self.lineage, found: entry.lineage });

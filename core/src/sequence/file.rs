@@ -1,29 +1,29 @@
-//! The durable record of the sequence on a node's disk.
+//! Persistent consensus state: the file that holds a node's last cluster state and its votes.
 //!
-//! One two-slot file in the data directory, synced at each write: a crash in the middle of a write leaves the vote
-//! before it, whose reply has left, and never half of one. What is read back is checked against its own root.
+//! The file has two slots and is synced on each write. A crash during a write leaves the previous record, which is the
+//! last one that a reply depended on, and never a torn one. The state is checked against its hash when it is read.
 
 use super::acceptor::Record;
 use crate::{durable::Durable, env::Disk, membership::DataDirError, ring::Occupant};
 use std::{path::Path, sync::Arc};
 
-/// The open file.
+/// The open file with a node's consensus state.
 #[derive(Debug)]
 pub struct DecidedFile(Durable<Record>);
 
 impl DecidedFile {
-    /// Makes the file of a node that has just founded or joined a cluster.
+    /// Creates the file for a node that has just bootstrapped or joined a cluster.
     ///
     /// # Errors
-    /// [`DataDirError`]; the file is not there, or whole.
+    /// [`DataDirError`]; the file is then either absent or complete.
     pub fn create(disk: Arc<dyn Disk>, path: &Path, record: &Record) -> Result<Self, DataDirError> {
         Durable::create(disk, path, record).map(Self).map_err(|error| DataDirError::of_file(path, error))
     }
 
-    /// Opens the file of this node and store; `None` if it belongs to no cluster yet.
+    /// Opens the file of this node and store. Returns `None` if the node belongs to no cluster yet.
     ///
     /// # Errors
-    /// [`DataDirError`] if the file is another store's or not whole. Nothing was changed.
+    /// [`DataDirError`] if the file is corrupt or belongs to another store. Nothing has changed.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -49,10 +49,10 @@ impl DecidedFile {
         Ok(Some((Self(file), record)))
     }
 
-    /// Replaces the record. It is durable when this returns. Waits for the disk.
+    /// Replaces the record, and blocks until it is durable.
     ///
     /// # Errors
-    /// [`DataDirError`]; final: the replica must not be used any more.
+    /// [`DataDirError`], which is fatal: the replica must not be used again.
     pub fn write(&mut self, record: &Record) -> Result<(), DataDirError> {
         let Self(file) = self;
         file.write(record).map_err(|error| DataDirError::of_file(file.path(), error))

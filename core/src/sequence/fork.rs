@@ -1,4 +1,5 @@
-//! Forks: two decided states of one cluster of which neither descends from the other (docs/protocols.md §3).
+//! Forks of the consensus log: two states of one cluster, neither of which descends from the other (docs/protocols.md
+//! §3).
 //!
 //! A voter that was restored from an older disk can cause one, and so can an unsafe recovery. This module compares the
 //! branches, and builds the state that ends a fork.
@@ -15,13 +16,13 @@ const DROPPED: &str = "rondel-forks/dropped";
 /// A node whose last change is older than this many dropped changes needs a resolution of its own.
 const DROPPED_MAX: usize = 1_024;
 
-/// One thing in which a dropped branch differs from the kept one.
+/// One difference between a dropped branch and the kept one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Difference {
     /// `SERVICE/NAME` for a property set, `member/NAME` for a member, `ring`, or `staged`.
     pub name: String,
-    /// The content in the kept branch; `None` if it has no such thing. Only property sets have any bytes.
+    /// The content in the kept branch, or `None` if it is absent there. Empty for anything but a property set.
     pub kept: Option<Vec<u8>>,
     /// The content in the dropped branch.
     pub dropped: Option<Vec<u8>>,
@@ -98,8 +99,8 @@ impl DecidedState {
         Ok(after)
     }
 
-    /// Gives every partition a `ver` that the dropped branch has never used, and lets the nodes that only it knows hand
-    /// over their data.
+    /// Gives every partition a `ver` that the dropped branch has never used, and lets the nodes that only that branch
+    /// knows hand off their data.
     fn supersede_ring_of(&mut self, dropped: &Self) {
         let theirs = dropped.topology.placement.iter().flat_map(|placement| &placement.partitions);
         let ours = self.topology.placement.iter_mut().flat_map(|placement| &mut placement.partitions);
@@ -113,8 +114,8 @@ impl DecidedState {
         }
     }
 
-    /// Lists what `dropped` has otherwise than this state. Nodes keep no log of entries on disk, so a difference may
-    /// come from a change on either branch.
+    /// Lists how `dropped` differs from this state. Nodes keep no log of entries on disk, so a difference may come from
+    /// a change on either branch.
     pub(crate) fn differences(&self, dropped: &Self) -> Vec<Difference> {
         let [kept_parts, dropped_parts] = [self, dropped].map(parts);
         let names: BTreeSet<&String> = kept_parts.keys().chain(dropped_parts.keys()).collect();

@@ -1,7 +1,7 @@
-//! The layouts of items that a cluster has decided for (docs/protocols.md §8).
+//! Committed schema versions in the cluster state (docs/protocols.md §8).
 //!
-//! Each service that has changed its layout node by node has a property set of core's, with all of its layouts that were
-//! decided for, the last one last. So a data directory that was away finds out in which order they got their numbers.
+//! Each service that has had a rolling schema upgrade has an internal property set that lists its committed versions,
+//! oldest first. A node that was down learns from it in which order the versions were numbered.
 
 use super::{
     change::{FORMAT_OF_LAYOUTS, UseLayout, refuse},
@@ -10,19 +10,19 @@ use super::{
 };
 use crate::ring::Occupant;
 
-/// The service whose property sets these are.
+/// The service that owns these property sets.
 const LAYOUTS: &str = "rondel-layouts";
-/// More than any service has, as its rows can't name more of them.
+/// The most schema versions of a service. Its rows can't refer to more.
 const LAYOUTS_MAX: usize = 64;
 
 impl PropertySet {
-    /// That a service uses these layouts, one after the other.
+    /// Returns the set that lists a service's schema versions, oldest first.
     pub(crate) fn of_layouts(service: &str, shapes: &[u64]) -> Self {
         let properties = shapes.iter().flat_map(|shape| shape.to_le_bytes()).collect();
         Self { name: format!("{LAYOUTS}/{service}"), ..Self::new(1, properties) }
     }
 
-    /// The service, and its layouts, if that is what the set says.
+    /// Returns the service and its schema versions, if this set lists them.
     pub(crate) fn layouts(&self) -> Option<(&str, Vec<u64>)> {
         let service = self.name.strip_prefix(LAYOUTS)?.strip_prefix('/')?;
         let (shapes, _) = self.properties.as_chunks();
@@ -31,14 +31,14 @@ impl PropertySet {
 }
 
 impl DecidedState {
-    /// The layouts that were decided for a service's items, the last one last.
+    /// Returns the committed schema versions of a service, oldest first.
     pub(crate) fn layouts_of(&self, service: &str) -> Vec<u64> {
         let set = self.properties(&format!("{LAYOUTS}/{service}"));
         set.and_then(PropertySet::layouts).map(|(_, shapes)| shapes).unwrap_or_default()
     }
 
-    /// Every partition gets another `ver`: so whoever has not heard of it is refused, as where slots have changed hands,
-    /// and plans its requests anew.
+    /// Commits a schema version. Every partition's `ver` is raised, as in ownership handoff, so that a coordinator with
+    /// an older state is refused and plans its request again.
     pub(super) fn use_layout(
         &mut self,
         UseLayout { service, shape, members }: &UseLayout,

@@ -1,8 +1,8 @@
-//! What a node has learnt: the last state, and the entries that led there.
+//! The Paxos learner: holds the latest committed state and the entries that led to it.
 //!
-//! The invariant: the chain only grows, each entry follows from the root before it, and a state of the same lineage
-//! that does not contain ours is reported as a fork, never taken. The last entries are kept in memory for those
-//! that lag a little; whoever lags more gets the whole state.
+//! The chain only grows, and each entry follows from the previous state's hash. A state of the same lineage that does
+//! not descend from the local one is reported as a fork and never adopted. Recent entries are kept in memory for peers
+//! that lag a little; the others get a snapshot.
 
 use super::{
     entry::{Entry, Refusal},
@@ -11,48 +11,48 @@ use super::{
 use rondel_proto::{id::Epoch, wire};
 use std::{collections::VecDeque, sync::Arc};
 
-/// So many last entries are kept to bring others up.
+/// The number of recent entries that are kept for lagging peers.
 pub const CATCHUP_ENTRIES_MAX: usize = 256;
 
-/// What brings a node up to what has been decided.
+/// The data that brings a lagging node up to date.
 #[wire(crate = rondel_proto, released = 0x36a9_8a0b_24f9_8833)]
 #[derive(PartialEq, Eq)]
 pub enum Catchup {
-    /// The entries that it lacks, in order.
+    /// The missing entries, in order.
     Entries(Vec<Entry>),
-    /// The whole state, in place of entries.
+    /// A snapshot of the whole state, instead of entries.
     Snapshot {
         /// The state.
         state: Box<DecidedState>,
-        /// Its root where it was taken.
+        /// The state's hash, as the sender computed it.
         root: Root,
     },
 }
 
-/// Why nothing was learnt. The state is what it was.
+/// Why nothing was learnt. The state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LearnError {
-    /// It is of another sequence.
+    /// The data belongs to another lineage.
     #[error("it belongs to another lineage")]
     WrongLineage,
-    /// Entries before it are missing.
+    /// Earlier entries are missing.
     #[error("entries are missing after {have}")]
     Behind {
-        /// The last one that is there.
+        /// The local epoch.
         have: Epoch,
     },
-    /// Two histories of one lineage: one of them is not true. The node must decide nothing more.
+    /// One lineage has two histories. The node must stop committing entries.
     #[error("the decided sequence has forked at epoch {epoch}")]
     Fork {
-        /// Where they differ, or a little later.
+        /// The epoch at which the histories diverge, or a slightly later one.
         epoch: Epoch,
     },
-    /// This release cannot follow it.
+    /// This release cannot apply the entry.
     #[error("this release cannot follow the sequence: {0}")]
     Refused(Refusal),
 }
 
-/// The end of the sequence, as far as it is known here.
+/// The tail of the consensus log, as this node knows it.
 #[derive(Debug, Clone)]
 pub(super) struct Chain {
     state: Arc<DecidedState>,
@@ -78,7 +78,7 @@ impl Chain {
         self.state.epoch
     }
 
-    /// The root of the state at an epoch, if the entries in memory reach back to it.
+    /// Returns the state hash at an epoch, if the entries in memory reach back to it.
     pub(super) fn root_at(&self, epoch: Epoch) -> Option<Root> {
         match self.epoch().0.checked_sub(epoch.0)? {
             0 => Some(self.root),
@@ -87,7 +87,7 @@ impl Chain {
         }
     }
 
-    /// What someone lacks who has everything up to `have`.
+    /// Returns what a node at epoch `have` lacks.
     pub(super) fn since(&self, have: Epoch) -> Catchup {
         let lacks = usize::try_from(self.epoch().0.saturating_sub(have.0)).unwrap_or(usize::MAX);
         match self.entries.len().checked_sub(lacks) {
@@ -96,7 +96,7 @@ impl Chain {
         }
     }
 
-    /// Takes what has been decided; says whether anything of it was new.
+    /// Learns committed entries or a snapshot, and returns whether the state advanced.
     pub(super) fn learn(&mut self, catchup: Catchup) -> Result<bool, LearnError> {
         match catchup {
             Catchup::Entries(entries) => {
@@ -128,7 +128,7 @@ impl Chain {
         Ok(())
     }
 
-    /// An entry that we have: it had better be the same.
+    /// Checks an already known entry against the local history. A mismatch is a fork.
     fn compare(&self, entry: &Entry) -> Result<(), LearnError> {
         let known = self.entries.iter().find(|known| known.epoch == entry.epoch);
         let same_root = known.is_none_or(|known| known.root == entry.root);
@@ -139,7 +139,7 @@ impl Chain {
         }
     }
 
-    /// One entry on, to a state that follows from it.
+    /// Appends one entry, with the state that results from it.
     pub(super) fn advance(&mut self, entry: Entry, state: Arc<DecidedState>) {
         self.root = entry.root;
         self.state = state;
@@ -149,7 +149,7 @@ impl Chain {
         }
     }
 
-    /// A whole state. Its remembered changes have to contain ours: there is one per epoch.
+    /// Installs a snapshot. Its recent changes, one per epoch, must agree with the local state.
     fn replace(&mut self, state: DecidedState, root: Root) -> Result<bool, LearnError> {
         if state.lineage != self.state.lineage {
             return Err(LearnError::WrongLineage);

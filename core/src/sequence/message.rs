@@ -1,4 +1,4 @@
-//! What replicas of the sequence say to each other. Each request has exactly one reply.
+//! Paxos messages between the replicas of the consensus log. Each request has exactly one reply.
 
 use super::{
     acceptor::{Accepted, Ballot},
@@ -11,56 +11,56 @@ use rondel_proto::{
     message, wire,
 };
 
-/// Asks a voter to promise that it accepts nothing below this ballot, and to tell what it has accepted.
+/// Paxos phase 1: asks a voter to promise to accept no lower ballot, and to report what it has accepted.
 #[message(id = 32, reply = PrepareReply, crate = rondel_proto, released = 0xb711_aebe_0b4c_36fe)]
 #[derive(PartialEq, Eq)]
 pub struct Prepare {
     /// The lineage of the consensus log.
     pub lineage: Lineage,
-    /// The entry to decide.
+    /// The epoch of the entry to commit.
     pub epoch: Epoch,
-    /// In whose name.
+    /// The proposer's ballot.
     pub ballot: Ballot,
-    /// The root of the state before it.
+    /// The hash of the previous state.
     pub parent: Root,
 }
 
-/// What a voter says to a [`Prepare`].
+/// A voter's reply to a [`Prepare`].
 #[wire(crate = rondel_proto, released = 0xbd6d_f184_704e_e77a)]
 #[derive(PartialEq, Eq)]
 pub enum PrepareReply {
-    /// Promised, durably.
+    /// The voter has durably promised.
     Promise {
-        /// The entry to decide.
+        /// The epoch of the entry to commit.
         epoch: Epoch,
-        /// In whose name.
+        /// The promised ballot.
         ballot: Ballot,
-        /// What it has accepted for that entry, in the highest ballot.
+        /// The proposal with the highest ballot that the voter has accepted for this epoch.
         accepted: Option<Accepted>,
     },
     /// The voter refuses.
     Refused(Refused),
 }
 
-/// Asks a voter to accept an entry.
+/// Paxos phase 2: asks a voter to accept an entry.
 #[message(id = 33, reply = AcceptReply, crate = rondel_proto, released = 0x9cf4_132c_08ac_a7f5)]
 #[derive(PartialEq, Eq)]
 pub struct Accept {
-    /// In whose name.
+    /// The proposer's ballot.
     pub ballot: Ballot,
     /// The entry.
     pub entry: Entry,
 }
 
-/// What a voter says to an [`Accept`].
+/// A voter's reply to an [`Accept`].
 #[wire(crate = rondel_proto, released = 0x5a60_7072_414f_cc92)]
 #[derive(PartialEq, Eq)]
 pub enum AcceptReply {
-    /// Accepted, durably.
+    /// The voter has durably accepted the entry.
     Accepted {
         /// The epoch of the accepted entry.
         epoch: Epoch,
-        /// In whose name.
+        /// The ballot in which it was accepted.
         ballot: Ballot,
     },
     /// The voter refuses.
@@ -71,92 +71,92 @@ pub enum AcceptReply {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub enum Refused {
-    /// A higher ballot has its promise.
+    /// The voter has promised a higher ballot.
     Nack {
-        /// The entry to decide.
+        /// The epoch of the entry to commit.
         epoch: Epoch,
         /// The ballot that was refused.
         ballot: Ballot,
-        /// The one that has its promise.
+        /// The ballot that the voter has promised.
         promised: Ballot,
     },
-    /// The entry has been decided: here is what came of it.
+    /// An entry is already committed at this epoch. Carries what the proposer lacks.
     Decided(Catchup),
-    /// It lacks entries before that one: send them, and ask again.
+    /// The responder lacks earlier entries. The proposer should send them and ask again.
     Behind {
-        /// The last that it has.
+        /// The responder's epoch.
         have: Epoch,
     },
-    /// It belongs to another sequence.
+    /// The responder follows another lineage.
     WrongLineage {
         /// The responder's lineage.
         lineage: Lineage,
     },
-    /// It is no voter, or not with the store that it has now.
+    /// The responder is not a voter, or not with its current store.
     NotVoter,
-    /// It has another state at the epoch before: somebody's history is not true.
+    /// The responder has a different state at the previous epoch: the log has forked.
     Fork {
         /// The epoch at which the states differ.
         epoch: Epoch,
-        /// The root hash of the responder's state at that epoch.
+        /// The hash of the responder's state at that epoch.
         root: Root,
     },
-    /// It is of a release that does not understand an entry.
+    /// The responder's release cannot apply an entry.
     CannotFollow {
-        /// The last that it has.
+        /// The responder's epoch.
         have: Epoch,
     },
 }
 
-/// Tells what has been decided.
+/// Announces committed entries to a learner.
 #[message(id = 34, reply = DecidedReply, crate = rondel_proto, released = 0xa345_e8cf_fd4a_8296)]
 #[derive(PartialEq, Eq)]
 pub struct Decided {
     /// The lineage of the consensus log.
     pub lineage: Lineage,
-    /// What leads there.
+    /// The committed entries, or a snapshot.
     pub catchup: Catchup,
 }
 
-/// What a replica says to [`Decided`].
+/// A replica's reply to [`Decided`].
 #[wire(crate = rondel_proto, released = 0xdd63_54e6_5b54_ccc2)]
 #[derive(PartialEq, Eq)]
 pub enum DecidedReply {
-    /// It has all of it, durably.
+    /// The replica has persisted everything.
     Persisted {
-        /// The store that holds it.
+        /// The responder's store.
         store: StoreId,
-        /// The last entry that it has.
+        /// The responder's epoch.
         epoch: Epoch,
     },
-    /// Not learnt.
+    /// The replica has learnt nothing.
     Refused(Refused),
 }
 
-/// Asks for what has been decided since.
+/// Requests the entries that were committed after an epoch.
 #[message(id = 35, reply = StatePullReply, crate = rondel_proto, released = 0xf45c_df9d_999a_a390)]
 #[derive(PartialEq, Eq)]
 pub struct StatePull {
     /// The lineage of the consensus log.
     pub lineage: Lineage,
-    /// The last entry that the sender has.
+    /// The sender's epoch.
     pub epoch: Epoch,
 }
 
-/// What a replica says to a [`StatePull`].
+/// A replica's reply to a [`StatePull`].
 #[wire(crate = rondel_proto, released = 0x483b_08d1_caf7_c47e)]
 #[derive(PartialEq, Eq)]
 pub enum StatePullReply {
-    /// What the sender lacks; no entries if that is nothing.
+    /// What the sender lacks. It has no entries if the sender is up to date.
     Catchup(Catchup),
-    /// The replica belongs to another sequence.
+    /// The replica follows another lineage.
     WrongLineage {
         /// The responder's lineage.
         lineage: Lineage,
     },
 }
 
-/// What a replica asks of another.
+/// A request from one replica to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// See [`Prepare`].

@@ -1,12 +1,15 @@
-//! The decided sequence: the one history of a cluster's topology and catalog (docs/protocols.md §3).
+//! Consensus (Paxos): the replicated log of changes to a cluster's topology and catalog (docs/protocols.md §3).
 //!
-//! Each [`Entry`] turns a [`DecidedState`] into the next one and is decided by a majority of the voters that the state
-//! before it names: chained single-decree Paxos. So no two parts of a split network ever change the ring in two
-//! ways, and reads and writes of data never wait for any of it.
+//! The protocol is chained single-decree Paxos. Each [`Entry`] turns one [`DecidedState`] into the next, and is
+//! committed by a majority of the voters that the previous state names. Two sides of a network partition therefore
+//! never change the ring in different ways. Reads and writes of data never wait for consensus.
 //!
-//! Everything here is pure but [`mod@file`]: a [`Replica`] takes requests and replies and gives effects, to be carried
-//! out in order. The invariants: at one epoch of one lineage there is one root, every change takes place at most
-//! once, and what is reported as decided survives as long as a majority of the voters' stores does.
+//! Everything except [`mod@file`] is pure: a [`Replica`] takes requests and replies, and returns effects to execute in
+//! order. The invariants are:
+//!
+//! * Each epoch of a lineage has one state hash.
+//! * Every change is applied at most once.
+//! * A change that is reported as committed survives as long as a majority of the voters' stores does.
 
 mod acceptor;
 mod change;

@@ -1,8 +1,10 @@
-//! What is staged: the operators' wishes, the plan made of them, and the target, which is what a committed plan still
-//! has to move. Former members stand there, too: what they have is still to come.
+//! Stage, plan and commit: the pending membership changes in the cluster state.
 //!
-//! A plan names the state that it was made for by its `basis`: the members, the wishes, and where each slot is going.
-//! Slots that are on their way do not change that, so a plan stays good while an earlier one is carried out.
+//! The state holds the staged changes, their plan, and the target: the moves of committed plans that have not begun. It
+//! also lists the forcibly removed members whose data is still expected.
+//!
+//! A plan is tied to its `basis`, a hash of the members, the staged changes and each slot's final owner. Handoff
+//! progress does not change the basis, so a plan stays valid while an earlier one is carried out.
 
 use super::{
     change::{FORMAT_OF_FORMERS, PlannedMove, Stage, Wish, refuse},
@@ -13,44 +15,44 @@ use crate::ring::{Occupant, Placement, REPLICAS_MAX, SlotEntry};
 use rondel_proto::{Wire, id::NodeId, wire};
 use std::collections::BTreeMap;
 
-/// The kinds of what is staged, numbered for ever.
+/// The kind numbers of staged records. They are never reused.
 const WISH: u16 = 1;
 const PLAN: u16 = 2;
 const TARGET: u16 = 3;
 const FORMER: u16 = 4;
 
-/// What a refusal says if the members have changed since a plan was computed. Nodes compare it.
+/// The refusal message for a plan whose basis has changed. Nodes compare this text.
 pub(crate) const OTHER_BASIS: &str = "the cluster has changed while the plan was made: plan again";
-/// So many wishes wait for a plan at most.
+/// The most changes that can be staged.
 const WISHES_MAX: usize = 64;
 
-/// What is to move, as computed for one state.
+/// The slot moves that were computed for one state.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) id: ChangeId,
-    /// [`DecidedState::basis`] of the state that it was made for.
+    /// The [`DecidedState::basis`] of the state that the plan was computed for.
     pub(crate) basis: [u8; 32],
     pub(crate) moves: Vec<PlannedMove>,
 }
 
 impl DecidedState {
-    /// The wishes that no plan has made come true yet, oldest first.
+    /// Returns the staged changes, oldest first.
     pub(crate) fn wishes(&self) -> Vec<Stage> {
         self.staged_of(WISH).filter_map(|staged| read(&staged.body).ok()).collect()
     }
 
-    /// The plan that can be committed.
+    /// Returns the stored plan.
     pub(crate) fn plan(&self) -> Option<Plan> {
         self.staged_of(PLAN).find_map(|staged| read(&staged.body).ok())
     }
 
-    /// What has been committed and has not begun to move.
+    /// Returns the committed moves that have not begun.
     pub(crate) fn target(&self) -> Vec<PlannedMove> {
         self.staged_of(TARGET).find_map(|staged| read(&staged.body).ok()).unwrap_or_default()
     }
 
-    /// The members that were taken out by force, and may still hand over what they have.
+    /// Returns the forcibly removed members that may still hand off their data.
     pub(crate) fn formers(&self) -> impl Iterator<Item = Member> {
         self.staged_of(FORMER).filter_map(|staged| read(&staged.body).ok())
     }
@@ -70,7 +72,7 @@ impl DecidedState {
         self.staged.iter().filter(move |staged| staged.kind == kind)
     }
 
-    /// Slots that are where they are to be are left out: a plan that was made while they moved names them again.
+    /// Sets the target. Drops moves that are already complete, which a plan computed during their handoff repeats.
     pub(super) fn set_target(&mut self, mut target: Vec<PlannedMove>) {
         let partitions = self.topology.placement.as_ref().map(|placement| &placement.partitions);
         target.retain(|planned| {
@@ -86,7 +88,7 @@ impl DecidedState {
         }
     }
 
-    /// Who will have each slot when everything that has been committed has moved. Every slot is stable in it.
+    /// Returns the placement after all committed moves. Every slot in it is stable.
     pub(crate) fn destined(&self) -> Option<Placement> {
         let mut placement = self.topology.placement.clone()?;
         for slot in placement.partitions.iter_mut().flat_map(|partition| &mut partition.slots) {
@@ -102,7 +104,8 @@ impl DecidedState {
         Some(placement)
     }
 
-    /// What a plan rests on. It changes with the members, the wishes and the destinations, not with moves under way.
+    /// Returns the hash of a plan's inputs: members, staged changes and final owners. Handoff progress does not change
+    /// it.
     pub(crate) fn basis(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("rondel 2: what a plan rests on");
         for member in &self.topology.members {
@@ -141,7 +144,7 @@ impl DecidedState {
                 return refuse(format!("`{}` is {} already", member.name, member.status));
             }
         }
-        // A later wish about the same thing takes the place of the earlier one.
+        // A later change of the same thing replaces the earlier one.
         let same = |other: &Wish| {
             std::mem::discriminant(other) == std::mem::discriminant(&stage.wish)
                 && other.nodes() == stage.wish.nodes()
@@ -166,7 +169,7 @@ impl DecidedState {
                 "the cluster keeps {have} replicas, and can only get more: its rows may need them"
             ));
         }
-        // Rows that were written while there were fewer slots than their n_val say so nowhere.
+        // Rows that were written with fewer slots than their `n_val` do not record that.
         if replicas > have && have < 3 {
             return refuse(format!(
                 "a cluster that was founded with {have} replicas keeps them: its buckets were written with fewer copies \
@@ -198,7 +201,7 @@ impl DecidedState {
         Ok(())
     }
 
-    /// The plan takes place: members change at once, and its moves are the target from now on.
+    /// Commits the plan: the membership changes at once, and the plan's moves are added to the target.
     pub(super) fn commit(&mut self, id: ChangeId) -> Result<(), Refusal> {
         let Some(plan) = self.plan().filter(|plan| plan.id == id) else {
             return refuse("there is no such plan: plan again, and commit what that shows");
@@ -241,7 +244,7 @@ impl DecidedState {
         moves.iter().map(occupant).collect()
     }
 
-    /// Slots that there were not before belong to their owners at once: no row has ever asked for them.
+    /// Adds new slots, which are stable at once: no row has needed them yet, so there is nothing to hand off.
     fn add_slots(&mut self, planned: &BTreeMap<(u16, u8), Occupant>) {
         let replicas = self.topology.replicas;
         let partitions = self.topology.placement.iter_mut().flat_map(|placement| &mut placement.partitions);
@@ -256,7 +259,7 @@ impl DecidedState {
         }
     }
 
-    /// These moves, and what was committed before them and is about other slots, are to be made.
+    /// Adds these moves to the target. They replace earlier moves of the same slots.
     fn aim_at(&mut self, moves: &[PlannedMove]) {
         let moved = |other: &PlannedMove| {
             moves.iter().any(|planned| (planned.partition, planned.slot) == (other.partition, other.slot))
@@ -272,7 +275,7 @@ impl DecidedState {
         self.set_target(target);
     }
 
-    /// A member is gone for good: its slots are filled for their heirs, and it is one no more.
+    /// Removes a permanently lost member. Its slots are rebuilt on their new owners.
     fn force_out(&mut self, gone: NodeId, planned: &BTreeMap<(u16, u8), Occupant>) -> Result<(), Refusal> {
         let former = self.member_mut(gone)?.clone();
         let store = former.occupant();
@@ -330,7 +333,7 @@ mod tests {
         state.next_of_any(ChangeId(u128::from(state.epoch.0) + 100), deltas).unwrap().1
     }
 
-    /// Two members, of which the first owns everything and the second is taken out by force.
+    /// Returns a state of two members, in which the first owns all slots and the second has been forcibly removed.
     fn taken_out(format: u32) -> DecidedState {
         let slots = vec![SlotEntry::stable(member(1).occupant()); 3];
         let bits = genesis(2).topology.bits;
@@ -357,7 +360,7 @@ mod tests {
         assert_eq!(after(&cleared, &[Change::StrikeOff(member(2).node).into()]).formers().count(), 0);
     }
 
-    /// A node of the release before makes the same of the same entry.
+    /// A node of the previous release must derive the same state from the same entry.
     #[test]
     fn the_format_before_remembers_nobody() {
         assert_eq!(taken_out(FORMAT_OF_FORMERS - 1).staged, []);

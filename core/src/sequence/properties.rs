@@ -1,7 +1,7 @@
-//! The catalog: named property sets, and on which condition one is changed.
+//! The catalog of the cluster state: named property sets, with compare-and-swap updates.
 //!
-//! A set is replaced by [`Delta::PutProperties`](super::Delta), which every release knows. The condition is looked at by
-//! whoever makes the entry, on the state that the entry follows; so it holds for the entry and need not be in it.
+//! A set is replaced by [`Delta::PutProperties`](super::Delta), which every release knows. The proposer checks the
+//! precondition against the state that the entry follows, so the entry need not contain it.
 
 use super::{
     change::refuse,
@@ -10,32 +10,32 @@ use super::{
 };
 use rondel_proto::{Wire, wire};
 
-/// What the sets of all services may have together. The state is sent, hashed and written as a whole.
+/// The most bytes in the sets of all services together. The state is sent, hashed and written as a whole.
 pub const CATALOG_BYTES_MAX: usize = 1 << 20;
-/// What one set may have, its name included.
+/// The most bytes in one set, including its name.
 pub const PROPERTY_SET_BYTES_MAX: usize = 64 << 10;
-/// What a set takes besides its name and its properties, about.
+/// The approximate overhead of a set, beyond its name and properties.
 const SET_BYTES: usize = 32;
-/// What a refusal says if somebody else was faster. Nodes compare it.
+/// The refusal message for a concurrent change. Nodes compare this text.
 pub(crate) const CHANGED_MEANWHILE: &str = "the properties have been changed by somebody else meanwhile";
 
-/// A change is only made of the set that its author has seen. It travels with a proposal, and is in no entry.
+/// The compare-and-swap precondition: the set as the change's author saw it. It is part of a proposal, but of no entry.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct Seen {
     /// The name of the set.
     pub(crate) name: String,
-    /// The hash of the set; none if there was none.
+    /// The hash of the set, or `None` if it did not exist.
     pub(crate) hash: Option<[u8; 32]>,
 }
 
 impl PropertySet {
-    /// What is left of a set that is removed, where a release takes part that can't remove one.
+    /// Returns the placeholder for a removed set, for clusters with a release that can't remove one.
     pub(crate) fn removed(name: String) -> Self {
         Self { name, n_val: 0, routing: KeyRouting::Whole, routing_bytes: 0, properties: Vec::new() }
     }
 
-    /// Whether it stands for a set that has been removed.
+    /// Whether this is the placeholder for a removed set.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.n_val == 0
@@ -60,7 +60,7 @@ impl DecidedState {
         self.catalog.iter().map(PropertySet::bytes).sum()
     }
 
-    /// Refuses what somebody has asked for who did not know this state.
+    /// Refuses a change if the set differs from what its author saw.
     pub(super) fn is_as_seen(&self, seen: &Seen) -> Result<(), Refusal> {
         let held = self.properties(&seen.name).filter(|set| !set.is_removed());
         match held.map(PropertySet::hash) == seen.hash {
@@ -69,7 +69,7 @@ impl DecidedState {
         }
     }
 
-    /// Refuses entries that would leave the catalog too large. One that is too large may still shrink.
+    /// Refuses entries that exceed the size limits. A catalog that is already too large may still shrink.
     pub(super) fn has_room_in_catalog(&self, deltas: &[AnyDelta], after: &Self) -> Result<(), Refusal> {
         let sets = deltas.iter().filter_map(|delta| match delta {
             AnyDelta::Delta(super::Delta::PutProperties(set)) => Some(set),
@@ -97,7 +97,7 @@ impl DecidedState {
         }
     }
 
-    /// Removes a set, and what is left of those that were removed while an old release took part.
+    /// Removes a set, and all placeholders for sets that were removed earlier.
     pub(super) fn drop_properties(&mut self, name: &str) {
         self.catalog.retain(|set| set.name != name && !set.is_removed());
     }

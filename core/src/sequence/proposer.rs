@@ -1,8 +1,8 @@
-//! The proposer's side of one instance: an attempt to get one entry decided.
+//! The Paxos proposer: one attempt to commit one entry.
 //!
-//! An attempt counts promises, then acceptances of one entry, then stores that have persisted it. The invariant is
-//! Paxos's: what it asks to accept is what the highest ballot among its promises has accepted, and something of its
-//! own only if none has. An attempt is never continued under another ballot or on another state: a new one begins.
+//! An attempt counts promises, then acceptances, then the stores that have persisted the committed entry. It proposes
+//! the entry with the highest ballot that its promises report, and its own only if they report none. An attempt has one
+//! ballot and one base state; if either changes, a new attempt begins.
 
 use super::{
     acceptor::{Accepted, Ballot},
@@ -16,16 +16,16 @@ use std::{
     sync::Arc,
 };
 
-/// A change that somebody wants.
+/// A proposed change of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// Names it over all its retries, on whatever node.
+    /// The change's id, which is the same in all retries on any node.
     pub change: ChangeId,
-    /// What is to change.
+    /// The deltas to apply.
     pub deltas: Vec<Delta>,
 }
 
-/// The same, with deltas of any kind.
+/// A proposal with deltas of any format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) change: ChangeId,
@@ -38,11 +38,11 @@ impl From<Proposal> for Wanted {
     }
 }
 
-/// What an attempt is made for.
+/// The purpose of an attempt.
 #[derive(Debug, Clone)]
 pub(super) enum Goal {
     Write(Wanted),
-    /// To know what had been decided when it began.
+    /// A linearizable read: learn everything that was committed when it began.
     Read(ChangeId),
 }
 
@@ -73,11 +73,11 @@ pub(super) struct Attempt {
     phase: Phase,
 }
 
-/// What a majority of promises says.
+/// The outcome of phase 1, once a quorum has promised.
 pub(super) enum Promised {
-    /// This one may be decided already: it has to be finished.
+    /// This entry may already be committed, so the proposer must complete it.
     Finish(Accepted),
-    /// Nothing has been decided beyond the attempt's base.
+    /// Nothing is committed after the attempt's base state.
     Free,
 }
 
@@ -96,7 +96,7 @@ impl Attempt {
         &self.base
     }
 
-    /// The entry to decide.
+    /// The epoch of the entry to commit.
     pub(super) fn epoch(&self) -> Epoch {
         Epoch(self.base.epoch.0 + 1)
     }
@@ -105,7 +105,7 @@ impl Attempt {
         Prepare { lineage: self.base.lineage, epoch: self.epoch(), ballot: self.ballot, parent: self.parent }
     }
 
-    /// What is being asked of voters, if it is to be accepted.
+    /// Returns the accept request, if the attempt is in phase 2.
     pub(super) fn accept(&self) -> Option<Accept> {
         let Phase::Accepting { entry, .. } = &self.phase else { return None };
         Some(Accept { ballot: self.ballot, entry: entry.clone() })
@@ -119,7 +119,7 @@ impl Attempt {
         matches!(self.phase, Phase::Promising(_))
     }
 
-    /// Whether a voter still owes the answer that the phase waits for.
+    /// Whether the current phase still waits for this voter's reply.
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
         match &self.phase {
             Phase::Promising(promises) => !promises.contains_key(&node),
@@ -128,7 +128,7 @@ impl Attempt {
         }
     }
 
-    /// Counts a promise; says what a majority of them says, once.
+    /// Counts a promise. Returns the outcome of phase 1 when a quorum is reached.
     pub(super) fn promise(
         &mut self,
         from: NodeId,
@@ -148,12 +148,12 @@ impl Attempt {
         Some(highest.cloned().map_or(Promised::Free, Promised::Finish))
     }
 
-    /// From now on this entry is asked for, which leads to this state.
+    /// Enters phase 2 with this entry and the state that results from it.
     pub(super) fn ask_for(&mut self, entry: Entry, after: DecidedState) {
         self.phase = Phase::Accepting { entry, after: Arc::new(after), accepted_by: BTreeSet::new() };
     }
 
-    /// Counts an acceptance; gives the entry and its state once a majority of the voters has accepted it: decided.
+    /// Counts an acceptance. Once a quorum has accepted, the entry is committed, and is returned with its state.
     pub(super) fn accepted(
         &mut self,
         from: NodeId,
@@ -174,8 +174,8 @@ impl Attempt {
         Some(decided)
     }
 
-    /// Counts a store that has persisted what is decided; gives the change once a majority of the voters of the new
-    /// state has: only then may the old voters be let go.
+    /// Counts a store that has persisted the committed entry. Returns the change once a majority of the new state's
+    /// voters has it; only then may the old voters be retired.
     pub(super) fn persisted(&mut self, from: NodeId, store: StoreId, epoch: Epoch) -> Option<ChangeId> {
         let wanted = self.epoch();
         let Phase::Spreading { entry, after, persisted_by } = &mut self.phase else { return None };
@@ -186,18 +186,18 @@ impl Attempt {
         after.is_majority(persisted_by.len()).then_some(entry.change)
     }
 
-    /// The change that is decided and being spread, if later entries have been decided since: a majority has it.
+    /// Returns the change being announced if a later entry is committed, which proves that a majority has it.
     pub(super) fn overtaken(&self, epoch: Epoch) -> Option<ChangeId> {
         self.spreads().filter(|_| epoch > self.epoch())
     }
 
-    /// The change that is decided and not yet everywhere it has to be.
+    /// Returns the change that is committed and still being announced.
     pub(super) fn spreads(&self) -> Option<ChangeId> {
         let Phase::Spreading { entry, .. } = &self.phase else { return None };
         Some(entry.change)
     }
 
-    /// Whom to tell what has been decided: the voters before and after that have not said that they have it.
+    /// Returns the old and new voters that have not acknowledged the committed entry.
     pub(super) fn to_tell(&self) -> Vec<NodeId> {
         let Phase::Spreading { after, persisted_by, .. } = &self.phase else { return Vec::new() };
         let all: BTreeSet<NodeId> =
@@ -205,7 +205,7 @@ impl Attempt {
         all.difference(persisted_by).copied().collect()
     }
 
-    /// Takes a refusal in favour of a higher ballot; says whether the attempt is over by it.
+    /// Handles a refusal in favour of a higher ballot. Returns whether it ends the attempt.
     pub(super) fn outbid(&mut self, epoch: Epoch, ballot: Ballot, promised: Ballot) -> bool {
         let asks = matches!(self.phase, Phase::Promising(_) | Phase::Accepting { .. });
         let over = asks && epoch == self.epoch() && ballot == self.ballot && promised > ballot;

@@ -1,7 +1,7 @@
-//! A new lineage for the members that are left, when most of those that decide are gone for good (docs/protocols.md §3).
+//! Disaster recovery: starts a new lineage after a majority of the voters is permanently lost (docs/protocols.md §3).
 //!
-//! Nobody can tell what the lost voters had decided last. So nothing goes on in their name: the survivors' state begins
-//! another sequence. A node that follows the old one adopts it if it has decided nothing that the survivors lack.
+//! The lost voters' last commits are unknown, so their log can't be continued. The survivors' state starts a new one. A
+//! node of the old lineage adopts it if it has committed nothing that the survivors lack.
 
 use super::state::{Ancestor, ChangeId, DecidedState, RECENT_CHANGES_MAX, Root, VOTERS_MAX};
 use rondel_proto::{
@@ -9,19 +9,19 @@ use rondel_proto::{
     wire,
 };
 
-/// How a lineage begins: every survivor makes the same state of what it knows.
+/// The parameters of a recovery, from which every survivor derives the same first state.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
 pub(crate) struct Recovery {
     /// The new lineage.
     pub(crate) lineage: Lineage,
-    /// Names the change.
+    /// The change's id.
     pub(crate) change: ChangeId,
-    /// The last state that a survivor knows.
+    /// The epoch of the survivors' last state.
     pub(crate) epoch: Epoch,
-    /// The root hash of the last state that a survivor knows.
+    /// The hash of the survivors' last state.
     pub(crate) root: Root,
-    /// The survivors; the first ones decide from now on.
+    /// The survivors. The first ones become the voters.
     pub(crate) survivors: Vec<NodeId>,
 }
 
@@ -35,8 +35,8 @@ pub(crate) enum NoRecovery {
 }
 
 impl DecidedState {
-    /// The first state of a new lineage. The lost members stay members until somebody forces them out: their slots must be
-    /// filled from the copies that are left.
+    /// Returns the first state of the new lineage. Lost members remain members until an operator removes them by force,
+    /// which rebuilds their slots from the remaining replicas.
     pub(crate) fn recovered(&self, recovery: &Recovery) -> Result<Self, NoRecovery> {
         let Recovery { lineage, change, epoch, root, ref survivors } = *recovery;
         if (self.epoch, self.root()) != (epoch, root) {
@@ -44,7 +44,7 @@ impl DecidedState {
         }
         let survivor = |node: &NodeId| self.member(*node).ok_or(NoRecovery::NoMember);
         let members = survivors.iter().map(survivor).collect::<Result<Vec<_>, _>>()?;
-        // An even number would survive no more losses than one less.
+        // An even number of voters tolerates no more failures than one voter fewer.
         let voters = members.len().min(VOTERS_MAX).saturating_sub(1) / 2 * 2 + 1;
         let mut after = Self {
             lineage,
@@ -61,7 +61,7 @@ impl DecidedState {
         Ok(after)
     }
 
-    /// Whether a lineage that a member follows has left this one behind: it was recovered without this node.
+    /// Whether another lineage at this epoch supersedes this state: the cluster was recovered without this node.
     pub(crate) fn is_left_behind_by(&self, lineage: Lineage, epoch: Epoch) -> bool {
         let ancestor = self.ancestor.as_ref().map(|ancestor| ancestor.lineage);
         lineage != self.lineage && Some(lineage) != ancestor && epoch > self.epoch

@@ -1,9 +1,11 @@
-//! A node's part in the sequence, whole: it votes, learns, and gets entries decided.
+//! The Paxos replica: a pure state machine that combines a node's acceptor, learner and proposer.
 //!
-//! Requests and replies go in, [`Effect`]s come out, to be carried out in order: a [`Effect::Persist`] is durable
-//! before anything after it happens and before the reply leaves. What the node says to itself never leaves this file.
-//! Time is the driver's: it calls [`Replica::retry`] a random while after [`Report::Outbid`] and whenever an attempt
-//! takes too long; retrying is always safe.
+//! It takes requests and replies, and returns [`Effect`]s that the driver executes in order. An [`Effect::Persist`]
+//! must be durable before later effects run and before the reply is sent. Messages from the node to itself are handled
+//! internally.
+//!
+//! The driver owns all timers. It calls [`Replica::retry`] after a random backoff following [`Report::Outbid`], and
+//! whenever an attempt times out. Retrying is always safe.
 
 use super::{
     acceptor::{Acceptor, Ballot, Record},
@@ -18,22 +20,22 @@ use crate::ring::Occupant;
 use rondel_proto::id::{Epoch, NodeId};
 use std::{collections::VecDeque, sync::Arc};
 
-/// So many goals wait for their turn; more are refused.
+/// The most queued proposals and reads. Further ones are refused.
 const GOALS_MAX: usize = 64;
 
-/// What the driver has to do, in order.
+/// An action that the driver must execute, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Make this durable before going on. If that fails the replica must not be used any more.
+    /// Persist this record before continuing. If that fails, the replica must not be used again.
     Persist(Box<Record>),
-    /// Ask another node; its reply comes back through [`Replica::on_reply`], or never.
+    /// Send a request to another node, and pass its reply, if one comes, to [`Replica::on_reply`].
     Send {
         /// The recipient.
         to: NodeId,
         /// The request to send.
         request: Request,
     },
-    /// Somebody may want to know.
+    /// Report an outcome.
     Report(Report),
 }
 
@@ -42,34 +44,34 @@ pub enum Effect {
 pub enum Report {
     /// There is a new state: [`Replica::state`].
     Learnt(Epoch),
-    /// The change has taken place, for good; not later than in this epoch.
+    /// The change is committed, at this epoch or earlier.
     Decided {
-        /// The change that was decided.
+        /// The committed change.
         change: ChangeId,
         /// The epoch.
         epoch: Epoch,
     },
-    /// The change can't take place in the state as it is. Nothing was changed.
+    /// The change is invalid in the current state. Nothing has changed.
     Refused {
         /// The change that was refused.
         change: ChangeId,
         /// The reason for the refusal.
         why: super::Refusal,
     },
-    /// The state holds all that had been decided when the read began.
+    /// The state includes everything that was committed when the read began.
     Read {
         /// The id of the read.
         id: ChangeId,
         /// The epoch.
         epoch: Epoch,
     },
-    /// Another proposer is at it: retry after a random while.
+    /// Another proposer has a higher ballot. Retry after a random backoff.
     Outbid,
-    /// The node must not take part any more. An alarm.
+    /// A fatal error: the node must stop taking part in consensus.
     Stopped(LearnError),
 }
 
-/// Too many changes wait already.
+/// Too many changes are queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{GOALS_MAX} changes of the cluster wait already: try again later")]
 pub struct Busy;
@@ -78,12 +80,14 @@ pub struct Busy;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Voting {
     Always,
-    /// Only those that need all voters: the replica may have forgotten promises, which the other voters remember.
+    /// Only unanimous ballots: the replica may have forgotten promises, which the other voters remember.
     IfUnanimous,
     Never,
 }
 
-/// A node's part in the sequence.
+/// A node's replica of the consensus log: acceptor, learner and proposer.
+#[doc(alias = "consensus")]
+#[doc(alias = "Paxos")]
 #[derive(Debug)]
 pub struct Replica {
     acceptor: Acceptor,
@@ -92,18 +96,18 @@ pub struct Replica {
     unanimous: Option<ChangeId>,
     start_nonce: u64,
     round: u64,
-    /// The first one is being worked at.
+    /// The queued proposals and reads. The first is in progress.
     goals: VecDeque<Goal>,
     attempt: Option<Attempt>,
-    /// The last of the node's own changes that it has asked others to accept: they may finish it without this node.
+    /// The last own change that reached phase 2. Other proposers may complete it without this node.
     asked_for: Option<ChangeId>,
     stopped: Option<LearnError>,
-    /// What the node asks of itself.
+    /// Requests from the node to itself.
     loopback: VecDeque<Request>,
 }
 
 impl Replica {
-    /// The part of a node that holds this record, which is durable. The nonce is drawn anew at every start.
+    /// Returns a replica that resumes from a durable record. `start_nonce` must be new at every start.
     #[must_use]
     pub fn new(record: Record, start_nonce: u64) -> Self {
         Self {
@@ -126,13 +130,13 @@ impl Replica {
         self.acceptor.chain().state()
     }
 
-    /// The root of that state.
+    /// The hash of the last state that the node has learnt.
     #[must_use]
     pub fn root(&self) -> super::Root {
         self.acceptor.chain().root()
     }
 
-    /// The root of the state at an epoch, if it is still known.
+    /// Returns the state hash at an epoch, if it is still known.
     pub(crate) fn root_at(&self, epoch: Epoch) -> Option<super::Root> {
         self.acceptor.chain().root_at(epoch)
     }
@@ -141,7 +145,7 @@ impl Replica {
         self.voting = voting;
     }
 
-    /// Makes the ballots for a change, which is proposed next, need all voters.
+    /// Requires unanimous ballots for `change`, which the caller proposes next.
     pub(crate) fn require_unanimity(&mut self, change: ChangeId) {
         self.unanimous = Some(change);
     }
@@ -156,17 +160,17 @@ impl Replica {
         self.attempt.as_ref().and_then(Attempt::unanimous_ballot) == Some(ballot)
     }
 
-    /// Who takes part here.
+    /// The node and store of this replica.
     #[must_use]
     pub fn me(&self) -> Occupant {
         self.acceptor.me()
     }
 
-    /// Begins to get a change decided. [`Report::Decided`] or [`Report::Refused`] ends it; it survives everything but
-    /// a restart, after which it may be proposed again, here or elsewhere, under the same id.
+    /// Proposes a change. The proposal ends with [`Report::Decided`] or [`Report::Refused`], and is lost only in a
+    /// restart. It may then be proposed again under the same id, on any node.
     ///
     /// # Errors
-    /// `Busy`: too many wait; nothing has begun.
+    /// `Busy` if too many changes are queued. Nothing was proposed.
     pub fn propose(&mut self, proposal: Proposal) -> Result<Vec<Effect>, Busy> {
         self.propose_any(proposal.into())
     }
@@ -175,20 +179,20 @@ impl Replica {
         self.begin(Goal::Write(wanted))
     }
 
-    /// What tells somebody who knows all up to `have` of the rest.
+    /// Returns the message that brings a peer at epoch `have` up to date.
     pub(crate) fn news(&self, have: Epoch) -> Decided {
         Decided { lineage: self.state().lineage, catchup: self.acceptor.chain().since(have) }
     }
 
-    /// Begins to find out what has been decided by now. [`Report::Read`] ends it.
+    /// Starts a linearizable read of the cluster state, which ends with [`Report::Read`].
     ///
     /// # Errors
-    /// `Busy`: too many wait; nothing has begun.
+    /// `Busy` if too many changes are queued. The read was not started.
     pub fn read(&mut self, id: ChangeId) -> Result<Vec<Effect>, Busy> {
         self.begin(Goal::Read(id))
     }
 
-    /// Tries again: with a higher ballot, or by telling those who have not said that they know.
+    /// Retries with a higher ballot, or resends a committed entry to the voters that have not acknowledged it.
     pub fn retry(&mut self) -> Vec<Effect> {
         let mut out = Vec::new();
         match &self.attempt {
@@ -199,8 +203,8 @@ impl Replica {
         out
     }
 
-    /// Works at a change no more: whoever wanted it has been told that it was not made. Says whether that is certain.
-    /// It is not if somebody was asked to accept the change; one that is decided already goes on being told.
+    /// Abandons a change, and returns whether it is certain never to be committed. That is not certain once a voter was
+    /// asked to accept it. A change that is already committed continues to be announced.
     pub(crate) fn give_up(&mut self, change: ChangeId) -> (Vec<Effect>, bool) {
         let mut out = Vec::new();
         let decided = self.attempt.as_ref().and_then(Attempt::spreads);
@@ -216,12 +220,12 @@ impl Replica {
         (out, self.asked_for != Some(change))
     }
 
-    /// Takes a request of another node. The reply may leave when the effects have been carried out.
+    /// Handles a request from another node. The reply may be sent only after the effects have been executed.
     pub fn on_request(&mut self, request: Request) -> (Vec<Effect>, Reply) {
         self.on_request_of_ballot(request, false)
     }
 
-    /// As [`Replica::on_request`], where the sender has said whether its ballot needs all voters.
+    /// Like [`Replica::on_request`], where the sender has said whether its ballot is unanimous.
     pub(crate) fn on_request_of_ballot(
         &mut self,
         request: Request,
@@ -233,7 +237,7 @@ impl Replica {
         (out, reply)
     }
 
-    /// Takes the reply of another node to what was sent.
+    /// Handles another node's reply to a request.
     pub fn on_reply(&mut self, from: NodeId, reply: Reply) -> Vec<Effect> {
         let mut out = Vec::new();
         self.take_reply(from, reply, &mut out);
@@ -241,7 +245,7 @@ impl Replica {
         out
     }
 
-    /// What to ask a node that has heard of more.
+    /// Returns the request that fetches newer entries from a peer.
     #[must_use]
     pub fn pull(&self) -> StatePull {
         let state = self.state();
@@ -258,7 +262,7 @@ impl Replica {
         }
     }
 
-    /// Takes what a pull has brought.
+    /// Learns the entries or the snapshot that a pull has returned.
     pub fn learn(&mut self, catchup: Catchup) -> Vec<Effect> {
         let mut out = Vec::new();
         if self.stopped.is_none() {
@@ -282,7 +286,7 @@ impl Replica {
         Ok(out)
     }
 
-    /// A new attempt at the first goal, on the state as it is, with a ballot above all that are known.
+    /// Starts a new attempt at the first goal, on the current state, with a ballot above all known ones.
     fn start_attempt(&mut self, out: &mut Vec<Effect>) {
         self.attempt = None;
         if self.goals.is_empty() || self.stopped.is_some() {
@@ -313,7 +317,7 @@ impl Replica {
         }
     }
 
-    /// Answers what the node has asked of itself, until it asks no more.
+    /// Handles the node's requests to itself, until none is left.
     fn answer_own_requests(&mut self, out: &mut Vec<Effect>) {
         while let Some(request) = self.loopback.pop_front() {
             let is_unanimous = self.is_unanimous(&request);
@@ -385,7 +389,7 @@ impl Replica {
         }
     }
 
-    /// A majority has promised: finish what one of them has accepted, or else propose.
+    /// Begins phase 2: completes an entry that a voter has accepted, or else proposes this node's own.
     fn choose(&mut self, promised: Promised, out: &mut Vec<Effect>) {
         let (Some(goal), Some(attempt)) = (self.goals.front(), &self.attempt) else { return };
         let base = Arc::clone(attempt.base());
@@ -398,7 +402,7 @@ impl Replica {
                 return self.finish(Report::Read { id: *id, epoch: base.epoch }, out);
             }
             (Promised::Free, Goal::Write(Wanted { change, .. })) if base.has_change(*change) => {
-                // Each promise says that its voter has persisted the base, and so this change.
+                // Each promise implies that its voter has persisted the base state, which includes this change.
                 return self.finish(Report::Decided { change: *change, epoch: base.epoch }, out);
             }
             (Promised::Free, Goal::Write(Wanted { change, deltas })) => {
@@ -424,7 +428,7 @@ impl Replica {
         }
     }
 
-    /// Tells the voters before and after what has been decided.
+    /// Announces the committed entry to the old and new voters.
     fn tell(&mut self, out: &mut Vec<Effect>) {
         let Some(attempt) = &self.attempt else { return };
         let me = self.me().node;
@@ -455,7 +459,7 @@ impl Replica {
         }
     }
 
-    /// A voter that lagged has caught up: it gets the request that it could not answer once more.
+    /// Resends the current request to a lagging voter that has caught up.
     fn ask_again(&mut self, voter: NodeId, epoch: Epoch, out: &mut Vec<Effect>) {
         let Some(attempt) = &self.attempt else { return };
         if epoch != attempt.base().epoch || !attempt.waits_for(voter) {
@@ -485,7 +489,7 @@ impl Replica {
             Refused::Fork { epoch, root } if epoch == self.state().epoch && root != self.root() => {
                 self.stop(LearnError::Fork { epoch }, out);
             }
-            // It answers nothing that could count. The others decide, or the attempt is retried.
+            // This voter gives no vote. The others may form a quorum, or the attempt is retried.
             Refused::Decided(_)
             | Refused::Behind { .. }
             | Refused::Fork { .. }
@@ -495,7 +499,7 @@ impl Replica {
         }
     }
 
-    /// The state may have grown: then the attempt stands on an old one, or has been overtaken by success.
+    /// If the state has advanced, restarts the attempt on it, or finishes one whose entry is already committed.
     fn after_learning(&mut self, learnt: Result<bool, LearnError>, out: &mut Vec<Effect>) {
         match learnt {
             Ok(true) => {
@@ -520,7 +524,7 @@ impl Replica {
         out.push(Effect::Report(Report::Stopped(error)));
     }
 
-    /// The goal that is being worked at.
+    /// Returns the id of the proposal or read in progress.
     #[must_use]
     pub fn working_at(&self) -> Option<ChangeId> {
         self.goals.front().map(Goal::id)

@@ -1,6 +1,8 @@
-//! Random schedules of a whole sequence: several proposers, voters that change, crashes, lost stores, a network that
-//! drops, repeats and reorders. The invariants hold in all of them, and with one clause of the protocol switched off
-//! some schedule breaks one: otherwise this test could not see what the clause is for.
+//! Randomized simulation of consensus: competing proposers, voter changes, crashes, lost stores, and a network that
+//! drops, duplicates and reorders packets.
+//!
+//! The invariants must hold in every schedule. With any one rule of the protocol disabled, some schedule must break
+//! one, which shows that the test covers that rule.
 
 use super::{
     AcceptReply, ChangeId, Decided, DecidedReply, DecidedState, Delta, Effect, PrepareReply, Proposal,
@@ -18,19 +20,19 @@ const NODES: usize = 5;
 /// Packets beyond these are lost, oldest first.
 const PACKETS_MAX: usize = 60;
 
-/// A clause of the protocol that a run does without.
+/// The protocol rule that a run disables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Off {
     Nothing,
-    /// A crash takes the promise and what was accepted.
+    /// A crash loses the promise and the accepted entry.
     DurableVotes,
-    /// A crash takes what was accepted.
+    /// A crash loses the accepted entry.
     DurableAccepted,
-    /// Promises do not tell what was accepted.
+    /// Promises do not report the accepted entry.
     FinishAccepted,
     /// A voter accepts below its promise.
     PromiseBinds,
-    /// A store that lost everything keeps its name.
+    /// A store that has lost its data keeps its id.
     StoreInName,
     /// Success is reported before the new voters have persisted the entry.
     PersistBeforeSuccess,
@@ -44,11 +46,11 @@ enum Packet {
 
 struct Node {
     record: Record,
-    /// None while it is down.
+    /// `None` while the node is down.
     replica: Option<Replica>,
 }
 
-/// What a run came to, when an invariant broke.
+/// The description of a broken invariant.
 type Broken = String;
 
 struct World {
@@ -57,15 +59,15 @@ struct World {
     nodes: Vec<Node>,
     packets: Vec<Packet>,
     roots: BTreeMap<Epoch, Root>,
-    /// The last two states that anybody has learnt.
+    /// The last two states that any node has learnt.
     last: BTreeMap<Epoch, DecidedState>,
-    /// Every read begun, with what had been reported as decided by then.
+    /// Every read, with the last epoch that was reported as committed when it began.
     reads: BTreeMap<ChangeId, Epoch>,
     succeeded: Epoch,
     recent: Vec<Proposal>,
     /// How often each change was proposed.
     proposed: BTreeMap<ChangeId, usize>,
-    /// Changes of which it was said that they will never take place.
+    /// Changes that were reported as certain never to be committed.
     given_up: BTreeSet<ChangeId>,
     next_id: u128,
     voters_wanted: usize,
@@ -131,7 +133,7 @@ impl World {
         usize::try_from(occupant_node).unwrap() - 1
     }
 
-    /// Carries out effects in order; a crash may fall between any two.
+    /// Executes effects in order. A crash may occur between any two.
     fn carry_out(&mut self, node: usize, effects: Vec<Effect>) -> Result<bool, Broken> {
         let me = self.occupant(node);
         for effect in effects {
@@ -197,7 +199,7 @@ impl World {
         Ok(())
     }
 
-    /// After success, those who voted before and do not any more may be wiped.
+    /// After a reported success, nodes that are no longer voters may be wiped.
     fn retire(&mut self) {
         let mut last = self.last.values().rev();
         let (Some(now), Some(before)) = (last.next(), last.next()) else { return };
@@ -231,8 +233,8 @@ impl World {
         self.start(node);
     }
 
-    /// Whether every set of voters since that epoch that may still matter keeps a majority of its stores without
-    /// this one.
+    /// Whether every voter set that may still matter since that epoch keeps a majority of its stores without this
+    /// node's.
     fn may_be_wiped(&self, node: usize, since: Epoch) -> bool {
         let accepted = self.nodes.iter().filter_map(|node| {
             let accepted = node.record.accepted.as_ref()?;
@@ -302,7 +304,7 @@ impl World {
         let Some(replica) = &mut self.nodes[node].replica else { return Ok(()) };
         let Some(change) = replica.working_at() else { return Ok(()) };
         let (effects, is_certain) = replica.give_up(change);
-        // Somebody else may still work at one that was proposed twice.
+        // A change that was proposed twice may still be in progress on another node.
         if is_certain && self.proposed.get(&change) == Some(&1) {
             self.given_up.insert(change);
             self.recent.retain(|proposal| proposal.change != change);
@@ -387,7 +389,7 @@ impl World {
         Ok(())
     }
 
-    /// All nodes up and the network whole: somebody gets a change decided, if a majority of the voters is left.
+    /// Checks liveness: with all nodes up and the network healed, a change commits if a majority of the voters is left.
     fn heal(&mut self) -> Result<(), Broken> {
         self.packets.clear();
         let before = self.succeeded;
@@ -415,13 +417,13 @@ impl World {
         Err("stuck".to_owned())
     }
 
-    /// Whether enough of the last voters have the stores that they were named with.
+    /// Whether a majority of the current voters still has its stores.
     fn has_majority(&self) -> bool {
         let (_, last) = self.last.last_key_value().expect("there is a first state");
         last.is_majority((0..NODES).filter(|node| last.is_voter(self.occupant(*node))).count())
     }
 
-    /// How many entries were decided.
+    /// Runs the schedule, and returns the number of committed entries.
     fn run(mut self) -> Result<usize, Broken> {
         for _ in 0..80 + self.rng.below(420) {
             self.step()?;

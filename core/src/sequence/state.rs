@@ -1,8 +1,8 @@
-//! What the sequence decides: who is a member, who votes, who owns what, what is called what.
+//! The cluster state that consensus replicates: members, voters, placement and catalog.
 //!
-//! A state is a value: the same state has the same bytes and so the same [`Root`] on every node. The root is a hash
-//! over the hashes of the sections, so that two nodes can find out which section differs. This is also the durable
-//! form; a field that is not used yet is here because adding one later would change every root.
+//! Equal states have equal bytes, and therefore the same [`Root`] hash, on every node. That hash is computed over the
+//! hashes of the sections, so that two nodes can find which section differs. These types are also the on-disk format.
+//! Some fields are not used yet, because adding one later would change every hash.
 
 use super::change::{FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS};
 use crate::ring::{Bits, Occupant, Placement};
@@ -13,12 +13,14 @@ use rondel_proto::{
 };
 use std::fmt;
 
-/// So many last changes are remembered; an older one that is proposed again is not recognised (docs/protocols.md §3).
+/// The number of recent change ids that are kept for deduplication. An older change that is proposed again is not
+/// recognised (docs/protocols.md §3).
 pub const RECENT_CHANGES_MAX: usize = 4096;
-/// The most voters.
+/// The maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
 
-/// The hash of a state.
+/// The hash of a cluster state.
+#[doc(alias = "state hash")]
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Root(pub [u8; 32]);
@@ -29,7 +31,7 @@ impl fmt::Display for Root {
     }
 }
 
-/// Names a change over all its retries: random, drawn by whoever wants it.
+/// The id of a change: chosen at random by its proposer, and the same in all retries.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ChangeId(pub u128);
@@ -40,22 +42,22 @@ impl fmt::Display for ChangeId {
     }
 }
 
-/// Where a member stands in its life.
+/// A member's stage in its lifecycle.
 ///
-/// The numbers are the archived bytes and are kept for ever.
+/// The discriminants are stored and must never change.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum MemberStatus {
-    /// Admitted, and not yet given anything.
+    /// Admitted, but not yet assigned any slots.
     Joining = 0,
     /// A full member.
     Valid = 1,
-    /// It hands over what it owns.
+    /// Handing off its slots.
     Leaving = 2,
-    /// It owns nothing any more and may be shut down.
+    /// Owns no more slots, and may be shut down.
     Exiting = 3,
-    /// An operator says that it is down; it comes back through the gate of returning stores (docs/protocols.md §6).
+    /// Marked down by an operator. It must pass the stale replica check to return (docs/protocols.md §6).
     Down = 4,
 }
 
@@ -77,32 +79,32 @@ impl fmt::Display for MemberStatus {
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// The store that it was admitted with.
+    /// The store that the member was admitted with.
     pub store: StoreId,
-    /// What people call it; no two members have the same.
+    /// The member's human-readable name, unique in the cluster.
     pub name: String,
-    /// Where it is asked, `host:port`.
+    /// The address for requests, as `host:port`.
     pub addr: String,
-    /// Where bulk goes to, `host:port`.
+    /// The address for bulk transfers, as `host:port`.
     pub bulk_addr: String,
-    /// BLAKE3 of its certificate: together they are its identity on the network.
+    /// The BLAKE3 hash of the member's certificate, which authenticates it on the network.
     pub fingerprint: [u8; 32],
-    /// How much it takes, in relation to the others.
+    /// The member's share of the data, as a weight relative to the other members.
     pub capacity: u32,
-    /// What it shares its fate with.
+    /// The member's failure domain.
     pub zone: String,
     /// The member's status in the cluster.
     pub status: MemberStatus,
 }
 
 impl Member {
-    /// The node with its store, as owners and voters are named.
+    /// Returns the node and store ids, which together identify an owner or a voter.
     #[must_use]
     pub fn occupant(&self) -> Occupant {
         Occupant { node: self.node, store: self.store }
     }
 
-    /// What the two have in common that each member has for itself alone, if anything.
+    /// Returns the name of an attribute that must be unique but is the same in both members, if any.
     #[must_use]
     pub fn shares_with(&self, other: &Self) -> Option<&'static str> {
         let shared = [
@@ -115,52 +117,52 @@ impl Member {
     }
 }
 
-/// The members and what they own.
+/// The members and the placement.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Topology {
-    /// What people call the cluster.
+    /// The cluster's human-readable name.
     pub name: String,
-    /// How many members it waits for before it serves.
+    /// The number of initial members that the bootstrap waits for.
     pub founders: u16,
-    /// How many partitions its ring has.
+    /// The number of partitions of the ring, as a power of two.
     pub bits: Bits,
-    /// How many slots each partition has.
+    /// The number of slots per partition.
     pub replicas: u8,
-    /// The hash of the secret that a joining node has to know; none if nobody may join.
+    /// The hash of the secret that a joining node must know, or `None` if joining is disabled.
     pub join_secret: Option<[u8; 32]>,
-    /// In the order of their ids.
+    /// The members, sorted by id.
     pub members: Vec<Member>,
-    /// Who owns what; none until the cluster is formed.
+    /// The owner of each slot, or `None` until the cluster is formed.
     pub placement: Option<Placement>,
 }
 
-/// A change that is staged and not committed: its kind, and the archive of what that kind says.
+/// An encoded record of a pending change.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Staged {
-    /// Names it.
+    /// The id of the change.
     pub change: ChangeId,
-    /// Which kind of change, numbered for ever.
+    /// The kind of record. Numbers are never reused.
     pub kind: u16,
-    /// The archive.
+    /// The archived body.
     pub body: Vec<u8>,
 }
 
-/// Which part of a key chooses its place on the ring.
+/// The part of a key that is hashed to find its position on the ring.
 ///
-/// The numbers are the archived bytes and are kept for ever.
+/// The discriminants are stored and must never change.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum KeyRouting {
-    /// All of it.
+    /// The whole key.
     Whole = 0,
     /// Only the group that the service puts the key in.
     Group = 1,
-    /// What stands in braces.
+    /// The part of the key that is in braces.
     Tag = 2,
-    /// So many first bytes: [`PropertySet::routing_bytes`].
+    /// The first [`PropertySet::routing_bytes`] bytes of the key.
     Prefix = 3,
 }
 
@@ -170,21 +172,21 @@ pub enum KeyRouting {
 pub struct PropertySet {
     /// The set's name.
     pub name: String,
-    /// How many of a partition's slots hold what is under it.
+    /// The replication factor of the keys that use this set.
     pub n_val: u8,
-    /// Which part of its keys chooses their place.
+    /// The part of each key that determines its position.
     pub routing: KeyRouting,
-    /// How many bytes [`KeyRouting::Prefix`] takes.
+    /// The length of the prefix for [`KeyRouting::Prefix`].
     pub routing_bytes: u16,
-    /// Everything else, which only the service understands.
+    /// All other properties, in an encoding that only the service knows.
     pub properties: Vec<u8>,
 }
 
-/// Where a lineage came from that was founded because a majority of the voters was gone for good.
+/// The origin of a lineage that was started by a recovery.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Ancestor {
-    /// The lineage before.
+    /// The previous lineage.
     pub lineage: Lineage,
     /// The last epoch that the survivors knew.
     pub epoch: Epoch,
@@ -192,36 +194,37 @@ pub struct Ancestor {
     pub survivors: Vec<NodeId>,
 }
 
-/// Everything that is decided, after one entry of the sequence.
+/// The cluster state after one entry of the consensus log.
+#[doc(alias = "cluster state")]
 #[wire(crate = rondel_proto, released = 0x8289_0aeb_4395_4ebe)]
 #[derive(PartialEq, Eq)]
 pub struct DecidedState {
-    /// Which sequence. Sequences are never compared by epoch.
+    /// The id of the consensus log. Epochs of different lineages are not comparable.
     pub lineage: Lineage,
-    /// Which entry, from 1.
+    /// The number of committed entries, from 1.
     pub epoch: Epoch,
-    /// The root of the state before; zero for the first.
+    /// The hash of the previous state, or zero in the first.
     pub parent: Root,
-    /// The change that led here.
+    /// The id of the change that produced this state.
     pub change: ChangeId,
-    /// Where the lineage came from, if not from `init`.
+    /// The origin of the lineage, unless it began with the cluster's bootstrap.
     pub ancestor: Option<Ancestor>,
-    /// Who decides the next entry.
+    /// The voters for the next entry.
     pub voters: Vec<Occupant>,
-    /// The members and what they own.
+    /// The members and the placement.
     pub topology: Topology,
-    /// What is staged.
+    /// The pending membership changes.
     pub staged: Vec<Staged>,
-    /// The property sets, in the order of their names.
+    /// The property sets, sorted by name.
     pub catalog: Vec<PropertySet>,
-    /// What may be written: nothing newer than every member reads.
+    /// The format version in use. Every member can read it.
     pub format: u32,
-    /// The changes that led here, one per entry, the last [`RECENT_CHANGES_MAX`] of them, oldest first.
+    /// The ids of the last [`RECENT_CHANGES_MAX`] changes, one per entry, oldest first.
     pub recent_changes: Vec<ChangeId>,
 }
 
 impl DecidedState {
-    /// The first state of a new cluster: one member, which is the voter.
+    /// Returns the first state of a new cluster, whose only member is the voter.
     #[must_use]
     pub fn genesis(lineage: Lineage, change: ChangeId, format: u32, topology: Topology) -> Self {
         Self {
@@ -239,10 +242,10 @@ impl DecidedState {
         }
     }
 
-    /// The hash of this state. It takes time in proportion to the state.
+    /// Computes the hash of this state, in time proportional to its size.
     #[must_use]
     pub fn root(&self) -> Root {
-        // Releases that don't know the later changes don't know the later key either: they refuse such a state.
+        // Each format has its own key, so a release that does not know a format refuses its states.
         let mut hasher = blake3::Hasher::new_derive_key(match self.format {
             ..FORMAT_OF_CHANGES => "rondel 1: decided state",
             FORMAT_OF_CHANGES..FORMAT_OF_FORMERS => "rondel 2: decided state",
@@ -270,44 +273,44 @@ impl DecidedState {
         ]
     }
 
-    /// Whether the cluster has been formed: only then does it serve.
+    /// Whether the bootstrap is complete. The cluster serves only then.
     #[must_use]
     pub fn is_formed(&self) -> bool {
         self.topology.placement.is_some()
     }
 
-    /// The member of an id.
+    /// Returns the member with this id.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.topology.members.iter().find(|member| member.node == node)
     }
 
-    /// The properties of a name.
+    /// Returns the property set with this name.
     #[must_use]
     pub fn properties(&self, name: &str) -> Option<&PropertySet> {
         let at = self.catalog.binary_search_by(|set| set.name.as_str().cmp(name)).ok()?;
         self.catalog.get(at)
     }
 
-    /// Whether this occupant decides the next entry.
+    /// Whether this occupant votes on the next entry.
     #[must_use]
     pub fn is_voter(&self, occupant: Occupant) -> bool {
         self.voters.contains(&occupant)
     }
 
-    /// Whether so many voters are a majority.
+    /// Whether this number of voters is a majority.
     #[must_use]
     pub fn is_majority(&self, voters: usize) -> bool {
         voters > self.voters.len() / 2
     }
 
-    /// Whether the change has led here, as far as changes are remembered.
+    /// Whether the change is among the recent changes that led to this state.
     #[must_use]
     pub fn has_change(&self, change: ChangeId) -> bool {
         self.recent_changes.contains(&change)
     }
 
-    /// The change of an epoch up to this one, if it is still remembered.
+    /// Returns the id of the change at an epoch, if it is still among the recent changes.
     #[must_use]
     pub fn change_at(&self, epoch: Epoch) -> Option<ChangeId> {
         let back = usize::try_from(self.epoch.0.checked_sub(epoch.0)?).ok()?;

@@ -1,12 +1,13 @@
-//! The steps of a slot's move, as changes of the decided state (docs/protocols.md §4).
+//! Ownership handoff steps, as changes of the cluster state (docs/protocols.md §4).
 //!
 //! ```text
 //! Stable ─Open→ Dual ─Switch→ Switch ─Settle→ Stable      Dual ─Abort→ Stable
 //! a store is gone: Fill ─Settle→ Stable
 //! ```
 //!
-//! Each step raises the partition's `ver`, and fits only the `ver` that its evidence is about: whatever else changes in
-//! the partition ends the evidence. Who has the evidence proposes; the state checks the rest.
+//! Each step raises the partition's `ver`, and applies only at the `ver` at which its evidence was gathered, so any
+//! other change of the partition invalidates the evidence. The node with the evidence proposes the step, and the state
+//! checks the other preconditions.
 
 use super::{
     change::{PlannedMove, Step, StepKind, refuse},
@@ -17,7 +18,7 @@ use crate::ring::{Occupant, Phase, SlotEntry};
 use rondel_proto::id::{NodeId, Ver};
 
 impl DecidedState {
-    /// Takes the steps that fit, in order. The others have been overtaken, and change nothing.
+    /// Applies the steps in order, and ignores those that are out of date.
     pub(super) fn take_steps(&mut self, steps: &[Step]) {
         let mut target = self.target();
         for step in steps {
@@ -42,7 +43,7 @@ impl DecidedState {
         self.set_target(target);
     }
 
-    /// Those of the steps that would change something now: one for each partition, as the next would not fit.
+    /// Returns the steps that apply now. There is at most one per partition, since it raises the `ver`.
     pub(crate) fn fitting(&self, steps: &[Step]) -> Vec<Step> {
         let target = self.target();
         let mut fitting: Vec<Step> = Vec::new();
@@ -66,7 +67,7 @@ impl DecidedState {
                 let at =
                     |planned: &&PlannedMove| (planned.partition, planned.slot) == (step.partition, step.slot);
                 let to = self.member(target.iter().find(at)?.node)?;
-                // Two copies at once would make two sides of which either may go.
+                // Move one slot of a partition at a time, so that there is only one pair of old and new owners.
                 let busy =
                     partition.slots.iter().any(|slot| matches!(slot.phase, Phase::Dual | Phase::Switch));
                 let open = !busy && to.status == MemberStatus::Valid && to.occupant() != entry.owner;
@@ -79,14 +80,14 @@ impl DecidedState {
         }
     }
 
-    /// The store of an occupant is gone for good, with all that it had. What it owned is filled by whoever is to have it.
+    /// Updates the placement for a permanently lost store. Each of its slots is rebuilt on the owner that `heir` names.
     pub(super) fn bury(&mut self, gone: Occupant, heir: impl Fn(u16, u8) -> Option<Occupant>) {
         for (partition, slot, entry) in self.entries() {
             let buried =
                 match (entry.phase, entry.next) {
                     (Phase::Stable, _) if entry.owner == gone => heir(partition, slot)
                         .map(|heir| SlotEntry { next: Some(heir), phase: Phase::Fill, ..entry }),
-                    // The next one has only a part of it, and goes on with what the other replicas have.
+                    // The next owner has part of the data, and fetches the rest from the other replicas.
                     (Phase::Dual | Phase::Back, Some(_)) if entry.owner == gone => {
                         Some(SlotEntry { phase: Phase::Fill, ..entry })
                     }
@@ -105,7 +106,7 @@ impl DecidedState {
         }
     }
 
-    /// A member lost all it had and comes back under its name: its slots are filled for the new store.
+    /// Replaces a member that has lost its store by a node with the same name, whose slots are then rebuilt.
     pub(super) fn take_place(&mut self, old: NodeId, member: &Member) -> Result<(), Refusal> {
         let before = self.member_mut(old)?.clone();
         if before.name != member.name {
@@ -120,12 +121,12 @@ impl DecidedState {
         });
         self.set_target(target.collect());
         self.bury(before.occupant(), |_, _| Some(member.occupant()));
-        // It stays in the node's configuration, and must not do this again.
+        // Revoke the token: it stays in the node's configuration, and must not replace the member again.
         self.topology.join_secret = None;
         Ok(())
     }
 
-    /// What gives up the moves of slots to a member.
+    /// Returns the steps that abort all handoffs to a member.
     pub(crate) fn moves_towards(&self, node: NodeId) -> Vec<Step> {
         let is_towards = |entry: &SlotEntry| {
             entry.phase == Phase::Dual && entry.next.is_some_and(|next| next.node == node)
@@ -141,7 +142,7 @@ impl DecidedState {
         steps
     }
 
-    /// Somebody whose store is gone votes no more.
+    /// Removes a voter whose store is lost.
     pub(super) fn drop_vote(&mut self, gone: Occupant) -> Result<(), Refusal> {
         if self.voters == [gone] {
             return refuse(
@@ -193,7 +194,7 @@ mod tests {
         },
     };
 
-    /// Two members, of which one owns everything.
+    /// Returns a state of two members, in which the first owns all slots.
     fn all_with_the_first() -> DecidedState {
         let slots = vec![SlotEntry::stable(member(1).occupant()); 3];
         let placement = Placement {
@@ -222,7 +223,7 @@ mod tests {
         assert_eq!(state.target(), []);
     }
 
-    /// Otherwise whoever leaves would keep the slot, and never be gone.
+    /// Otherwise the leaving member would keep the slot, and never finish leaving.
     #[test]
     fn what_was_on_its_way_to_a_store_that_is_gone_sets_out_again_for_the_new_one() {
         let mut state = all_with_the_first();

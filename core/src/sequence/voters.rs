@@ -1,6 +1,6 @@
-//! Who should vote: one member, from three on three of them, from five on five, spread over the zones.
+//! Voter selection: one voter for up to two members, three for up to four, and otherwise five, spread over zones.
 //!
-//! Who votes stays, unless it leaves, has another store, or has been away for long and another can vote in its stead.
+//! A voter keeps its vote unless it leaves, changes its store, or has been down for long and can be replaced.
 
 use super::{
     change::FORMAT_OF_CHANGES,
@@ -9,19 +9,20 @@ use super::{
 };
 use crate::ring::Occupant;
 
-/// What is known of a member that may vote.
+/// The availability of a member as a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It answers, and understands all changes that there are.
+    /// The member is up, and supports all kinds of change.
     Here,
-    /// It does not answer, or can't vote yet; it may come back.
+    /// The member is down or can't vote yet, but may return.
     Away,
-    /// It has been away for so long that another should vote.
+    /// The member has been down for so long that it should be replaced.
     Gone,
 }
 
 impl DecidedState {
-    /// What makes those vote who should, in one entry; none if they do. All founders count while the cluster is formed.
+    /// Returns the deltas of one entry that corrects the voter set, or none if it is right. During bootstrap all
+    /// initial members are candidates.
     pub(crate) fn better_voters(&self, presence: impl Fn(&Member) -> Presence) -> Vec<Delta> {
         let counts = |member: &&Member| member.status == MemberStatus::Valid || !self.is_formed();
         let valid: Vec<&Member> = self.topology.members.iter().filter(counts).collect();
@@ -46,11 +47,11 @@ impl DecidedState {
                 None => break,
             }
         }
-        // Nobody can vote in the stead of these.
+        // Keep the absent voters that have no replacement.
         let room = wanted.saturating_sub(chosen.len());
         gone.truncate(room);
         chosen.extend(gone);
-        // Two that vote are worse than one: both are needed. A third one may be back in a moment.
+        // Two voters are worse than one, since both are needed. Shrink to one, unless a third member may return soon.
         if chosen.len() == 2 {
             let may_come = |member: &&&Member| presence(member) == Presence::Away && !votes(member);
             if self.voters.len() == 1 || valid.iter().any(|member| may_come(&member)) {
@@ -63,8 +64,8 @@ impl DecidedState {
         self.steps_towards(&better)
     }
 
-    /// Nodes of the first release take one that comes and one that goes in a delta. No entry ends in between: of two that
-    /// vote neither may be missing.
+    /// Returns the deltas that lead to `better`. The first release allows one addition and one removal per delta. All
+    /// go into one entry, so that an intermediate set of two voters never has to commit anything.
     fn steps_towards(&self, better: &[Occupant]) -> Vec<Delta> {
         if better.is_empty() || same(&self.voters, better) {
             return Vec::new();
@@ -111,7 +112,7 @@ mod tests {
         (state.next(id, &deltas).unwrap().1, deltas.len())
     }
 
-    /// With two voters the loss of either would stop all decisions for good.
+    /// With two voters, the loss of either would block consensus permanently.
     #[test]
     fn no_entry_leaves_two_voters_even_where_one_comes_at_a_time() {
         let mut state = genesis(5);
@@ -125,7 +126,7 @@ mod tests {
         assert!(five.better_voters(|_| Presence::Here).is_empty());
     }
 
-    /// One of three that vote leaves, and the fourth member is not there.
+    /// One of three voters leaves while the fourth member is down.
     #[test]
     fn no_two_are_left_to_vote_when_a_third_one_leaves() {
         let mut state = genesis(4);

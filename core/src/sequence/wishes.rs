@@ -1,22 +1,21 @@
-//! What an operator may wish, judged before anybody is asked to decide it.
+//! Validation of membership changes before they are staged.
 //!
-//! The decided state takes any wish that it understands ([`DecidedState::make`](super::DecidedState)), and has to go on
-//! doing so: members of different releases would come to different states otherwise. So what makes no sense is refused
-//! here.
+//! The cluster state accepts any change that it can decode ([`DecidedState::make`](super::DecidedState)). That must
+//! stay so, or members of different releases would derive different states. Invalid changes are therefore refused here.
 
 use super::{ChangeId, DecidedState, change::Wish};
 use crate::membership::forming::check_name;
 
-/// What to do with a wish.
+/// The action to take for a requested change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Judged {
     Stage,
-    /// It asks for what is so already, and takes back an earlier one that has not come true yet.
+    /// The request restores the current value, and so unstages this earlier change.
     Unstage(ChangeId),
 }
 
 impl DecidedState {
-    /// Says why a wish can't be, or changes nothing.
+    /// Validates a change. Fails with the reason if it is invalid or would have no effect.
     pub(crate) fn judge(&self, wish: &Wish) -> Result<Judged, String> {
         let so_already = match wish {
             Wish::SetCapacity { node, capacity } => {
