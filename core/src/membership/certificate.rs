@@ -1,8 +1,8 @@
-//! A node's key and self-signed certificate, made from a seed.
+//! Node certificates: a key and a self-signed certificate, derived from a seed.
 //!
-//! Trust is the certificate's fingerprint in the decided membership and nothing else (docs/protocols.md §3): there is
-//! no CA whose key could be stolen, and neither the names nor the dates in a certificate mean anything. The key is
-//! Ed25519, whose signatures need no randomness, so a simulated handshake is the same in every run.
+//! A node is trusted only because its certificate's fingerprint is in the committed membership (docs/protocols.md §3).
+//! There is no CA key to steal, and the names and dates in a certificate are ignored. The key is Ed25519, whose
+//! signatures are deterministic, so a simulated handshake is the same in every run.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ED25519};
 use rondel_proto::id::NodeId;
@@ -15,7 +15,7 @@ pub const KEY_SEED_BYTES: usize = 32;
 /// The name in every node's certificate, and the one that a connecting node asks for.
 pub const CERTIFICATE_NAME: &str = "rondel";
 
-/// PKCS#8 version 1 of an Ed25519 private key [RFC 8410 §7]: this, and then the seed.
+/// The bytes that precede the seed in an Ed25519 private key in PKCS#8 version 1 [RFC 8410 §7].
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
@@ -25,7 +25,7 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
     *blake3::hash(der).as_bytes()
 }
 
-/// A certificate that does not fit its key, or is none.
+/// A certificate that is malformed or does not match its key.
 #[derive(Debug, thiserror::Error)]
 #[error("its certificate does not fit its key")]
 pub struct BadCertificate;
@@ -38,7 +38,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Makes the certificate of a node. The same seed and node, the same bytes.
+    /// Creates a node's certificate. The same seed and node always give the same bytes.
     ///
     /// # Panics
     /// Never: every seed is a key, and the names are fixed.
@@ -54,7 +54,7 @@ impl Certificate {
         Self { der, key_pkcs8 }
     }
 
-    /// A certificate as it was stored, with its key.
+    /// Loads a stored certificate with its key.
     ///
     /// # Errors
     /// [`BadCertificate`] if the two do not belong together.
@@ -80,7 +80,7 @@ impl Certificate {
         &self.key_pkcs8
     }
 
-    /// What other nodes know it by.
+    /// Returns the fingerprint by which other nodes identify this one.
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         fingerprint(&self.der)

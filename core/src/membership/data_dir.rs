@@ -1,13 +1,12 @@
-//! The identity of a data directory: which node, which store, how often it was opened.
+//! The data directory: its lock, its node and store identity, and its boot number.
 //!
-//! [`DataDir::open`] takes the directory for this process and either formats it (if it is empty) or reads who it
-//! belongs to. It never guesses: a directory that is anything else than whole is refused with words that say what
-//! to do, because a node that runs on half of its files breaks promises that other nodes rely on. The store id is
-//! part of every owner's and voter's name, so it lives and dies with the rows: [`DataDir::check_store`] ties the
-//! store's file to the directory by a row.
+//! [`DataDir::open`] locks the directory, and formats it if it is empty or else reads its identity. An incomplete or
+//! corrupt directory is refused with a message that says what to do, because a node that runs on part of its files
+//! breaks promises that other nodes rely on. The store id identifies an owner or voter, so it must not outlive the
+//! rows: [`DataDir::check_store`] ties the store's files to the directory by a marker row.
 //!
-//! Written at each open: the boot number. Drawn at each open and kept in memory only: the start nonce and the
-//! incarnation (docs/protocols.md §1).
+//! Each open persists a new boot number. It also generates a start nonce and an incarnation, which are kept only in
+//! memory (docs/protocols.md §1).
 
 mod error;
 
@@ -33,25 +32,25 @@ use std::{
 
 const IDENTITY: &str = "identity";
 const BOOT: &str = "boot";
-/// The file of the decided sequence.
+/// The file with the consensus state.
 const DECIDED: &str = "decided";
-/// Which layouts the items of the services have had.
+/// The file with the schema versions that each service has had.
 const LAYOUTS: &str = "layouts";
-/// What the node must remember of rollbacks and forks.
+/// The file that records rollbacks and forks.
 const SAFEGUARDS: &str = "safeguards";
 /// The lock of [`Disk::lock`].
 const LOCK: &str = "LOCK";
 /// Files of the store begin with this.
 const STORE_PREFIX: &str = "store";
 
-/// Starts whose times are kept; so many within an hour are often.
+/// The number of start times that are kept. This many starts within an hour count as frequent restarts.
 const STARTS_KEPT: usize = 4;
 const HOUR_MS: u64 = 3_600_000;
 
-/// The table of a store that holds its mark, and nothing else.
+/// The table that holds only the store's marker rows.
 pub const MARK_TABLE: TableId = TableId(u32::MAX);
 
-/// What a directory says of itself for as long as it exists.
+/// The permanent identity of a data directory.
 #[wire(crate = rondel_proto, released = 0x3b52_cf13_b038_afca)]
 #[derive(PartialEq, Eq)]
 struct Identity {
@@ -61,7 +60,7 @@ struct Identity {
     certificate: Vec<u8>,
 }
 
-/// What changes from start to start.
+/// The metadata that changes between starts.
 #[wire(crate = rondel_proto, released = 0x14cf_ea07_8b27_1880)]
 #[derive(PartialEq, Eq)]
 struct Boot {
@@ -71,7 +70,7 @@ struct Boot {
     clock_bound: Hlc,
     store_marked: bool,
     took_part: bool,
-    /// When the last starts were, in milliseconds since 1970.
+    /// The times of the last starts, in Unix milliseconds.
     starts_ms: Vec<u64>,
 }
 
@@ -82,24 +81,24 @@ struct StoreMark {
     store: StoreId,
 }
 
-/// What the store's file turned out to be.
+/// The result of checking a store against its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreCheck {
-    /// The one of this directory.
+    /// The store belongs to this directory.
     Ours,
-    /// A new one, for a new directory (or the node stopped before it had said so): write [`DataDir::store_mark`],
-    /// and when it is durable call [`DataDir::set_store_marked`], before the store takes anything else.
+    /// The store is new, or the node stopped before it had marked it. Before any other write, write
+    /// [`DataDir::store_mark`], wait until it is durable, and call [`DataDir::set_store_marked`].
     Unmarked,
 }
 
-/// An open data directory. It is taken for this process until the node has been shut down, or the last of it is dropped.
+/// An open data directory. It stays locked until the node shuts down or this value is dropped.
 pub struct DataDir {
     path: PathBuf,
     disk: Arc<dyn Disk>,
     identity: Identity,
     certificate: Certificate,
     boot: Mutex<(Durable<Boot>, Boot)>,
-    /// As found when the directory was opened.
+    /// The last time that the node was alive before this start.
     alive_at_open: Hlc,
     start_nonce: u64,
     incarnation: Incarnation,
@@ -107,16 +106,16 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens a directory, which is made and formatted if it is missing or empty, and counts the start durably.
+    /// Opens a directory and durably increments its boot number. A missing or empty directory is created and formatted.
     ///
-    /// It may wait for the disk: call it before the node serves, or from [`Env::block`].
+    /// Blocks on the disk: call it before the node serves, or from [`Env::block`].
     ///
     /// # Errors
-    /// [`DataDirError`], in words that say what to do. Nothing was changed, except that a start may be counted.
+    /// [`DataDirError`], whose message says what to do. Nothing has changed, except perhaps the boot number.
     pub fn open(env: &Env, path: &Path) -> Result<Self, DataDirError> {
         let disk = env.disk();
         disk.create_dir_all(path).map_err(|error| DataDirError::of_io(path, error))?;
-        // Before the lock, whose file would be left behind in somebody else's directory; and again under it, below.
+        // Checked before locking, which would leave a lock file in a foreign directory, and again under the lock.
         refuse_if_foreign(&disk, path)?;
         let lock = disk.lock(path).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DataDirError::InUse { path: path.to_owned() },
@@ -149,19 +148,19 @@ impl DataDir {
         &self.path
     }
 
-    /// The disk it lies on.
+    /// Returns the disk that holds the directory.
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::clone(&self.disk)
     }
 
-    /// Where the decided sequence is kept.
+    /// Returns the path of the consensus state.
     #[must_use]
     pub fn decided_path(&self) -> PathBuf {
         self.path.join(DECIDED)
     }
 
-    /// Where the layouts of the services' items are kept.
+    /// Returns the path of the services' schema versions.
     pub(crate) fn layouts_path(&self) -> PathBuf {
         self.path.join(LAYOUTS)
     }
@@ -188,60 +187,62 @@ impl DataDir {
         &self.certificate
     }
 
-    /// How often the directory was opened, this time included.
+    /// Returns how many times the directory has been opened, including this time.
     #[must_use]
     pub fn boot_number(&self) -> u64 {
         self.boot().1.number
     }
 
-    /// Whether the directory was opened more than three times within an hour, this time included.
+    /// Whether the directory was opened more than three times within an hour, including this time.
     #[must_use]
     pub fn started_often(&self) -> bool {
         is_often(&self.boot().1.starts_ms)
     }
 
-    /// Tells this start from another one of the same number (a copy of the directory, or one rolled back).
+    /// Returns a random number that distinguishes this start from one of a cloned or rolled-back directory with the
+    /// same boot number.
     #[must_use]
     pub fn start_nonce(&self) -> u64 {
         self.start_nonce
     }
 
-    /// The incarnation of the store, drawn at this open.
+    /// Returns the store's incarnation, which was generated at this open.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// When the node was last alive before this start; zero if never. A store that was away for long passes the
-    /// gate of returning stores (docs/protocols.md §6).
+    /// Returns when the node was last alive before this start, or zero if never. A store that was down for long must
+    /// pass the stale replica check (docs/protocols.md §6).
     #[must_use]
     pub fn alive_at_open(&self) -> Hlc {
         self.alive_at_open
     }
 
-    /// The bound below which the node may have issued clock values before this start; zero if none.
+    /// Returns the upper bound on the clock values that the node may have issued before this start, or zero if none.
     #[must_use]
     pub fn clock_bound(&self) -> Hlc {
         self.boot().1.clock_bound
     }
 
-    /// Records durably that the node is alive at `now`. It never goes back. Waits for the disk.
+    /// Durably records that the node is alive at `now`. The recorded time never decreases. Blocks on the disk.
     ///
     /// # Errors
-    /// [`DataDirError`]; final: stop the node.
+    /// [`DataDirError`], which is fatal: stop the node.
     pub fn set_alive(&self, now: Hlc) -> Result<(), DataDirError> {
         self.change_boot(|boot| boot.alive = boot.alive.max(now))
     }
 
-    /// Records durably that clock values below `bound` may be issued. It never goes back. Waits for the disk.
+    /// Durably records that clock values below `bound` may be issued. The bound never decreases. Blocks on the disk.
     ///
     /// # Errors
-    /// [`DataDirError`]; final: stop the node.
+    /// [`DataDirError`], which is fatal: stop the node.
     pub fn set_clock_bound(&self, bound: Hlc) -> Result<(), DataDirError> {
         self.change_boot(|boot| boot.clock_bound = boot.clock_bound.max(bound))
     }
 
-    /// Where the store's mark stands: in each of so many equal parts of the positions, a power of two.
+    /// Returns the keys of the store's marker rows: one in each of `parts` equal ranges of the ring. `parts` is a power
+    /// of two.
     #[must_use]
     pub fn store_mark_keys(parts: usize) -> Vec<RowKey> {
         let bits = u64::BITS - parts.trailing_zeros();
@@ -253,23 +254,23 @@ impl DataDir {
         (0..parts).map(at).collect()
     }
 
-    /// Where a fact stands that outlives the loss of any file: in each of them.
+    /// Returns one key in each data file, for metadata that must survive the loss of any file.
     pub(crate) fn in_each_file(store: &dyn Store, table: TableId, key: &'static [u8]) -> Vec<RowKey> {
         let marks = Self::store_mark_keys(store.files()).into_iter();
         marks.map(|mark| RowKey { table, position: mark.position, key: Bytes::from_static(key) }).collect()
     }
 
-    /// The mark that this directory's store holds.
+    /// Returns the value of this directory's marker rows.
     #[must_use]
     pub fn store_mark(&self) -> Bytes {
         StoreMark { node: self.identity.node, store: self.identity.store }.encode()
     }
 
-    /// Whether a store with this mark (if any) is the one of this directory.
+    /// Checks that a store with this marker, or with none, belongs to this directory.
     ///
     /// # Errors
-    /// [`DataDirError::StoreMissing`] if this directory's store is gone, [`DataDirError::Mixed`] if it is that of
-    /// another directory. The store must not be used.
+    /// [`DataDirError::StoreMissing`] if this directory's store is lost, or [`DataDirError::Mixed`] if the store
+    /// belongs to another directory. The store must not be used.
     pub fn check_store(&self, mark: Option<&Bytes>) -> Result<StoreCheck, DataDirError> {
         let path = self.path.join(STORE_PREFIX);
         let Some(mark) = mark else {
@@ -284,43 +285,42 @@ impl DataDir {
         if (mark.node, mark.store) != (self.identity.node, self.identity.store) {
             return Err(DataDirError::Mixed { path, found: mark.store, expected: self.identity.store });
         }
-        // A store that is marked while the directory does not know it yet could later be lost unnoticed.
+        // Until the directory has recorded the marking, a loss of the store would go unnoticed.
         Ok(if self.boot().1.store_marked { StoreCheck::Ours } else { StoreCheck::Unmarked })
     }
 
-    /// Whether the directory has held a store: one that is missing now was lost, and another must not be made in its
-    /// place.
+    /// Whether the directory has held a store. If so, a missing store was lost, and must not be replaced by a new one.
     #[must_use]
     pub fn holds_store(&self) -> bool {
         self.boot().1.store_marked
     }
 
-    /// Records durably that the store holds its mark: from now on a store without one is refused. Waits for the disk.
+    /// Durably records that the store is marked. From then on an unmarked store is refused. Blocks on the disk.
     ///
     /// # Errors
-    /// [`DataDirError`]; final: stop the node.
+    /// [`DataDirError`], which is fatal: stop the node.
     pub fn set_store_marked(&self) -> Result<(), DataDirError> {
         self.change_boot(|boot| boot.store_marked = true)
     }
 
-    /// Whether the directory has held the decided sequence: one that is missing now was lost, and to begin another
-    /// would be to forget promises and to put old rows into a new cluster.
+    /// Whether the directory has held consensus state. If so, missing state was lost: starting afresh would forget
+    /// promises and put old rows into a new cluster.
     #[must_use]
     pub fn took_part(&self) -> bool {
         self.boot().1.took_part
     }
 
-    /// Records durably that the decided sequence is kept here. Waits for the disk.
+    /// Durably records that the directory holds consensus state. Blocks on the disk.
     ///
     /// # Errors
-    /// [`DataDirError`]; final: stop the node.
+    /// [`DataDirError`], which is fatal: stop the node.
     pub fn set_took_part(&self) -> Result<(), DataDirError> {
         self.change_boot(|boot| boot.took_part = true)
     }
 
-    /// Gives the directory free for another start: the node has ended. Whatever is still to be recorded is not.
+    /// Unlocks the directory after the node has stopped. Later metadata updates are dropped.
     pub(crate) fn release(&self) {
-        // With the record in hand: nobody is writing it.
+        // Hold the record's mutex, so that no write is in progress.
         let _boot = self.boot();
         self.lock.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -329,10 +329,10 @@ impl DataDir {
         self.lock.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Makes the next start a later run than the one of this number. Waits for the disk.
+    /// Raises the boot number, so that the next start has a higher one than `number`. Blocks on the disk.
     ///
     /// # Errors
-    /// [`DataDirError`]; final: stop the node.
+    /// [`DataDirError`], which is fatal: stop the node.
     pub fn pass_boot(&self, number: u64) -> Result<(), DataDirError> {
         self.change_boot(|boot| boot.number = boot.number.max(number))
     }
@@ -362,15 +362,14 @@ impl fmt::Debug for DataDir {
     }
 }
 
-/// What the directory's own records are: name, shape and released hash.
+/// Returns the name, shape and released hash of each of the directory's record types.
 #[cfg(feature = "testing")]
 pub(crate) fn schemas() -> [(&'static str, [u64; 2]); 2] {
     use rondel_proto::Schema;
     [("Identity", [Identity::SHAPE, Identity::HASH]), ("Boot", [Boot::SHAPE, Boot::HASH])]
 }
 
-/// Gives an empty directory an identity. The identity's file is the last step that counts: until it has its name,
-/// the directory is still empty.
+/// Gives an empty directory an identity. The directory counts as empty until the identity file has its final name.
 fn format(env: &Env, disk: &Arc<dyn Disk>, path: &Path) -> Result<Identity, DataDirError> {
     refuse_if_not_empty(disk, path)?;
     sync_path(disk, path).map_err(|error| DataDirError::of_io(path, error))?;
@@ -389,12 +388,12 @@ fn format(env: &Env, disk: &Arc<dyn Disk>, path: &Path) -> Result<Identity, Data
     Ok(identity)
 }
 
-/// Makes the names that lead to a directory durable: any of them may be new, and all in it would go with them.
+/// Syncs a directory's ancestors. Any of them may be new, and losing one in a crash would lose the directory.
 fn sync_path(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<()> {
     for above in path.ancestors().skip(1) {
         match disk.sync_dir(above).map_err(|error| (error.kind(), error)) {
             Ok(()) => {}
-            // What this user may not open was not made for it just now; some file systems sync no directories.
+            // A directory that this user can't open was not just created. Some file systems can't sync directories.
             Err((
                 io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported,
                 _,
@@ -405,7 +404,7 @@ fn sync_path(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses a directory that was never a node's, as far as its names tell.
+/// Refuses a non-empty directory that has no identity file.
 fn refuse_if_foreign(disk: &Arc<dyn Disk>, path: &Path) -> Result<(), DataDirError> {
     let names = disk.list(path).map_err(|error| DataDirError::of_io(path, error))?;
     match names.contains(&path.join(IDENTITY)) {
@@ -427,7 +426,7 @@ fn refuse_if_not_empty(disk: &Arc<dyn Disk>, path: &Path) -> Result<(), DataDirE
     }
 }
 
-/// Whether these are all the starts that are kept, and within one hour.
+/// Whether there were `STARTS_KEPT` starts within one hour.
 fn is_often(starts_ms: &[u64]) -> bool {
     match starts_ms {
         [first, .., last] => starts_ms.len() == STARTS_KEPT && last.abs_diff(*first) < HOUR_MS,
@@ -458,7 +457,7 @@ fn count_start(
     Ok((file, boot))
 }
 
-/// The count of starts is missing: right after formatting, and never once the directory holds anything else.
+/// Creates the boot record. It may be missing only after formatting, before there is a store or consensus state.
 fn first_start(
     disk: &Arc<dyn Disk>,
     path: &Path,

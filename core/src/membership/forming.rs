@@ -1,9 +1,11 @@
-//! Forming a cluster, and letting nodes in: its founding members come together once, while it holds no data.
+//! Cluster bootstrap and the admission of new nodes.
 //!
-//! The first node founds the lineage and is its voter ([`found`]); each other proves its key by the connection it
-//! comes on and the token by the secret ([`admit`]), and becomes a member by an entry of its own. When the last one
-//! is there, one entry gives them the ring, makes them full members and some of them voters ([`next_step`]); from then
-//! on the cluster serves. Everything is a function of the decided state, so any member may do any of it, and a retry is harmless.
+//! The first node creates the lineage and is its only voter ([`found`]). Each further node proves its key through its
+//! connection and its token through the secret ([`admit`]), and is added by an entry of its own. Once all initial
+//! members have joined, one entry sets the placement, makes them valid members and chooses the voters ([`next_step`]).
+//! The cluster holds no data before that entry, and serves after it.
+//!
+//! Every step is a function of the cluster state, so any member may take it, and retries are harmless.
 
 mod message;
 
@@ -22,40 +24,41 @@ use crate::{
 };
 use rondel_proto::id::Lineage;
 
-/// What a new cluster writes. It goes on to a newer format when all of its members read that.
+/// The format of a new cluster's state. The cluster moves to a newer format once all members can read it.
 pub const FORMAT: u32 = 1;
 /// The newest format that this release reads.
 pub const FORMAT_READ: u32 = FORMAT_OF_LAYOUTS;
-/// The most members that a cluster is founded with.
+/// The maximum number of initial members.
 pub const FOUNDERS_MAX: u16 = 64;
 /// The longest name of a node, a zone or a cluster.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// What a cluster is to be.
+/// The parameters for bootstrapping a cluster.
+#[doc(alias = "bootstrap")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Founding {
     /// The cluster's name.
     pub name: String,
-    /// How many members it waits for before it serves.
+    /// The number of initial members that the bootstrap waits for.
     pub founders: u16,
-    /// How many partitions its ring has.
+    /// The number of partitions of the ring, as a power of two.
     pub bits: Bits,
-    /// How many slots each partition has.
+    /// The number of slots per partition.
     pub replicas: u8,
-    /// The hash of the secret that lets others join.
+    /// The hash of the join secret.
     pub join_secret: [u8; 32],
 }
 
-/// Why a cluster can't be founded like this.
+/// Why the bootstrap parameters are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FoundError {
-    /// A cluster has members.
+    /// The number of initial members is out of range.
     #[error("a cluster is founded with 1 to {FOUNDERS_MAX} members, not with {0}")]
     Founders(u16),
-    /// Partitions have slots.
+    /// The number of replicas is out of range.
     #[error("a cluster keeps 1 to {REPLICAS_MAX} replicas, not {0}")]
     Replicas(u8),
-    /// Something is called impossibly.
+    /// A name or another attribute is invalid.
     #[error("the {what} cannot be used: {why}")]
     Bad {
         /// The kind of name that is invalid.
@@ -65,11 +68,12 @@ pub enum FoundError {
     },
 }
 
-/// The first state of a cluster, whose first member and voter this node is. The lineage and the change are drawn at
-/// random, once.
+/// Returns the first state of a cluster, with this node as its only member and voter. The caller generates `lineage`
+/// and `change` at random, once.
 ///
 /// # Errors
-/// [`FoundError`].
+/// [`FoundError`] if a parameter is invalid.
+#[doc(alias = "bootstrap")]
 pub fn found(
     lineage: Lineage,
     change: ChangeId,
@@ -97,19 +101,19 @@ pub fn found(
     Ok(DecidedState::genesis(lineage, change, FORMAT, topology))
 }
 
-/// What a member does about a request to join.
+/// How a member handles a valid join request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admission {
-    /// Nothing: the node is a member already (its reply was lost, or it restarted). Send the state.
+    /// The node is already a member, and has missed the reply or restarted. Send it the state.
     AlreadyMember,
-    /// Get this decided, then send the state.
+    /// Commit these deltas, then send the state.
     Decide(Vec<Delta>),
 }
 
-/// Judges a request to join, from a node whose certificate has this fingerprint.
+/// Validates a join request from a node whose certificate has this fingerprint.
 ///
 /// # Errors
-/// [`JoinRefusal`]: tell the node. Nothing is changed.
+/// The [`JoinRefusal`] to send to the node. Nothing has changed.
 pub fn admit(
     state: &DecidedState,
     request: &JoinRequest,
@@ -122,7 +126,7 @@ pub fn admit(
     let same = |known: &&Member| {
         (known.node, known.store, known.fingerprint) == (candidate.node, candidate.store, fingerprint)
     };
-    // Its certificate proves it, also when its token has ended with what it was for.
+    // The certificate identifies a member, even if its token has since been revoked.
     if topology.members.iter().any(|known| same(&known)) {
         return Ok(Admission::AlreadyMember);
     }
@@ -146,8 +150,9 @@ pub fn admit(
     Ok(Admission::Decide(vec![Delta::AddMember(new)]))
 }
 
-/// The member whose place a node wants that lost its data directory: it has that one's name, and nothing else of it. Its
-/// token must have been drawn since: one from its configuration would do so while its disk is not mounted.
+/// Returns the replacement for a member that has lost its data directory, if the candidate has its name and a new
+/// identity. The token must be a new one: otherwise a node with an unmounted disk would replace itself with the token
+/// in its configuration.
 pub(crate) fn place_of(
     state: &DecidedState,
     request: &JoinRequest,
@@ -162,11 +167,11 @@ pub(crate) fn place_of(
     (state.is_formed() && is_new && alone && is_meant).then_some(TakePlace { old: old.node, member })
 }
 
-/// What has to be decided next for the cluster to be formed, if it is time. Every member comes to the same, under the
-/// same id, so it takes place once.
+/// Returns the proposal that completes the bootstrap, once all initial members have joined. Every member computes the
+/// same proposal with the same id, so it is applied once.
 ///
 /// # Errors
-/// [`ClaimError`] if there is no placement for these members; not after [`found`] and [`admit`].
+/// [`ClaimError`] if these members have no valid placement, which can't happen after [`found`] and [`admit`].
 pub fn next_step(state: &DecidedState) -> Result<Option<Proposal>, ClaimError> {
     let topology = &state.topology;
     if state.is_formed() || topology.members.len() != usize::from(topology.founders) {
@@ -177,34 +182,35 @@ pub fn next_step(state: &DecidedState) -> Result<Option<Proposal>, ClaimError> {
     let mut id = [0; 16];
     let mut hasher = blake3::Hasher::new_derive_key("rondel 1: the change that forms a cluster");
     hasher.update(&state.lineage.0.to_le_bytes()).finalize_xof().fill(&mut id);
-    // From its first moment on the cluster has all its voters: it may lose a member at once.
+    // The same entry sets all voters, since a member may fail right after it.
     let mut deltas = state.better_voters(|_| Presence::Here);
     deltas.push(Delta::Form(placement));
     Ok(Some(Proposal { change: ChangeId(u128::from_le_bytes(id)), deltas }))
 }
 
-/// Why a node does not install the state that it was sent.
+/// Why a joining node rejects the state that it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InstallError {
-    /// It was let into another cluster than it asked for.
+    /// The state belongs to a different cluster from the token's.
     #[error(
         "the member at that address belongs to the cluster {found}, and the join token is for {expected}"
     )]
     OtherLineage {
-        /// Of the token.
+        /// The token's lineage.
         expected: Lineage,
-        /// Of the state.
+        /// The state's lineage.
         found: Lineage,
     },
-    /// It is not in the state.
+    /// The state does not list this node as a member.
     #[error("the state that the cluster sent does not have this node as a member: try again")]
     NotAMember,
-    /// The state can't be.
+    /// The state is invalid.
     #[error("the state that the cluster sent is not possible: {0}")]
     Impossible(String),
 }
 
-/// The record that a node installs when it has been let in. It takes no part before that is durable.
+/// Validates the state that an admitted node has received, and returns its consensus record. The node must persist the
+/// record before it takes part in the cluster.
 ///
 /// # Errors
 /// [`InstallError`]; nothing is installed.
@@ -246,7 +252,7 @@ fn check(candidate: &Candidate) -> Result<(), (&'static str, &'static str)> {
     }
 }
 
-/// Whether a node, a zone or a cluster can be called so.
+/// Checks the name of a node, a zone or a cluster.
 pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         return Err("it has 1 to 64 bytes");

@@ -1,21 +1,21 @@
-//! Gossip: how what each node says of itself reaches all others.
+//! Gossip: spreads each node's facts about itself to all other members.
 //!
-//! [`Gossip`] is a pure machine for the three-message exchange of \[Scuttlebutt\]: a [`Digest`] of what one has, an
-//! [`Answer`] with what the asker lacks and a list of what it has to offer, and a [`Delta`] with that. Whole values
-//! go only to who lacks them; an exchange between two that agree carries digests alone. Once a second with one
-//! random member ([`Gossip::partners`]) brings a change to all of n members in about log n seconds.
+//! [`Gossip`] is a pure state machine for the three-message exchange of \[Scuttlebutt\]. The initiator sends a
+//! [`Digest`] of the versions that it has. The responder sends an [`Answer`] with what the initiator lacks and a list
+//! of what it wants, which the initiator returns in a [`Delta`]. Two nodes that agree exchange only the digest. One
+//! round per second with a random member ([`Gossip::partners`]) spreads a change to n members in about log n seconds.
 //!
-//! Only a node itself changes its facts, and numbers the changes; a later run (a higher boot number) wins over any
-//! version of an earlier one. The invariant: what is known of a node never goes back. Two copies of one node show
-//! as one boot number with two nonces. Neither replaces the other; everyone who notices says so ([`Event::Clash`]), and
-//! both copies hear of each other (docs/protocols.md §1).
+//! Only a node itself changes and versions its facts, and a higher boot number wins over any version of a lower one.
+//! What a node knows of another therefore never regresses. Two clones of one node appear as one boot number with two
+//! nonces. Neither replaces the other: each node that notices reports an [`Event::Clash`], and both clones learn of
+//! each other (docs/protocols.md §1).
 //!
-//! A node's version also says how far its store had got ([`Gossip::set_own_at`]), so the others know when a later run of it
-//! has less than an earlier one had. This machine forgets the earlier one as soon as it hears of the later, which listens
-//! first; the node that runs it keeps the highest count of each store.
+//! A version also encodes the batch count of the node's store ([`Gossip::set_own_at`]), for rollback detection. This
+//! machine forgets a run as soon as it hears of a later one, so a restarted node listens first, and the driver keeps
+//! the highest count of each store.
 //!
-//! Bounds: facts about members only, each of at most [`FACTS_BYTES_MAX`]; a message takes what fits into
-//! [`GOSSIP_BYTES_MAX`] and goes on behind it next time.
+//! Only members' facts are kept, each at most [`FACTS_BYTES_MAX`]. A message carries what fits in [`GOSSIP_BYTES_MAX`],
+//! and the next one continues from there.
 
 mod facts;
 #[cfg(test)]
@@ -27,23 +27,23 @@ use crate::env::Rng;
 use rondel_proto::{Wire as _, frame::FRAME_INLINE_BYTES_MAX, id::NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The most members that gossip can serve: their stamps fit into one digest.
+/// The most members that gossip supports, so that their stamps fit in one digest.
 pub const MEMBERS_MAX: usize = 1024;
-/// The longest facts of one node, archived.
+/// The maximum archived size of one node's facts.
 pub const FACTS_BYTES_MAX: usize = 16 << 10;
-/// The longest message; it fits into one frame of a shared stream.
+/// The maximum size of a message. It fits in one frame of a shared stream.
 pub const GOSSIP_BYTES_MAX: usize = FRAME_INLINE_BYTES_MAX - (4 << 10);
-/// What an entry adds to its facts: the rest of its fields.
+/// The size of an entry without its facts.
 const ENTRY_BYTES: usize = 32;
-/// What an id that is wanted takes up.
+/// The size of one requested node id.
 const WANT_BYTES: usize = 16;
-/// The lower bits of a version count changes, the others batches of the store. That many changes without a single batch
-/// take half a year.
+/// The low bits of a version count changes, and the high bits count the store's batches. Exhausting the low bits takes
+/// half a year of changes without a batch.
 const CHANGE_BITS: u32 = 24;
-/// What the release before says after an error of its disk: as many batches as a version can tell.
+/// The largest batch count that a version can hold. The previous release reports it after a disk error.
 pub(crate) const BATCHES_UNKNOWN: u64 = u64::MAX >> CHANGE_BITS;
 
-/// Facts that are too long to travel. Nothing has changed.
+/// The error for facts that exceed the size limit. Nothing has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("facts of {bytes} bytes, where {FACTS_BYTES_MAX} are allowed: name fewer addresses or services")]
 pub struct FactsTooLong {
@@ -51,19 +51,18 @@ pub struct FactsTooLong {
     pub bytes: usize,
 }
 
-/// What the machine has noticed.
+/// An event that gossip reports to its driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// There are newer facts of a member.
+    /// Newer facts of a member have arrived.
     Learnt {
         /// The member that the facts describe.
         node: NodeId,
     },
-    /// Two runs of one node go by the same boot number, or this node has been seen in a run that it knows nothing
-    /// of. If `node` is this node, it is to take a new store id and a boot number above `boot`: until then nobody
-    /// hears its facts.
+    /// Two runs of one node have the same boot number, or peers know a run of this node that it does not. If `node` is
+    /// this node, peers ignore its facts until it takes a new store id and a boot number above `boot`.
     Clash {
-        /// Whose identity is used twice.
+        /// The node whose identity is used twice.
         node: NodeId,
         /// The boot number of the other run.
         boot: u64,
@@ -72,22 +71,22 @@ pub enum Event {
     },
 }
 
-/// The facts that one node knows, and its side of all exchanges.
+/// One node's gossip state: the facts that it knows, and its side of each exchange.
 #[derive(Debug)]
 pub struct Gossip {
     me: NodeId,
     members: BTreeSet<NodeId>,
-    /// Of members, and always of this node.
+    /// The facts of the members, always including this node's.
     known: BTreeMap<NodeId, Known>,
-    /// Of members that are known in two runs by one boot number: the one that was heard of second.
+    /// For each member with two runs of one boot number, the run that was seen second.
     rivals: BTreeMap<NodeId, Known>,
     /// The last clash reported of each node, so that each is reported once.
     clashes: BTreeMap<NodeId, (u64, u64)>,
-    /// Where the last message that was too short for everything ended.
+    /// The last node whose entry was sent. A truncated message continues after it.
     cursor: NodeId,
-    /// Nobody is told of this node yet.
+    /// Listen-only mode: this node's own facts are not sent.
     listens: bool,
-    /// The most batches that an earlier run of this node has had, as far as others know.
+    /// The highest batch count of an earlier run of this node, according to its peers.
     batches_before: u64,
     events: VecDeque<Event>,
 }
@@ -100,7 +99,7 @@ struct Known {
 }
 
 impl Gossip {
-    /// Gossip that knows this node alone.
+    /// Returns a state machine that knows only this node's facts.
     ///
     /// # Errors
     /// [`FactsTooLong`].
@@ -119,8 +118,8 @@ impl Gossip {
         })
     }
 
-    /// Takes the members from the decided membership (the first [`MEMBERS_MAX`] by id). Facts of others are dropped
-    /// and no longer taken in, so that those who are gone do not live on in gossip.
+    /// Sets the members, up to the first [`MEMBERS_MAX`] by id. Facts of other nodes are dropped and then ignored, so
+    /// that removed nodes do not linger in gossip.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = NodeId>) {
         let members: BTreeSet<NodeId> = members.into_iter().filter(|node| *node != self.me).collect();
         self.members = members.into_iter().take(MEMBERS_MAX - 1).collect();
@@ -130,18 +129,18 @@ impl Gossip {
         self.clashes.retain(|node, _| *node == me || members.contains(node));
     }
 
-    /// Says something new of this node.
+    /// Updates this node's facts.
     ///
     /// # Errors
-    /// [`FactsTooLong`]: the old facts stand.
+    /// [`FactsTooLong`]; the old facts remain.
     pub fn set_own(&mut self, facts: Facts) -> Result<(), FactsTooLong> {
         self.set_own_at(facts, 0)
     }
 
-    /// The same, and that its store durably has so many batches, those of earlier runs included.
+    /// Updates this node's facts and its store's count of durable batches, including those of earlier runs.
     ///
     /// # Errors
-    /// [`FactsTooLong`]: the old facts stand.
+    /// [`FactsTooLong`]; the old facts remain.
     pub fn set_own_at(&mut self, facts: Facts, batches: u64) -> Result<(), FactsTooLong> {
         let (own, reached) = (self.own(), batches.min(BATCHES_UNKNOWN) << CHANGE_BITS);
         if own.facts != facts || own.stamp.version < reached {
@@ -151,43 +150,43 @@ impl Gossip {
         Ok(())
     }
 
-    /// Whether others are told nothing of this node, so that they say what they know of its earlier runs. At first they
-    /// are told.
+    /// Sets listen-only mode, which is off initially. This node's facts are then withheld, so that peers report what
+    /// they know of its earlier runs.
     pub fn listen(&mut self, listens: bool) {
         self.listens = listens;
     }
 
-    /// Whether others are told nothing of this node.
+    /// Whether listen-only mode is on.
     #[must_use]
     pub fn listens(&self) -> bool {
         self.listens
     }
 
-    /// How many batches the store of this node durably had in an earlier run, as far as others have said. A store that was
-    /// opened with fewer has lost some.
+    /// Returns the highest batch count that peers have reported for an earlier run of this node. A store that was
+    /// opened with fewer batches has lost data.
     #[must_use]
     pub fn batches_before(&self) -> u64 {
         self.batches_before
     }
 
-    /// What a node last said of itself, as far as it has come here.
+    /// Returns the latest known facts of a node.
     #[must_use]
     pub fn facts(&self, node: NodeId) -> Option<&Facts> {
         self.known.get(&node).map(|known| &known.facts)
     }
 
-    /// All facts known, this node's included, by node.
+    /// Iterates over all known facts, including this node's, in order of node id.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Facts)> {
         self.known.iter().map(|(node, known)| (*node, &known.facts))
     }
 
-    /// What has been noticed, until there is nothing more.
+    /// Returns the next pending event.
     pub fn poll(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// With whom to exchange now: a random member that is up and, more rarely the fewer are down, one that is not,
-    /// so that the two sides of a healed split find each other.
+    /// Chooses the partners for one round: a random member that is up, and sometimes one that is down, so that the
+    /// sides of a healed network partition find each other. The latter is more likely the more members are down.
     #[must_use]
     pub fn partners(&self, is_up: impl Fn(NodeId) -> bool, rng: &mut Rng) -> Vec<NodeId> {
         let (up, down): (Vec<NodeId>, Vec<NodeId>) = self.members.iter().partition(|node| is_up(**node));
@@ -205,14 +204,14 @@ impl Gossip {
         Digest { stamps: told.map(|(node, known)| (*node, known.stamp)).collect() }
     }
 
-    /// Whether what is known of the sender of a digest is what it says of itself.
+    /// Whether this node has the current facts of the digest's sender.
     #[must_use]
     pub fn is_up_to_date(&self, from: NodeId, digest: &Digest) -> bool {
         let own = digest.stamps.iter().find(|(node, _)| *node == from).map(|(_, stamp)| *stamp);
         own.is_some() && own == self.known.get(&from).map(|known| known.stamp)
     }
 
-    /// Answers a digest, and says what this node's calendar clock shows.
+    /// Answers a digest. `clock_ms` is this node's wall clock, in Unix milliseconds.
     pub fn handle_digest(&mut self, digest: &Digest, clock_ms: u64) -> Answer {
         let theirs: BTreeMap<NodeId, Stamp> = digest.stamps.iter().take(MEMBERS_MAX).copied().collect();
         for (node, stamp) in &theirs {
@@ -228,7 +227,7 @@ impl Gossip {
         };
         let want: Vec<NodeId> = theirs.iter().filter_map(wanted).collect();
         let mut room = GOSSIP_BYTES_MAX - want.len() * WANT_BYTES;
-        // Who shows one of two runs hears of the other.
+        // A peer that knows one of two clashing runs is sent the other.
         let mut delta = Vec::new();
         for (node, rival) in &self.rivals {
             let has = theirs.get(node).copied().unwrap_or_default();
@@ -242,7 +241,7 @@ impl Gossip {
         Answer { delta, want, clock_ms }
     }
 
-    /// Takes an answer in; gives the third message, if there is anything to say.
+    /// Merges an answer, and returns the third message if the responder wants anything.
     pub fn handle_answer(&mut self, answer: Answer) -> Option<Delta> {
         let wanted = answer.want.iter().take(MEMBERS_MAX).filter(|node| self.known.contains_key(node));
         let wanted = wanted.copied().collect();
@@ -251,7 +250,7 @@ impl Gossip {
         (!entries.is_empty()).then_some(Delta { entries })
     }
 
-    /// Takes the third message in.
+    /// Merges the third message.
     pub fn handle_delta(&mut self, delta: Delta) {
         self.absorb(delta.entries);
     }
@@ -264,7 +263,7 @@ impl Gossip {
         node != self.me || !self.listens
     }
 
-    /// As many of these nodes' entries as fit, beginning behind those that went last time.
+    /// Returns as many of these nodes' entries as fit, starting after the last one sent.
     fn entries(&mut self, nodes: BTreeSet<NodeId>, bytes_max: usize) -> Vec<Entry> {
         let nodes: BTreeSet<NodeId> = nodes.into_iter().filter(|node| self.tells_of(*node)).collect();
         let behind = nodes.iter().filter(|node| **node > self.cursor);
@@ -303,8 +302,7 @@ impl Gossip {
         }
     }
 
-    /// Whether a stamp tells of something newer. Of two runs by one boot number the first stays, and one other is kept beside
-    /// it.
+    /// Whether a stamp is newer than what is known. Of clashing runs, the first is kept, with one other beside it.
     fn is_news(&self, node: NodeId, stamp: Stamp) -> bool {
         let newer = |known: Option<&Known>| known.is_none_or(|known| stamp > known.stamp);
         match self.known.get(&node) {
@@ -331,7 +329,7 @@ impl Gossip {
                 self.events.push_back(Event::Clash { node, boot: seen.boot, nonce: seen.nonce });
             }
         } else if node == self.me && seen.boot == known.stamp.boot && seen.version > known.stamp.version {
-            // Said in this very run, before this machine was made: what is said now is newer.
+            // This run published that version before this machine was created, so the current facts must supersede it.
             known.stamp.version = seen.version.saturating_add(1);
         }
     }

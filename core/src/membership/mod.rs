@@ -1,4 +1,4 @@
-//! Who belongs to a cluster: the identity of a data directory, the token that lets a node in, forming a cluster.
+//! Cluster membership: node identity, join tokens, bootstrap, planning of changes, and gossip.
 
 pub mod certificate;
 pub mod data_dir;

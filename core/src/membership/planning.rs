@@ -1,7 +1,7 @@
-//! Plans: which slots change hands when what the operators want takes place.
+//! Rebalancing plans: computes which slots change owners for the staged membership changes.
 //!
-//! It is a function of the decided state: whoever computes it comes to the same. The claim goes over the slots as they
-//! will be once all that was committed before has moved, so moves under way are neither undone nor made twice.
+//! A plan is a pure function of the cluster state, so every node computes the same one. The claim algorithm starts from
+//! the placement after all committed moves, so moves in progress are neither undone nor repeated.
 
 use crate::{
     ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, SlotEntry, claim},
@@ -34,13 +34,13 @@ pub(crate) enum PlanError {
     Claim(#[from] ClaimError),
 }
 
-/// What comes of the wishes and of the members that have joined.
+/// Computes the plan for the staged changes and the joining members.
 pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError> {
     let destined = state.destined().ok_or(PlanError::NotFormed)?;
     let after = placement_after(state, &destined)?;
     let mut moves = differences(&destined, &after);
     moves.extend(left_by_the_lost(state, &after, &moves));
-    // Those of a partition in the order of its slots.
+    // A partition's moves must be in slot order.
     moves.sort_unstable_by_key(|planned| (planned.partition, planned.slot));
     let joining = state.topology.members.iter().any(|member| member.status == MemberStatus::Joining);
     if moves.is_empty() && state.wishes().is_empty() && !joining {
@@ -90,11 +90,11 @@ fn placement_after(state: &DecidedState, destined: &Placement) -> Result<Placeme
     Ok(claim(&claimants, state.topology.bits, usize::from(replicas), Some(&previous))?)
 }
 
-/// The changes that give each partition so many slots at once, whatever waits for a plan: that goes on waiting. With fewer
-/// members than slots, some have two of a partition until others join.
+/// Returns the deltas that raise the slots per partition to `replicas` at once. Other staged changes remain staged.
+/// With fewer members than slots, some members own two slots of a partition until more join.
 ///
 /// # Errors
-/// Why it can't be; nodes that have joined and wait for their first slots are among the reasons.
+/// The reason why the number can't be raised, for example that a joining member is waiting for its first slots.
 pub(crate) fn with_replicas(
     state: &DecidedState,
     replicas: u8,
@@ -109,19 +109,20 @@ pub(crate) fn with_replicas(
     let wish = Wish::SetReplicas { replicas };
     let mut changes: Vec<AnyDelta> =
         vec![Change::Unstage(None).into(), Change::Stage(Stage { id, wish }).into()];
-    // Whoever decides it raises the format first if that is necessary, and possible.
+    // The proposer raises the format first, if that is necessary and possible.
     let ready = DecidedState { format: state.format.max(FORMAT_OF_CHANGES), ..state.clone() };
     let (_, staged) = ready.next_of_any(id, &changes).map_err(|refusal| refusal.to_string())?;
     let mut plan = plan(&staged, id).map_err(|error| error.to_string())?;
     plan.moves.retain(|planned| planned.slot >= state.topology.replicas);
     changes.extend([Change::PutPlan(plan).into(), Change::Commit(id).into()]);
-    // A commit ends the join token.
+    // A commit revokes the join token, so restore it.
     changes.push(Delta::SetJoinSecret(state.topology.join_secret).into());
     changes.extend(state.wishes().into_iter().map(|stage| Change::Stage(stage).into()));
     Ok(changes)
 }
 
-/// Fewer members than replicas are accepted where that is so already, can't be helped, or changes when others join.
+/// Refuses a plan that leaves no member, or fewer members than replicas after a voluntary leave. Otherwise a shortfall
+/// is accepted: it exists already, is unavoidable, or ends when others join.
 fn check_members(wishes: &[Wish], staying: &[&Member], replicas: u8) -> Result<(), PlanError> {
     if staying.is_empty() {
         return Err(PlanError::NobodyLeft);
@@ -153,8 +154,8 @@ fn differences(before: &Placement, after: &Placement) -> Vec<PlannedMove> {
     moved.collect()
 }
 
-/// The other slots that members still own who are forced out. They were to go to others before, and can't be handed
-/// over now.
+/// Returns moves for the remaining slots of forcibly removed members. Earlier plans assigned them to others, but they
+/// can no longer be handed off.
 fn left_by_the_lost(state: &DecidedState, after: &Placement, moves: &[PlannedMove]) -> Vec<PlannedMove> {
     let wishes = state.wishes();
     let lost: BTreeSet<NodeId> = wishes
@@ -175,7 +176,7 @@ fn left_by_the_lost(state: &DecidedState, after: &Placement, moves: &[PlannedMov
     left
 }
 
-/// Who will have each slot once a plan has been carried out.
+/// Returns the placement after a plan has been carried out.
 pub(crate) fn after(state: &DecidedState, destined: &Placement, plan: &Plan) -> Placement {
     let mut placement = destined.clone();
     for planned in &plan.moves {
@@ -190,7 +191,7 @@ pub(crate) fn after(state: &DecidedState, destined: &Placement, plan: &Plan) -> 
     placement
 }
 
-/// The zone of every member, as these wishes have it.
+/// Returns every member's zone after these staged changes.
 pub(crate) fn zones_after(state: &DecidedState, wishes: &[Wish]) -> BTreeMap<NodeId, String> {
     let mut zones: BTreeMap<NodeId, String> =
         state.topology.members.iter().map(|member| (member.node, member.zone.clone())).collect();
@@ -202,13 +203,13 @@ pub(crate) fn zones_after(state: &DecidedState, wishes: &[Wish]) -> BTreeMap<Nod
     zones
 }
 
-/// Partitions whose slots are on fewer distinct nodes than there are slots.
+/// Counts the partitions with fewer distinct owners than slots.
 pub(crate) fn under_replicated(placement: &Placement) -> usize {
     let replicas = placement.replicas();
     placement.partitions.iter().filter(|slots| slots.distinct_owners(replicas) < replicas).count()
 }
 
-/// Partitions with two replicas in one zone, where there are as many zones as replicas among the owners.
+/// Counts the partitions that span fewer zones than they could.
 pub(crate) fn sharing_zones(placement: &Placement, zones: &BTreeMap<NodeId, String>) -> usize {
     let zones_of = |partition: &PartitionSlots| -> BTreeSet<String> {
         partition.slots.iter().filter_map(|slot| zones.get(&slot.owner.node).cloned()).collect()

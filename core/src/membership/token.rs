@@ -1,23 +1,23 @@
-//! The join token: what an operator carries from a cluster to a node that is to join it.
+//! Join tokens: the secret that an operator copies from a cluster to a new node.
 //!
-//! It authenticates both ways (docs/protocols.md §3): the lineage and the members' fingerprints tell the joining node
-//! that it talks to the right cluster, and the secret tells the cluster that the node was sent by somebody who may. The
-//! cluster keeps only the secret's hash.
+//! A token authenticates both sides (docs/protocols.md §3). The lineage and the members' fingerprints prove the cluster
+//! to the joining node, and the secret proves to the cluster that the node is authorized. The cluster stores only the
+//! secret's hash.
 //!
 //! ```text
 //! rondel1-<base64url without padding of>
 //!     lineage [16] | secret [32] | doors u8 | per door: length u8, host:port, fingerprint [32] | check [4]
 //! ```
 //!
-//! `check` is the beginning of the BLAKE3 of everything before it: a token that was cut or mistyped is told apart
-//! from a wrong one.
+//! A door is a member's address and fingerprint. `check` is the start of the BLAKE3 hash of everything before it, and
+//! distinguishes a truncated or mistyped token from a wrong one.
 
 use crate::env::Env;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use rondel_proto::{Schema, id::Lineage, rkyv, schema::hash_str};
 use std::{fmt, str::FromStr};
 
-/// The most doors that a token lists.
+/// The most member addresses in a token.
 pub const DOORS_MAX: usize = 8;
 /// The longest address, `host:port`.
 pub const ADDR_BYTES_MAX: usize = 255;
@@ -26,12 +26,12 @@ const PREFIX: &str = "rondel";
 const FORM: &str = "1";
 const CHECK_BYTES: usize = 4;
 
-/// What a secret is hashed for. A hash stands in the decided state: these never change.
+/// The key derivation contexts. They must never change, since hashes are stored in the cluster state.
 const OF_FOUNDERS: &str = "rondel 1: join secret";
 const ONCE_FORMED: &str = "rondel 1: join secret of a formed cluster";
 const OF_LINKS: &str = "rondel 1: proof of a link between clusters";
 
-/// Who knows it may join. It is never printed but as a part of a token, and compared in constant time.
+/// The secret that authorizes a node to join. It is printed only as part of a token, and compared in constant time.
 #[derive(Clone, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 #[rkyv(crate = rondel_proto::rkyv)]
 pub struct JoinSecret([u8; 32]);
@@ -45,39 +45,40 @@ impl JoinSecret {
         Self(secret)
     }
 
-    /// What the cluster keeps of it while it is being formed.
+    /// Returns the hash that the cluster stores during bootstrap.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         self.digest(OF_FOUNDERS).into()
     }
 
-    /// What a formed cluster keeps of it. Such a one also lets a node take the place of a member that has lost its data.
-    /// That of the founders does not: it stays in their configuration, and a disk that is not mounted would be enough.
+    /// Returns the hash that a formed cluster stores. Such a secret also lets a node replace a member that has lost its
+    /// data. The bootstrap secret does not: it stays in the initial members' configuration, so an unmounted disk would
+    /// trigger a replacement.
     #[must_use]
     pub(crate) fn hash_once_formed(&self) -> [u8; 32] {
         self.digest(ONCE_FORMED).into()
     }
 
-    /// Whether it is the one of this hash. Takes the same time whatever the answer.
+    /// Whether the secret matches this hash. Runs in constant time.
     #[must_use]
     pub fn opens(&self, hash: &[u8; 32]) -> bool {
         // The comparison of `blake3::Hash` takes constant time; that of arrays does not.
         (self.digest(OF_FOUNDERS) == blake3::Hash::from_bytes(*hash)) | self.opens_places(hash)
     }
 
-    /// Whether it is the one of this hash, and was drawn once the cluster was formed.
+    /// Whether the secret matches this hash, and was generated after the cluster was formed.
     #[must_use]
     pub(crate) fn opens_places(&self, hash: &[u8; 32]) -> bool {
         self.digest(ONCE_FORMED) == blake3::Hash::from_bytes(*hash)
     }
 
-    /// Shows that whoever has the certificate with this fingerprint knows the secret, and does not tell it.
+    /// Returns a proof that the holder of the certificate with this fingerprint knows the secret, without revealing it.
     #[must_use]
     pub(crate) fn proof(&self, fingerprint: &[u8; 32]) -> [u8; 32] {
         self.proof_of(fingerprint).into()
     }
 
-    /// Whether somebody with this certificate has shown that. Takes the same time whatever the answer.
+    /// Verifies a proof for the certificate with this fingerprint. Runs in constant time.
     #[must_use]
     pub(crate) fn is_proved(&self, proof: &[u8; 32], fingerprint: &[u8; 32]) -> bool {
         self.proof_of(fingerprint) == blake3::Hash::from_bytes(*proof)
@@ -111,16 +112,17 @@ impl fmt::Debug for ArchivedJoinSecret {
     }
 }
 
-/// A member that a joining node may knock at.
+/// A seed member: one that a joining node can contact.
+#[doc(alias = "seed node")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Door {
     /// The member's address, as `host:port`.
     pub addr: String,
-    /// The fingerprint of the certificate that it must show there.
+    /// The fingerprint of the certificate that the member must present.
     pub fingerprint: [u8; 32],
 }
 
-/// A join token. Whoever reads its text may join.
+/// A join token. Its text is a credential: any node that has it can join.
 #[derive(Debug, Clone)]
 pub struct JoinToken {
     lineage: Lineage,
@@ -128,18 +130,18 @@ pub struct JoinToken {
     doors: Vec<Door>,
 }
 
-/// Why a text is no join token.
+/// Why a join token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It is something else.
+    /// The text is not a join token.
     #[error("not a join token: one begins with `rondel1-`")]
     NotAToken,
-    /// A newer release made it.
+    /// A newer release created the token.
     #[error(
         "a join token of form {0}, which this release does not read: use the release that the cluster runs"
     )]
     OtherForm(String),
-    /// A character that no token has.
+    /// The token contains an invalid character.
     #[error("the join token has `{found}` at character {at}, which no token has: copy it again, whole")]
     BadCharacter {
         /// The invalid character.
@@ -147,10 +149,10 @@ pub enum TokenError {
         /// The character's position, counted from 1.
         at: usize,
     },
-    /// It is not as it was made.
+    /// The token is truncated or mistyped.
     #[error("the join token is incomplete or mistyped: copy it again, whole")]
     Damaged,
-    /// It is whole, and nobody can be reached with it.
+    /// The token lists no address.
     #[error("the join token names no address: let a member with an address print one")]
     NoDoor,
     /// An address has no port, or is too long.
@@ -162,7 +164,7 @@ pub enum TokenError {
 }
 
 impl JoinToken {
-    /// A token of a cluster with at least one door.
+    /// Returns a token for a cluster. `doors` must list at least one member.
     ///
     /// # Errors
     /// [`TokenError::NoDoor`], [`TokenError::TooManyDoors`], [`TokenError::BadAddr`].
@@ -179,25 +181,25 @@ impl JoinToken {
         Ok(Self { lineage, secret, doors })
     }
 
-    /// The cluster that it lets in to.
+    /// Returns the lineage of the cluster that issued the token.
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.lineage
     }
 
-    /// What to show at the door.
+    /// Returns the secret that the joining node presents.
     #[must_use]
     pub fn secret(&self) -> &JoinSecret {
         &self.secret
     }
 
-    /// Where to knock; never empty.
+    /// Returns the members to contact. Never empty.
     #[must_use]
     pub fn doors(&self) -> &[Door] {
         &self.doors
     }
 
-    /// The token as text, for the operator to carry. This is the only way that shows the secret.
+    /// Encodes the token as text for an operator. This is the only output that contains the secret.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut bytes = Vec::new();
@@ -218,7 +220,7 @@ impl JoinToken {
 impl FromStr for JoinToken {
     type Err = TokenError;
 
-    /// Reads a token; white space, as a terminal or a mail puts into long lines, is passed over.
+    /// Parses a token. Whitespace is ignored, since terminals and email wrap long lines.
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
         let (form, body) =
@@ -243,7 +245,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// The content of a token whose check is right; `None` if it is not of this form after all.
+/// Decodes the content of a token with a valid checksum. Returns `None` if it is malformed.
 fn read(content: &[u8]) -> Option<Result<JoinToken, TokenError>> {
     let (lineage, rest) = content.split_first_chunk::<16>()?;
     let (secret, rest) = rest.split_first_chunk::<32>()?;
@@ -266,7 +268,7 @@ fn check_of(content: &[u8]) -> [u8; CHECK_BYTES] {
     check
 }
 
-/// Whether this is `host:port`, as far as can be seen without asking anybody.
+/// Whether this has the syntax `host:port`. The host is not resolved.
 pub(super) fn is_addr(addr: &str) -> bool {
     let Some((host, port)) = addr.rsplit_once(':') else { return false };
     let whole = !host.is_empty() && addr.len() <= ADDR_BYTES_MAX && !addr.contains(char::is_whitespace);

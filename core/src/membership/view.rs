@@ -1,6 +1,7 @@
-//! The decided state as others ask it: who is that, what does he own, may he serve.
+//! Membership view: an indexed snapshot of the cluster state, to look up members, their slots and whether they may
+//! serve.
 //!
-//! A view is a value: whoever holds one sees one epoch, whole. A new state is a new view.
+//! A view is immutable and shows exactly one epoch. Each new state gets a new view.
 
 use crate::{
     ring::{Occupant, Partition, PartitionSlots, Placement, RingMember},
@@ -9,7 +10,7 @@ use crate::{
 use rondel_proto::id::{Epoch, NodeId, Position};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The decided state with its members at hand. Cheap to clone.
+/// A cluster state with its members indexed by id and certificate. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct View(Arc<Indexed>);
 
@@ -21,7 +22,7 @@ struct Indexed {
 }
 
 impl View {
-    /// The view of a state.
+    /// Indexes a state.
     #[must_use]
     pub fn new(state: Arc<DecidedState>) -> Self {
         let members = || state.topology.members.iter().enumerate();
@@ -38,7 +39,7 @@ impl View {
         &self.0.state
     }
 
-    /// Which entry led here.
+    /// Returns the state's epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.0.state.epoch
@@ -50,26 +51,26 @@ impl View {
         &self.0.state.topology.members
     }
 
-    /// The member of an id.
+    /// Returns the member with this id.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members().get(*self.0.by_node.get(&node)?)
     }
 
-    /// The member that shows this certificate: nobody else is trusted.
+    /// Returns the member with this certificate. No other certificate is trusted.
     #[must_use]
     pub fn member_of_certificate(&self, fingerprint: &[u8; 32]) -> Option<&Member> {
         self.members().get(*self.0.by_fingerprint.get(fingerprint)?)
     }
 
-    /// Whether the cluster has been formed: before that nobody serves.
+    /// Whether the bootstrap is complete. No node serves before that.
     #[must_use]
     pub fn is_formed(&self) -> bool {
         self.0.state.is_formed()
     }
 
-    /// Whether a node with this store may serve: the cluster is formed, and the node is a member of it that has this
-    /// store and has not been marked down or emptied.
+    /// Whether a node with this store may serve: the cluster is formed, and the node is a valid or leaving member with
+    /// this store.
     #[must_use]
     pub fn may_serve(&self, occupant: Occupant) -> bool {
         let serves = |member: &Member| {
@@ -79,7 +80,7 @@ impl View {
         self.is_formed() && self.member(occupant.node).is_some_and(serves)
     }
 
-    /// Who owns what, once the cluster is formed.
+    /// Returns the placement, once the cluster is formed.
     #[must_use]
     pub fn placement(&self) -> Option<&Placement> {
         self.0.state.topology.placement.as_ref()
@@ -97,7 +98,7 @@ impl View {
         Some(self.placement()?.at(position))
     }
 
-    /// The members as preference lists want them.
+    /// Iterates over the members in the form that preference lists need.
     pub fn ring_members(&self) -> impl Iterator<Item = RingMember<'_>> {
         self.members().iter().map(|member| RingMember {
             node: member.node,

@@ -1,4 +1,4 @@
-//! Why a data directory is refused, in words that say what to do.
+//! Data directory errors. Each message tells the operator what to do.
 
 use crate::{durable::DurableError, env::is_shortage, store::IF_LOST};
 use rondel_proto::id::StoreId;
@@ -7,40 +7,40 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Why a data directory can't be used. Unless it says otherwise, nothing in the directory was changed.
+/// Why a data directory can't be used. Unless the variant says otherwise, the directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process has it.
+    /// Another process has locked the directory.
     #[error("{path} is in use by another process: stop that one, or give this node a directory of its own")]
     InUse {
         /// The directory.
         path: PathBuf,
     },
-    /// The operating system does not let this user in.
+    /// This user lacks permission.
     #[error("{path} may not be read and written by this user: change its owner or permissions")]
     NoAccess {
         /// The directory.
         path: PathBuf,
     },
-    /// The file system takes no writes.
+    /// The file system is read-only.
     #[error("{path} is on a read-only file system: remount it for writing, or choose another directory")]
     ReadOnly {
         /// The directory.
         path: PathBuf,
     },
-    /// There is no room.
+    /// The disk is full.
     #[error("{path} is on a full disk: free some space and start again")]
     Full {
         /// The directory.
         path: PathBuf,
     },
-    /// The name is taken by something that is no directory.
+    /// The path exists and is not a directory.
     #[error("{path} is not a directory: choose another path")]
     NotADirectory {
         /// The path.
         path: PathBuf,
     },
-    /// It holds somebody else's files.
+    /// The directory holds files that are not Rondel's.
     #[error(
         "{path} is not empty and not a data directory of Rondel (it holds `{file}`): choose an empty or a new directory"
     )]
@@ -50,7 +50,7 @@ pub enum DataDirError {
         /// One of the files in it.
         file: String,
     },
-    /// It holds data of a node, but not who that was.
+    /// The directory holds a node's data, but no identity file.
     #[error(
         "{path} holds data (`{file}`) but its file `identity` is missing: put its files back as they were when the node \
          last ran{IF_LOST}"
@@ -61,7 +61,7 @@ pub enum DataDirError {
         /// One of the files in it.
         file: String,
     },
-    /// Files of two nodes, or of a node before and after its disk was wiped.
+    /// The files come from two nodes, or from one node before and after its disk was wiped.
     #[error(
         "{path} belongs to another data directory (store {found}, where {expected} is expected): put back the files that \
          belong together{IF_LOST}"
@@ -74,7 +74,7 @@ pub enum DataDirError {
         /// The store of the directory.
         expected: StoreId,
     },
-    /// The rows are gone.
+    /// The store is missing or was emptied.
     #[error(
         "the store of {path} is missing or was emptied: put its files back as they were when the node last ran{IF_LOST}"
     )]
@@ -82,13 +82,13 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// What the cluster had decided is gone, and with it what this node has promised.
+    /// The consensus state is missing, and with it this node's promises.
     #[error("{path} is missing: put the directory's files back as they were when the node last ran{IF_LOST}")]
     DecidedMissing {
         /// The file.
         path: PathBuf,
     },
-    /// The directory is of another cluster than the one asked for.
+    /// The directory belongs to a different cluster from the join token's.
     #[error(
         "{path} belongs to the cluster {found}, not to {expected}: start it without a join token to return to its own \
          cluster, or choose an empty directory to join the other one"
@@ -98,10 +98,10 @@ pub enum DataDirError {
         path: PathBuf,
         /// The cluster it belongs to.
         found: String,
-        /// The cluster asked for.
+        /// The cluster of the join token.
         expected: String,
     },
-    /// Another release wrote it.
+    /// Another release wrote a file in a format that this one can't read.
     #[error(
         "{path} was written by another release in a form that this one does not read: start the release that wrote it, or a newer one"
     )]
@@ -109,7 +109,7 @@ pub enum DataDirError {
         /// The file.
         path: PathBuf,
     },
-    /// A file is not what was written.
+    /// A file is corrupt.
     #[error(
         "{path} is damaged ({what}): put the directory's files back as they were when the node last ran{IF_LOST}"
     )]
@@ -119,7 +119,7 @@ pub enum DataDirError {
         /// What is wrong with it.
         what: String,
     },
-    /// The operating system reports something else.
+    /// Any other I/O error.
     #[error("{path}: {source}; check the disk and the system log")]
     Io {
         /// The file or directory.
@@ -130,7 +130,7 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    /// What an error of the operating system means for a directory.
+    /// Classifies an I/O error on a data directory.
     pub(super) fn of_io(path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {
@@ -142,7 +142,7 @@ impl DataDirError {
         }
     }
 
-    /// Whether there was no room, or too many files were open: what could not be written can be, later.
+    /// Whether the disk was full or file descriptors ran out, so that a later retry may succeed.
     pub(crate) fn is_shortage(&self) -> bool {
         match self {
             Self::Full { .. } => true,
@@ -151,7 +151,7 @@ impl DataDirError {
         }
     }
 
-    /// What an error of one of a directory's durable files means.
+    /// Converts the error of a durable file in the directory `dir`.
     pub fn of_file(dir: &Path, error: DurableError) -> Self {
         match error {
             DurableError::Io { path, source } => match Self::of_io(dir, source) {

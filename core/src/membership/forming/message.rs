@@ -1,4 +1,4 @@
-//! What a node that wants to join and a member say to each other.
+//! Join protocol messages, between a joining node and a member.
 
 use crate::{
     membership::token::{JoinSecret, JoinToken},
@@ -9,7 +9,7 @@ use rondel_proto::{
     message, wire,
 };
 
-/// What a node says of itself.
+/// A joining node's description of itself.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Candidate {
@@ -19,19 +19,19 @@ pub struct Candidate {
     pub store: StoreId,
     /// The joining node's name.
     pub name: String,
-    /// Where it is asked, `host:port`.
+    /// The address for requests, as `host:port`.
     pub addr: String,
-    /// Where bulk goes to, `host:port`.
+    /// The address for bulk transfers, as `host:port`.
     pub bulk_addr: String,
-    /// How much it takes, in relation to the others.
+    /// The node's share of the data, as a weight relative to the other members.
     pub capacity: u32,
-    /// What it shares its fate with.
+    /// The node's failure domain.
     pub zone: String,
-    /// The newest format that it reads.
+    /// The newest format that the node can read.
     pub format_max: u32,
 }
 
-/// Asks to be let in. The node's key is proved by the connection that this comes on.
+/// A request to join a cluster. The connection that carries it proves the node's key.
 #[message(id = 48, reply = JoinReply, crate = rondel_proto, released = 0x993c_7618_fc03_9a3a)]
 pub struct JoinRequest {
     /// The cluster.
@@ -43,7 +43,7 @@ pub struct JoinRequest {
 }
 
 impl JoinRequest {
-    /// What a node with this token asks.
+    /// Returns the join request for a token.
     #[must_use]
     pub fn new(token: &JoinToken, candidate: Candidate) -> Self {
         Self { lineage: token.lineage(), secret: token.secret().clone(), candidate }
@@ -54,23 +54,23 @@ impl JoinRequest {
 #[wire(crate = rondel_proto, released = 0xb5d8_3040_7cfb_0dd0)]
 #[derive(PartialEq, Eq)]
 pub enum JoinReply {
-    /// The node is a member; this is the state, for it to install.
+    /// The node is a member, and must install this state.
     Admitted(Box<DecidedState>),
     /// The node was not admitted.
     Refused(JoinRefusal),
 }
 
-/// Why a node is not let in.
+/// Why a node is not admitted.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq, thiserror::Error)]
 pub enum JoinRefusal {
-    /// The token is of another cluster.
+    /// The token is for another cluster.
     #[error("the join token is for another cluster: print a new one on a member of this cluster")]
     WrongLineage,
-    /// The secret is not the cluster's.
+    /// The token's secret is wrong or revoked.
     #[error("the join token is not valid (any more): print a new one on a member of the cluster")]
     WrongSecret,
-    /// The cluster is complete.
+    /// The cluster is formed, and the responder's release can't add members to it.
     #[error(
         "the cluster `{cluster}` has been formed with its {members} members, and adding nodes to a formed cluster is not \
          available in this release: form a new cluster with as many members as it is to have"
@@ -81,7 +81,7 @@ pub enum JoinRefusal {
         /// The number of members.
         members: u16,
     },
-    /// All founders have come, and the ring is about to be given out.
+    /// All initial members have joined, and the bootstrap is about to complete.
     #[error("the cluster `{cluster}` waits for no more members: it has all {members}")]
     Full {
         /// The cluster's name.
@@ -89,27 +89,27 @@ pub enum JoinRefusal {
         /// The number of members.
         members: u16,
     },
-    /// Another member has something that must be its own.
+    /// Another member has the same unique attribute.
     #[error(
         "the cluster has a member with the same {what} already (`{member}`): give this node another name, or an empty \
          data directory if it was copied from that member. If this is that member, mount its disk, or start it with a new \
          join token if its data is lost"
     )]
     Taken {
-        /// What the two would share.
+        /// The attribute that is duplicated.
         what: String,
-        /// The name of the one that exists.
+        /// The name of the existing member.
         member: String,
     },
-    /// The node is older than what the cluster writes.
+    /// The node can't read the cluster's format.
     #[error("the cluster writes format {cluster} and this node reads up to {node}: upgrade the node")]
     TooOld {
-        /// What the cluster writes.
+        /// The cluster's format.
         cluster: u32,
-        /// What the node reads.
+        /// The newest format that the node can read.
         node: u32,
     },
-    /// What the node says of itself can't be.
+    /// The node's description of itself is invalid.
     #[error("the node's {what} cannot be used: {why}")]
     BadCandidate {
         /// The attribute of the node that is invalid.

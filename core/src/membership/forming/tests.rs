@@ -104,7 +104,7 @@ fn founders_come_one_by_one_and_the_last_one_forms_the_cluster() {
     assert_eq!((record.state.root(), record.owner), (state.root(), occupant(3)));
 }
 
-/// Each is let in by a state that does not have the other.
+/// Each node is admitted against a state that does not have the other yet.
 #[test]
 fn of_nodes_that_come_at_once_no_more_are_taken_than_the_cluster_waits_for() {
     let mut cluster = Cluster::found(3);
@@ -146,7 +146,7 @@ fn a_member_that_asks_again_gets_the_state_again_even_when_formed() {
     assert_eq!(cluster.ask(2), Ok(Admission::AlreadyMember), "also when its token has ended");
 }
 
-/// The disk of such a node may only not be mounted: its configuration still has the old token.
+/// The node's disk may merely be unmounted, and its configuration still has the old token.
 #[test]
 fn the_place_of_a_member_is_given_only_for_a_token_that_was_drawn_since() {
     let mut cluster = Cluster::found(2);

@@ -1,4 +1,4 @@
-//! What a node says of itself, and the three messages that carry it.
+//! Gossip messages, and the facts about a node that they carry.
 
 use super::{BATCHES_UNKNOWN, CHANGE_BITS};
 use rondel_proto::{
@@ -6,63 +6,63 @@ use rondel_proto::{
     message, wire,
 };
 
-/// What one node says of itself to all others. Only that node ever changes it.
+/// The state that one node gossips about itself. Only that node changes it.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq, Default)]
 pub struct Facts {
-    /// How often its data directory was opened: a higher one is a later run.
+    /// The boot number: how many times the data directory has been opened. A later run has a higher one.
     pub boot: u64,
-    /// Drawn at that opening: two runs with one boot number and two nonces are two copies of one node.
+    /// The start nonce. Two runs with one boot number and different nonces are clones of one node.
     pub nonce: u64,
     /// The store in its data directory.
     pub store: StoreId,
     /// The addresses on which the node listens.
     pub addrs: Vec<Address>,
-    /// The services whose vnodes there can answer, by the hash of their names.
+    /// The services that the node serves, as hashes of their names.
     pub services: Vec<u32>,
-    /// The line of decided states that it follows.
+    /// The lineage that the node follows.
     pub lineage: Lineage,
-    /// How far it has got in it: who is behind pulls what it lacks.
+    /// The node's epoch. A peer with a lower one pulls the entries that it lacks.
     pub epoch: Epoch,
-    /// The hash of its decided state.
+    /// The hash of the node's cluster state.
     pub root: [u8; 32],
-    /// The highest format on wire and disk that it can read.
+    /// The newest wire and disk format that the node can read.
     pub format: u32,
-    /// How busy and how full it is.
+    /// The node's load and disk usage.
     pub load: Load,
-    /// For how many rows it keeps hints, by the owner that they wait for.
+    /// The number of rows for which the node holds hints, by owner.
     pub hints: Vec<(NodeId, u64)>,
-    /// It would rather not coordinate updates while another owner can.
+    /// Whether the node avoids coordination.
     pub reluctant: bool,
-    /// The share of all positions at which its store has lost rows that have not come back yet, in millionths.
+    /// The share of the ring that is in the store's lost ranges and not yet rebuilt, in millionths.
     pub lacking_ppm: u32,
-    /// Why it has withdrawn from service, for people; empty while it has not.
+    /// The human-readable reason why the node is out of service, or empty.
     pub withdrawn: String,
 }
 
-/// One place where a node listens.
+/// One address on which a node listens.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
-    /// What answers there, such as `node`, `bulk` or the name of a listener for clients.
+    /// The listener's name, such as `node`, `bulk` or that of a client listener.
     pub listener: String,
     /// Host and port.
     pub addr: String,
 }
 
-/// How busy and how full a node is.
+/// A node's load and disk usage.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq, Default)]
 pub struct Load {
-    /// Requests that wait in its lanes.
+    /// The number of requests queued in the node's lanes.
     pub queued_requests: u64,
-    /// Bytes in its store.
+    /// The size of the node's store.
     pub stored_bytes: u64,
-    /// Bytes that its disk has left.
+    /// The free space on the node's disk.
     pub free_bytes: u64,
 }
 
-/// Which facts of a node one has. The greater is the newer: a later run wins over any version of an earlier one.
+/// The version of a node's facts. Greater is newer, and a later run wins over any version of an earlier one.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Stamp {
@@ -70,19 +70,19 @@ pub struct Stamp {
     pub boot: u64,
     /// See [`Facts::nonce`].
     pub nonce: u64,
-    /// Grows with each change within a run, and with what the store has.
+    /// Increases with each change within a run, and with the store's batch count.
     pub version: u64,
 }
 
 impl Stamp {
-    /// Whether the two tell of two live copies of one node: the same run number, different runs.
+    /// Whether the stamps come from two clones of one node: the same boot number with different nonces.
     #[must_use]
     pub fn clashes_with(self, other: Self) -> bool {
         self.boot == other.boot && self.nonce != other.nonce
     }
 }
 
-/// The facts of a node on their way to somebody who lacks them.
+/// One node's facts in a gossip message.
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq)]
 pub struct Entry {
@@ -90,7 +90,7 @@ pub struct Entry {
     pub node: NodeId,
     /// See [`Stamp::version`].
     pub version: u64,
-    /// The facts, whole.
+    /// The complete facts.
     pub facts: Facts,
 }
 
@@ -99,36 +99,36 @@ impl Entry {
         Stamp { boot: self.facts.boot, nonce: self.facts.nonce, version: self.version }
     }
 
-    /// How many batches the node's store had durably; none if nobody can say.
+    /// Returns the durable batch count of the node's store, or `None` if it is unknown.
     pub(crate) fn batches(&self) -> Option<u64> {
         Some(self.version >> CHANGE_BITS).filter(|batches| *batches < BATCHES_UNKNOWN)
     }
 }
 
-/// The first message: what the sender has.
+/// The first message of an exchange: the versions that the initiator has.
 #[message(id = 24, reply = Answer, crate = rondel_proto, released = 0x5d9f_acdf_42ca_0a06)]
 #[derive(PartialEq, Eq)]
 pub struct Digest {
-    /// One for each node whose facts it has, itself included.
+    /// One stamp for each node whose facts the initiator has, including itself.
     pub stamps: Vec<(NodeId, Stamp)>,
 }
 
-/// The second: what the sender of the digest lacks, and what it has that the answering node lacks.
+/// The second message: the facts that the initiator lacks, and a request for those that the responder lacks.
 #[wire(crate = rondel_proto, released = 0xb3a4_af09_4f99_5fa0)]
 #[derive(PartialEq, Eq)]
 pub struct Answer {
-    /// What the other lacks.
+    /// The facts that the initiator lacks.
     pub delta: Vec<Entry>,
-    /// Whose facts are wanted in return.
+    /// The nodes whose facts the responder wants.
     pub want: Vec<NodeId>,
-    /// The calendar clock of the node that answers, in milliseconds since 1970.
+    /// The responder's wall clock, in Unix milliseconds.
     pub clock_ms: u64,
 }
 
-/// The third: what was wanted.
+/// The third message: the facts that the responder requested.
 #[message(id = 25, crate = rondel_proto, released = 0x9192_34f5_fa8a_8cfb)]
 #[derive(PartialEq, Eq)]
 pub struct Delta {
-    /// The facts wanted, as far as they fit into one message; the rest goes with a later exchange.
+    /// As many of the requested facts as fit. The rest follow in a later exchange.
     pub entries: Vec<Entry>,
 }

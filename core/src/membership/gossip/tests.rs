@@ -1,4 +1,4 @@
-//! Gossip between machines side by side: single exchanges, clashes, bounds, and convergence of any history.
+//! Gossip tests: single exchanges, clashes, size limits, and convergence after any history.
 
 use super::*;
 use crate::env::Rng;
@@ -23,14 +23,14 @@ fn events(gossip: &mut Gossip) -> Vec<Event> {
     std::iter::from_fn(|| gossip.poll()).collect()
 }
 
-/// What the other side reads, after a message that has to fit into a frame.
+/// Encodes and decodes a message, which must fit in a frame.
 fn travel<T: Wire>(value: &T) -> T {
     let archive = Msg::new(value).bytes().clone();
     assert!(archive.len() <= FRAME_INLINE_BYTES_MAX, "{} bytes", archive.len());
     Msg::<T>::from_bytes(archive).expect("our own archive").to_owned()
 }
 
-/// One exchange of which only the first `messages` arrive; gives how many entries travelled.
+/// Runs an exchange in which only the first `messages` arrive, and returns the number of entries sent.
 fn exchange_partly(from: &mut Gossip, to: &mut Gossip, messages: usize) -> usize {
     if messages == 0 {
         return 0;
@@ -178,7 +178,8 @@ fn two_copies_of_one_node_both_hear_of_each_other_and_all_notice() {
             events(&mut two).contains(&Event::Clash { node: A, boot: 4, nonce: first }),
             "the second copy"
         );
-        // The observer keeps one of the two; the other copy hears of it, the kept one when it meets the other's tale.
+        // The observer keeps one clone's facts. The other clone learns of the clash from it, and the first from the
+        // other.
         exchange(&mut one, &mut b);
         exchange(&mut one, &mut two);
         assert!(
@@ -308,8 +309,8 @@ fn stamps(gossip: &Gossip) -> BTreeMap<NodeId, Stamp> {
 }
 
 proptest! {
-    /// Whatever was said, lost and restarted: knowledge never goes back, and once a ring of exchanges has gone
-    /// round twice everybody knows exactly what each says of itself.
+    /// After any updates, losses and restarts, knowledge never regresses, and two rounds of exchanges around a ring
+    /// give every node the latest facts of all.
     #[test]
     fn everybody_comes_to_know_what_each_last_said(steps in prop::collection::vec(step(), 0..80)) {
         let mut nodes: Vec<Gossip> = (0..NODES).map(|index| member(index, 1)).collect();
