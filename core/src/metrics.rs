@@ -1,4 +1,4 @@
-//! Every metric of core: its name, its unit, and what it says.
+//! Metrics of core: their names, units and descriptions.
 //!
 //! Names are `rondel_core_<noun>_<unit>`; labels have few values (services, operations, outcomes). Each node has its
 //! own recorder: nothing here is global, so that many nodes can run in one process.
@@ -10,10 +10,10 @@ use metrics::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Where a node's metrics go.
+/// The recorder that receives a node's metrics.
 pub type SharedRecorder = Arc<dyn Recorder + Send + Sync>;
 
-/// What the lanes report.
+/// The metrics of the lanes.
 #[derive(Clone)]
 pub(crate) struct LaneMetrics {
     pub(crate) batch_jobs: Histogram,
@@ -23,7 +23,7 @@ pub(crate) struct LaneMetrics {
     pub(crate) hints_written: Counter,
 }
 
-/// What one operation of one service reports.
+/// The latency histograms of one operation of one service.
 #[derive(Clone)]
 pub(crate) struct OperationMetrics {
     ok: Histogram,
@@ -31,13 +31,13 @@ pub(crate) struct OperationMetrics {
 }
 
 impl OperationMetrics {
-    /// Takes in one finished request.
+    /// Records the latency of a finished request.
     pub(crate) fn finished(&self, ok: bool, after: Duration) {
         if ok { &self.ok } else { &self.failed }.record(after.as_secs_f64());
     }
 }
 
-/// What one service reports, as the coordinator of its requests.
+/// The metrics of one service's requests, measured at the coordinator.
 #[derive(Clone)]
 pub(crate) struct ServiceMetrics {
     pub(crate) read: OperationMetrics,
@@ -46,7 +46,7 @@ pub(crate) struct ServiceMetrics {
     pub(crate) other: OperationMetrics,
 }
 
-/// All of core's metrics of one node.
+/// All core metrics of one node.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) lane: LaneMetrics,

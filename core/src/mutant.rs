@@ -1,51 +1,52 @@
-//! Planted mistakes: switches that break one rule each, so that the simulator can show that it would notice.
+//! Mutation testing: switches that each break one protocol rule, to show that the simulator detects the violation.
 //!
-//! They are part of every build, off, and can be set only through the `testing` feature: what is tested is what runs.
+//! They are compiled into every build, so that tests run the production code. They are off, and only the `testing`
+//! feature can set them.
 
-/// One rule, broken.
+/// A mutation of the read and write path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Mutant {
-    /// A lane answers writes before they are durable.
+    /// A lane acknowledges writes before they are durable.
     AcknowledgeBeforeDurable,
-    /// A store says that what it has written is durable without having synced it.
+    /// A store reports writes as durable without syncing them.
     SkipSync,
-    /// A store opens with the incarnation that it had before.
+    /// A store reuses its previous incarnation.
     KeepIncarnation,
     /// All rows of an incarnation share one actor.
     NoBirth,
-    /// A row that is removed or unreadable leaves its `mine` to its successor.
+    /// A removed or unreadable row passes its `mine` on to its successor.
     KeepMine,
-    /// An absorbed item brings the sender's `mine` along, and the row's next writer goes on under it.
+    /// A merged item carries over the sender's `mine`, and the row's next write uses it.
     AbsorbMine,
     /// A put drops the siblings that the client has not seen.
     DropSibling,
-    /// A coordinator that knows a request answers it at once.
+    /// A coordinator answers the retry of a known request at once.
     AnswerRetryAtOnce,
-    /// A coordinator that is asked what came of a request, and does not know it, runs it.
+    /// A coordinator that is asked for the outcome of an unknown request runs it.
     RunForgottenRetry,
-    /// A stand-in keeps the item but no hint.
+    /// A fallback stores the item without a hint.
     LoseHint,
-    /// A hint is removed after its delivery, whatever has become of it meanwhile.
+    /// A hint is removed after delivery, even if it has changed meanwhile.
     RemoveHintUncompared,
-    /// A stand-in's acknowledgement counts as the owner's.
+    /// A fallback's acknowledgement counts as the owner's.
     CountStandInAsOwner,
-    /// A replica whose row is unreadable says that it has none.
+    /// A replica reports an unreadable row as absent.
     CorruptAsNotFound,
-    /// A read is answered with what came first, without comparing digests.
+    /// A read returns the first response without comparing digests.
     IgnoreDigests,
     /// A coordinator counts what a replica has only in memory as durable.
     CountMemoryAsDurable,
-    /// A node drops a row that it owns no slot for, without asking the owners or looking for hints.
+    /// A node drops a stray replica without asking the owners or checking for hints.
     DropStrayUnlicensed,
-    /// A store that has lost a file takes what is absent there for absent.
+    /// A store reports keys in a lost range as absent.
     GapAsEmpty,
-    /// An owner that was away answers as if it lacked nothing.
+    /// An owner that was down answers as if it had missed no writes.
     TrustReturned,
 }
 
 impl Mutant {
-    /// Those that show in what a key-value store does, with the names that commands use.
+    /// The mutations that a key-value workload can detect, with their command-line names.
     pub const ALL: [(Self, &'static str); 16] = [
         (Self::AcknowledgeBeforeDurable, "acknowledge-before-durable"),
         (Self::SkipSync, "skip-sync"),
@@ -66,123 +67,121 @@ impl Mutant {
     ];
 }
 
-/// One rule of slots that change hands, broken (docs/protocols.md §4). Each shows in a schedule of its own.
+/// A mutation of ownership handoff (docs/protocols.md §4). Each is detected by a dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum MoveMutant {
-    /// A request passes the fence when it arrives, and not on its lane.
+    /// A request is checked against the fence on arrival, instead of on its lane.
     FenceAtDoorOnly = Mutant::TrustReturned as u8 + 1,
-    /// Owners take requests of any `ver`.
+    /// Owners accept requests with any `ver`.
     AnyVer,
     /// Rows are compared while older requests wait on the lanes.
     CompareBeforePass,
-    /// A slot counts as whole before what it got is durable.
+    /// A slot counts as complete before the received rows are durable.
     WholeBeforeDurable,
     /// The next owner takes a slot over without having compared it.
     SwitchAtOnce,
-    /// A slot whose owner's store is gone counts as filled at once.
+    /// A slot whose owner's store is lost counts as rebuilt at once.
     FillAtOnce,
-    /// Such a slot is filled from one member alone.
+    /// A slot whose owner's store is lost is rebuilt from only one member.
     FillFromOne,
-    /// The next owner goes by what it compared under an earlier `ver`.
+    /// The next owner relies on a comparison from an earlier `ver`.
     KeepEvidence,
     /// A comparison ends after its first slice.
     FirstSliceOnly,
-    /// Rows that the source can't read are passed over.
+    /// Rows that the source can't read are skipped.
     SkipDamaged,
 }
 
-/// One rule of what is removed for good, and of replicas that compare themselves, broken (docs/protocols.md §6, §9). Each
-/// shows in a schedule of its own.
+/// A mutation of tombstone garbage collection or anti-entropy (docs/protocols.md §6, §9). Each is detected by a
+/// dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum HealMutant {
-    /// A tombstone goes at once.
+    /// A tombstone is collected without a grace period.
     RemoveYoung = MoveMutant::SkipDamaged as u8 + 1,
-    /// Members that do not answer have nothing older.
+    /// Members that do not answer are assumed to have no older version.
     RemoveWhileAway,
-    /// Only owners are asked whether they have something older.
+    /// Only owners are asked whether they have an older version.
     AskOwnersOnly,
-    /// An owner removes whatever the row is by now.
+    /// An owner removes a row even if it has changed meanwhile.
     RemoveUncompared,
-    /// Owners take what they hold for the same.
+    /// Anti-entropy assumes that replicas are equal.
     BlindExchange,
-    /// What a member knows of the others' part in removals is lost when it restarts.
+    /// A member forgets its peers' collection counts when it restarts.
     ForgetCounts,
-    /// An old copy of a data directory serves like any other.
+    /// A stale data directory skips the stale replica check.
     SkipGate,
-    /// What an old copy alone has stays.
+    /// The stale replica check keeps rows that no other member has.
     KeepAtGate,
-    /// What an old copy has stays if the others have the key at all.
+    /// The stale replica check keeps a row if the other members have any version of its key.
     KeepBesideNewer,
-    /// An old copy counts as compared before it has been.
+    /// A stale data directory counts as checked before the check has finished.
     PassAtOnce,
-    /// Everybody is asked twice without a pause.
+    /// Garbage collection polls the members twice without the pause in between.
     AskTwiceAtOnce,
-    /// An owner that was away takes itself for whole once it has everybody's hints.
+    /// An owner that was down considers itself complete once it has received all hints.
     TrustHints,
-    /// A linked cluster has nothing older.
+    /// A linked cluster is assumed to have no older version.
     RemoveWhileLinked,
-    /// A linked cluster that does not answer has nothing older.
+    /// A linked cluster that does not answer is assumed to have no older version.
     RemoveWhileCut,
-    /// A linked cluster answers for itself alone.
+    /// A linked cluster answers only for itself, and not for its other links.
     AskNeighboursOnly,
 }
 
-/// One rule of layouts that change while nodes are upgraded one by one, broken (docs/protocols.md §8). Each shows in a
-/// schedule of its own.
+/// A mutation of rolling schema upgrades (docs/protocols.md §8). Each is detected by a dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum UpgradeMutant {
-    /// A node goes on answering in the layout before, once the cluster has decided for another.
+    /// A node keeps serving the previous schema version after the cluster has committed a new one.
     AnyLayout = HealMutant::AskNeighboursOnly as u8 + 1,
-    /// A layout is decided for while a member is down, which may not know it.
+    /// A schema version is committed while a member that may not support it is down.
     DecideWhileAway,
 }
 
-/// One rule of updates by the first owner and of timers, broken (docs/protocols.md §13). Each shows in a schedule of its
-/// own.
+/// A mutation of first-owner updates or timers (docs/protocols.md §13). Each is detected by a dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum TurnMutant {
-    /// Who was away runs updates on what it has of their keys.
+    /// An owner that was down runs updates on its local rows without reading the other replicas.
     RunUnread = UpgradeMutant::DecideWhileAway as u8 + 1,
-    /// What was read of a key is taken for the newest though another node may have run updates since.
+    /// An earlier read of a key is trusted although another node may have updated the key since.
     TrustOldReads,
-    /// A node wakes only those keys whose times were set while it ran.
+    /// A node fires only the timers that were set during its current run.
     WakeWhenNoted,
 }
 
-/// One rule of watching keys, broken.
+/// A mutation of key watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum WatchMutant {
-    /// What is told right after a key was read does not lead to another read.
+    /// A notification that arrives right after a read does not trigger another read.
     DropHastyNews = TurnMutant::WakeWhenNoted as u8 + 1,
-    /// Whoever had the key first goes on to be asked for news of it.
+    /// A watch stays subscribed to the key's original owners.
     StayWithOwners,
-    /// A node tells nothing, as earlier releases do.
+    /// A node sends no notifications, like earlier releases.
     TellNothing,
 }
 
-/// One rule of rollbacks, recoveries and restores, broken (docs/protocols.md §2, §3, §12).
+/// A mutation of rollback detection, recovery or restore (docs/protocols.md §2, §3, §12).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]
 pub enum RecoveryMutant {
     /// A voter that knows that it was rolled back, or that its identity is used twice, still votes.
     VoteWhenRolledBack = WatchMutant::TellNothing as u8 + 1,
-    /// Nodes do not compare the hashes of their decided states.
+    /// Nodes do not compare the hashes of their cluster states.
     CompareNoHashes,
-    /// A member that has missed a recovery withdraws, and keeps its data to itself.
+    /// A member that has missed a recovery goes out of service without handing off its data.
     StayBehind,
-    /// An owner that was away presumes that members which are down keep no hints for it.
+    /// An owner that was down assumes that members which are down hold no hints for it.
     TrustSilentMembers,
     /// Clusters are linked without a check of restored data.
     LinkUnchecked,
 }
 
-/// Which rules are broken: none, unless a test says so.
+/// The set of active mutations. Empty except in tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Mutants(u64);
 
@@ -193,13 +192,13 @@ impl Mutants {
         self.0 & (1 << mutant as u8) != 0
     }
 
-    /// Whether this rule of moves is broken.
+    /// Whether this rule of ownership handoff is broken.
     #[must_use]
     pub fn has_move(self, mutant: MoveMutant) -> bool {
         self.0 & (1 << mutant as u8) != 0
     }
 
-    /// Whether this rule of healing is broken.
+    /// Whether this rule of garbage collection or anti-entropy is broken.
     #[must_use]
     pub fn has_heal(self, mutant: HealMutant) -> bool {
         self.0 & (1 << mutant as u8) != 0
@@ -257,21 +256,21 @@ impl Mutants {
         Self(1 << mutant as u8)
     }
 
-    /// The rules of both broken.
+    /// Returns the union of both sets.
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// One rule of healing broken.
+    /// One rule of garbage collection or anti-entropy broken.
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn only_heal(mutant: HealMutant) -> Self {
         Self(1 << mutant as u8)
     }
 
-    /// One rule of moves broken.
+    /// One rule of ownership handoff broken.
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn only_move(mutant: MoveMutant) -> Self {

@@ -1,4 +1,6 @@
-//! The decided topology as requests need it: looked up per request, replaced whole when an entry is decided.
+//! The routing topology: a snapshot of the committed members and placement, with precomputed preference lists.
+//!
+//! Every request reads it. It is replaced as a whole when an entry is committed.
 
 use crate::ring::{Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember};
 use crate::sequence::{DecidedState, PropertySet};
@@ -8,70 +10,70 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// The service whose property sets are the links to other clusters.
+/// The service whose property sets are the replication links.
 pub(crate) const LINKS: &str = "rondel-links";
-/// The service whose property sets say what travels over a link of their name, if that is not everything both ways.
+/// The service whose property sets hold each link's settings, unless it replicates everything in both directions.
 pub(crate) const LINK_TERMS: &str = "rondel-link-terms";
-/// The one whose property sets say under which IP address other clusters reach a node, by its id; for those that have
-/// another one for them.
+/// The service whose property sets hold, by node id, the IP address for remote clusters of each node that has a
+/// separate one.
 pub(crate) const LINK_HOSTS: &str = "rondel-link-hosts";
 /// The service and name of the property set with the garbage collection horizon.
 pub(crate) const GC_HORIZON: (&str, &str) = ("rondel-gc", "horizon");
 
-/// A member as others see it.
+/// A member, as request routing sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// The node and its store.
     pub occupant: Occupant,
-    /// Its name, for people.
+    /// The member's human-readable name.
     pub name: String,
-    /// Where it listens for requests.
+    /// The address for requests.
     pub addr: SocketAddr,
-    /// Where it listens for bulk transfers.
+    /// The address for bulk transfers.
     pub bulk_addr: SocketAddr,
-    /// BLAKE3 of its certificate.
+    /// The BLAKE3 hash of the member's certificate.
     pub fingerprint: [u8; 32],
-    /// Its zone; nodes of one zone fail together.
+    /// The member's failure domain.
     pub zone: String,
-    /// Whether it may hold data: neither joining nor leaving nor marked down.
+    /// Whether the member's status is valid: not joining, leaving or marked down.
     pub valid: bool,
 }
 
-/// One decided state, from one node's point of view.
+/// One cluster state, from one node's point of view.
 #[derive(Debug, Clone)]
 pub struct Topology {
-    /// The line of decided states.
+    /// The id of the consensus log.
     pub lineage: Lineage,
-    /// How many entries have been decided.
+    /// The number of committed entries.
     pub epoch: Epoch,
-    /// The hash of the decided state.
+    /// The hash of the cluster state.
     pub root: [u8; 32],
     /// The cluster's name.
     pub cluster: String,
     /// The members, this node included.
     pub members: BTreeMap<NodeId, Member>,
-    /// Who has which slot.
+    /// The owner of each slot.
     placement: Placement,
     me: Occupant,
     my_slots: Vec<u16>,
-    /// Whether this node still lacks what it is to have of a partition.
+    /// For each partition, whether this node is still receiving its data.
     arriving: Vec<bool>,
     lists: Vec<PreferenceList>,
-    /// The slots that are to be somebody else's, with who that is.
+    /// The new owner of each slot whose committed move has not begun.
     target: BTreeMap<(u16, u8), NodeId>,
-    /// Who was taken out by force, and may still hand over what it has.
+    /// The forcibly removed nodes that may still hand off their data.
     formers: BTreeSet<NodeId>,
-    /// The links to other clusters, as they were decided.
+    /// The committed replication links.
     links: Vec<PropertySet>,
     link_terms: Vec<PropertySet>,
     link_hosts: BTreeMap<String, IpAddr>,
-    /// The shape of the items of each service that has changed it while it served.
+    /// The committed schema version of each service that has had a rolling upgrade.
     layouts: BTreeMap<String, u64>,
     gc_horizon_ms: Option<u64>,
 }
 
 impl Topology {
-    /// A state as the node with this store sees it.
+    /// Returns the topology as the node and store `me` see it.
     #[must_use]
     pub fn new(
         (lineage, epoch, root): (Lineage, Epoch, [u8; 32]),
@@ -115,7 +117,7 @@ impl Topology {
         }
     }
 
-    /// With what the state still has to move, and who may still hand something over.
+    /// Adds the pending moves, removed nodes, links, schema versions and garbage collection horizon from `state`.
     pub(crate) fn with_target(mut self, state: &DecidedState) -> Self {
         let planned = state.target().into_iter();
         self.target = planned.map(|planned| ((planned.partition, planned.slot), planned.node)).collect();
@@ -137,48 +139,48 @@ impl Topology {
         self
     }
 
-    /// The decided garbage collection horizon, in milliseconds since 1970.
+    /// Returns the committed garbage collection horizon, in Unix milliseconds.
     pub(crate) fn gc_horizon_ms(&self) -> Option<u64> {
         self.gc_horizon_ms
     }
 
-    /// The shape of a service's items, if the cluster has decided for one.
+    /// Returns a service's committed schema version, if it has one.
     pub(crate) fn layout_of(&self, service: &str) -> Option<u64> {
         self.layouts.get(service).copied()
     }
 
-    /// The property sets of all links to other clusters, and of offers. See `replication::record`.
+    /// Returns the property sets of all replication links and offers. See `replication::record`.
     pub(crate) fn links(&self) -> &[PropertySet] {
         &self.links
     }
 
-    /// What was decided of a link beside that, by its name.
+    /// Returns the settings of the named link.
     pub(crate) fn link_terms(&self, link: &str) -> Option<&PropertySet> {
         self.link_terms.iter().find(|set| set.name.split_once('/').is_some_and(|(_, name)| name == link))
     }
 
-    /// Where nodes of other clusters reach a member.
+    /// Returns the address at which remote clusters reach a member.
     pub(crate) fn link_addr(&self, member: &Member) -> SocketAddr {
         let host = self.link_hosts.get(&member.occupant.node.to_string()).copied();
         SocketAddr::new(host.unwrap_or(member.bulk_addr.ip()), member.bulk_addr.port())
     }
 
-    /// The members that were taken out by force. They may deliver what they have, and nothing else.
+    /// Returns the forcibly removed nodes. They may only hand off their data.
     pub(crate) fn formers(&self) -> &BTreeSet<NodeId> {
         &self.formers
     }
 
-    /// Who is to take each slot over, of those whose moves have not begun.
+    /// Returns the new owner of each slot whose committed move has not begun.
     pub(crate) fn target(&self) -> &BTreeMap<(u16, u8), NodeId> {
         &self.target
     }
 
-    /// Whether a newer topology takes slots from this node, or gives it others.
+    /// Whether this node's slots differ in a newer topology.
     pub(crate) fn has_other_slots(&self, newer: &Self) -> bool {
         self.my_slots != newer.my_slots
     }
 
-    /// The slots that have not reached their owners yet, in words.
+    /// Describes the slots whose handoff is pending or in progress.
     #[cfg(feature = "testing")]
     pub(crate) fn moving(&self) -> Vec<String> {
         let moving = self.placement.iter().flat_map(|(partition, slots)| {
@@ -197,8 +199,8 @@ impl Topology {
         moving.collect()
     }
 
-    /// Whether this node takes slots of a partition over, has none of it otherwise, and does not have everything yet: what
-    /// is absent here may be elsewhere.
+    /// Whether this node is receiving a partition of which it has no other slot. A key that is absent here may then
+    /// exist elsewhere.
     pub(crate) fn is_arriving(&self, partition: Partition) -> bool {
         self.arriving.get(usize::from(partition.index())).copied().unwrap_or(false)
     }
@@ -209,13 +211,13 @@ impl Topology {
         self.me
     }
 
-    /// Who has which slot.
+    /// Returns the owner of each slot.
     #[must_use]
     pub fn placement(&self) -> &Placement {
         &self.placement
     }
 
-    /// How many slots each partition has: the largest n_val there is.
+    /// Returns the number of slots per partition, which is the largest possible `n_val`.
     #[must_use]
     pub fn replicas(&self) -> u8 {
         u8::try_from(self.placement.replicas()).expect("a placement has at most 16 slots")
@@ -230,38 +232,37 @@ impl Topology {
     /// The slots of a partition of this ring.
     ///
     /// # Panics
-    /// If the partition is one of another ring.
+    /// If the partition belongs to a ring of another size.
     #[must_use]
     pub fn slots(&self, partition: Partition) -> &PartitionSlots {
         self.placement.slots(partition).expect("a partition of this ring")
     }
 
-    /// A partition's slots with every fallback in order.
+    /// Returns a partition's preference list: its owners, followed by all fallbacks in order.
     ///
     /// # Panics
-    /// If the partition is one of another ring.
+    /// If the partition belongs to a ring of another size.
     #[must_use]
     pub fn preference_list(&self, partition: Partition) -> &PreferenceList {
         &self.lists[usize::from(partition.index())]
     }
 
-    /// How often the slots of a partition have changed.
+    /// Returns the partition version: how many times its slots have changed.
     ///
     /// # Panics
-    /// If the partition is one of another ring.
+    /// If the partition belongs to a ring of another size.
     #[must_use]
     pub fn ver(&self, partition: Partition) -> Ver {
         self.slots(partition).ver
     }
 
-    /// Whether this node is written to for an item of a partition that so many slots hold. Its slots further on say
-    /// nothing of it.
+    /// Whether this node receives writes for any of a partition's first `n` slots.
     #[must_use]
     pub fn is_mine(&self, partition: Partition, n: u8) -> bool {
         self.slots(partition).written_slots(self.me, usize::from(n)) != 0
     }
 
-    /// The slots of a partition that this node is written to for, one bit each.
+    /// Returns the bitmask of a partition's slots for which this node receives writes.
     #[must_use]
     pub fn my_slots(&self, partition: Partition) -> u16 {
         self.my_slots.get(usize::from(partition.index())).copied().unwrap_or(0)
