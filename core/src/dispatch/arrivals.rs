@@ -1,4 +1,4 @@
-//! What is on its way to this node, for people: slots, rows and bytes.
+//! Ownership handoff progress, for operators: the slots, rows and bytes that are moving to this node.
 
 use rondel_proto::id::NodeId;
 use std::{
@@ -7,10 +7,10 @@ use std::{
     time::Instant,
 };
 
-/// A slot that this node takes over.
+/// The progress of one incoming slot.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Arrival {
-    /// Who gives it; none if its store is gone, and the other replicas fill the slot.
+    /// The old owner; `None` if its store is gone and the other replicas fill the slot.
     pub(crate) from: Option<NodeId>,
     pub(crate) began: Instant,
     pub(crate) rows: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Arrival {
     pub(crate) done: u16,
 }
 
-/// By partition and slot.
+/// Incoming slots, by partition index and slot number.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals(Mutex<BTreeMap<(u16, u8), Arrival>>);
 

@@ -1,4 +1,4 @@
-//! What is known of how alike the replicas of each partition are, from comparing them in the background.
+//! Anti-entropy status: the result of the last comparison of each partition, and requests for an immediate one.
 
 use rondel_proto::id::NodeId;
 use std::{
@@ -11,31 +11,31 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What a comparison of one partition with one other owner has shown.
+/// The result of comparing one partition with one other owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Comparison {
-    /// When both were last found to hold the same, but for writes on their way.
+    /// When the two owners were last found equal, apart from writes in flight.
     pub(crate) alike_at: Option<Instant>,
-    /// Cells of the ring that differed when they were last compared.
+    /// Number of hash tree leaves that differed in the last comparison.
     pub(crate) differing: u32,
 }
 
-/// What is compared: a service, a partition, and the other owner.
+/// The subject of a comparison: a service, a partition, and the other owner.
 pub(crate) type Compared = (usize, u16, NodeId);
 
 #[derive(Debug, Default)]
 pub(crate) struct Comparisons {
     known: Mutex<BTreeMap<Compared, Comparison>>,
-    /// What somebody wants compared now: a partition, or all of them.
+    /// The pending request for a comparison: of one partition, or of all (`Some(None)`).
     wanted: Mutex<Option<Option<u16>>>,
-    /// Woken when somebody wants that.
+    /// Wakes anti-entropy when a comparison is requested.
     pub(crate) asked: Notify,
     rows: AtomicU64,
     bytes: AtomicU64,
 }
 
 impl Comparisons {
-    /// Says what is compared from now on.
+    /// Sets the comparisons to track, and drops the results of all others.
     pub(crate) fn expect(&self, all: &BTreeSet<Compared>) {
         let mut known = self.known();
         known.retain(|of, _| all.contains(of));
@@ -53,13 +53,13 @@ impl Comparisons {
         }
     }
 
-    /// Items were missing here, and have been fetched.
+    /// Counts rows that anti-entropy has fetched.
     pub(crate) fn fetched(&self, rows: u64, bytes: u64) {
         self.rows.fetch_add(rows, Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// How many that were since the start, and their bytes.
+    /// Returns the rows and bytes fetched since the node started.
     pub(crate) fn fetched_so_far(&self) -> (u64, u64) {
         (self.rows.load(Relaxed), self.bytes.load(Relaxed))
     }
@@ -68,7 +68,7 @@ impl Comparisons {
         self.known().clone()
     }
 
-    /// Wants a partition compared now, or all of them.
+    /// Requests an immediate comparison of one partition, or of all.
     pub(crate) fn ask(&self, partition: Option<u16>) {
         let mut wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
         let same = wanted.is_none_or(|before| before == partition);
@@ -76,7 +76,7 @@ impl Comparisons {
         self.asked.notify_one();
     }
 
-    /// What is wanted, if it is only one partition.
+    /// Clears the pending request. Returns its partition if it was for only one.
     pub(crate) fn take_asked(&self) -> Option<u16> {
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner).take().flatten()
     }

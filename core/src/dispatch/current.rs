@@ -1,4 +1,5 @@
-//! Keys of which this node has read the newest since it was last away: see `request::first`.
+//! Freshness cache: the keys whose newest version this node has read since it may last have missed writes. See
+//! `request::first`.
 
 use crate::store::RowKey;
 use rustc_hash::FxBuildHasher;
@@ -10,7 +11,7 @@ use std::{
     },
 };
 
-/// Keys that are kept in mind. Two may have one place: the later one has it, and the other is read once more.
+/// Number of cache entries. On a collision the later key wins, and the other is read again.
 const KEYS_MAX: usize = 1 << 18;
 
 #[derive(Default)]
@@ -19,12 +20,12 @@ pub(crate) struct Current {
     times_full: AtomicU64,
 }
 
-/// A key, and all that must be the same for what was read of it to be the newest.
+/// A hash of a key and of the conditions under which its last read is still current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark(u64);
 
 impl Mark {
-    /// `since` changes whenever this node may have missed something.
+    /// `since` must change whenever this node may have missed a write.
     pub(crate) fn of(at: &RowKey, since: impl Hash) -> Self {
         Self(FxBuildHasher.hash_one((at, since)) | 1)
     }
@@ -39,12 +40,12 @@ impl Current {
         self.place(mark).store(mark.0, Ordering::Relaxed);
     }
 
-    /// This node had no room for a write: others may run updates in its place.
+    /// Records that this node refused a write because its disk was full. Other owners may coordinate updates instead.
     pub(crate) fn was_full(&self) {
         self.times_full.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts these times.
+    /// Returns how often the disk has been found full.
     pub(crate) fn times_full(&self) -> u64 {
         self.times_full.load(Ordering::Relaxed)
     }

@@ -1,4 +1,5 @@
-//! The latest count of the expired items that this node still stores. `maintenance::expired` counts them on demand.
+//! Expiry accounting: the latest count of the expired items that this node still stores. `maintenance::expired` counts
+//! them on demand.
 
 use crate::{
     env::Env,
@@ -42,7 +43,7 @@ impl ExpiredItems {
     }
 }
 
-/// Expired items and their bytes, by service code and family.
+/// Expired items and their bytes, by service code and key prefix.
 #[derive(Default)]
 pub(crate) struct ExpiredTotals(BTreeMap<(u32, Bytes), ByClass>);
 
@@ -54,7 +55,7 @@ impl ExpiredTotals {
         *total = total.plus(weight);
     }
 
-    /// Subtracts the expired items of all families with this prefix from the stored totals of those families.
+    /// Subtracts the expired items under `prefix` from the `stored` totals for that prefix.
     pub(crate) fn subtract_from(&self, stored: &mut ByClass, service: u32, prefix: &Bytes) {
         let from = self.0.range((Bound::Included((service, prefix.clone())), Bound::Unbounded));
         let families = from.take_while(|((code, family), _)| *code == service && family.starts_with(prefix));

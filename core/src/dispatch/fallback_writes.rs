@@ -1,4 +1,5 @@
-//! Writes of this node that began while it took an owner for down: others stand in for the owner, and hints for it follow.
+//! Sloppy quorum tracking: writes in flight that this node sends to a fallback because it considered an owner down.
+//! Hints for that owner will follow.
 
 use super::{MAP_SHARDS, Shared};
 use dashmap::DashMap;
@@ -6,7 +7,7 @@ use rondel_proto::id::NodeId;
 use rustc_hash::FxBuildHasher;
 use std::sync::Arc;
 
-/// How many such writes are under way, by the owner.
+/// The number of writes in flight that bypass each owner.
 #[derive(Debug)]
 pub(crate) struct FallbackWrites(DashMap<NodeId, u32, FxBuildHasher>);
 
@@ -22,7 +23,7 @@ impl FallbackWrites {
     }
 }
 
-/// One write that is under way without some owners.
+/// A guard that counts one write as bypassing some owners, until it is dropped.
 pub(crate) struct Without {
     shared: Arc<Shared>,
     owners: Vec<NodeId>,
@@ -35,7 +36,7 @@ impl Without {
         without
     }
 
-    /// It goes on without these, too.
+    /// Adds owners that the write bypasses.
     pub(crate) fn add(&mut self, mut owners: Vec<NodeId>) {
         for owner in &owners {
             *self.shared.requests.fallback_writes.0.entry(*owner).or_default() += 1;

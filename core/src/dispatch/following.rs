@@ -1,4 +1,4 @@
-//! Following the decided state: how a request that has met a newer one goes on.
+//! Topology updates: lets a request wait for a newer cluster state that a peer has revealed.
 
 use super::Shared;
 use crate::{ring::Partition, sequence::Step, topology::Topology};
@@ -9,17 +9,17 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Who knows more is asked again after this long.
+/// Pause before the peer that is ahead is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
 impl Shared {
-    /// The topology, and every change of it.
+    /// Subscribes to the topology.
     pub(crate) fn topologies(&self) -> watch::Receiver<Option<Arc<Topology>>> {
         self.routing.topology.subscribe()
     }
 
-    /// The topology as soon as its partition is at this `ver`. Another node has shown to know it, and is asked. None if it
-    /// does not come in time.
+    /// Waits for a topology in which `partition` has reached `ver`, and requests it from the node `ahead`. Returns
+    /// `None` if it has not arrived by `until`.
     pub(crate) async fn newer(
         &self,
         partition: Partition,
@@ -38,16 +38,16 @@ impl Shared {
                 return None;
             }
             if ahead != self.me {
-                // Without a node to ask, the topology comes as it comes to everybody.
+                // If this fails, the topology still arrives in the usual way.
                 let _ = self.routing.peers_ahead.send(ahead);
             }
             let _ = self.env.timeout_at(until.min(now + ASK_AGAIN), topologies.changed()).await;
         }
     }
 
-    /// Wants these steps decided. They are proposed again by whoever has the evidence, as long as it holds.
+    /// Proposes ownership handoff steps to consensus. The caller must propose them again until they take effect.
     pub(crate) fn propose_steps(&self, steps: Vec<Step>) {
-        // The node has ended otherwise.
+        // This fails only if the node has stopped.
         let _ = self.routing.proposed_steps.send(steps);
     }
 }

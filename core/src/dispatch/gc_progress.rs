@@ -1,11 +1,11 @@
-//! What a node knows of items that are over and are removed for good: how many wait, and who has taken part.
+//! Garbage collection progress: how many tombstones and expired items are waiting, and which stores have taken part.
 //!
-//! Nothing is removed before every store has said that it has nothing older. Each counts how often it has said so, durably
-//! before it does, and tells the others. A store that has counted less than others have heard from it is an old copy: it may
-//! hold what was removed since.
+//! Nothing is collected before every store has confirmed that it has nothing older. Each store counts its
+//! confirmations, durably before it replies, and the counts spread to the other nodes. A store whose count is lower
+//! than its peers remember has been rolled back, and may hold items that were collected since.
 //!
-//! Beside that it is kept how many batches each store has had ([`Reached`]): one that has fewer lacks writes that it had
-//! acknowledged.
+//! The number of batches that each store has written is tracked too ([`Reached`]): a store that has fewer has lost
+//! acknowledged writes.
 
 use super::Reached;
 use crate::{
@@ -27,30 +27,30 @@ pub(crate) struct GcProgress {
     removed: AtomicU64,
     waiting: AtomicU64,
     held_up_by: Mutex<Vec<NodeId>>,
-    /// Those that wait for linked clusters, by the name of the link.
+    /// Number of items that each replication link blocks, by link name.
     kept: Mutex<BTreeMap<String, u64>>,
     counts: Mutex<Counts>,
-    /// How far this store's own count is on its disk.
+    /// The durable value of this store's own count.
     durable: AtomicU64,
-    /// The node has looked whether its store is an old copy.
+    /// The node has completed its rollback check.
     passed: AtomicBool,
-    /// Nobody has answered: the store may be an old copy, and keeps to itself.
+    /// No peer has answered the rollback check. The store may be stale, so the node sends no requests.
     in_doubt: AtomicBool,
-    /// It is one, as was heard after that.
+    /// The store turned out to be stale after the check had passed.
     old_copy: AtomicBool,
-    /// The counts were lost with a file of rows.
+    /// The counts were lost with a data file.
     lost: AtomicBool,
-    /// How many batches each store has had, as far as anybody has said.
+    /// The highest batch count reported for each store.
     reached: Mutex<Reached>,
-    /// Since when the slots of partitions have been whose they are at this `ver`.
+    /// For each partition, its `ver` and the uptime at which this node first saw it.
     slots: Mutex<BTreeMap<Partition, (Ver, u64)>>,
-    /// The store is an old copy, and is being compared with those of others.
+    /// The store is stale, and the stale replica check is running.
     at_gate: AtomicBool,
-    /// Other members whose stores are.
+    /// Other members that are in the stale replica check.
     others_at_gate: Mutex<BTreeSet<NodeId>>,
 }
 
-/// How often stores have said that they have nothing older than what was to be removed.
+/// For each store, how often it has confirmed that it has nothing older than the items to collect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Counts(BTreeMap<StoreId, u64>);
 
@@ -71,7 +71,7 @@ impl Counts {
         *count = to.max(*count);
     }
 
-    /// Takes over what another node knows, and forgets stores that are no member's any more.
+    /// Merges another node's counts, and drops the stores of former members.
     pub(crate) fn learn(&mut self, others: &Self, is_member: impl Fn(StoreId) -> bool) {
         others.0.iter().for_each(|(store, count)| self.raise(*store, *count));
         self.0.retain(|store, _| is_member(*store));
@@ -86,7 +86,7 @@ impl Counts {
         bytes.freeze()
     }
 
-    /// What [`Counts::to_bytes`] gave; what is left of broken bytes is left out.
+    /// Decodes the output of [`Counts::to_bytes`]. A truncated last entry is ignored.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         let count = |mut bytes: &[u8]| (StoreId(bytes.get_u128_le()), bytes.get_u64_le());
         Self(bytes.chunks_exact(COUNT_BYTES).map(count).collect())
@@ -94,25 +94,26 @@ impl Counts {
 }
 
 impl GcProgress {
-    /// What is known of the counts.
+    /// Returns the counts that this node knows.
     pub(crate) fn counts(&self) -> Counts {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What others may hear of them. Of this store they hear what is on its disk: after a power cut it would count
-    /// less than they know, and be taken for an old copy.
+    /// Returns the counts to send to peers. This store's own is the durable one: otherwise a power failure could leave
+    /// it lower than peers remember, and the store would be mistaken for a stale one.
     pub(crate) fn counts_to_tell(&self, me: StoreId) -> Counts {
         let mut counts = self.counts();
         counts.0.insert(me, self.durable.load(Relaxed));
         counts
     }
 
-    /// This store's own count is on its disk up to here.
+    /// Records that this store's own count is durable up to `count`.
     pub(crate) fn is_durable(&self, count: u64) {
         self.durable.fetch_max(count, Relaxed);
     }
 
-    /// Changes them, and hands them on to be kept: in the order of the changes.
+    /// Applies `change` and, if the counts changed, calls `keep` under the lock, so that changes are persisted in
+    /// order.
     pub(crate) fn count(
         &self,
         change: impl FnOnce(&mut Counts),
@@ -152,13 +153,13 @@ impl GcProgress {
         self.old_copy.load(Relaxed)
     }
 
-    /// What is known of how many batches stores have had.
+    /// Locks the batch counts of all stores.
     pub(crate) fn reached(&self) -> MutexGuard<'_, Reached> {
         self.reached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Since when the slots of a partition have been as they are at this `ver`, and whether that is news: then since now.
-    /// Who asks about a `ver` that has passed hears now as well.
+    /// Returns since when a partition has been at `ver`, and whether this `ver` is new. For a new or an outdated `ver`,
+    /// the time is `now_ms`.
     pub(crate) fn slots_since(&self, partition: Partition, ver: Ver, now_ms: u64) -> (u64, bool) {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         match slots.get(&partition) {
@@ -191,7 +192,7 @@ impl GcProgress {
         self.removed.fetch_add(items, Relaxed);
     }
 
-    /// What a pass has left: items that are due, and members without which they can't go.
+    /// Records the result of a pass: the items that are still due, and the members that block them.
     pub(crate) fn pass_ends(&self, waiting: u64, held_up_by: Vec<NodeId>) {
         self.waiting.store(waiting, Relaxed);
         *self.held_up_by.lock().unwrap_or_else(PoisonError::into_inner) = held_up_by;
@@ -201,12 +202,12 @@ impl GcProgress {
         *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = kept;
     }
 
-    /// Items that stay because of a linked cluster, by the name of the link, as far as this node asks about them.
+    /// Returns, by link name, how many of the items that this node collects are blocked by a linked cluster.
     pub(crate) fn kept(&self) -> BTreeMap<String, u64> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Items removed since the start, those that are due, and who holds them up.
+    /// Returns the items removed since the node started, the items due, and the members that block them.
     pub(crate) fn figures(&self) -> (u64, u64, Vec<NodeId>) {
         let held_up_by = self.held_up_by.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (self.removed.load(Relaxed), self.waiting.load(Relaxed), held_up_by)

@@ -1,5 +1,5 @@
-//! Of which shards of the ring this node has all entries: of the others rows of an earlier program are yet to be gone
-//! through. And in which shards entries may stand that no item has.
+//! Secondary index status: which shards of the ring are completely indexed, and which may have orphaned entries and
+//! need verification (a doubt, in identifiers).
 
 use crate::{
     store::Store,
@@ -16,9 +16,9 @@ use std::{
 use tokio::sync::Notify;
 
 pub(crate) struct Indexed {
-    /// A service has the same entries whatever layout its items have.
+    /// The state of each service. All schema versions of a service share one.
     services: Vec<Arc<OfService>>,
-    /// Woken when there is something to compare.
+    /// Wakes the reindexing task when a shard needs verification.
     pub(crate) doubts: Notify,
 }
 
@@ -28,16 +28,16 @@ struct OfService {
     doubts: Vec<Doubts>,
 }
 
-/// Reasons to compare the entries of a shard with its items, counted.
+/// Sequence numbers of the verification requests for one shard.
 #[derive(Default)]
 struct Doubts {
-    /// All that have come up.
+    /// The latest request.
     all: AtomicU64,
-    /// Those after which the comparison has begun.
+    /// The latest request whose verification has begun.
     taken: AtomicU64,
-    /// Those after which it has ended.
+    /// The latest request whose verification has finished.
     settled: AtomicU64,
-    /// Entries are known to be doubtful only up to this one: a comparison of every day is no reason not to rely on them.
+    /// The latest request that had a cause. The routine daily verification does not make entries untrusted.
     grave: AtomicU64,
 }
 
@@ -72,35 +72,35 @@ impl Indexed {
         self.services[service].whole[shard].store(true, Ordering::Release);
     }
 
-    /// The shards of a service that have positions of a range.
+    /// Returns the shards of a service that overlap a range of positions.
     pub(crate) fn shards_of(&self, service: usize, first: Position, last: Position) -> RangeInclusive<usize> {
         let shards = self.services[service].shards;
         shards.index_of(first)..=shards.index_of(last)
     }
 
-    /// Entries may stand there that no item has.
+    /// Marks a shard as possibly having orphaned entries, and requests verification.
     pub(crate) fn doubt(&self, service: usize, shard: usize) {
         self.services[service].doubts[shard].add(true);
         self.doubts.notify_one();
     }
 
-    /// All are to be compared, without a reason to think that some are wrong.
+    /// Requests a routine verification of all shards. Their entries stay trusted.
     pub(crate) fn look_at_all(&self, service: usize) {
         self.services[service].doubts.iter().for_each(|doubts| doubts.add(false));
         self.doubts.notify_one();
     }
 
-    /// Whether entries of a shard may have no item: whoever gives them looks at the items first.
+    /// Whether a shard may have orphaned entries, so that queries must check the items.
     pub(crate) fn is_in_doubt(&self, service: usize, shard: usize) -> bool {
         self.services[service].doubts[shard].are_grave()
     }
 
-    /// The last doubt of a shard, if its entries have not been compared since. Whoever asks compares them now.
+    /// Takes the shard's latest pending verification request, if any. The caller must then verify the shard.
     pub(crate) fn take_doubt(&self, service: usize, shard: usize) -> Option<u64> {
         self.services[service].doubts[shard].take()
     }
 
-    /// The entries have been compared since that doubt.
+    /// Records that the verification for request `doubt` has finished.
     pub(crate) fn settle_doubt(&self, service: usize, shard: usize, doubt: u64) {
         self.services[service].doubts[shard].settled.fetch_max(doubt, Ordering::AcqRel);
     }

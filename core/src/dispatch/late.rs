@@ -1,4 +1,4 @@
-//! Writes of this node that have been acknowledged, or are about to be, and that an owner does not have yet.
+//! Replication tracking: writes that this node has acknowledged, or is about to, and that an owner does not have yet.
 
 use super::{MAP_SHARDS, Shared};
 use dashmap::DashMap;
@@ -13,7 +13,7 @@ pub(crate) fn arc_of(position: Position) -> Arc256 {
     position.0.to_be_bytes()[0]
 }
 
-/// How many writes of this node, acknowledged or about to be, have not reached an owner.
+/// The number of such writes, by owner and 256th of the ring.
 #[derive(Debug)]
 pub(crate) struct LateWrites(DashMap<(NodeId, Arc256), u32, FxBuildHasher>);
 
@@ -24,7 +24,7 @@ impl Default for LateWrites {
 }
 
 impl LateWrites {
-    /// The owners that lack something, and of which part of the ring.
+    /// Returns each owner that lacks writes, with the part of the ring in which it does.
     pub(crate) fn all(&self) -> impl Iterator<Item = (NodeId, Arc256)> {
         self.0.iter().map(|entry| *entry.key())
     }
@@ -37,7 +37,7 @@ impl LateWrites {
     }
 }
 
-/// The owners that one write has not reached.
+/// A guard that counts one write against the owners that it has not reached.
 pub(crate) struct Late {
     shared: Arc<Shared>,
     at: Arc256,
@@ -56,7 +56,7 @@ impl Late {
         self.owners.is_empty()
     }
 
-    /// Only these are left.
+    /// Stops counting the write against owners for which `is_left` is false.
     pub(crate) fn retain(&mut self, is_left: impl Fn(NodeId) -> bool) {
         let reached = self.owners.extract_if(.., |owner| !is_left(*owner));
         reached.for_each(|owner| self.shared.requests.late_writes.arrived((owner, self.at)));

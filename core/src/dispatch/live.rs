@@ -1,5 +1,5 @@
-//! What was just written here, for linked clusters that ask for it at once. It is a short cut: what does not fit, or is lost
-//! on its way, differs when the clusters are compared, and is brought then.
+//! Real-time replication queues: recent local writes, for linked clusters that poll for them. Delivery is best effort:
+//! a write that does not fit or is lost is fetched when the clusters are next compared.
 
 use bytes::Bytes;
 use std::{
@@ -12,17 +12,18 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Bytes that wait for one linked cluster at most.
+/// Maximum bytes queued for one link.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// Whoever has not asked for so long does not want anything.
+/// A link's queue is dropped if it has not been polled for this long.
 const WANTED_FOR: Duration = Duration::from_secs(30);
-/// What has waited for longer is found by comparing. An old copy must not leave when everybody has said that there is none.
+/// Older writes are dropped and left to comparison. An old replica must not be sent after garbage collection has
+/// established that none exists.
 const KEPT_FOR: Duration = Duration::from_secs(20);
 
 /// A write: its service, its key and the item.
 pub(crate) type LiveRow = (usize, Bytes, Bytes);
 
-/// The writes that wait, by the name of the link.
+/// The queued writes, by link name.
 #[derive(Default)]
 pub(crate) struct Live {
     is_wanted: AtomicBool,
@@ -37,12 +38,12 @@ struct Queue {
 }
 
 impl Live {
-    /// Whether anybody wants to hear of writes.
+    /// Whether any link is polling for writes.
     pub(crate) fn is_wanted(&self) -> bool {
         self.is_wanted.load(Ordering::Relaxed)
     }
 
-    /// Takes a write in for all who want it.
+    /// Appends a write to every queue that has room.
     pub(crate) fn push(&self, now: Instant, (service, key, item): &LiveRow) {
         let mut queues = self.queues();
         queues.retain(|_, queue| now.saturating_duration_since(queue.asked_at) < WANTED_FOR);
@@ -55,7 +56,7 @@ impl Live {
         }
     }
 
-    /// What waits for a link, up to so many bytes and one row; and what tells of more.
+    /// Dequeues a link's writes, exceeding `bytes_max` by at most one row. Also returns the signal for further writes.
     pub(crate) fn take(&self, link: &str, now: Instant, bytes_max: usize) -> (Vec<LiveRow>, Arc<Notify>) {
         let mut queues = self.queues();
         self.is_wanted.store(true, Ordering::Relaxed);

@@ -1,16 +1,16 @@
-//! Whether all rows of a service have the layout that is in use: else the digests that are noted beside them say nothing to
-//! the other owners.
+//! Schema migration status: whether all rows of a service have the current schema version. Until they do, their digests
+//! can't be compared with other owners'.
 
 use crate::vnode::ErasedService;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// In place of the index of a service: its rows have several layouts.
+/// Sentinel for a service whose rows have several schema versions.
 const MIXED: usize = usize::MAX;
 
-/// For each service the index of that whose items all its rows have.
+/// For each service, the index of the schema version that all its rows have.
 pub(crate) struct Migrated {
     rows: Vec<AtomicUsize>,
-    /// The same once the data directory remembers no others either.
+    /// Like `rows`, but set only once the data directory no longer lists other schema versions.
     book: Vec<AtomicUsize>,
 }
 
@@ -21,17 +21,17 @@ impl Migrated {
         Self { rows: written().collect(), book: written().collect() }
     }
 
-    /// Whether all rows have the items of this service, which is in use.
+    /// Whether all rows have the schema version of `service`, which must be the one in use.
     pub(crate) fn is_whole(&self, services: &[ErasedService], service: usize) -> bool {
         self.rows[services[service].home].load(Ordering::Acquire) == service
     }
 
-    /// Whether a later program need not know other layouts than that of this service, which is in use.
+    /// Whether a later release may drop all schema versions but that of `service`, which must be the one in use.
     pub(crate) fn has_forgotten(&self, services: &[ErasedService], service: usize) -> bool {
         self.book[services[service].home].load(Ordering::Acquire) == service
     }
 
-    /// All of them have by now.
+    /// Records that all rows have the schema version of `service`.
     pub(crate) fn note(&self, services: &[ErasedService], service: usize) {
         self.rows[services[service].home].store(service, Ordering::Release);
     }

@@ -1,7 +1,7 @@
-//! What the parts of a running node share: who is up, where requests go, what is known of the peers.
+//! Request dispatch and shared node state: the topology, peer status, and sending requests to local or remote vnodes.
 //!
-//! It stands between the vnodes, which know nothing of other nodes, and whatever sends requests to them: requests of
-//! clients, handoff, and the node that wires it all.
+//! This layer lies between the vnodes, which know nothing of other nodes, and their callers: request coordinators,
+//! handoff, and the node that connects them.
 
 mod arrivals;
 mod comparisons;
@@ -66,13 +66,12 @@ use std::{
 };
 use subsystems::{LifecycleState, MaintenanceState, PeerState, ReplicationState};
 
-/// What a node does of its own accord rests so many times as long as it has worked, while clients wait.
+/// Under client load, background work pauses this many times as long as it has worked.
 const REST_PER_WORK: u32 = 2;
 const REST_MAX: Duration = Duration::from_secs(1);
-/// How long a request waits before it is sent once more over a new connection: longer than the first pause between
-/// two attempts to connect.
+/// Pause before a request is resent over a new connection. It is longer than the first reconnect backoff.
 pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// Shards of the maps that many threads look into. Fixed: a simulation runs alike on every machine.
+/// Shards of the concurrent maps. The number is fixed so that simulations run identically on every machine.
 pub(crate) const MAP_SHARDS: usize = 16;
 
 /// The state that all tasks of a running node share.
@@ -124,7 +123,7 @@ pub(crate) struct Parts {
 }
 
 impl Shared {
-    /// Leaves clients room after work of this node's own that has `begun` then.
+    /// Throttles background work that started at `begun`, if client load is high.
     pub(crate) async fn leave_room(&self, begun: Instant) {
         let now = self.env.now();
         if self.master.demand.is_high(now) {
@@ -164,12 +163,12 @@ impl Shared {
         }
     }
 
-    /// Whether the node serves, as of now.
+    /// Returns the node's current state.
     pub(crate) fn state(&self) -> NodeState {
         self.lifecycle.state.borrow().clone()
     }
 
-    /// Why the node has withdrawn from service, if it has.
+    /// Returns why the node is out of service, if it is.
     pub(crate) fn withdrawn(&self) -> Option<String> {
         match self.state() {
             NodeState::Failed(why) => Some(why),
@@ -177,8 +176,8 @@ impl Shared {
         }
     }
 
-    /// From now on nothing that is under way here is answered as done or found: the others may go on without this node
-    /// (docs/protocols.md §2).
+    /// Takes the node out of service. From now on no request in flight is answered as successful, because the cluster
+    /// may continue without this node (docs/protocols.md §2).
     pub(crate) fn withdraw(&self) {
         self.lifecycle.has_withdrawn.store(true, Ordering::Relaxed);
     }
@@ -187,15 +186,15 @@ impl Shared {
         self.lifecycle.has_withdrawn.load(Ordering::Relaxed)
     }
 
-    /// The decided topology; none until the cluster is formed.
+    /// Returns the committed topology; `None` until the cluster is bootstrapped.
     pub(crate) fn topology(&self) -> Option<Arc<Topology>> {
         self.routing.topology.borrow().clone()
     }
 
-    /// The topology, for a request that begins here.
+    /// Returns the topology for a request that starts on this node.
     ///
     /// # Errors
-    /// Why the node takes none.
+    /// The reason why the node accepts no requests.
     pub(crate) fn topology_for_requests(&self) -> Result<Arc<Topology>, String> {
         if let Some(reason) = self.state().reason() {
             return Err(reason);
@@ -210,7 +209,7 @@ impl Shared {
         let slots_changed = self.topology().is_some_and(|before| before.has_other_slots(&topology));
         self.routing.topology.send_replace(Some(topology));
         if slots_changed {
-            // What this node held for slots that it has no more can go as soon as their owners have it.
+            // Rows of slots that this node has given up can be removed once their owners have them.
             self.handoff.hints_due.notify_one();
         }
     }
@@ -219,7 +218,7 @@ impl Shared {
         self.peers.statuses.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces what is known of the peers; wakes the hint scheduler when one came up, or is another run of itself.
+    /// Replaces the peer statuses. Wakes hinted handoff if a peer has come up or restarted.
     pub(crate) fn set_peers(&self, peers: BTreeMap<NodeId, PeerStatus>) {
         let is_owed = peers.values().any(|peer| peer.keeps_for().any(|node| node == self.me));
         self.handoff.has_hints_on_peers.store(is_owed, Ordering::Relaxed);
@@ -248,10 +247,10 @@ impl Shared {
         }
     }
 
-    /// The service as it is in use now: see [`former`](crate::vnode::former).
+    /// Returns the index of the service's schema version that is in use: see [`former`](crate::vnode::former).
     pub(crate) fn in_use(&self, service: usize) -> usize {
         let services = &self.master.services;
-        // Most have one layout, and then nothing need be asked for each request.
+        // Fast path: most services have a single schema version.
         if services[services[service].home].former.is_none() {
             return service;
         }
@@ -261,7 +260,8 @@ impl Shared {
         }
     }
 
-    /// A request to a service. What it carries of items, or asks for, is of these.
+    /// Returns a request header for a service. A message that carries or requests items keeps the schema version of
+    /// `service`; others use the current one.
     pub(crate) fn head(&self, service: usize, message: u16) -> Head {
         let service = if core_message::concerns_items(message) { service } else { self.in_use(service) };
         Head::of(self.master.services[service].wire, message)
@@ -272,7 +272,7 @@ impl Shared {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner).below(bound)
     }
 
-    /// The id of a request that nobody has numbered.
+    /// Returns a new id for a request that has none.
     pub(crate) fn new_request_id(&self) -> RequestId {
         self.request_ids.next()
     }
@@ -281,7 +281,7 @@ impl Shared {
         self.peers.scores.get(&node).map(|score| *score).unwrap_or_default()
     }
 
-    /// Sends a request for a row to a node, this one included. Exactly one answer comes, by `reply`.
+    /// Sends a row request to a node, which may be this one. `reply` receives exactly one outcome.
     pub(crate) fn send(self: &Arc<Self>, to: NodeId, service: usize, message: Outgoing, reply: ReplyTo) {
         if to == self.me {
             return self.send_to_self(service, message, reply);
@@ -317,8 +317,9 @@ impl Shared {
         answer.until(&self.env, deadline)
     }
 
-    /// Core's own messages do no harm twice. One that a lost connection took along is sent once more: the peer may have
-    /// been restarted, and be there again. One that never left fails at once, and goes to another.
+    /// Sends a request to a peer. With `once_more`, for core's idempotent messages, it is resent once if the connection
+    /// is lost, since the peer may have restarted. A request that never left fails at once, so that the caller can try
+    /// another node.
     fn send_to_peer(self: &Arc<Self>, to: NodeId, message: Outgoing, once_more: bool, mut reply: ReplyTo) {
         let accepted = reply.take_accepted();
         let sent = self.env.now();
@@ -327,7 +328,7 @@ impl Shared {
         self.peers.scores.entry(to).or_default().sent();
         let (shared, is_write) = (self.clone(), message.head.message == core_message::ABSORB);
         let reply = ReplyTo::new(move |outcome: Outcome| {
-            // A lazy write is durable when others are: that says nothing of how fast the peer is.
+            // A lazy write waits for other writes to be flushed, so its latency says nothing about the peer.
             let timed = outcome.is_ok() && message.head.flags & flags::LAZY == 0;
             let after = timed.then(|| shared.env.now().saturating_duration_since(sent));
             {
@@ -372,7 +373,7 @@ impl Shared {
         }
     }
 
-    /// Whether a new write for a service is welcome, or why not. One that frees room may use the last there is.
+    /// Admission control for a new write. A write that frees space may use the disk's last reserve.
     pub(crate) fn admits_writes(&self, service: usize, frees_room: bool) -> Result<Admitted, FailureCode> {
         let store = self.store(self.master.services[service].storage);
         match store.admission() {
@@ -388,8 +389,8 @@ impl Shared {
     }
 }
 
-/// Numbers for requests, counted from one that is random at each start. A write whose number a replica has seen is taken
-/// for a retry, and not done: no number may come twice, in any node's life.
+/// Request ids, counted up from a random value at each start. A replica treats a write with a known id as a retry and
+/// skips it, so no id may ever repeat on any node.
 struct RequestIds {
     first: u128,
     drawn: AtomicU64,
@@ -410,11 +411,11 @@ impl RequestIds {
 /// When a new write may begin.
 pub(crate) enum Admitted {
     Now,
-    /// The backlog is near its bound: a client's write waits a little.
+    /// The backlog is near its limit, so a client's write is delayed briefly.
     Later,
 }
 
-/// A request on its way to one node.
+/// A request to one node.
 #[derive(Clone)]
 pub(crate) struct Outgoing {
     pub(crate) head: Head,

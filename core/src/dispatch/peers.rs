@@ -1,4 +1,4 @@
-//! What a request knows of the peers: whom it can go to, whom rather than others, and who may have missed writes.
+//! Peer status for request routing: which peers are up, which are preferred, and which may have missed writes.
 
 use super::Shared;
 use crate::topology::Topology;
@@ -9,94 +9,95 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For at most this long after a node came up its hints go first, and what it has missed is not looked for besides.
+/// For up to this long after a node comes up, hinted handoff has priority and anti-entropy does not fetch what it
+/// missed.
 const HINTS_FIRST: Duration = Duration::from_secs(600);
 
-/// How long it takes until all members have seen that one of them is up again.
+/// Time within which all members see that a node is up again.
 const SEEN_BY_ALL_WITHIN: Duration = Duration::from_secs(10);
 
-/// What liveness and gossip say of a peer.
+/// A peer's status, from the failure detector and gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PeerStatus {
-    /// The peer answers.
+    /// The peer is not marked down.
     pub(crate) up: bool,
-    /// It answers, but slowly: still written to, asked last.
+    /// The peer is slow. It still receives writes, but is read last.
     pub(crate) demoted: bool,
-    /// It would rather not coordinate updates.
+    /// The peer is avoiding coordination.
     pub(crate) reluctant: bool,
-    /// Its store has lost rows that have not come back yet.
+    /// The peer's store has lost rows that are not rebuilt yet.
     pub(crate) lacking: bool,
-    /// The codes of the services that it serves; none while it has not said. It is asked then, and may refuse.
+    /// The codes of the services that the peer runs. While this is `None`, it gets all requests and may refuse them.
     pub(crate) services: Option<Vec<u32>>,
-    /// The hints that it last said it keeps, by the node that they are for.
+    /// The hint counts that the peer last reported, by recipient.
     pub(crate) hints: BTreeMap<NodeId, u64>,
-    /// Some member says that it keeps hints for it: it is asked last, and says itself what it lacks.
+    /// The peer is catching up: a member holds hints for it. It is read last, and its replies say what it may lack.
     pub(crate) behind: bool,
-    /// When this node last saw that no member keeps hints for it.
+    /// When this node last saw that no member holds hints for the peer.
     pub(crate) caught_up_at: Option<Instant>,
-    /// Which run of it that is.
+    /// The peer's process: its boot count and nonce.
     pub(crate) run: (u64, u64),
-    /// When this node last saw it come up, or heard of a new run.
+    /// When this node last saw the peer come up, or learned of a new process.
     pub(crate) up_since: Option<Instant>,
-    /// When this node last took it for up again, or heard of a new run in place of another.
+    /// When this node last saw the peer return from an outage or a restart.
     pub(crate) came_back: Option<Instant>,
-    /// When this node last saw it go down, if it has not come up since.
+    /// When this node saw the peer go down, if it is still down.
     pub(crate) down_since: Option<Instant>,
-    /// When this node last heard what it keeps, or that this is still so.
+    /// When the peer last reported or confirmed its hint counts.
     pub(crate) heard: Option<Instant>,
 }
 
-/// Whether a member is there, as programs are told.
+/// A member's availability, as reported to applications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It has not been heard of yet.
+    /// The member has not been heard from yet.
     Unknown,
     Down,
-    /// Since it came back last, if it has ever been away.
+    /// The member is up. Holds the time at which it last came back, if it has ever been down.
     Up(Option<Instant>),
 }
 
 impl PeerStatus {
-    /// Whether it is there. One that is back has to say first that it serves: until then only its last run is known to.
+    /// Returns the peer's availability. A peer that has come back counts as down until it reports that it is serving.
     pub(crate) fn presence(&self) -> Presence {
         match (self.up, self.heard) {
             (false, _) => Presence::Down,
-            // It is taken for up until it is known to be down.
+            // The failure detector assumes that a new member is up.
             (true, None) => Presence::Unknown,
             (true, Some(_)) if self.is_unheard() => Presence::Down,
             (true, Some(_)) => Presence::Up(self.came_back),
         }
     }
 
-    /// Notes that the peer has just said what is known of it. One that serves nothing does not know yet what it keeps.
+    /// Records that the peer has just confirmed its status. A peer without services has not counted its hints yet.
     pub(crate) fn hear(&mut self, now: Instant) {
         if self.services.as_ref().is_some_and(|services| !services.is_empty()) {
             self.heard = Some(now);
         }
     }
 
-    /// For whom it last said that it keeps hints.
+    /// Returns the nodes for which the peer last reported hints.
     pub(crate) fn keeps_for(&self) -> impl Iterator<Item = NodeId> {
         self.hints.iter().filter(|(_, hints)| **hints > 0).map(|(node, _)| *node)
     }
 
-    /// Whether it is up again, and has not said since what it keeps.
+    /// Whether the peer has come back and has not reported its hints since.
     fn is_unheard(&self) -> bool {
         self.came_back.is_some_and(|back| self.heard.is_none_or(|heard| heard < back))
     }
 
-    /// Whether an owner may lack what this one keeps for it. An owner that knows of it says so itself; one to which the
-    /// keeper is still down does not.
+    /// Whether this peer may hold hints for `owner`. The owner itself can't report them while it still sees this peer
+    /// as down.
     pub(crate) fn may_keep_for(&self, owner: NodeId) -> bool {
         self.up && (self.is_unheard() || self.keeps_for().any(|node| node == owner))
     }
 
-    /// Whether others may still take it for down, though this node sees it up again.
+    /// Whether the peer came back so recently that other members may still consider it down.
     pub(crate) fn is_just_back(&self, now: Instant) -> bool {
         self.up && self.came_back.is_some_and(|back| now.saturating_duration_since(back) < SEEN_BY_ALL_WITHIN)
     }
 
-    /// Whether hints from an outage wait for it. Hedged writes leave a few hints for healthy members too.
+    /// Whether hints from an outage are waiting for the peer. Hedged writes leave a few hints for healthy members too.
     pub(crate) fn is_catching_up(&self, now: Instant) -> bool {
         let has_caught_up =
             |back: Instant| self.caught_up_at.is_some_and(|at| at > back + SEEN_BY_ALL_WITHIN);
@@ -111,7 +112,7 @@ impl PeerStatus {
 }
 
 impl Shared {
-    /// Whom a request for a service can go to, as of now.
+    /// Returns a snapshot of the nodes that can serve a request for a service.
     pub(crate) fn reach(&self, service: u32) -> Reach {
         let (reluctant, lacking) =
             (self.routing.is_reluctant.load(Ordering::Relaxed), self.durable.has_gaps());
@@ -121,7 +122,7 @@ impl Shared {
         Reach { peers: self.peers(), me: self.me, reluctant, lacking, behind, alone, withdrawn, service }
     }
 
-    /// The same for what this node keeps for others: it may bring that also when it was taken out by force.
+    /// Like `reach`, for hinted handoff, which continues after this node has been removed by force.
     pub(crate) fn reach_to_hand_over(&self, service: u32) -> Reach {
         let reach = self.reach(service);
         Reach {
@@ -130,8 +131,8 @@ impl Shared {
         }
     }
 
-    /// Which peers have come up lately and have hints for this node, or it for them: these bring whatever either has
-    /// missed.
+    /// Returns the peers that came up recently and hold hints for this node, or for which this node holds hints. Hinted
+    /// handoff delivers what either side has missed.
     pub(crate) fn exchanging_hints(&self, topology: &Topology) -> BTreeSet<NodeId> {
         let (now, own, peers) = (self.env.now(), self.handoff.hints.by_node(topology), self.peers());
         let is_any = |hints: Option<&u64>| hints.is_some_and(|hints| *hints > 0);
@@ -143,23 +144,23 @@ impl Shared {
     }
 }
 
-/// The peers as one request sees them: whom it can go to, and whom rather than others.
+/// One request's view of the nodes: which are up, and which are preferred.
 pub(crate) struct Reach {
     peers: Arc<BTreeMap<NodeId, PeerStatus>>,
     me: NodeId,
     reluctant: bool,
     lacking: bool,
-    /// This node may lack writes that others took.
+    /// This node may lack writes that other nodes accepted.
     behind: bool,
-    /// This node keeps to itself.
+    /// This node may have been rolled back, and contacts no peers.
     alone: bool,
-    /// What it knows may be old, and the others do not answer it.
+    /// This node is out of service: its state may be stale, and peers refuse its requests.
     withdrawn: bool,
     service: u32,
 }
 
 impl Reach {
-    /// The service that the requests are for.
+    /// The code of the requests' service.
     pub(crate) fn service(&self) -> u32 {
         self.service
     }
@@ -171,18 +172,19 @@ impl Reach {
         !self.withdrawn && (node == self.me || other())
     }
 
-    /// Whether the node runs a release without the service: it has nothing of it. One that does not serve yet names none.
+    /// Whether the node runs a release without the service, and so has none of its data. A node that is not ready yet
+    /// lists no services.
     pub(crate) fn knows_nothing_of_it(&self, node: NodeId) -> bool {
         let services = self.peers.get(&node).filter(|peer| peer.up).and_then(|peer| peer.services.as_ref());
         services.is_some_and(|services| !services.is_empty() && !services.contains(&self.service))
     }
 
-    /// Whether the node answers slowly.
+    /// Whether the node is slow.
     pub(crate) fn demoted(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.demoted)
     }
 
-    /// Whether the node would rather not coordinate updates.
+    /// Whether the node is avoiding coordination.
     pub(crate) fn reluctant(&self, node: NodeId) -> bool {
         if node == self.me {
             self.reluctant
@@ -191,13 +193,13 @@ impl Reach {
         }
     }
 
-    /// Whether the node's store has lost rows that have not come back yet: it is asked last. What it answers says by
-    /// itself what it does not know.
+    /// Whether the node's store has lost rows that are not rebuilt yet. It is read last, and its replies say what it
+    /// may lack.
     pub(crate) fn lacking(&self, node: NodeId) -> bool {
         if node == self.me { self.lacking } else { self.peers.get(&node).is_some_and(|peer| peer.lacking) }
     }
 
-    /// Whether others keep writes for the node: it is asked last, too.
+    /// Whether the node is catching up, because others hold hints for it. It is read last.
     pub(crate) fn behind(&self, node: NodeId) -> bool {
         if node == self.me { self.behind } else { self.peers.get(&node).is_some_and(|peer| peer.behind) }
     }

@@ -1,7 +1,7 @@
-//! How many batches each store has had, as far as anybody has ever said: see [`node::rollback`](crate::node).
+//! Rollback detection: the highest batch count ever reported for each store. See [`node::rollback`](crate::node).
 //!
-//! Kept apart for the last run of a node that is known and for those before it. So a node that asks while it runs hears how far
-//! its store had got before, and not what it has told itself since.
+//! The count of a node's latest known run is kept apart from that of earlier runs. A running node can thus learn how
+//! far its store had got before this start, regardless of what it has reported since.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::id::StoreId;
@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Reached(BTreeMap<StoreId, Runs>);
 
-/// Batches only grow, whoever tells of them.
+/// One store's batch counts. Merging only increases them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Runs {
-    /// The last run.
+    /// The boot count of the latest run.
     boot: u64,
-    /// What the store has had in it; in both, if two ran by this number.
+    /// The batch count in that run; the maximum, if two runs had the same boot count.
     batches: u64,
-    /// What it had before.
+    /// The highest batch count in earlier runs.
     before: u64,
 }
 
@@ -35,7 +35,7 @@ impl Runs {
 }
 
 impl Reached {
-    /// A store has had so many batches in a run.
+    /// Records that a store has reached `batches` in run `boot`.
     pub(crate) fn hear(&mut self, store: StoreId, boot: u64, batches: u64) {
         self.0.entry(store).or_default().merge(Runs { boot, batches, before: 0 });
     }
@@ -44,12 +44,12 @@ impl Reached {
         others.0.iter().for_each(|(store, runs)| self.0.entry(*store).or_default().merge(*runs));
     }
 
-    /// Forgets all other stores.
+    /// Drops the stores of former members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(StoreId) -> bool) {
         self.0.retain(|store, _| is_member(*store));
     }
 
-    /// The most batches that a store has had in runs before this one.
+    /// Returns a store's highest batch count in runs before `boot`.
     pub(crate) fn before(&self, store: StoreId, boot: u64) -> u64 {
         let runs = self.0.get(&store).copied().unwrap_or_default();
         if runs.boot < boot { runs.batches.max(runs.before) } else { runs.before }
@@ -64,7 +64,7 @@ impl Reached {
         bytes.freeze()
     }
 
-    /// What [`Reached::to_bytes`] gave; what is left of broken bytes is left out.
+    /// Decodes the output of [`Reached::to_bytes`]. A truncated last entry is ignored.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         let runs = |mut bytes: &[u8]| {
             let store = StoreId(bytes.get_u128_le());

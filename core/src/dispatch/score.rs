@@ -1,27 +1,27 @@
-//! How fast a peer answers: a smoothed mean and deviation of its answer times, as TCP estimates its round trip
-//! ([RFC 6298]). Reads prefer fast peers; a write that a peer has not answered by its hedge delay goes to a
-//! stand-in as well.
+//! Peer latency estimation: a smoothed mean and deviation of response times, as TCP estimates its round-trip time ([RFC
+//! 6298]). Reads prefer fast peers. A write that a peer has not acknowledged within its hedge delay is also sent to a
+//! fallback.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
     time::Duration,
 };
 
-/// The least time that a peer is given before a hedge: below it, hedging would only double the load.
+/// Minimum hedge delay. Below it, hedging would only double the load.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(5);
-/// The time that a peer is given before anything is known of it.
+/// Hedge delay for a peer with too few samples.
 const HEDGE_DELAY_FIRST: Duration = Duration::from_millis(50);
-/// The longest time that a peer is given.
+/// Maximum hedge delay.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// What is known of one peer's answer times.
+/// One peer's response time statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct Score {
     mean_us: f32,
     deviation_us: f32,
     answers: u32,
     in_flight: u32,
-    /// The same of writes alone: all owners get these, however fast each of them is.
+    /// Count and mean latency of writes alone, which every owner receives regardless of its speed.
     writes: u32,
     write_us: f32,
 }
@@ -31,7 +31,7 @@ impl Score {
         self.in_flight = self.in_flight.saturating_add(1);
     }
 
-    /// Takes in one answer, or the lack of one as `None`.
+    /// Records the end of a request, with its latency if it yields a sample.
     pub(crate) fn answered(&mut self, after: Option<Duration>) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let Some(after) = after else { return };
@@ -45,7 +45,7 @@ impl Score {
         self.answers = self.answers.saturating_add(1);
     }
 
-    /// Takes in how long a write took.
+    /// Records the latency of a write.
     pub(crate) fn wrote(&mut self, after: Duration) {
         let sample_us = after.as_secs_f32() * 1e6;
         let weight = if self.write_us == 0.0 { 1.0 } else { 1.0 / 32.0 };
@@ -53,19 +53,19 @@ impl Score {
         self.writes = self.writes.wrapping_add(1);
     }
 
-    /// A number that changes with each write, and how long one usually takes.
+    /// Returns a wrapping count of writes, and their mean latency.
     pub(crate) fn writes(&self) -> (u32, Duration) {
         (self.writes, Duration::try_from_secs_f32(self.write_us / 1e6).unwrap_or(HEDGE_DELAY_MAX))
     }
 
-    /// Smaller is better: the mean answer time, weighted by what waits there.
+    /// Returns the mean response time, weighted by the requests in flight. Lower is better.
     pub(crate) fn cost(&self) -> u64 {
         let mean = Duration::try_from_secs_f32(self.mean_us / 1e6).unwrap_or(HEDGE_DELAY_MAX);
         let cost = mean.as_nanos().saturating_mul(u128::from(self.in_flight) + 1);
         u64::try_from(cost).unwrap_or(u64::MAX)
     }
 
-    /// About the peer's 99th percentile: the mean and four deviations.
+    /// Returns about the peer's p99 latency: the mean plus four deviations.
     pub(crate) fn hedge_delay(&self) -> Duration {
         if self.answers < 8 {
             return HEDGE_DELAY_FIRST;
@@ -90,7 +90,7 @@ impl Default for HedgeBudget {
 }
 
 impl HedgeBudget {
-    /// A write has begun.
+    /// Credits the budget for one new write.
     pub(crate) fn earn(&self) {
         let earned = self.0.fetch_add(1, Ordering::Relaxed) + 1;
         if earned > HEDGE_BURST * WRITES_PER_HEDGE {

@@ -1,35 +1,35 @@
-//! What state a node is in: whether it takes requests, and whose.
+//! Node lifecycle: whether a node accepts requests from clients and from other members.
 
-/// What state a node is in.
+/// The lifecycle state of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeState {
-    /// It is reading what it knows.
+    /// The node is loading its persistent state.
     Starting,
-    /// It waits for the other founding members.
+    /// The cluster is bootstrapping: the node waits for the other initial members.
     Forming {
-        /// The number of founding members that have joined.
+        /// The number of initial members that have joined.
         present: usize,
-        /// The number of founding members that the cluster needs.
+        /// The number of initial members that the cluster needs.
         needed: usize,
     },
-    /// It answers other members, and takes no requests yet: first it must know who else serves, or a write would be
-    /// acknowledged by fewer nodes than there are.
+    /// The node is warming up: it answers members, but not clients. It must first learn which members are up, or a
+    /// write could be acknowledged by fewer nodes than are available.
     Meeting {
-        /// How many members serve, as far as it knows; itself included.
+        /// The number of members known to be serving, including this node.
         present: usize,
-        /// How many it waits for; only for a few seconds.
+        /// The number of members that the node waits for, for at most a few seconds.
         needed: usize,
     },
-    /// It takes requests.
+    /// The node is ready: it accepts client requests.
     Serving,
-    /// It has withdrawn from service; somebody must act.
+    /// The node is out of service, for the given reason, until an operator acts.
     Failed(String),
-    /// It was told to stop.
+    /// The node has been shut down.
     Stopped,
 }
 
 impl NodeState {
-    /// Why the node takes no requests; nothing if it does.
+    /// Returns why the node accepts no client requests; `None` if it is ready.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
         match self {

@@ -1,4 +1,4 @@
-//! The state of each subsystem of a running node, as [`Shared`](super::Shared) holds it.
+//! Subsystem state of a running node, as [`Shared`](super::Shared) holds it.
 //!
 //! A new subsystem adds a struct here and one field to `Shared`.
 
@@ -27,7 +27,7 @@ use std::{
 };
 use tokio::sync::{Notify, mpsc, watch};
 
-/// Whether the node serves, and how far it is in leaving its cluster.
+/// Whether the node is ready, and its progress in leaving the cluster.
 pub(crate) struct LifecycleState {
     /// True once the node has handed off all its data and clients should go elsewhere.
     pub(crate) left: watch::Sender<bool>,
@@ -37,7 +37,7 @@ pub(crate) struct LifecycleState {
     pub(crate) is_closed: AtomicBool,
     /// The node was removed by force, and is handing its data to the remaining members.
     pub(crate) is_handing_over: AtomicBool,
-    /// The node has found a reason to withdraw from service.
+    /// The node has taken itself out of service.
     pub(super) has_withdrawn: AtomicBool,
 }
 
@@ -78,9 +78,9 @@ impl Default for PeerState {
 
 /// The topology by which requests are routed, and the channels to the consensus tasks that advance it.
 pub(crate) struct RoutingState {
-    /// The decided topology; `None` until the cluster is formed.
+    /// The committed topology; `None` until the cluster is bootstrapped.
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
-    /// This node would rather have another owner coordinate updates.
+    /// This node is avoiding coordination.
     pub(crate) is_reluctant: AtomicBool,
     /// Steps of ownership handoff that this node wants consensus on.
     pub(super) proposed_steps: mpsc::UnboundedSender<Vec<Step>>,
@@ -108,7 +108,7 @@ pub(crate) struct RequestState {
     pub(crate) late_writes: LateWrites,
     /// Writes in flight that use a fallback because an owner was considered down.
     pub(crate) fallback_writes: FallbackWrites,
-    /// Keys whose newest version this node has read since it was last away.
+    /// Keys whose newest version this node has read since it may last have missed writes.
     pub(crate) fresh_keys: Current,
     /// The keys that applications on this node watch.
     pub(crate) watches: Watches,
@@ -127,7 +127,7 @@ impl RequestState {
     }
 }
 
-/// State of hinted handoff, ownership handoff and refill.
+/// State of hinted handoff, ownership handoff and rebuild.
 pub(crate) struct HandoffState {
     /// Counts of the hints that this node keeps, by slot.
     pub(crate) hints: Arc<HintLedger>,
@@ -186,9 +186,9 @@ pub(crate) struct GcState {
     pub(crate) uptime: Arc<Uptime>,
     /// Progress of garbage collection, and whether the local store may be a stale copy.
     pub(crate) progress: GcProgress,
-    /// The horizon that garbage collection wants decided, in milliseconds since 1970.
+    /// The horizon that garbage collection wants committed, in milliseconds since 1970.
     pub(crate) wanted_horizon_ms: AtomicU64,
-    /// Wakes the task that proposes it.
+    /// Wakes the task that proposes the horizon.
     pub(crate) horizon_wanted: Notify,
 }
 

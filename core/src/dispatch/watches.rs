@@ -1,7 +1,8 @@
-//! The keys that programs on this node watch, and the nodes that tell of them.
+//! Watch registry: the keys that applications on this node watch, and their subscriptions at the replicas.
 //!
-//! Who asks alike shares one follower, which reads the key for all of them. A follower goes to the nodes that have the key,
-//! and each of these is told of all followers there by one task. See `request::watch`.
+//! Watchers with the same key and options share one follower, which reads the key for all of them. A follower
+//! subscribes at the key's replicas (tellers). One task per replica node manages all subscriptions there. See
+//! `request::watch`.
 
 use crate::vnode::{
     Digest,
@@ -16,26 +17,26 @@ use std::{
 };
 use tokio::sync::{Notify, Semaphore, watch};
 
-/// Keys that are read at once because of their watchers: other requests go on beside them.
+/// Maximum concurrent reads for watches, so that they do not crowd out other requests.
 const READS_MAX: usize = 16;
-/// Bytes of keys that a node is told of at once.
+/// Maximum bytes of keys in one subscription message.
 const TOLD_BYTES_MAX: usize = 256 << 10;
 
-/// What is watched, and how it is read.
+/// A watched key and its read options.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct What {
     pub(crate) service: usize,
     pub(crate) key: Bytes,
-    /// The request's options, in words.
+    /// The read options, as text.
     pub(crate) how: String,
 }
 
-/// A node, and the service whose keys it tells of.
+/// A node that sends change notifications, and the service that they are for.
 pub(crate) type Teller = (NodeId, usize);
 
 pub(crate) struct Watches {
     state: Mutex<Watched>,
-    /// Turns to read.
+    /// Permits for concurrent reads.
     pub(crate) turns: Semaphore,
 }
 
@@ -47,54 +48,54 @@ struct Watched {
     bytes: usize,
 }
 
-/// A key that is followed.
+/// The state of one follower.
 pub(crate) struct Followed {
-    /// What it is called where it is told of.
+    /// The key's id in subscriptions and notifications.
     number: u64,
     key: Bytes,
-    /// What its watchers see.
+    /// The value that the watchers see.
     pub(crate) shown: watch::Sender<Shown>,
     heard: Mutex<Heard>,
-    /// Woken when it may have to be read again.
+    /// Wakes the follower when the key may have to be read again.
     pub(crate) news: Notify,
 }
 
-/// What is known of the replicas of a key that is followed.
+/// What a follower knows of its key's replicas.
 struct Heard {
-    /// Reads that have begun.
+    /// Number of reads begun.
     reads: u64,
-    /// What the last one has found; none while the next one is under way.
+    /// The digest that the last read found; `None` while a read is in flight.
     found: Option<u64>,
-    /// The digests that replicas have told since a read began, but for the one that it has found: not all of them are kept
-    /// if there are several.
+    /// Digests that replicas have reported since the last read began, except the one that it found. At most two are
+    /// kept.
     unseen: BTreeSet<u64>,
 }
 
 /// What a key's watchers see.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shown {
-    /// By which read.
+    /// The number of the read that found the item.
     pub(crate) read: u64,
     pub(crate) item: Option<Bytes>,
 }
 
-/// What a node is told of the keys that are followed there.
+/// The subscriptions at one node.
 #[derive(Default)]
 struct Told {
     followers: BTreeMap<u64, Arc<Followed>>,
-    /// Those of them that it does not know yet, and those that it is to forget.
+    /// Subscriptions to add at the node; `less` has those to cancel.
     more: BTreeSet<u64>,
     less: Vec<u64>,
     wakes: Arc<Notify>,
 }
 
-/// What is to be done about a node that tells of keys.
+/// The next action of the task that manages a node's subscriptions.
 pub(crate) enum Due {
-    /// It is to be told of these keys, and of some that don't count any more.
+    /// Subscribe to the keys in `more`, and cancel the subscriptions in `less`.
     Tell { more: Vec<(u64, Vec<u8>)>, less: Vec<u64> },
-    /// It knows everything. This is woken when that has changed.
+    /// The subscriptions are up to date. Wait for this signal.
     Wait(Arc<Notify>),
-    /// Nobody needs it.
+    /// No subscriptions are left.
     End,
 }
 
@@ -105,7 +106,7 @@ impl Default for Watches {
 }
 
 impl Followed {
-    /// Numbers a read that begins now. It finds whatever was told before.
+    /// Starts a read and returns its number. The read covers all earlier notifications.
     pub(crate) fn begin_read(&self) -> u64 {
         let mut heard = self.heard();
         heard.reads += 1;
@@ -114,14 +115,14 @@ impl Followed {
         heard.reads
     }
 
-    /// The last read has found an item with this digest, or none.
+    /// Records the digest that the last read found; `None` if the key is absent.
     pub(crate) fn end_read(&self, digest: Option<Digest>) {
         let (mut heard, digest) = (self.heard(), digest.map_or(GONE, |digest| digest.0));
         heard.found = Some(digest);
         heard.unseen.remove(&digest);
     }
 
-    /// The last read has found nothing out. Nobody is woken: it may be as vain again.
+    /// Records that the last read failed. The follower is not woken, because an immediate retry may fail too.
     pub(crate) fn fail_read(&self) {
         self.heard().unseen.insert(UNKNOWN);
     }
@@ -136,18 +137,18 @@ impl Followed {
         !self.heard().unseen.is_empty()
     }
 
-    /// It is to be read again, whatever the replicas say.
+    /// Forces another read, regardless of notifications.
     pub(crate) fn must_be_read(&self) {
         self.hear(UNKNOWN);
     }
 
-    /// A replica has an item with this digest now.
+    /// Handles a notification that a replica now has this digest.
     fn hear(&self, digest: u64) {
         let mut heard = self.heard();
         if heard.found == Some(digest) {
             return;
         }
-        // Of two, a read finds one at most.
+        // Two digests suffice to force another read, because a read finds at most one.
         if heard.unseen.len() < 2 {
             heard.unseen.insert(digest);
         }
@@ -161,8 +162,8 @@ impl Followed {
 }
 
 impl Watches {
-    /// The follower of a key, with what it shows, and whether it is new: then somebody has to do its work. None if too many
-    /// keys are watched.
+    /// Returns the key's follower, a receiver for its values, and whether it is new, in which case the caller must
+    /// start its task. Returns `None` if too many keys are watched.
     pub(crate) fn follow(&self, what: &What) -> Option<(Arc<Followed>, watch::Receiver<Shown>, bool)> {
         let mut watched = self.lock();
         if let Some(followed) = watched.followers.get(what) {
@@ -185,7 +186,7 @@ impl Watches {
         Some((followed, watcher, true))
     }
 
-    /// Ends a follower, unless it is to end only if nobody watches and somebody does. Says whether it has ended.
+    /// Ends a follower; with `if_unwatched`, only if it has no watchers. Returns whether it has ended.
     pub(crate) fn end(&self, what: &What, followed: &Arc<Followed>, if_unwatched: bool) -> bool {
         let mut watched = self.lock();
         if if_unwatched && followed.shown.receiver_count() > 0 {
@@ -198,7 +199,7 @@ impl Watches {
         true
     }
 
-    /// Lets a node tell of a key. Says whether it is new: then somebody has to ask it.
+    /// Subscribes a follower at a node. Returns whether the node is new, in which case the caller must start its task.
     pub(crate) fn enter(&self, teller: Teller, followed: &Arc<Followed>) -> bool {
         let mut watched = self.lock();
         let is_new = !watched.tellers.contains_key(&teller);
@@ -209,19 +210,19 @@ impl Watches {
         is_new
     }
 
-    /// A node need not tell of a key any more.
+    /// Cancels a follower's subscription at a node.
     pub(crate) fn leave(&self, teller: Teller, followed: &Followed) {
         if let Some(told) = self.lock().tellers.get_mut(&teller)
             && told.followers.remove(&followed.number).is_some()
         {
             told.more.remove(&followed.number);
-            // It may be hearing of it at this moment.
+            // Cancel even a pending subscription, which may be in flight.
             told.less.push(followed.number);
             told.wakes.notify_one();
         }
     }
 
-    /// Whether all these nodes tell of a key.
+    /// Whether all these nodes have confirmed the follower's subscription.
     pub(crate) fn is_told_by(&self, tellers: impl Iterator<Item = Teller>, followed: &Followed) -> bool {
         let watched = self.lock();
         let number = followed.number;
@@ -231,7 +232,7 @@ impl Watches {
         })
     }
 
-    /// What is to be done next about a node. One that nobody needs is forgotten.
+    /// Returns the next action for a node's task. A node without subscriptions is removed.
     pub(crate) fn due(&self, teller: Teller) -> Due {
         let mut watched = self.lock();
         let Some(told) = watched.tellers.get_mut(&teller) else { return Due::End };
@@ -254,7 +255,8 @@ impl Watches {
         Due::Wait(told.wakes.clone())
     }
 
-    /// A node tells of these keys from now on. What was written until then it does not tell: they are read once more.
+    /// Records that a node has confirmed these subscriptions. The keys are read again, because earlier writes are not
+    /// notified.
     pub(crate) fn knows(&self, teller: Teller, numbers: &[u64]) {
         if let Some(told) = self.lock().tellers.get_mut(&teller) {
             numbers.iter().for_each(|number| _ = told.more.remove(number));
@@ -263,7 +265,7 @@ impl Watches {
         }
     }
 
-    /// A node has told of these keys.
+    /// Handles a node's change notifications.
     pub(crate) fn tell(&self, teller: Teller, written: &[Written]) {
         let watched = self.lock();
         let Some(told) = watched.tellers.get(&teller) else { return };
@@ -274,7 +276,7 @@ impl Watches {
         }
     }
 
-    /// A node may not know any more what it was told, and not have told everything.
+    /// Resubscribes and rereads all keys at a node that may have lost subscriptions or notifications.
     pub(crate) fn lose(&self, teller: Teller) {
         let mut watched = self.lock();
         let Some(told) = watched.tellers.get_mut(&teller) else { return };
