@@ -1,4 +1,4 @@
-//! Which parts of the ring, told in little room: a bit for each 256th of it, whatever the number of partitions.
+//! Ring range sets: a compact bitmap with one bit per 256th of the ring (an arc), regardless of the partition count.
 
 use super::Partition;
 use rondel_proto::{id::Position, wire};
@@ -13,12 +13,12 @@ impl Arcs {
     /// The whole ring.
     pub(crate) const ALL: Self = Self([u64::MAX; 4]);
 
-    /// Those that a partition lies in.
+    /// Returns the arcs that a partition overlaps.
     pub(crate) fn of(partition: Partition) -> Self {
         Self::between(partition.first(), partition.last())
     }
 
-    /// Those in which there are positions from one to another.
+    /// Returns the arcs that overlap an inclusive range of positions.
     pub(crate) fn between(first: Position, last: Position) -> Self {
         let mut arcs = Self::default();
         for arc in place(first)..=place(last) {
@@ -27,7 +27,7 @@ impl Arcs {
         arcs
     }
 
-    /// The one that a position lies in.
+    /// Returns the arc that contains a position.
     pub(crate) fn at(position: Position) -> Self {
         let (arc, mut arcs) = (place(position), Self::NONE);
         arcs.0[usize::from(arc >> 6)] = 1 << (arc & 63);
@@ -43,19 +43,19 @@ impl Arcs {
         *self == Self::NONE
     }
 
-    /// Takes in those of another set.
+    /// Adds the arcs of another set.
     pub(crate) fn add(&mut self, other: Self) {
         self.0.iter_mut().zip(other.0).for_each(|(arcs, more)| *arcs |= more);
     }
 
-    /// Those that are in both.
+    /// Returns the intersection.
     pub(crate) fn and(self, other: Self) -> Self {
         let mut arcs = self;
         arcs.0.iter_mut().zip(other.0).for_each(|(arcs, others)| *arcs &= others);
         arcs
     }
 
-    /// By their numbers.
+    /// Iterates over the numbers of the arcs.
     pub(crate) fn iter(self) -> impl Iterator<Item = u8> {
         (0..=u8::MAX).filter(move |arc| self.0[usize::from(arc >> 6)] >> (arc & 63) & 1 == 1)
     }

@@ -1,10 +1,10 @@
-//! Where things are: positions, partitions, who owns which slot, and who stands in.
+//! Consistent hashing [Dynamo §4.2]: positions, partitions, slot placement and preference lists.
 //!
-//! A key hashes to a [`Position`]; the top bits of a position name its [`Partition`]; a partition has numbered slots,
-//! and the decided [`Placement`] says who occupies each. [`claim()`] computes a placement from the members;
-//! [`PreferenceList`] turns a partition's slots and what is known of liveness into the nodes that a request goes to.
+//! A key hashes to a [`Position`], whose top bits select its [`Partition`]. A partition has numbered slots, and the
+//! committed [`Placement`] assigns an occupant to each. [`claim()`] computes a placement from the members.
+//! [`PreferenceList`] combines a partition's slots with the failure detector's view to select the nodes for a request.
 //!
-//! All of it is pure: the same arguments give the same result on every node (docs/protocols.md §2, §4, §5).
+//! All functions are pure: the same arguments give the same result on every node (docs/protocols.md §2, §4, §5).
 
 mod arcs;
 mod claim;

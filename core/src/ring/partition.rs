@@ -1,17 +1,17 @@
-//! The equal parts of the ring: a partition is the top `k` bits of its positions.
+//! Partitions: equal ranges of the ring, selected by the top `k` bits of a position.
 //!
-//! A partition's number means nothing without its [`Bits`], and nothing durable is keyed by it: splitting every
-//! partition in two changes the numbers and moves no key (docs/protocols.md §8).
+//! A partition's index is meaningful only with its [`Bits`], and nothing durable is keyed by it. Splitting every
+//! partition in two changes the indexes and moves no key (docs/protocols.md §8).
 
 use rondel_proto::{id::Position, wire};
 use std::{fmt, ops::RangeInclusive};
 
-/// How many top bits of a position name its partition: the ring has `2^k` of them, 8 … 32,768.
+/// The ring size: the number `k` of top bits that select a partition. A ring has `2^k` partitions, from 8 to 32,768.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bits(u8);
 
-/// A number of partitions that a ring can't have.
+/// An invalid partition count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a ring has 8 to 32768 partitions, a power of two; {0} is not")]
 pub struct BitsError(pub u64);
@@ -22,10 +22,10 @@ impl Bits {
     const MIN: u8 = 3;
     const MAX: u8 = 15;
 
-    /// A ring of so many partitions.
+    /// Returns the size of a ring with `count` partitions.
     ///
     /// # Errors
-    /// [`BitsError`] if that is no power of two or not within 8 … 32,768.
+    /// [`BitsError`] unless `count` is a power of two from 8 to 32,768.
     pub fn of_count(count: u32) -> Result<Self, BitsError> {
         (Self::MIN..=Self::MAX)
             .map(Self)
@@ -33,24 +33,24 @@ impl Bits {
             .ok_or(BitsError(u64::from(count)))
     }
 
-    /// The number as it was archived, if that is none that [`Bits::of_count`] makes.
+    /// Returns the raw value if it is one that [`Bits::of_count`] can't produce.
     pub(super) fn out_of_bounds(self) -> Option<u8> {
         (!(Self::MIN..=Self::MAX).contains(&self.0)).then_some(self.0)
     }
 
-    /// `k` itself, in bits. An archive from outside may hold anything; it is bounded here so that no shift overflows.
+    /// Returns `k`, clamped to the valid range so that an untrusted archive can't overflow a shift.
     #[must_use]
     pub fn get(self) -> u8 {
         self.0.clamp(Self::MIN, Self::MAX)
     }
 
-    /// How many partitions the ring has.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn count(self) -> usize {
         1 << self.get()
     }
 
-    /// The ring with twice as many partitions, if it may be split once more.
+    /// Returns the size with twice as many partitions; `None` at the maximum.
     #[must_use]
     pub fn split(self) -> Option<Self> {
         (self.get() < Self::MAX).then(|| Self(self.get() + 1))
@@ -66,7 +66,7 @@ impl Bits {
     }
 }
 
-/// One of the equal parts of the ring.
+/// One of the equal ranges of the ring.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition {
@@ -75,56 +75,56 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// The partition that a position falls into.
+    /// Returns the partition that contains a position.
     #[must_use]
     pub fn of(position: Position, bits: Bits) -> Self {
         let index = u16::try_from(position.0 >> (64 - bits.get())).expect("at most 15 bits are left");
         Self { bits, index }
     }
 
-    /// The partition of a number, if the ring has one of that number.
+    /// Returns the partition with this index; `None` if the index is out of range.
     #[must_use]
     pub fn at(index: u16, bits: Bits) -> Option<Self> {
         (index <= bits.last_index()).then_some(Self { bits, index })
     }
 
-    /// The ring that it is a part of.
+    /// Returns the size of the partition's ring.
     #[must_use]
     pub fn bits(self) -> Bits {
         self.bits
     }
 
-    /// Its number on that ring, from 0.
+    /// Returns the partition's index, counted from 0.
     #[must_use]
     pub fn index(self) -> u16 {
         self.index
     }
 
-    /// Its first position.
+    /// Returns the partition's first position.
     #[must_use]
     pub fn first(self) -> Position {
         Position(u64::from(self.index) << (64 - self.bits.get()))
     }
 
-    /// Its last position, included.
+    /// Returns the partition's last position, inclusive.
     #[must_use]
     pub fn last(self) -> Position {
         Position(self.first().0 | u64::MAX >> self.bits.get())
     }
 
-    /// Its positions, both ends included.
+    /// Returns the partition's range of positions.
     #[must_use]
     pub fn positions(self) -> RangeInclusive<Position> {
         self.first()..=self.last()
     }
 
-    /// Whether a position falls into it.
+    /// Whether the partition contains a position.
     #[must_use]
     pub fn contains(self, position: Position) -> bool {
         Self::of(position, self.bits) == self
     }
 
-    /// The two halves that it becomes when the ring is split, if it may be split once more.
+    /// Returns the partition's halves in a ring of twice the size; `None` at the maximum size.
     #[must_use]
     pub fn split(self) -> Option<[Self; 2]> {
         let bits = self.bits.split()?;

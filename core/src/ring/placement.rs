@@ -1,8 +1,8 @@
-//! Who occupies which slot of which partition, as the decided sequence has it.
+//! Replica placement: the occupant of every slot of every partition, as committed by consensus.
 //!
-//! The invariant: what a node may do for a slot follows from its [`SlotEntry`] alone, and only for the occupant's
-//! (node, store id). A node with another store under the same name is nobody here: it is refilled, not trusted
-//! (docs/protocols.md §4). These types rest on disk and travel between nodes inside the decided state.
+//! Invariant: what a node may do for a slot follows from its [`SlotEntry`] alone, and applies only to the occupant's
+//! pair of node id and store id. A node that returns with another store is not the occupant: its slots are filled again
+//! (docs/protocols.md §4). These types are part of the cluster state, on disk and on the wire.
 
 use super::{Bits, Partition};
 use rondel_proto::{
@@ -11,14 +11,14 @@ use rondel_proto::{
 };
 use std::fmt;
 
-/// The most slots that a partition may have: sets of slots travel as 16 bits.
+/// Maximum slots per partition. A set of slots is a 16-bit mask on the wire.
 pub const REPLICAS_MAX: usize = 16;
 
-/// Who occupies a slot: a node with one store, not with whatever store it may come back with.
+/// The holder of a slot: a node together with one specific store.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Occupant {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
     /// The id of the node's store.
     pub store: StoreId,
@@ -30,11 +30,10 @@ impl fmt::Display for Occupant {
     }
 }
 
-/// How far the move of a slot has got.
+/// The phase of a slot's ownership handoff.
 ///
-/// The numbers are the archived bytes and are kept for ever. It is a plain enum on purpose: a release that meets a
-/// phase that it does not know must refuse the whole state, since it can't say who may be written or read; the
-/// validator does exactly that.
+/// The discriminants are the archived bytes and never change. The enum is deliberately closed: a release that meets an
+/// unknown phase can't tell which nodes to write to or read from, so validation must reject the whole state.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -45,9 +44,9 @@ pub enum Phase {
     Dual = 1,
     /// Written to both, read from `next`.
     Switch = 2,
-    /// A `Switch` that was given up: written to both, read from the owner.
+    /// An aborted `Switch`: written to both, read from the owner.
     Back = 3,
-    /// The owner's store is gone: written to `next`, read from nobody.
+    /// The owner's store is gone: written to `next`, and not readable.
     Fill = 4,
 }
 
@@ -55,11 +54,11 @@ pub enum Phase {
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, Hash)]
 pub struct SlotEntry {
-    /// The owner; in `Fill` the one whose store is gone.
+    /// The owner. In `Fill`, this is the occupant whose store is gone.
     pub owner: Occupant,
-    /// Who takes the slot over; empty exactly when it is stable.
+    /// The incoming owner; `None` exactly when the slot is stable.
     pub next: Option<Occupant>,
-    /// How far that has got.
+    /// The phase of the handoff.
     pub phase: Phase,
 }
 
@@ -70,14 +69,14 @@ impl SlotEntry {
         Self { owner, next: None, phase: Phase::Stable }
     }
 
-    /// Who must hold a write before the slot has it: one occupant, or both of a move.
+    /// Returns the occupants that must hold a write for the slot to count: one, or both sides of a move.
     pub fn write_set(&self) -> impl Iterator<Item = Occupant> + use<> {
         let owner = (self.phase != Phase::Fill).then_some(self.owner);
         let next = if self.phase == Phase::Stable { None } else { self.next };
         owner.into_iter().chain(next)
     }
 
-    /// Who answers reads for the slot; nobody while it is being filled.
+    /// Returns the occupant that serves reads; `None` while the slot is being filled.
     #[must_use]
     pub fn read_node(&self) -> Option<Occupant> {
         match self.phase {
@@ -87,7 +86,7 @@ impl SlotEntry {
         }
     }
 
-    /// Who will have the slot when its move is over.
+    /// Returns the occupant that will own the slot when its move ends.
     #[must_use]
     pub fn destined(&self) -> Occupant {
         match self.phase {
@@ -96,13 +95,13 @@ impl SlotEntry {
         }
     }
 
-    /// Whether nobody takes it over.
+    /// Whether the slot is not moving.
     #[must_use]
     pub fn is_stable(&self) -> bool {
         self.phase == Phase::Stable
     }
 
-    /// Whether this occupant is written to for the slot.
+    /// Whether this occupant is in the slot's write set.
     #[must_use]
     pub fn writes_to(&self, occupant: Occupant) -> bool {
         self.write_set().any(|member| member == occupant)
@@ -119,37 +118,37 @@ impl SlotEntry {
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq, Hash)]
 pub struct PartitionSlots {
-    /// How often these slots have changed: requests carry it, and owners are fenced by it.
+    /// The partition version: how often these slots have changed. Requests carry it, and owners use it for fencing.
     pub ver: Ver,
     /// The slots in order; the occupant of slot `i` holds the items with `n_val > i`.
     pub slots: Vec<SlotEntry>,
 }
 
 impl PartitionSlots {
-    /// The owners of the first `n` slots, in order; a node that owns several slots comes several times.
+    /// Returns the owners of the first `n` slots, in order. A node appears once for each slot that it owns.
     pub fn owners(&self, n: usize) -> impl ExactSizeIterator<Item = Occupant> + DoubleEndedIterator {
         self.slots[..n.min(self.slots.len())].iter().map(|slot| slot.owner)
     }
 
-    /// The slots among the first `n` that this occupant is written to for, one bit each.
+    /// Returns the bit mask of the first `n` slots whose write set includes this occupant.
     #[must_use]
     pub fn written_slots(&self, occupant: Occupant, n: usize) -> u16 {
         self.mask(n, |slot| slot.writes_to(occupant))
     }
 
-    /// The slots among the first `n` that this occupant answers reads for, one bit each.
+    /// Returns the bit mask of the first `n` slots for which this occupant serves reads.
     #[must_use]
     pub fn read_slots(&self, occupant: Occupant, n: usize) -> u16 {
         self.mask(n, |slot| slot.reads_from(occupant))
     }
 
-    /// Whether the occupant is written to for any slot: a row it holds for this partition is no stray copy.
+    /// Whether the occupant is in the write set of any slot of the partition.
     #[must_use]
     pub fn involves(&self, occupant: Occupant) -> bool {
         self.written_slots(occupant, REPLICAS_MAX) != 0
     }
 
-    /// Whether the occupant is written to only for slots that it takes over and does not have yet.
+    /// Whether the occupant receives writes only for incoming slots whose data it does not have yet.
     #[must_use]
     pub fn is_arriving(&self, occupant: Occupant) -> bool {
         let arrives =
@@ -188,13 +187,13 @@ pub struct Placement {
     pub partitions: Vec<PartitionSlots>,
 }
 
-/// Why a placement from outside can't be one.
+/// Why a decoded placement is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadPlacement {
     /// The number of bits is out of bounds.
     #[error("a placement with {0} bits per partition number: 3 to 15 are possible")]
     Bits(u8),
-    /// There are more or fewer partitions than the bits say.
+    /// The number of partitions does not match the bits.
     #[error("a placement for {expected} partitions lists {found}")]
     Partitions {
         /// `2^bits`.
@@ -202,12 +201,12 @@ pub enum BadPlacement {
         /// The number of partitions listed.
         found: usize,
     },
-    /// Partitions have no slot, too many, or not all equally many.
+    /// A partition has no slots, too many, or a different number than the others.
     #[error(
         "partition {partition} has {found} slots; every partition has the same number, 1 to {REPLICAS_MAX}"
     )]
     Slots {
-        /// The first such partition.
+        /// The index of the first invalid partition.
         partition: usize,
         /// How many slots it has.
         found: usize,
@@ -215,33 +214,33 @@ pub enum BadPlacement {
     /// `next` and `phase` contradict each other.
     #[error("slot {slot} of partition {partition} is in {phase:?} and its `next` does not fit that")]
     Next {
-        /// The partition.
+        /// The partition's index.
         partition: usize,
-        /// The slot.
+        /// The slot's number.
         slot: usize,
         /// The slot's phase.
         phase: Phase,
     },
 }
 
-/// A slot that one placement gives to somebody else than another.
+/// A slot whose occupant differs between two placements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Move {
-    /// The partition.
+    /// The slot's partition.
     pub partition: Partition,
-    /// The slot.
+    /// The slot's number.
     pub slot: u8,
-    /// Who has it; nobody if the slot is new.
+    /// The current occupant; `None` if the slot is new.
     pub from: Option<Occupant>,
-    /// Who gets it; nobody if the slot goes away.
+    /// The new occupant; `None` if the slot is removed.
     pub to: Option<Occupant>,
 }
 
 impl Placement {
-    /// Whether this can be a placement. To be asked once of every one that comes from a peer or a disk.
+    /// Validates the placement. Call it once on every placement from a peer or from disk.
     ///
     /// # Errors
-    /// [`BadPlacement`]: the first contradiction.
+    /// [`BadPlacement`] with the first inconsistency.
     pub fn check(&self) -> Result<(), BadPlacement> {
         if let Some(bits) = self.bits.out_of_bounds() {
             return Err(BadPlacement::Bits(bits));
@@ -269,7 +268,7 @@ impl Placement {
         self.partitions.first().map_or(0, |partition| partition.slots.len())
     }
 
-    /// The slots of a partition, if it is one of this ring.
+    /// Returns the slots of a partition; `None` if it belongs to a ring of another size.
     #[must_use]
     pub fn slots(&self, partition: Partition) -> Option<&PartitionSlots> {
         if partition.bits() != self.bits {
@@ -293,16 +292,16 @@ impl Placement {
         self.bits.partitions().zip(&self.partitions)
     }
 
-    /// The partitions that an occupant is written to for, with those slots, one bit each.
+    /// Returns the partitions for which an occupant receives writes, each with the bit mask of its slots.
     pub fn written_by(&self, occupant: Occupant) -> impl Iterator<Item = (Partition, u16)> {
         let all = self.iter().map(move |(at, slots)| (at, slots.written_slots(occupant, REPLICAS_MAX)));
         all.filter(|(_, slots)| *slots != 0)
     }
 
-    /// What must move for this placement to become `target`: slots whose destined occupants differ.
+    /// Returns the moves that turn this placement into `target`: the slots whose final occupants differ.
     ///
-    /// Slots that one of the two lacks, because `replicas` changes, are in it with one side empty. Both must be of
-    /// one ring; between rings of different sizes the result is empty.
+    /// If the number of replicas changes, added and removed slots appear with one side empty. The result is empty if
+    /// the ring sizes differ.
     pub fn moves_to(&self, target: &Self) -> Vec<Move> {
         if self.bits != target.bits {
             return Vec::new();

@@ -1,11 +1,12 @@
-//! From routing bytes to a place on the ring.
+//! Key hashing: maps a key's routing bytes to a position on the ring.
 //!
-//! The position of a key never changes: rows on disk are ordered by it and every node computes it for itself. So the
-//! encoding below is fixed for ever, and golden values hold it.
+//! Rows on disk are ordered by position, and every node computes positions itself, so this encoding must never change.
+//! Golden values in the tests pin it.
 
 use rondel_proto::id::Position;
 
-/// The first 8 bytes, big-endian, of BLAKE3 over the parts, each behind its length as 8 big-endian bytes.
+/// Returns the ring position of a key: the first 8 bytes, big-endian, of the BLAKE3 hash of its parts. Each part is
+/// prefixed with its length as 8 big-endian bytes.
 ///
 /// The lengths keep `["ab", "c"]` and `["a", "bc"]` apart.
 #[must_use]

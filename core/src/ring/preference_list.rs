@@ -1,29 +1,30 @@
-//! Who serves a partition: its slots' occupants in order, and who stands in for those that are down.
+//! Preference lists [Dynamo §4.3]: the owners of a partition in slot order, followed by the fallbacks for those that
+//! are down.
 //!
-//! A [`PreferenceList`] is made once per partition and `ver`; an [`ActiveList`] is one look at it with what is known
-//! of liveness at that moment. Every node that a request goes to appears once, with all slots that it serves, so one
-//! message per node is enough (docs/protocols.md §2). A slot is never left out while any node is up, unless the list is
-//! strict.
+//! A [`PreferenceList`] is built once per partition and `ver`. An [`ActiveList`] applies the failure detector's current
+//! view to it. Each node appears once, with all slots that it serves, so one message per node suffices
+//! (docs/protocols.md §2). Unless the list is strict, every slot is served as long as any node is up.
 //!
-//! Fallbacks come in the order of docs/protocols.md §5: zones without a live occupant first, then rendezvous, so that
-//! all coordinators that agree on who is up choose the same stand-in.
+//! Fallbacks are ordered as in docs/protocols.md §5: zones without a live occupant first, then by rendezvous hashing.
+//! Coordinators that agree on which nodes are up thus choose the same fallback.
 
 use super::{Occupant, Partition, PartitionSlots, REPLICAS_MAX, SlotEntry, position::leading_u64};
 use rondel_proto::id::{NodeId, Ver};
 use std::collections::BTreeMap;
 
-/// A member of the cluster as a request sees it.
+/// A member of the cluster, as far as preference lists need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingMember<'a> {
-    /// The node.
+    /// The member's node id.
     pub node: NodeId,
-    /// Where it stands; members of one zone fail together.
+    /// The member's failure domain.
     pub zone: &'a str,
-    /// Whether it may be a fallback: a valid member that knows the catalog. Others count only for their zones.
+    /// Whether the member may be a fallback: it is valid and has the catalog. Other members only contribute their
+    /// zones.
     pub may_stand_in: bool,
 }
 
-/// What a list is for.
+/// The kind of request that an active list is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Use {
     /// Every slot's whole write set.
@@ -32,23 +33,23 @@ pub enum Use {
     Read,
 }
 
-/// A place to be covered: one member of one slot's write set, or the slot's read node.
+/// A replica that a request must cover: one member of a slot's write set, or the slot's read node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seat {
-    /// The slot.
+    /// The slot's number.
     pub slot: u8,
-    /// Whose place it is. What this node did with another store does not fill it.
+    /// The occupant. An acknowledgement from the same node with another store does not cover the seat.
     pub member: Occupant,
 }
 
-/// A node of an active list, with the slots that it serves, one bit each.
+/// A node in an active list, with bit masks of the slots that it serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Serving {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
     /// The slots that it serves as a member of their write set (or as their read node).
     pub owned: u16,
-    /// The slots that it stands in for: it keeps hints for them.
+    /// The slots that it serves as a fallback, and stores hints for.
     pub stand_in: u16,
 }
 
@@ -60,7 +61,7 @@ impl Serving {
     }
 }
 
-/// The nodes that a request goes to: owners in slot order, then stand-ins.
+/// The active preference list: the nodes that receive a request. Owners come first, in slot order, then fallbacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveList {
     partition: Partition,
@@ -71,43 +72,43 @@ pub struct ActiveList {
 }
 
 impl ActiveList {
-    /// The partition.
+    /// Returns the list's partition.
     #[must_use]
     pub fn partition(&self) -> Partition {
         self.partition
     }
 
-    /// The version of the partition's slots that it was made from.
+    /// Returns the partition version from which the list was built.
     #[must_use]
     pub fn ver(&self) -> Ver {
         self.ver
     }
 
-    /// How many slots it is about.
+    /// Returns N, the number of slots that the list covers.
     #[must_use]
     pub fn n(&self) -> u8 {
         self.n
     }
 
-    /// The nodes.
+    /// Returns the nodes: owners first, then fallbacks.
     #[must_use]
     pub fn entries(&self) -> &[Serving] {
         &self.entries
     }
 
-    /// What must be covered, by slot. A moving slot has two seats in a list for writes.
+    /// Returns the seats to cover, in slot order. A moving slot has two seats in a list for writes.
     #[must_use]
     pub fn seats(&self) -> &[Seat] {
         &self.seats
     }
 
-    /// The entry of a node.
+    /// Returns a node's entry, if it is in the list.
     #[must_use]
     pub fn entry(&self, node: NodeId) -> Option<&Serving> {
         self.entries.iter().find(|entry| entry.node == node)
     }
 
-    /// The slots that nobody serves, one bit each.
+    /// Returns the bit mask of the slots that no node serves.
     #[must_use]
     pub fn unserved(&self) -> u16 {
         let all = self.seats.iter().fold(0, |slots, seat| slots | 1 << seat.slot);
@@ -123,7 +124,7 @@ impl ActiveList {
         &mut self.entries[index]
     }
 
-    /// The node that serves the fewest slots, best one that does not serve this slot yet.
+    /// Returns the listed node that serves the fewest slots, preferring one that does not serve `slot` yet.
     fn serves_again(&self, slot: u8, excluding: &[NodeId]) -> Option<NodeId> {
         let free = self.entries.iter().filter(|entry| !excluding.contains(&entry.node));
         let burden = |entry: &&Serving| (entry.slots() >> slot & 1, entry.slots().count_ones());
@@ -131,15 +132,15 @@ impl ActiveList {
     }
 }
 
-/// A partition's slots with every fallback in order.
+/// The preference list of a partition: its slots, and all fallbacks in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreferenceList {
     partition: Partition,
     ver: Ver,
     slots: Vec<SlotEntry>,
-    /// Members that may stand in, by rendezvous.
+    /// The possible fallbacks, in rendezvous order.
     fallbacks: Vec<Fallback>,
-    /// The zone of every member, by number.
+    /// The zone index of every member.
     zones: BTreeMap<NodeId, usize>,
 }
 
@@ -150,7 +151,8 @@ struct Fallback {
 }
 
 impl PreferenceList {
-    /// The list of a partition. Costs a hash per member: keep it while neither the slots nor the members change.
+    /// Builds the preference list of a partition. This costs one hash per member, so cache it until the slots or the
+    /// members change.
     #[must_use]
     pub fn new(partition: Partition, slots: &PartitionSlots, members: &[RingMember<'_>]) -> Self {
         let mut names: Vec<&str> = members.iter().map(|member| member.zone).collect();
@@ -168,10 +170,10 @@ impl PreferenceList {
         Self { partition, ver: slots.ver, slots: slots.slots.clone(), fallbacks, zones }
     }
 
-    /// Who serves the first `n` slots if exactly the nodes of `up` are up.
+    /// Returns the active list for the first `n` slots, given which nodes are `up`.
     ///
-    /// For every slot with a member that is down, the next fallback stands in; when no other node is left, one that
-    /// already serves does so again.
+    /// Each slot with an occupant that is down gets the next fallback. When no fallback is left, a node that is already
+    /// in the list serves that slot too.
     #[must_use]
     pub fn active(&self, n: usize, use_: Use, up: impl Fn(NodeId) -> bool) -> ActiveList {
         let mut list = self.strict(n, use_, &up);
@@ -191,7 +193,7 @@ impl PreferenceList {
         list
     }
 
-    /// The same without fallbacks: only members of the slots themselves, as far as they are up.
+    /// Returns the active list without fallbacks: only those occupants of the first `n` slots that are `up`.
     #[must_use]
     pub fn strict(&self, n: usize, use_: Use, up: impl Fn(NodeId) -> bool) -> ActiveList {
         let (seats, n) = self.seats(n, use_);
@@ -204,10 +206,10 @@ impl PreferenceList {
         list
     }
 
-    /// Who else may stand in for a slot whose node does not answer, if exactly the nodes of `up` are up.
+    /// Returns another fallback for a slot whose node does not respond.
     ///
-    /// It is a node outside the active list and outside `excluding` while there is one; then one that serves
-    /// already, but not that slot and not excluded.
+    /// It prefers a node that is `up` and outside the active list, and otherwise takes a listed node that does not
+    /// serve this slot. Nodes in `excluding` are never chosen.
     #[must_use]
     pub fn next_fallback(
         &self,
@@ -235,7 +237,7 @@ impl PreferenceList {
         (seats.collect(), u8::try_from(count).expect("a partition has at most 16 slots"))
     }
 
-    /// The nodes that are up and serve nothing yet, best first.
+    /// Returns the fallbacks that are up and not yet in the list, best first.
     fn fallbacks_beside(&self, list: &ActiveList, up: &impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let live_zones: Vec<usize> = list
             .seats
@@ -251,9 +253,10 @@ impl PreferenceList {
     }
 }
 
-/// A number by which every partition orders the nodes in its own way.
+/// Returns the rendezvous hash by which a partition orders its fallbacks.
 ///
-/// The prefix, not the partition's number, goes in: the lower half of a split partition keeps its fallbacks.
+/// It hashes the partition's first position instead of its index, so the lower half of a split partition keeps its
+/// fallbacks.
 fn rendezvous(partition: Partition, node: NodeId) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&partition.first().0.to_be_bytes());

@@ -1,40 +1,41 @@
-//! One slot of every partition, given out at the least cost such that everyone gets what its window says.
+//! Minimum-cost flow for the claim algorithm: assigns one slot of every partition (a layer), so that each member's
+//! count lies within its window.
 //!
-//! A minimum-cost flow by successive shortest paths. Everybody first gets what is cheapest for each partition; then,
-//! while a member has too much (or another too little), a chain of partitions changes hands: from the first to a
-//! second, from that to a third …, along the cheapest chain. Such a chain never makes the rest worse than it must
-//! be, so the result is the cheapest with those counts.
+//! It uses successive shortest paths. Each partition first goes to its cheapest member. Then, while a member has too
+//! many or too few, partitions are passed along the cheapest chain of members. Each chain keeps the assignment optimal
+//! for its counts, so the result is too.
 //!
-//! Costs are in tiers that never outweigh each other: sharing a node, sharing a zone, leaving a window, moving.
+//! Costs are in tiers, and a lower tier never outweighs a higher one: sharing a node, sharing a zone, leaving a window,
+//! moving.
 
 use std::cmp::Reverse;
 
-/// What one choice costs.
+/// The cost of assigning a slot to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cost(i64);
 
 impl Cost {
     const ZONE: i64 = 1 << 30;
-    /// Chains from here on make some partition share a zone or a node, whatever they save in moves.
+    /// A chain that costs this much makes some partition share a zone or a node, whatever it saves in moves.
     const SHARING: i64 = Self::ZONE / 2;
-    /// Too dear for any chain to lead there on its own: there are at most 2^15 partitions.
+    /// Higher than any sum of lower-tier costs, as there are at most 2^15 partitions.
     const NODE: i64 = 1 << 46;
 
     /// The occupant stays.
     pub(super) const KEEPS: Self = Self(0);
 
-    /// The slot changes hands: dearer if the new occupant or its zone is wanted for another slot of the partition,
-    /// or if another slot of the old occupant would be the better one to change.
+    /// The cost of a move. It is higher if the new occupant or its zone is needed for another slot of the partition, or
+    /// if another slot should move instead.
     pub(super) fn moves(disturbs: bool, wrong_one: bool) -> Self {
         Self(2 + 2 * i64::from(disturbs) + i64::from(wrong_one))
     }
 
-    /// The same where the partition already uses that zone as often as it need be.
+    /// Adds the penalty for exceeding the partition's limit per zone.
     pub(super) fn sharing_zone(self) -> Self {
         Self(self.0 + Self::ZONE)
     }
 
-    /// The same where the partition already uses that node as often as it need be.
+    /// Adds the penalty for exceeding the partition's limit per node.
     pub(super) fn sharing_node(self) -> Self {
         Self(self.0 + Self::NODE)
     }
@@ -47,14 +48,14 @@ pub(super) struct Window {
     pub(super) at_most: u64,
 }
 
-/// A way for one partition to change hands: what it adds to the cost, an order among equals, and which partition.
+/// The transfer of one partition between two members: added cost, tie-breaker, and partition.
 type Step = (i64, u64, usize);
 
 pub(super) struct Layer<F> {
     slot: usize,
     cost: F,
     windows: Vec<Window>,
-    /// Per partition, who has it.
+    /// For each partition, the member that has it.
     holder: Vec<usize>,
     /// Per member, its partitions.
     held: Vec<Vec<usize>>,
@@ -63,7 +64,7 @@ pub(super) struct Layer<F> {
 }
 
 impl<F: Fn(usize, usize) -> Cost> Layer<F> {
-    /// Gives every partition to whom it is cheapest; among equals to who is farthest below its window.
+    /// Assigns each partition to its cheapest member. Ties go to the member with the most room in its window.
     pub(super) fn new(slot: usize, partitions: usize, windows: Vec<Window>, cost: F) -> Self {
         let members = windows.len();
         let mut held: Vec<Vec<usize>> = vec![Vec::new(); members];
@@ -119,8 +120,8 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
         self.has(member) < self.windows[member].at_least
     }
 
-    /// The cheapest chain of members from one that is a source to one that is a sink, by Bellman and Ford: a step
-    /// may lower the cost. A chain that would make a partition share a node or a zone more often is no chain.
+    /// Finds the cheapest chain of members from a source to a sink. It uses Bellman-Ford, because steps can have
+    /// negative cost. Chains that would increase node or zone sharing are rejected.
     fn cheapest_chain(
         &self,
         source: impl Fn(&Self, usize) -> bool,
@@ -189,7 +190,7 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
         }
     }
 
-    /// `from` no longer has the partition: steps that used it are looked for anew.
+    /// Recomputes the steps that used a partition which `from` has lost.
     fn forget_steps(&mut self, from: usize, partition: usize) {
         for to in 0..self.windows.len() {
             if self.steps[from][to].is_some_and(|(.., used)| used == partition) {
@@ -198,7 +199,7 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
         }
     }
 
-    /// `from` has the partition now: it may be a cheaper step than those known.
+    /// Updates the steps of `from` with a partition that it has gained.
     fn offer_steps(&mut self, from: usize, partition: usize) {
         for to in (0..self.windows.len()).filter(|&to| to != from) {
             let step = self.step(partition, to);
@@ -209,8 +210,8 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
     }
 }
 
-/// An order among equals that differs from slot to slot (the finaliser of SplitMix64): a node's partitions get
-/// different co-owners, so its load goes to many when it fails, and there is a choice when the next member comes.
+/// A tie-breaker that differs per slot (the SplitMix64 finalizer). It gives a node's partitions different co-owners,
+/// which spreads its load when it fails and leaves choices when the next member joins.
 fn scatter(slot: usize, partition: usize, member: usize) -> u64 {
     let mut mixed = (slot as u64) << 56 | (partition as u64) << 32 | member as u64;
     mixed = (mixed ^ mixed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);

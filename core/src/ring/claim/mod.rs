@@ -1,13 +1,16 @@
-//! Who should occupy which slot: the placement that a plan aims at.
+//! The claim algorithm: computes the target placement of a membership change.
 //!
-//! In this order: no partition has a node twice while there are others, nor a zone twice while there are others;
-//! every member has its share by capacity, to within one slot, of slot 0, of slots 0–1, and so on (so buckets of
-//! every `n_val` are balanced); few slots change hands. Who stays keeps its slot number: a claim replaces occupants
-//! and does not permute them (docs/protocols.md §2).
+//! Its goals, in order of priority:
 //!
-//! Slots are filled one number at a time: [`shares`] says how many of slots 0 … `j` each member should have, and
-//! [`layer`] gives out slot `j` of all partitions at the least cost. The first rule comes before the second, so a
-//! zone with little capacity may still get a replica of everything. Same input, same result, on every node.
+//! 1. No partition uses a node or a zone twice while others are available.
+//! 2. Every member has its share by capacity, to within one slot, of slot 0, of slots 0–1, and so on. Buckets of every
+//!    `n_val` are thus balanced.
+//! 3. Few slots move. A remaining occupant keeps its slot number: a claim replaces occupants and does not permute them
+//!    (docs/protocols.md §2).
+//!
+//! Slots are filled one number at a time: [`shares`] computes how many of slots 0 … `j` each member should have, and
+//! [`layer`] assigns slot `j` of all partitions at the least cost. Because of the first goal, a zone with little
+//! capacity may still get a replica of everything. The result is deterministic.
 
 mod layer;
 mod shares;
@@ -16,32 +19,32 @@ use super::{Bits, Occupant, PartitionSlots, Placement, REPLICAS_MAX, SlotEntry};
 use layer::{Cost, Layer, Window};
 use rondel_proto::id::{NodeId, StoreId, Ver};
 
-/// A member that wants slots.
+/// A member to which slots can be assigned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claimant {
-    /// The node.
+    /// The member's node id.
     pub node: NodeId,
     /// The id of the member's store.
     pub store: StoreId,
-    /// How much it takes, against the other members; 0 takes nothing.
+    /// The member's weight relative to the others. With 0 it gets no slots.
     pub capacity: u32,
-    /// Where it stands; members of one zone fail together.
+    /// The member's failure domain.
     pub zone: String,
 }
 
-/// Why there is no placement.
+/// Why no placement can be computed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    /// Nobody may own anything.
+    /// No member has a capacity above 0.
     #[error("no member with a capacity above 0: nobody can own a partition")]
     NoMembers,
-    /// A number of replicas that partitions can't have.
+    /// The number of replicas is out of range.
     #[error("{0} replicas asked for; 1 to {REPLICAS_MAX} are possible")]
     Replicas(usize),
-    /// A member comes twice.
+    /// A member is listed twice.
     #[error("member {0} is listed twice")]
     Twice(NodeId),
-    /// The placement before this one has another number of partitions.
+    /// The previous placement has a different number of partitions.
     #[error("the ring has {previous} partitions and {wanted} are asked for: split it first")]
     OtherRing {
         /// The ring's current number of partitions.
@@ -51,14 +54,14 @@ pub enum ClaimError {
     },
 }
 
-/// The placement that these members should have, every slot stable and with the `ver` it had before.
+/// Computes the target placement for these members. Every slot is stable, and partitions keep their previous `ver`.
 ///
-/// With fewer members than `replicas`, members own several slots of a partition. What differs from `previous` is to
-/// be moved slot by slot: [`Placement::moves_to`] lists it. Takes time proportional to partitions × members, times
-/// the slots that the balance makes move.
+/// With fewer members than `replicas`, members own several slots of a partition. [`Placement::moves_to`] lists the
+/// slots that must move from `previous`. The running time is proportional to partitions × members × the slots moved for
+/// balance.
 ///
 /// # Errors
-/// [`ClaimError`]: there is no such placement.
+/// [`ClaimError`] if the arguments admit no placement.
 pub fn claim(
     members: &[Claimant],
     bits: Bits,
@@ -79,7 +82,7 @@ pub fn claim(
     Ok(table.into_placement(&members, bits, previous))
 }
 
-/// Those with capacity, in the order of their ids.
+/// Returns the members with a capacity above 0, sorted by id.
 fn able(members: &[Claimant]) -> Result<Vec<&Claimant>, ClaimError> {
     let mut all: Vec<&Claimant> = members.iter().collect();
     all.sort_unstable_by_key(|member| member.node);
@@ -90,14 +93,14 @@ fn able(members: &[Claimant]) -> Result<Vec<&Claimant>, ClaimError> {
     if all.is_empty() { Err(ClaimError::NoMembers) } else { Ok(all) }
 }
 
-/// The claim as far as it has got; members and zones by number.
+/// A claim in progress. Members and zones are referred to by index.
 struct Table {
     capacities: Vec<u32>,
     zone_of: Vec<usize>,
     zones: usize,
-    /// Per partition, who has its slots before the claim; `None` is somebody who is no claimant any more.
+    /// For each partition, the previous occupants; `None` for one that is no longer a claimant.
     before: Vec<Vec<Option<usize>>>,
-    /// Per partition, who gets its slots, as far as they are filled.
+    /// For each partition, the occupants assigned so far.
     after: Vec<Vec<usize>>,
     /// How many slots each member has been given.
     given: Vec<u64>,
@@ -124,7 +127,7 @@ impl Table {
         }
     }
 
-    /// Gives out one slot of every partition; all lower slots have been.
+    /// Assigns one slot of every partition. All lower slots must be assigned already.
     fn fill(&mut self, slot: usize) {
         let limits = shares::Limits::of(slot + 1, &self.zone_of, self.zones);
         let partitions = self.after.len();
@@ -162,11 +165,11 @@ impl Table {
             return Cost::KEEPS;
         }
         let times = |who: usize| before.iter().filter(|&&other| other == Some(who)).count();
-        // Those who have later slots keep them only if the lower slots leave them, and their zones, room.
+        // Occupants of later slots can stay only if the lower slots leave room for them and their zones.
         let later = before.iter().skip(slot + 1).flatten();
         let neighbours = later.filter(|&&other| self.zone_of[other] == self.zone_of[member]).count();
         let disturbs = times(member) > 0 || neighbours >= limits.per_zone;
-        // Where somebody has several slots, it is one of these that should change hands.
+        // If a member has several slots of the partition, one of those should move.
         let doubled = |other: &usize| times(*other) > 1;
         let wrong_one =
             holder.is_some_and(|holder| !doubled(&holder)) && before.iter().skip(slot).flatten().any(doubled);

@@ -1,6 +1,7 @@
-//! How many slots each member should have: capacities, bounded by how often a partition may use a node or a zone.
+//! Weighted shares for the claim algorithm: how many slots each member should have by its capacity, within the limits
+//! on how often a partition may use one node or zone.
 //!
-//! Shares are exact fractions, so no rounding of floats decides a placement.
+//! Shares are exact fractions, so floating-point rounding never affects a placement.
 
 use super::layer::Window;
 
@@ -12,7 +13,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// For the first `slots` slots of every partition: the lowest limits under which they can be filled.
+    /// Returns the lowest limits under which the first `slots` slots of a partition can be filled.
     pub(super) fn of(slots: usize, zone_of: &[usize], zones: usize) -> Self {
         let per_node = slots.div_ceil(zone_of.len());
         let room = |per_zone: usize| -> usize {
@@ -39,7 +40,7 @@ impl Share {
         Self { over: self.over.saturating_sub(whole * self.under), under: self.under }
     }
 
-    /// `part / of` of it.
+    /// Multiplies the share by `part / of`.
     fn part(self, part: u128, of: u128) -> Self {
         Self { over: self.over * part, under: self.under * of }
     }
@@ -48,7 +49,7 @@ impl Share {
         self.over >= whole * self.under
     }
 
-    /// What a member that has `given` slots may still get so that it ends within one of this share.
+    /// Returns how many more slots a member with `given` slots may get to end within one of this share.
     pub(super) fn window_above(self, given: u64) -> Window {
         let above = |total: u128| u64::try_from(total).unwrap_or(u64::MAX).saturating_sub(given);
         Window { at_least: above(self.over / self.under), at_most: above(self.over.div_ceil(self.under)) }
@@ -88,7 +89,7 @@ pub(super) fn shares(
     shares
 }
 
-/// Divides an amount by weight into vessels that hold at most their bounds; what one can't hold goes to the others.
+/// Water-filling: divides an amount by weight, and redistributes whatever exceeds a bound among the others.
 fn pour(mut amount: Share, weights: &[u128], bounds: &[u128]) -> Vec<Share> {
     let mut full = vec![false; weights.len()];
     loop {

@@ -28,7 +28,7 @@ fn counts(placement: &Placement, members: &[Claimant], slots: usize) -> Vec<usiz
     members.iter().map(|member| owned(member.node).count()).collect()
 }
 
-/// How far apart the members' counts are, over every prefix of slots.
+/// Returns the largest difference between members' slot counts, over every prefix of slots.
 fn spread(placement: &Placement, members: &[Claimant]) -> usize {
     let spread_of = |slots| {
         let counts = counts(placement, members, slots);
@@ -147,8 +147,8 @@ fn a_cluster_grown_one_member_at_a_time_moves_only_what_each_new_one_gets() {
     }
 }
 
-/// The table of docs/members.md: partitions; members before and after; slots that move; the fewest and the most that a member
-/// has then.
+/// Checks the table in docs/members.md. Columns: partitions, members before and after, slots moved, and the fewest and
+/// most slots per member afterwards.
 #[test]
 fn what_the_manual_says_of_moves_is_so() {
     let said = [
@@ -177,7 +177,7 @@ fn a_cluster_that_shrinks_moves_little_more_than_each_leaver_had() {
         let had = counts(&placement, &equals(count + 1), 3)[count];
         let next = claim(&members, Bits::DEFAULT, 3, Some(&placement)).unwrap();
         assert!(spread(&next, &members) <= 1, "{count} members");
-        // Slot by slot is not the whole: with few members to choose from, a later slot may have to follow.
+        // Each layer is optimal only by itself: with few members to choose from, a later slot may have to move too.
         let moves = placement.moves_to(&next).len();
         assert!((had..=had + had / 4).contains(&moves), "{count} members: {moves} moves for {had} slots");
         placement = next;
@@ -216,7 +216,7 @@ fn any_members() -> impl Strategy<Value = Vec<Claimant>> {
     })
 }
 
-/// What must hold of every placement, whatever its members.
+/// Checks the node and zone separation that every placement must have.
 fn check_separation(
     placement: &Placement,
     members: &[Claimant],
