@@ -1,16 +1,17 @@
-//! Whether the answers so far are enough, whether they can still become enough, and who to ask next.
+//! Quorum counting: whether the responses so far meet N, R, W, PR, PW and DW, whether they still can, and which replica
+//! to try next.
 //!
-//! A [`Tally`] counts an operation over the slots of one [`ActiveList`]; a [`ReadTally`] adds what reads mean by
-//! success. Both are pure: a driver sends the asks that they list and tells them what came back. The rules are those
-//! of docs/protocols.md §2:
+//! A [`Tally`] counts an operation's responses over the slots of one [`ActiveList`], and a [`ReadTally`] adds the rules
+//! for reads. Both are pure: the coordinator sends the replica requests (asks) that they list, and reports the
+//! responses. The rules are those of docs/protocols.md §2:
 //!
-//! * a slot counts once, and only when its whole write set is covered, at the newest `ver` known;
-//! * an owner counts only in person, never through a stand-in;
-//! * what is only in memory counts where the operation says so, and never as durable, as an owner or as a node;
-//! * nodes are counted as copies that will last: of a moving slot, whichever side of the move gives fewer.
+//! * A slot counts once, and only when its whole write set is covered, at the newest known `ver`.
+//! * A fallback never counts as an owner.
+//! * A write that is only in memory counts if the operation allows it, but never as durable, as an owner or as a node.
+//! * A moving slot contributes the distinct nodes of whichever side has fewer, because only one side will remain.
 //!
-//! More answers never make a satisfied operation unsatisfied, unless what was in memory turns out to be lost; and none
-//! is satisfied and impossible at once.
+//! Further responses never make a satisfied operation unsatisfied, unless a write in memory is lost. No operation is
+//! both satisfied and impossible.
 
 mod read;
 mod tally;
@@ -23,52 +24,52 @@ use rondel_proto::wire;
 #[cfg(doc)]
 use crate::ring::ActiveList;
 
-/// What an operation asks for.
+/// The quorum that an operation requires.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq)]
 pub struct Quorum {
-    /// Over how many slots it goes: N.
+    /// N: the number of slots that the operation addresses.
     pub n: u8,
-    /// How many slots must succeed: R or W.
+    /// R or W: the number of slots that must succeed.
     pub need: u8,
-    /// How many slots must have a write durably: DW. Where it is less than `need`, what a replica has only in memory
-    /// counts for the rest. Owners and nodes always count durably.
+    /// DW: the number of slots that must have a write on disk. If it is less than `need`, writes in memory count for
+    /// the rest. `owners` and `nodes` count only durable writes.
     pub durable: u8,
-    /// How many of them through their owners: PR or PW.
+    /// PR or PW: the number of slots that must succeed through their owners.
     pub owners: u8,
     /// How many distinct nodes must take part: Riak's `node_confirms`.
     pub nodes: u8,
-    /// Whether only owners may serve: no stand-ins, no hints.
+    /// Whether the quorum is strict: no fallbacks, and no hints.
     pub strict: bool,
 }
 
 impl Quorum {
-    /// So many of `n` slots, durably, sloppily and without further wishes.
+    /// Returns a sloppy quorum of `need` durable responses out of `n`, with no other constraints.
     #[must_use]
     pub fn of(need: u8, n: u8) -> Self {
         Self { n, need, durable: need, owners: 0, nodes: 0, strict: false }
     }
 
-    /// More than half of `n` slots.
+    /// Returns a sloppy quorum of more than half of `n` slots.
     #[must_use]
     pub fn majority(n: u8) -> Self {
         Self::of(n / 2 + 1, n)
     }
 
-    /// Whether anybody waits for a write to be durable anywhere.
+    /// Whether the quorum needs a write to be durable on at least one replica.
     #[must_use]
     pub fn waits_for_a_disk(&self) -> bool {
         self.durable > 0 || self.owners > 0 || self.nodes > 0
     }
 
-    /// Whether what a replica has only in memory may count.
+    /// Whether a write that is only in a replica's memory can count.
     #[must_use]
     pub fn counts_memory(&self) -> bool {
         self.durable < self.need
     }
 }
 
-/// What an operation has achieved; its reply carries it.
+/// The responses that an operation has collected, as reported in its reply.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, Default)]
 pub struct Achieved {
@@ -76,19 +77,20 @@ pub struct Achieved {
     pub slots: u8,
     /// Slots that succeeded through their owners alone.
     pub owners: u8,
-    /// Distinct nodes among them, as copies that will last.
+    /// Distinct nodes among those slots. A moving slot counts as the side that gives fewer.
     pub nodes: u8,
 }
 
 impl Achieved {
-    /// How many copies are certain to outlast moves and the loss of slots that share a node.
+    /// Returns the number of replicas on distinct nodes that are certain to remain after all moves.
     #[must_use]
     pub fn copies(&self) -> u8 {
         self.slots.min(self.nodes)
     }
 }
 
-/// What is missing. `have` counts what has succeeded; where an operation was refused before it began, what could.
+/// The part of a quorum that was not met. `have` counts the successes or, if the operation was refused before it began,
+/// the possible successes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unmet {
     /// Too few owners (Riak's `pr_val_unsatisfied` and `pw_val_unsatisfied`).
@@ -107,7 +109,7 @@ pub enum Unmet {
         /// The number of distinct nodes counted.
         have: u8,
     },
-    /// Too few slots that have it durably, or these on too few nodes (Riak's `dw_val_unsatisfied`).
+    /// Too few durable slots, or too few distinct nodes among them (Riak's `dw_val_unsatisfied`).
     #[error("{have} of {need} durable replicas: wait until more nodes are up, or ask for fewer")]
     Durable {
         /// The number of durable replicas required.
@@ -115,7 +117,7 @@ pub enum Unmet {
         /// The number of durable replicas counted.
         have: u8,
     },
-    /// Too few slots, or these on too few nodes (Riak's `r_val_unsatisfied`, `w_val_unsatisfied`).
+    /// Too few slots, or too few distinct nodes among them (Riak's `r_val_unsatisfied`, `w_val_unsatisfied`).
     #[error("{have} of {need} replicas: wait until more nodes are up, or ask for fewer")]
     Slots {
         /// The number of replicas required.

@@ -1,80 +1,77 @@
-//! What reads mean by success: found, not found, and when to give up (riak_kv_get_core, with docs/protocols.md §2).
+//! Read quorums: when a read is found, not found, or failed (riak_kv_get_core, with docs/protocols.md §2).
 
 use super::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict};
 use crate::ring::ActiveList;
 
-/// How a read takes "not found".
+/// How a read treats "not found" responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadRule {
-    /// Whether a slot that has nothing counts as a success.
+    /// Whether a "not found" response counts towards R.
     pub notfound_ok: bool,
     /// Whether a majority of slots without success ends the read early. Matters only without `notfound_ok`.
     pub basic_quorum: bool,
 }
 
-/// How much "there is none here" says of a key.
+/// How far a replica's "not found" can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absence {
-    /// As much as an item would.
+    /// The replica is up to date, so its response counts like an item.
     Sure,
-    /// The owner may have missed writes, and does not know yet who keeps them: it is believed once every owner
-    /// has answered, and one of them lacks nothing or has an item.
+    /// The owner is possibly stale, and does not know yet which nodes hold hints for it. Trusted once every owner has
+    /// responded, and one of them is up to date or has the item.
     Unsure,
-    /// The owner was away, and has not been compared with the others since: it is believed once every owner that is
-    /// up has answered.
+    /// The owner was unreachable, and has not run anti-entropy since. Trusted once every owner that is up has
+    /// responded.
     Uncompared,
-    /// As `Unsure`, in a part of the ring where the owner has lost rows that are not all back.
+    /// Like `Unsure`, in a lost range that the owner has not rebuilt yet.
     InGap,
-    /// Others keep writes for the owner, and can't be asked: it is believed only if another owner has an item,
-    /// once every owner has answered.
+    /// Unreachable nodes hold hints for the owner. Trusted only if every owner has responded and another has the item.
     Lacking,
-    /// As `Lacking`, but nothing is kept for the other owners, so they have it: it is believed once every owner that
-    /// is up has answered, and one of them lacks nothing.
+    /// Like `Lacking`, but there are no hints for the other owners, so they have those writes. Trusted once every owner
+    /// that is up has responded, and one of them is up to date.
     LackingAlone,
 }
 
-/// What came back for an ask.
+/// A replica's response to a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
     /// The item, or its digest.
     Found,
-    /// The same from an owner that has lost rows there and does not have all of them back: it answers as a
-    /// stand-in for itself, as it may lack what it acknowledged as an owner; and only if no other owner can be
-    /// heard instead.
+    /// An item from a lost range that the owner has not rebuilt yet. The owner may lack writes that it acknowledged, so
+    /// it counts only as a fallback, and only if no other owner can respond.
     FoundInGap,
-    /// The same from an owner that may have missed later writes: it counts only if no other owner can be heard
-    /// instead.
+    /// An item from an owner that may have missed later writes. It counts only if no other owner can respond.
     FoundBehind,
-    /// There is none there.
+    /// The replica has no item.
     NotFound(Absence),
-    /// An error, a damaged row, a digest that does not fit.
+    /// An error, a corrupt row, or a digest mismatch.
     Failed,
 }
 
-/// How a read stands.
+/// The state of a read quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadVerdict {
-    /// Neither enough nor hopeless.
+    /// The quorum is not met yet, but still can be.
     Waiting,
-    /// Enough answers, at least one of them an item.
+    /// The quorum is met, and at least one response has an item.
     Found(Achieved),
-    /// Nobody has it: as many owners as there are to be answers say so, or all that are up.
+    /// The key does not exist, according to R owners or to all owners that are up.
     NotFound,
-    /// There will not be enough.
+    /// The quorum can no longer be met.
     Unmet(Unmet),
 }
 
 /// Counts the answers of a read over the slots of an active list for reads.
 ///
-/// Slots that nobody was asked about yet count as open: a read asks as few as it needs ([`Tally::choose`]) and goes
-/// on with the next after every answer that is no counted success.
+/// Slots that have not been queried yet count as open. A read queries as few replicas as it needs ([`Tally::choose`]),
+/// and tries the next after each response that does not count as a success.
 #[derive(Debug, Clone)]
 pub struct ReadTally {
     tally: Tally,
     rule: ReadRule,
-    /// The answers so far, with their asks and those asks' slots.
+    /// The responses so far, each with its request and that request's slots.
     answers: Vec<(AskId, Slots, Answer)>,
-    /// An item counts though others may have a later one.
+    /// A possibly stale item was counted.
     is_settled_for: bool,
 }
 
@@ -82,41 +79,42 @@ const SURE: Answer = Answer::NotFound(Absence::Sure);
 const LACKING: Answer = Answer::NotFound(Absence::Lacking);
 const LACKING_ALONE: Answer = Answer::NotFound(Absence::LackingAlone);
 
-/// Slots that an ask is about, one bit each.
+/// Bit masks of the slots that a request addresses.
 #[derive(Debug, Clone, Copy)]
 struct Slots {
     owned: u16,
-    /// Those whose owner has answered, be it from a gap.
+    /// Slots whose owner has responded, even from a lost range.
     heard: u16,
     all: u16,
 }
 
 impl ReadTally {
-    /// The tally of a read that goes to an active list; nothing is sent yet.
+    /// Creates the tally for a read from an active list. No request is marked as sent.
     ///
     /// # Errors
-    /// [`Unmet`] if the list can't satisfy the quorum even if everybody answers; `have` is what the list could give.
+    /// [`Unmet`] if the list can't satisfy the quorum even if all its nodes respond; `have` is the most that it could
+    /// give.
     pub fn new(quorum: Quorum, rule: ReadRule, list: &ActiveList) -> Result<Self, Unmet> {
         Ok(Self { tally: Tally::new(quorum, list)?, rule, answers: Vec::new(), is_settled_for: false })
     }
 
-    /// The count behind it: who was asked, and who is to be asked next.
+    /// Returns the underlying tally, with the state of each replica request.
     #[must_use]
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// Marks the asks to send now: see [`Tally::choose`].
+    /// Selects the replica requests to send now: see [`Tally::choose`].
     pub fn choose<R: Ord>(&mut self, rank: impl Fn(&Ask) -> R) -> Vec<AskId> {
         self.tally.choose(rank)
     }
 
-    /// Marks one more ask to send: see [`Tally::choose_one`].
+    /// Selects one more replica request: see [`Tally::choose_one`].
     pub fn choose_one<R: Ord>(&mut self, rank: impl Fn(&Ask) -> R) -> Option<AskId> {
         self.tally.choose_one(rank)
     }
 
-    /// Goes on with a newer list: see [`Tally::follow`]. Answers may stay.
+    /// Switches to a newer active list, and keeps the responses that still apply: see [`Tally::follow`].
     ///
     /// # Errors
     /// [`Unmet`] as [`Tally::follow`].
@@ -124,7 +122,7 @@ impl ReadTally {
         self.tally.follow(list)
     }
 
-    /// An answer came. Only the first answer to an ask counts.
+    /// Records a response. Only the first response to a request counts.
     pub fn answered(&mut self, id: AskId, answer: Answer) {
         let ask = *self.tally.ask(id);
         if matches!(ask.state, AskState::Acked | AskState::Failed) {
@@ -167,7 +165,7 @@ impl ReadTally {
         self.tally.asks().any(|(_, ask)| ask.owned != 0 && is_open(ask))
     }
 
-    /// No other owner can be heard in place of one that has lost rows, or missed some: what it holds counts.
+    /// Counts the items of possibly stale owners, once no other owner can respond.
     fn count_gaps(&mut self) {
         for (id, _, answer) in &mut self.answers {
             if is_behind(*answer) {
@@ -178,8 +176,8 @@ impl ReadTally {
         }
     }
 
-    /// Whether an item counts though somebody who may have a later one has not been heard: that is right only
-    /// if they can't be.
+    /// Whether a possibly stale item was counted without a response from a node that may have a newer one. That is
+    /// correct only if those nodes are unreachable.
     #[must_use]
     pub fn is_settled_for(&self) -> bool {
         self.is_settled_for
@@ -189,7 +187,7 @@ impl ReadTally {
         self.answers.iter().any(|(id, _, answer)| *answer == Answer::Failed && self.tally.ask(*id).owned != 0)
     }
 
-    /// Nobody is left who could tell what owners with this answer have missed: the others have told it.
+    /// Trusts all responses equal to `behind`, because every owner that could know better has responded.
     fn believe_all(&mut self, behind: Answer) {
         for (id, _, answer) in &mut self.answers {
             if *answer == behind {
@@ -201,8 +199,8 @@ impl ReadTally {
         }
     }
 
-    /// Every owner has said what it holds: that is all that can be known. If one of them lacks nothing,
-    /// "nothing" is an answer too; if an item is there, it is the answer.
+    /// Resolves uncertain "not found" responses once all owners have responded. They count if an owner has the item or,
+    /// except for `Lacking`, if one is up to date.
     fn believe(&mut self) {
         let (is_any, one_is_whole) = (self.slots(is_found) != 0, self.one_owner_is_whole());
         for (id, _, answer) in &mut self.answers {
@@ -224,19 +222,19 @@ impl ReadTally {
         self.owned(|answer| matches!(answer, Answer::Found | SURE)) != 0
     }
 
-    /// Whether the answers of this kind cover all slots by their owners.
+    /// Whether the owners of all slots have given a response for which `holds` is true.
     fn all_owners(&self, holds: impl Fn(Answer) -> bool) -> bool {
         self.union(holds, |slots| slots.heard) == self.all_slots()
     }
 
-    /// How the read stands.
+    /// Returns the state of the read.
     #[must_use]
     pub fn verdict(&self) -> ReadVerdict {
         let found = self.slots(is_found);
         let missed = match self.tally.verdict() {
             Verdict::Satisfied(achieved) if found != 0 => return ReadVerdict::Found(achieved),
             Verdict::Satisfied(_) => return self.denied(),
-            // An owner that has not answered yet may have what those that count otherwise lack.
+            // An owner that has not responded yet may have what the possibly stale ones lack.
             Verdict::Impossible(_) if self.slots(is_behind) != 0 && self.awaits_owners() => {
                 return ReadVerdict::Waiting;
             }
@@ -251,7 +249,7 @@ impl ReadTally {
         if found != 0 || failed != 0 || nothing == 0 {
             return ReadVerdict::Unmet(unmet);
         }
-        // An owner that may only not have it yet has not said "nothing", unless all owners say the same.
+        // A possibly stale owner's "not found" counts only if all owners agree.
         let unsure = self.slots(|answer| is_nothing(answer) && answer != SURE);
         if self.all_owners(|answer| is_nothing(answer) && answer != LACKING) && self.one_owner_is_whole() {
             ReadVerdict::NotFound
@@ -264,8 +262,8 @@ impl ReadTally {
         }
     }
 
-    /// Nobody who has answered has it. Only owners can say that it is not there: a stand-in has what was
-    /// written while it stood in, and nothing of what was there before.
+    /// Returns the verdict when no response has the item. Only owners can establish absence: a fallback has only the
+    /// writes that it received as a fallback.
     fn denied(&self) -> ReadVerdict {
         let need = self.tally.quorum().need;
         let have = self.owned(|answer| answer == SURE).count_ones();
@@ -285,7 +283,7 @@ impl ReadTally {
         }
     }
 
-    /// `basic_quorum`: a majority of all N slots has answered and is no success.
+    /// `basic_quorum`: whether a majority of all N slots has responded without success.
     fn majority_missed(&self) -> bool {
         let missed = self.slots(|answer| !is_found(answer)) & self.tally.lost_slots();
         self.rule.basic_quorum && missed.count_ones() > u32::from(self.tally.quorum().n) / 2

@@ -1,4 +1,4 @@
-//! The count of one operation, ask by ask.
+//! Quorum tally: the state of one operation's replica requests (asks), and what they add up to.
 
 use super::{Achieved, Quorum, Unmet};
 use crate::{
@@ -7,21 +7,21 @@ use crate::{
 };
 use rondel_proto::id::NodeId;
 
-/// The most messages that one operation may send: nodes are counted in 128 bits.
+/// Maximum requests per operation, because sets of nodes are 128-bit masks.
 const ASKS_MAX: usize = 128;
 
-/// One message to one node, by number.
+/// The id of a replica request within its tally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AskId(usize);
 
-/// What has become of an ask.
+/// The state of a replica request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AskState {
     /// Not sent yet.
     Unsent,
     /// Sent; no answer yet.
     Sent,
-    /// A write is in its memory. Whether it becomes durable there is to be seen.
+    /// The write is in the replica's memory, but not yet durable.
     Accepted,
     /// The replica acknowledged the request.
     Acked,
@@ -29,69 +29,72 @@ pub enum AskState {
     Failed,
 }
 
-/// A message to a node with the slots that it is about, one bit each.
+/// A request to one node, with bit masks of the slots that it addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ask {
-    /// The node.
+    /// The recipient.
     pub node: NodeId,
-    /// The slots that it is addressed for as their owner (or as the next one).
+    /// The slots for which the node is the owner or the incoming owner.
     pub owned: u16,
-    /// The slots that it is addressed for as a stand-in.
+    /// The slots for which the node is a fallback.
     pub stand_in: u16,
-    /// What has become of it.
+    /// The state of the request.
     pub state: AskState,
-    /// As whom it is addressed, unless only as a stand-in.
+    /// The occupant that is addressed; `None` if the node is only a fallback.
     member: Option<Occupant>,
-    /// The seats that it stands in for, one bit each.
+    /// Bit mask of the seats that the node covers as a fallback.
     stands_for: u32,
 }
 
-/// How an operation stands.
+/// The state of an operation's quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Neither enough nor hopeless.
+    /// The quorum is not met yet, but still can be.
     Waiting,
     /// The quorum is met.
     Satisfied(Achieved),
-    /// It can't become enough any more, whatever the open asks bring.
+    /// The quorum can't be met, even if all open requests succeed.
     Impossible(Unmet),
 }
 
 /// Counts the successes of one operation over the slots of an active list.
 ///
-/// Every entry of the list is one ask. An ack counts for every seat of the occupant that was addressed, at whatever
-/// `ver` it was given, since what matters is that its store has the item; and for the seats that this very ask stood
-/// in for. What is only in memory counts for `need` alone. Nothing is impossible while something may still be hedged: a driver hedges first, then asks for the verdict.
+/// Each entry of the list gets one request. An acknowledgement covers every seat of the addressed occupant, at any
+/// `ver`, because what matters is that its store has the item. It also covers the seats for which this request was a
+/// fallback. A write that is only in memory counts for `need` alone.
+///
+/// A hedge can make an impossible quorum possible again, so the coordinator must hedge before it asks for the verdict.
 #[derive(Debug, Clone)]
 pub struct Tally {
     quorum: Quorum,
     seats: Vec<Seat>,
     asks: Vec<Ask>,
-    /// Distinct nodes in the active list: more copies there can't be.
+    /// Number of distinct nodes in the active list, which caps the number of nodes required.
     nodes_listed: u8,
     mutants: Mutants,
 }
 
 impl Tally {
-    /// The tally of an operation that goes to an active list; nothing is sent yet.
+    /// Creates the tally for an operation on an active list. No request is marked as sent.
     ///
     /// # Errors
-    /// [`Unmet`] if the list can't satisfy the quorum even if everybody answers; `have` is what the list could give.
+    /// [`Unmet`] if the list can't satisfy the quorum even if all its nodes respond; `have` is the most that it could
+    /// give.
     pub fn new(quorum: Quorum, list: &ActiveList) -> Result<Self, Unmet> {
         Self::with_mutants(quorum, list, Mutants::default())
     }
 
-    /// As [`Tally::new`], with rules broken.
+    /// Like [`Tally::new`], with deliberate bugs enabled for mutation tests.
     pub(crate) fn with_mutants(quorum: Quorum, list: &ActiveList, mutants: Mutants) -> Result<Self, Unmet> {
         let mut tally = Self { quorum, seats: Vec::new(), asks: Vec::new(), nodes_listed: 0, mutants };
         tally.follow(list)?;
         Ok(tally)
     }
 
-    /// Goes on with a newer list of the same partition, after somebody answered that ours was stale.
+    /// Switches to a newer active list of the same partition, after a replica has rejected the old one as stale.
     ///
-    /// Successes are kept as far as they cover seats of the new list. Asks are added, unsent, for whoever serves now
-    /// and has neither succeeded nor an answer outstanding.
+    /// Successes are kept if they cover seats of the new list. An unsent request is added for each listed node that has
+    /// neither succeeded nor a request outstanding.
     ///
     /// # Errors
     /// [`Unmet`] if the new list can't satisfy the quorum any more; `have` is what it could give.
@@ -111,7 +114,7 @@ impl Tally {
         self.hopeless().map_or(Ok(()), Err)
     }
 
-    /// What of an ask is not yet asked of the same node, or has failed there.
+    /// Returns the part of a request that no pending or successful request to the same node covers.
     fn still_needed(&self, mut ask: Ask) -> Option<Ask> {
         let alive = || self.asks.iter().filter(|it| it.node == ask.node && it.state != AskState::Failed);
         if alive().any(|other| other.member == ask.member) {
@@ -122,7 +125,7 @@ impl Tally {
         (ask.owned | ask.stand_in != 0).then_some(ask)
     }
 
-    /// What the operation asks for.
+    /// Returns the quorum that the operation requires.
     #[must_use]
     pub fn quorum(&self) -> Quorum {
         self.quorum
@@ -133,26 +136,26 @@ impl Tally {
         self.asks.iter().enumerate().map(|(number, ask)| (AskId(number), ask))
     }
 
-    /// The asks that are to be sent.
+    /// Returns the requests that have not been sent.
     pub fn unsent(&self) -> impl Iterator<Item = (AskId, &Ask)> {
         self.asks().filter(|(_, ask)| ask.state == AskState::Unsent)
     }
 
-    /// One ask.
+    /// Returns the request with this id.
     ///
     /// # Panics
-    /// If the number is of another tally.
+    /// If the id belongs to another tally.
     #[must_use]
     pub fn ask(&self, id: AskId) -> &Ask {
         &self.asks[id.0]
     }
 
-    /// The ask is on its way.
+    /// Marks a request as sent.
     pub fn sent(&mut self, id: AskId) {
         self.change(id, AskState::Sent);
     }
 
-    /// The ask is in the memory of its node, and can still be lost there.
+    /// Records that a write is in the replica's memory, where it can still be lost.
     pub fn accepted(&mut self, id: AskId) {
         if matches!(self.asks[id.0].state, AskState::Unsent | AskState::Sent) {
             let lies = self.mutants.has(Mutant::CountMemoryAsDurable);
@@ -160,17 +163,18 @@ impl Tally {
         }
     }
 
-    /// The ask succeeded: for a write, it is durable there.
+    /// Records that a request succeeded. For a write, this means that it is durable on the replica.
     pub fn acked(&mut self, id: AskId) {
         self.change(id, AskState::Acked);
     }
 
-    /// The ask will not succeed, and what was only in memory counts no more. An ack is never taken back.
+    /// Records that a request failed. A write that was only in memory no longer counts, but an acknowledgement is never
+    /// revoked.
     pub fn failed(&mut self, id: AskId) {
         self.change(id, AskState::Failed);
     }
 
-    /// What this ask brings counts as that of a stand-in, for the same seats.
+    /// Counts this request as a fallback's, for the same seats.
     pub(super) fn disown(&mut self, id: AskId) {
         let ask = &mut self.asks[id.0];
         if let Some(member) = ask.member.take() {
@@ -179,8 +183,8 @@ impl Tally {
         }
     }
 
-    /// Lets another node stand in for a slot that has not succeeded: what the slot still lacks may come from it too.
-    /// Gives the new ask, unsent; nothing if the operation is strict or the slot has succeeded meanwhile.
+    /// Adds an unsent request to `node` as a fallback for the slot's uncovered seats, and returns its id. Returns
+    /// `None` if the quorum is strict, the slot has succeeded, or the operation has reached its limit of requests.
     pub fn hedge(&mut self, slot: u8, node: NodeId) -> Option<AskId> {
         let filled = self.fillers(|ask| ask.state == AskState::Acked);
         let lacking = |at: &usize| self.seats[*at].slot == slot && filled[*at].all == 0;
@@ -193,7 +197,7 @@ impl Tally {
         Some(AskId(self.asks.len() - 1))
     }
 
-    /// The slots that have not succeeded, one bit each: those that a write may hedge.
+    /// Returns the bit mask of the slots that have not succeeded, which a write may hedge.
     #[must_use]
     pub fn open_slots(&self) -> u16 {
         let filled = self.fillers(|ask| ask.state == AskState::Acked);
@@ -201,7 +205,7 @@ impl Tally {
         open.fold(0, |slots, (seat, _)| slots | 1 << seat.slot)
     }
 
-    /// The slots that only failed asks have served and no open one does, one bit each.
+    /// Returns the bit mask of the slots that can't succeed without a new request.
     #[must_use]
     pub fn lost_slots(&self) -> u16 {
         let hoped = self.fillers(|ask| ask.state != AskState::Failed);
@@ -209,8 +213,8 @@ impl Tally {
         lost.fold(0, |slots, (seat, _)| slots | 1 << seat.slot)
     }
 
-    /// Marks as sent, and gives, the fewest unsent asks that would do if they and all that are on their way succeed;
-    /// all that are left if that is not enough. Lower ranks come first.
+    /// Selects the fewest unsent requests that, with those in flight, can meet the quorum, or all of them if none can.
+    /// Lower ranks are preferred. The returned requests are marked as sent.
     pub fn choose<R: Ord>(&mut self, rank: impl Fn(&Ask) -> R) -> Vec<AskId> {
         let mut chosen = Vec::new();
         while !self.would_do() {
@@ -229,14 +233,14 @@ impl Tally {
         chosen
     }
 
-    /// Marks the best unsent ask as sent, whether it is needed or not: for hedging a read.
+    /// Marks the best unsent request as sent and returns it, even if the quorum does not need it. Used to hedge a read.
     pub fn choose_one<R: Ord>(&mut self, rank: impl Fn(&Ask) -> R) -> Option<AskId> {
         let next = self.best_unsent(&rank)?;
         self.sent(next);
         Some(next)
     }
 
-    /// How the operation stands.
+    /// Returns the state of the quorum.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let (achieved, durable) = self.counted();
@@ -249,26 +253,26 @@ impl Tally {
         }
     }
 
-    /// What has succeeded so far, if only in memory.
+    /// Returns the successes so far, including writes that are only in memory.
     #[must_use]
     pub fn achieved(&self) -> Achieved {
         self.count(|ask| matches!(ask.state, AskState::Acked | AskState::Accepted))
     }
 
-    /// What has succeeded so far and is there to stay.
+    /// Returns the durable successes so far.
     #[must_use]
     pub fn durable(&self) -> Achieved {
         self.count(|ask| ask.state == AskState::Acked)
     }
 
-    /// What is missing now, if anything: for an operation whose time is up.
+    /// Returns the part of the quorum that is unmet now, if any. Used when an operation times out.
     #[must_use]
     pub fn shortfall(&self) -> Option<Unmet> {
         let (achieved, durable) = self.counted();
         self.missing(achieved, durable)
     }
 
-    /// What has succeeded so far, and what of it is there to stay.
+    /// Returns all successes so far, and the durable ones.
     fn counted(&self) -> (Achieved, Achieved) {
         let achieved = self.achieved();
         let some_in_memory = self.asks.iter().any(|ask| ask.state == AskState::Accepted);
@@ -291,7 +295,7 @@ impl Tally {
         self.missing(asked, asked).is_none()
     }
 
-    /// What will be missing whatever the open asks bring.
+    /// Returns what remains unmet even if all open requests succeed.
     fn hopeless(&self) -> Option<Unmet> {
         let hoped = self.count(|ask| ask.state != AskState::Failed);
         self.missing(hoped, hoped)
@@ -326,7 +330,7 @@ impl Tally {
     }
 }
 
-/// One unsent ask per entry of the list.
+/// Returns one unsent request per entry of the list.
 fn asks_of(list: &ActiveList) -> Vec<Ask> {
     let serves = |node, seat: &Seat| {
         seat.member.node == node && list.entry(node).is_some_and(|entry| entry.owned >> seat.slot & 1 == 1)
@@ -346,7 +350,7 @@ fn asks_of(list: &ActiveList) -> Vec<Ask> {
     list.entries().iter().map(ask).collect()
 }
 
-/// Who fills each seat, if exactly these asks succeed.
+/// Returns the nodes that cover each seat if exactly the selected requests succeed.
 fn fillers(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Vec<Filler> {
     let mut fillers = vec![Filler::default(); seats.len()];
     for ask in asks.iter().filter(|ask| counts(ask)) {
@@ -362,7 +366,7 @@ fn fillers(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Vec<F
     fillers
 }
 
-/// What exactly these asks achieve if they succeed.
+/// Returns what the selected requests achieve if they succeed.
 fn count(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
     let fillers = fillers(seats, asks, counts);
     let (mut achieved, mut nodes, mut sides) = (Achieved::default(), 0, Vec::new());
@@ -390,7 +394,7 @@ fn mask_of(seats: &[Seat], holds: impl Fn(&Seat) -> bool) -> u32 {
 }
 
 impl Unmet {
-    /// The same shortfall, told with other counts.
+    /// Returns the same kind of shortfall with other counts.
     fn having(self, have: Achieved, durable: Achieved) -> Self {
         match self {
             Self::Owners { need, .. } => Self::Owners { need, have: durable.owners },
@@ -401,16 +405,16 @@ impl Unmet {
     }
 }
 
-/// The nodes that fill a seat, by the number of their first ask.
+/// The nodes that cover a seat, as a bit mask over the index of each node's first request.
 #[derive(Debug, Clone, Copy, Default)]
 struct Filler {
     all: u128,
     in_person: bool,
 }
 
-/// How many nodes there are at least when of each pair one side goes away.
+/// Returns the fewest distinct nodes that can remain when each pair loses one side.
 ///
-/// A move ends with the copies of one side; which one, nobody knows yet. More nodes on a side never make it fewer.
+/// A move keeps the replicas of one side, and which one is not known yet. More nodes on a side never lower the result.
 fn fewest(nodes: u128, sides: &[(u128, u128)]) -> u32 {
     match sides {
         [] => nodes.count_ones(),

@@ -38,7 +38,7 @@ fn list(slots: &[SlotEntry], down: &[u8]) -> ActiveList {
     preferences(slots).active(slots.len(), Use::Write, up)
 }
 
-/// All members are down but these.
+/// Returns the active list when only the nodes in `up` are up.
 fn only(slots: &[SlotEntry], use_: Use, up: &[u8]) -> ActiveList {
     let up = |it: NodeId| up.iter().any(|&number| node(number) == it);
     preferences(slots).active(slots.len(), use_, up)
@@ -421,7 +421,7 @@ fn reads_end_as_riaks_do() {
     }
 }
 
-/// A stand-in has what was written while it stood in, and nothing of what was there before.
+/// A fallback has only the writes that it received as a fallback.
 #[test]
 fn that_a_key_is_not_there_is_said_by_owners_alone() {
     let ok = ReadRule { notfound_ok: true, basic_quorum: false };
@@ -462,13 +462,13 @@ fn slots_without_a_reader_do_not_end_a_basic_quorum_read_early() {
     assert_eq!(tally.verdict(), ReadVerdict::Found(Achieved { slots: 1, owners: 1, nodes: 1 }));
 }
 
-/// The rules of docs/protocols.md §2 word by word, over sets and without any cleverness.
+/// A naive reference model of the rules in docs/protocols.md §2, over sets.
 mod reference {
     use super::*;
 
     pub(super) type Asked = (NodeId, Option<Occupant>, BTreeSet<Seat>);
 
-    /// The asks of a list: who, as whom, standing in for what.
+    /// Returns the requests of a list: node, occupant, and the seats covered as a fallback.
     pub(super) fn asks(list: &ActiveList) -> Vec<Asked> {
         let up = |seat: &Seat| list.entries().iter().any(|it| it.node == seat.member.node && it.owned != 0);
         let of = |entry: &crate::ring::Serving| {
@@ -532,7 +532,7 @@ fn any_slots() -> impl Strategy<Value = Vec<SlotEntry>> {
     prop::collection::vec(slot, 1..4)
 }
 
-/// One thing that happens to a tally: the ask at a place of the list succeeds or fails, or a slot is hedged.
+/// An event for a tally: the request at an index succeeds or fails, or a slot is hedged.
 #[derive(Debug, Clone)]
 enum Event {
     Accepted(usize),
@@ -580,7 +580,7 @@ proptest! {
             let ids: Vec<AskId> = tally.asks().map(|(id, _)| id).collect();
             match event {
                 Event::Acked(at) if at < ids.len() => {
-                    // An ask that was given up may still succeed.
+                    // A request that was marked as failed may still succeed.
                     was_impossible &= states[at] != AskState::Failed;
                     tally.acked(ids[at]);
                     states[at] = AskState::Acked;
