@@ -1,37 +1,37 @@
-//! Timings of the failure detector.
+//! Failure detector configuration.
 
 use std::time::Duration;
 
-/// Timings of the failure detector. With the defaults a killed node of a small cluster is declared dead about two
-/// seconds later, and within the first of them it is suspected.
+/// Timings of the failure detector. With the defaults, a killed node in a small cluster is suspected within one second
+/// and declared dead after about two.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// How often the next member is probed, in random turns. Default 500 ms.
+    /// Interval between probes. Members are probed in shuffled round-robin order. Default 500 ms.
     pub probe_interval: Duration,
-    /// How long a probe waits for a direct answer, and then again for one by way of the helpers. Default 200 ms.
+    /// Timeout of a direct probe, and of the indirect probe that follows it. Default 200 ms.
     pub probe_timeout: Duration,
-    /// How many other members are asked to probe a silent one. Default 3.
+    /// Number of members (helpers) that are asked to probe an unresponsive one indirectly. Default 3.
     pub helpers: usize,
     /// How long a confirmed suspicion lasts in a cluster of up to ten members; it grows with the logarithm of the
     /// number of members. Default 1 s.
     pub suspicion_min: Duration,
-    /// How much longer a suspicion lasts that nobody confirms. Default 2.
+    /// Factor by which an unconfirmed suspicion lasts longer than a confirmed one. Default 2.
     pub suspicion_factor: u32,
-    /// How many further accusers bring a suspicion down to its minimum. Default 3.
+    /// Number of confirmations from other members that shorten a suspicion to its minimum. Default 3.
     pub confirmations: usize,
-    /// How often one of the dead members is asked whether it is back. Default 1 s.
+    /// Interval at which one dead member is probed for recovery. Default 1 s.
     pub dead_probe_interval: Duration,
-    /// By how many steps this node's own intervals and timeouts may stretch while its own health is in doubt; each
-    /// step adds one more of their length. Default 8.
+    /// Maximum local health score. This node's probe interval and timeout are multiplied by the score plus one. Default
+    /// 8.
     pub health_max: u32,
-    /// How often a rumour is passed on, times the logarithm (base 2) of the number of members. Default 3.
+    /// A rumour is retransmitted this many times the base-2 logarithm of the number of members. Default 3.
     pub rumour_factor: u32,
     /// A member is slow when its smoothed latency is this many times the median of the others'. It stops being so
     /// at half of that. Default 4.
     pub slow_factor: u32,
     /// A member with a smoothed latency below this is never slow. Default 20 ms.
     pub slow_floor: Duration,
-    /// How long a latency counts after its last report. Default 10 s.
+    /// How long a member's latency is remembered after its last sample. Default 10 s.
     pub slow_memory: Duration,
 }
 

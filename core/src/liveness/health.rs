@@ -1,7 +1,7 @@
-//! How far this node trusts its own eyes [Lifeguard §IV-A].
+//! Local health awareness [Lifeguard §IV-A].
 //!
-//! A node that misses answers it was due, or has to refute its own death, is itself the likeliest reason. It then
-//! waits longer and accuses later, in proportion to a score that good probes bring down again.
+//! If a node misses expected replies or has to refute a suspicion, the likeliest cause is the node itself. Its probe
+//! intervals and timeouts then grow in proportion to a score, which successful probes lower again.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The machine itself: its state, what callers use, and what falls due.
+//! The failure detector's state machine: its state, public interface and timers.
 
 mod hearsay;
 mod messages;
@@ -21,7 +21,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most probes on behalf of others at a time; further requests are dropped, and their origins ask elsewhere.
+/// Maximum concurrent indirect probes for other members. Further requests are dropped; their senders have other
+/// helpers.
 const RELAYS_MAX: usize = 1024;
 
 /// The failure detector of one node. See the [module](super).
@@ -32,9 +33,9 @@ pub struct Liveness {
     rng: Rng,
     generation: Generation,
     health: LocalHealth,
-    /// All but this node.
+    /// All members except this node.
     members: BTreeMap<NodeId, Member>,
-    /// Whose turn it is in this round, last first.
+    /// The members still to probe in this round, in reverse order.
     turns: Vec<NodeId>,
     probes: BTreeMap<NodeId, Probe>,
     relays: BTreeMap<u64, Relay>,
@@ -50,11 +51,11 @@ pub struct Liveness {
 struct Member {
     generation: Generation,
     belief: Belief,
-    /// When the last probe of it out of turn began.
+    /// When the member's last unscheduled probe began.
     extra: Option<Instant>,
 }
 
-/// What this node holds a member to be.
+/// This node's view of a member.
 #[derive(Debug)]
 enum Belief {
     Alive,
@@ -80,7 +81,7 @@ impl Member {
 }
 
 impl Liveness {
-    /// A detector that knows no members yet.
+    /// Creates a failure detector without members.
     #[must_use]
     pub fn new(me: NodeId, config: Config, mut rng: Rng, now: Instant) -> Self {
         Self {
@@ -93,7 +94,7 @@ impl Liveness {
             relays: BTreeMap::new(),
             rumours: Rumours::default(),
             slowness: Slowness::default(),
-            // Answers to an earlier run of this node must not pass for answers to this one.
+            // A random start keeps replies to an earlier run of this node from matching this run's probes.
             sequence: rng.u64() >> 1,
             next_turn: now + rng.between(Duration::ZERO, config.probe_interval),
             next_dead_probe: now + rng.between(Duration::ZERO, config.dead_probe_interval),
@@ -103,8 +104,8 @@ impl Liveness {
         }
     }
 
-    /// Takes the members from the decided membership. New ones count as alive until they fail to answer; what was
-    /// known of those that are gone is dropped, without an output.
+    /// Sets the members from the committed membership. New members count as alive until they fail to respond. The state
+    /// of removed members is dropped without an output.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = NodeId>) {
         let mut known = std::mem::take(&mut self.members);
         for node in members.into_iter().filter(|node| *node != self.me) {
@@ -123,7 +124,7 @@ impl Liveness {
         self.slowness.retain(|node| members.contains_key(&node));
     }
 
-    /// What this node holds a member to be; none if it is no member. This node itself is alive.
+    /// Returns a member's status; `None` for a non-member. This node itself is always alive.
     #[must_use]
     pub fn status(&self, node: NodeId) -> Option<Status> {
         if node == self.me { Some(Status::Alive) } else { self.members.get(&node).map(Member::status) }
@@ -140,30 +141,30 @@ impl Liveness {
         self.slowness.is_slow(node)
     }
 
-    /// The smoothed latency that was reported for a member lately.
+    /// Returns a member's smoothed latency, if there are recent samples.
     #[must_use]
     pub fn latency(&self, node: NodeId) -> Option<Duration> {
         self.slowness.latency(node)
     }
 
-    /// How far this node doubts itself: 0 is well, [`Config::health_max`] the worst.
+    /// Returns the local health score, from 0 (healthy) to [`Config::health_max`].
     #[must_use]
     pub fn health_score(&self) -> u32 {
         self.health.score()
     }
 
-    /// How often this node has refuted its own death.
+    /// Returns this node's generation, which grows each time it refutes an accusation.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.generation
     }
 
-    /// The next output, until there is none.
+    /// Returns the next pending output. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When [`Liveness::tick`] is due. It changes with every input.
+    /// Returns when [`Liveness::tick`] is next due. Any input can change it.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let probes = self.probes.values().map(|probe| probe.deadline);
@@ -173,7 +174,7 @@ impl Liveness {
         probes.chain(relays).chain(suspects).fold(timers[0].min(timers[1]), Instant::min)
     }
 
-    /// A message has come in.
+    /// Handles a message from another node's failure detector.
     pub fn handle(&mut self, from: NodeId, message: Message, now: Instant) {
         self.notice_pause(now);
         let first_hand =
@@ -191,19 +192,19 @@ impl Liveness {
         self.ask_if_doubted(from, now);
     }
 
-    /// A request to `node` has been answered: as good as an answer to a probe.
+    /// Reports that `node` has answered a request, which counts as a successful probe.
     pub fn report_contact(&mut self, node: NodeId, now: Instant) {
         self.answered(node, now);
         self.ask_if_doubted(node, now);
     }
 
-    /// `node` answers, and refuses: it is alive, whatever it thinks of this node.
+    /// Reports that `node` has refused a request, which proves that it is alive.
     pub fn report_refusal(&mut self, node: NodeId, now: Instant) {
         self.answered(node, now);
         self.revive(node);
     }
 
-    /// A connection to `node` was refused or lost: it is probed at once, through helpers too.
+    /// Reports that a connection to `node` was refused or lost. The node is probed at once, directly and indirectly.
     pub fn report_unreachable(&mut self, node: NodeId, now: Instant) {
         self.notice_pause(now);
         let asking = matches!(self.probes.get(&node), Some(Probe { stage: Stage::Direct, .. }));
@@ -213,14 +214,15 @@ impl Liveness {
         }
     }
 
-    /// How long a request to a member took. Costs a look-up; slowness is judged in [`Liveness::tick`].
+    /// Reports the latency of a request to a member. This costs one lookup; [`Liveness::tick`] decides which members
+    /// are slow.
     pub fn report_latency(&mut self, node: NodeId, latency: Duration, now: Instant) {
         if self.members.contains_key(&node) {
             self.slowness.report(node, latency, now);
         }
     }
 
-    /// Does what is due by `now`.
+    /// Runs the timers that are due at `now`.
     pub fn tick(&mut self, now: Instant) {
         self.notice_pause(now);
         self.end_relays(now);
@@ -240,7 +242,8 @@ impl Liveness {
 
 /// Timers and local pauses.
 impl Liveness {
-    /// If we were not run when we should have been, what fell due meanwhile says nothing of the others.
+    /// Detects a stall of this process, and discards the timeouts that expired during it: they say nothing about other
+    /// members.
     fn notice_pause(&mut self, now: Instant) {
         if now <= self.deadline() + self.config.probe_timeout {
             return;
@@ -278,7 +281,7 @@ impl Liveness {
         }
     }
 
-    /// Declares dead whose suspicion has ripened, and keeps probing the other suspects.
+    /// Declares suspects dead whose timeout has expired, and keeps probing the others.
     fn attend_suspects(&mut self, now: Instant) {
         let due = self.members.iter().filter_map(|(node, member)| {
             let deadline = self.suspect_deadline(*node, member)?;
@@ -311,7 +314,7 @@ impl Liveness {
         member.suspicion()?.deadline(self.members.len() + 1, alive, &self.config)
     }
 
-    /// When a suspect is to be looked after: its suspicion ripens, or it is to be probed again.
+    /// Returns when a suspect's timeout expires or its next probe is due, whichever is earlier.
     fn suspect_deadline(&self, node: NodeId, member: &Member) -> Option<Instant> {
         let suspicion = member.suspicion()?;
         let again = match (self.probes.contains_key(&node), member.extra) {

@@ -1,4 +1,4 @@
-//! What failure detectors say to each other: four small messages, each one-way, each with a few rumours on it.
+//! Failure detector messages: four small one-way messages, each with piggybacked rumours.
 //!
 //! Every message carries its sender's [`Generation`], which is first-hand evidence, and at most
 //! [`RUMOURS_PER_MESSAGE_MAX`] rumours; a receiver reads no more than that, however many arrive.
@@ -8,13 +8,14 @@ use rondel_proto::{id::NodeId, message, wire};
 /// The most rumours that one message carries, and the most that a receiver reads.
 pub const RUMOURS_PER_MESSAGE_MAX: usize = 16;
 
-/// How often a node has refuted its own death; only the node itself raises it. The higher one is the newer claim.
+/// SWIM's incarnation number. Only the node itself raises it, to refute an accusation. A claim with a higher generation
+/// wins.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Generation(pub u64);
 
 impl Generation {
-    /// The generation that refutes this one.
+    /// Returns the next generation, which refutes claims about this one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -23,88 +24,89 @@ impl Generation {
 
 /// What is claimed of a node. The order is that of precedence within one generation.
 ///
-/// The numbers are the archived bytes and are kept for ever.
+/// The discriminants are the archived bytes and never change.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Claim {
-    /// It answers. Only the node itself starts this claim.
+    /// The node is alive. Only the node itself originates this claim.
     Alive = 0,
-    /// Somebody got no answer from it.
+    /// A member's probe of the node failed.
     Suspect = 1,
-    /// It was suspected for long enough and did not object.
+    /// The node did not refute a suspicion in time.
     Dead = 2,
 }
 
-/// A claim on its way through the cluster.
+/// A claim about a node, as it is gossiped through the cluster.
 #[wire(crate = rondel_proto)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rumour {
-    /// Whom it is about.
+    /// The subject of the claim.
     pub node: NodeId,
-    /// Who claims it at first hand: distinct accusers shorten a suspicion.
+    /// The member that originated the claim. Distinct accusers shorten a suspicion.
     pub by: NodeId,
-    /// Which generation of `node` it is about.
+    /// The generation of `node` to which the claim applies.
     pub generation: Generation,
     /// What the rumour claims about the node.
     pub claim: Claim,
 }
 
-/// Are you there? Answered by [`Ack`].
+/// A direct probe. The reply is an [`Ack`].
 #[message(id = 16, crate = rondel_proto, released = 0xf422_e48b_9ecc_401a)]
 #[derive(PartialEq, Eq)]
 pub struct Ping {
-    /// Names the answer.
+    /// The sequence number, which the reply repeats.
     pub sequence: u64,
-    /// The sender's own.
+    /// The sender's generation.
     pub generation: Generation,
-    /// What the receiver is accused of comes first.
+    /// Piggybacked rumours. An accusation against the receiver comes first.
     pub rumours: Vec<Rumour>,
 }
 
-/// I am.
+/// The reply to a direct probe.
 #[message(id = 17, crate = rondel_proto, released = 0x1fa4_958d_1ce8_aaff)]
 #[derive(PartialEq, Eq)]
 pub struct Ack {
-    /// That of the [`Ping`].
+    /// The sequence number of the [`Ping`].
     pub sequence: u64,
-    /// The sender's own.
+    /// The sender's generation.
     pub generation: Generation,
-    /// As in [`Ping`].
+    /// Piggybacked rumours, as in [`Ping`].
     pub rumours: Vec<Rumour>,
 }
 
-/// Is `target` there? I can't reach it. Answered by [`AckFor`].
+/// A request to probe `target` on the sender's behalf (SWIM's ping-req). The reply is an [`AckFor`].
 #[message(id = 18, crate = rondel_proto, released = 0x0948_e193_926d_b272)]
 #[derive(PartialEq, Eq)]
 pub struct PingFor {
-    /// Names the answer.
+    /// The sequence number, which the reply repeats.
     pub sequence: u64,
-    /// Whom to ask.
+    /// The member to probe.
     pub target: NodeId,
-    /// The sender's own.
+    /// The sender's generation.
     pub generation: Generation,
-    /// As in [`Ping`], and what the target is accused of.
+    /// Piggybacked rumours, as in [`Ping`], including any accusation against the target.
     pub rumours: Vec<Rumour>,
 }
 
-/// What became of a [`PingFor`].
+/// The reply to a [`PingFor`].
 #[message(id = 19, crate = rondel_proto, released = 0x5fae_6bb1_21b5_f92a)]
 #[derive(PartialEq, Eq)]
 pub struct AckFor {
-    /// That of the [`PingFor`].
+    /// The sequence number of the [`PingFor`].
     pub sequence: u64,
-    /// Who was asked.
+    /// The member that was probed.
     pub target: NodeId,
-    /// The target's generation if it answered; none says that the helper is well and the target silent.
+    /// The target's generation if it responded. `None` is a negative acknowledgement: the helper is up and the target
+    /// silent.
     pub answered: Option<Generation>,
-    /// The sender's own.
+    /// The sender's generation.
     pub generation: Generation,
-    /// As in [`Ping`].
+    /// Piggybacked rumours, as in [`Ping`].
     pub rumours: Vec<Rumour>,
 }
 
-/// Any of the four. It never travels itself: each message keeps a number of its own on the wire.
+/// Any failure detector message. The enum is not a wire type: each message has its own id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
     /// See [`Ping`].

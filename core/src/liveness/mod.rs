@@ -1,33 +1,32 @@
-//! Who is up: SWIM with suspicion and refutation, and Lifeguard's doubt in oneself.
+//! Failure detector: SWIM with suspicion and refutation, and Lifeguard's local health awareness.
 //!
-//! [`Liveness`] is a pure machine: messages, reports and the time go in; messages to send and changes of status
-//! come out of [`Liveness::poll`]; it wants [`Liveness::tick`] at [`Liveness::deadline`]. Who the members *are* is
-//! decided elsewhere and told by [`Liveness::set_members`]: nothing here ever adds or removes one.
+//! [`Liveness`] is a pure state machine. It takes messages, reports and the time, and yields messages and status
+//! changes from [`Liveness::poll`]. The driver calls [`Liveness::tick`] at [`Liveness::deadline`]. Membership comes
+//! from consensus, through [`Liveness::set_members`]: the detector never adds or removes a member.
 //!
-//! How a silent member becomes a dead one: a direct probe gets no answer, then helpers get none either; it is
-//! suspected, and the rumour spreads on other messages; whoever hears it probes for itself and confirms; the more
-//! confirm, the sooner the suspicion ripens. A member that hears of its own suspicion raises its [`Generation`],
-//! and the newer generation wins everywhere. The invariant: a member is dead here only after this node itself
-//! failed to reach it, directly and through helpers.
+//! A member that fails a direct probe and then indirect probes through helpers becomes suspect. That rumour is
+//! piggybacked on other messages. Each node that hears it probes the member too, and each confirmation shortens the
+//! suspicion timeout. A suspect refutes the rumour by raising its [`Generation`]. Invariant: a node declares a member
+//! dead only after it has itself failed to reach it, directly and indirectly.
 //!
-//! A node that was paused, or that misses answers it was due, doubts itself first: its timeouts stretch, and what
-//! fell due in a pause proves nothing. Dead members are asked now and then whether they are back.
+//! A node that was paused or misses expected replies assumes that it is at fault: its timeouts grow, and those that
+//! expired during a pause are ignored. Dead members are probed periodically for recovery.
 //!
-//! # What to expect
+//! # Detection times
 //!
 //! Measured in the virtual network of this module's tests, with the default [`Config`]:
 //!
-//! | what | how it comes out |
+//! | scenario | result |
 //! |---|---|
-//! | one of three nodes is killed | dead to both others after 1.4 to 2.4 s, 1.8 s in the median (400 runs) |
-//! | the same, and both lost their connections to it | always within 1.5 s |
-//! | one message in five is lost, 3 to 9 nodes | no live node declared dead in 30 hours |
-//! | the same with 2 nodes, where nobody can help or confirm | once in an hour |
-//! | traffic | two messages per node and interval, whatever the size of the cluster |
+//! | one of three nodes is killed | both others declare it dead after 1.4 to 2.4 s, median 1.8 s (400 runs) |
+//! | one of three is killed, and both others lose their connections to it | always within 1.5 s |
+//! | 20 % message loss, 3 to 9 nodes | no false positive in 30 hours |
+//! | 20 % message loss, 2 nodes, so no helpers or confirmations | one false positive per hour |
+//! | traffic | two messages per node and interval, regardless of cluster size |
 //!
-//! References: \[SWIM §3–4\], \[Lifeguard §IV\]. Differences: a rumour of death alone kills nobody; suspects are
-//! probed all the time, with the accusation on every message to them; clients of the machine add evidence of their
-//! own ([`Liveness::report_contact`], [`Liveness::report_unreachable`]).
+//! References: \[SWIM §3–4\], \[Lifeguard §IV\]. Differences: a rumour alone never makes a member dead; suspects are
+//! probed continuously, and every message to them carries the accusation; callers can add evidence
+//! ([`Liveness::report_contact`], [`Liveness::report_unreachable`]).
 
 mod config;
 mod health;
@@ -46,23 +45,24 @@ pub use message::{Ack, AckFor, Claim, Generation, Message, Ping, PingFor, RUMOUR
 
 use rondel_proto::id::NodeId;
 
-/// What this node holds a member to be.
+/// A member's status, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// It answers, as far as is known.
+    /// The member responds, as far as is known.
     Alive,
-    /// It did not answer somebody, and has not objected yet. It may be asked, but it is better to ask another.
+    /// The member has failed a probe and has not refuted the suspicion yet. It may get requests, but others are
+    /// preferable.
     Suspect,
-    /// It does not answer. Others stand in for it.
+    /// The member is down. Fallbacks take its requests.
     Dead,
 }
 
-/// What the machine wants done or known.
+/// An action or event for the failure detector's driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send a message; it may get lost, and nobody waits for its delivery.
+    /// Send a message. Delivery is best effort.
     Send {
-        /// To this member.
+        /// The recipient.
         to: NodeId,
         /// The message.
         message: Message,

@@ -1,9 +1,9 @@
-//! Probes under way, of our own and on behalf of others.
+//! Probe state: this node's probes in flight, and those that it relays for other members.
 
 use rondel_proto::id::NodeId;
 use std::{collections::BTreeSet, time::Instant};
 
-/// One question to one member, first directly, then through helpers as well.
+/// A probe of one member: first direct, then also indirect through helpers.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) sequence: u64,
@@ -14,26 +14,26 @@ pub(super) struct Probe {
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Only the member itself was asked.
+    /// Only the member itself has been pinged.
     Direct,
-    /// Helpers were asked too. Those that answer at all, if only that the member is silent, show that we are heard.
+    /// Helpers have been asked too. Any reply from them, even a negative one, shows that this node's network works.
     Indirect {
         /// The helpers.
         asked: BTreeSet<NodeId>,
-        /// Those who said that the member is silent.
+        /// The helpers that sent a negative acknowledgement.
         silent: BTreeSet<NodeId>,
     },
 }
 
 impl Probe {
-    /// A helper reports that the member does not answer it.
+    /// Records a helper's negative acknowledgement.
     pub(super) fn silent_for(&mut self, helper: NodeId) {
         if let Stage::Indirect { silent, .. } = &mut self.stage {
             silent.insert(helper);
         }
     }
 
-    /// The helpers that did not answer us either.
+    /// Returns the helpers that did not reply at all.
     pub(super) fn mute(&self) -> Vec<NodeId> {
         match &self.stage {
             Stage::Indirect { asked, silent } => asked.difference(silent).copied().collect(),
@@ -41,8 +41,8 @@ impl Probe {
         }
     }
 
-    /// How many steps of our own health the failure of this probe costs: one for each helper that we did not hear
-    /// from, and one if there was nobody to vouch for us.
+    /// Returns the local health penalty for this failed probe: one per helper that did not reply, or one if there were
+    /// no helpers.
     pub(super) fn blame(&self) -> usize {
         match &self.stage {
             Stage::Indirect { asked, .. } if !asked.is_empty() => self.mute().len(),
@@ -57,6 +57,6 @@ pub(super) struct Relay {
     pub(super) origin: NodeId,
     pub(super) origin_sequence: u64,
     pub(super) target: NodeId,
-    /// When the origin is told that the target is silent.
+    /// When the origin gets a negative acknowledgement.
     pub(super) deadline: Instant,
 }

@@ -1,4 +1,4 @@
-//! The rumours that this node still passes on: each a bounded number of times, the least told ones first [SWIM §4.1].
+//! Rumour dissemination [SWIM §4.1]: each rumour is piggybacked a bounded number of times, the least sent first.
 
 use super::message::{Claim, RUMOURS_PER_MESSAGE_MAX, Rumour};
 use rondel_proto::id::NodeId;
@@ -10,19 +10,20 @@ pub(super) struct Rumours {
 }
 
 impl Rumours {
-    /// Starts to pass on a rumour, and drops what it supersedes.
+    /// Queues a rumour, and drops those that it supersedes.
     pub(super) fn spread(&mut self, new: Rumour) {
         let rank = |rumour: &Rumour| (rumour.generation, rumour.claim);
         self.told.retain(|old, _| old.node != new.node || rank(old) == rank(&new));
         self.told.insert(new, 0);
     }
 
-    /// Drops everything about nodes that are no members.
+    /// Drops the rumours about non-members.
     pub(super) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.told.retain(|rumour, _| keep(rumour.node));
     }
 
-    /// Adds what `to` should hear next to `out`, up to the bound of a message; each is told `times` times in all.
+    /// Appends rumours for `to` to `out`, up to the limit per message. A rumour is dropped once it has been sent
+    /// `times` times.
     pub(super) fn tell(&mut self, to: NodeId, times: u32, out: &mut Vec<Rumour>) {
         let mut fresh: Vec<(u32, Rumour)> = self
             .told
@@ -43,7 +44,7 @@ impl Rumours {
     }
 }
 
-/// How often a rumour is passed on among so many members.
+/// Returns how often a rumour is sent in a cluster of this size.
 pub(super) fn times(members: usize, factor: u32) -> u32 {
     factor.saturating_mul((members + 1).next_power_of_two().trailing_zeros()).max(1)
 }

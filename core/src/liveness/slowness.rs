@@ -1,8 +1,7 @@
-//! Who is slow: smoothed latencies, each compared with the median of the others.
+//! Slow member detection: compares each member's smoothed latency with the median of the others'.
 //!
-//! A slow member is alive. It keeps its writes and is asked last for reads; what to do about it is the caller's.
-//! There is a gap between becoming slow and ceasing to be, and a report that nobody renews is forgotten, so a
-//! member that is no longer asked gets its next chance.
+//! A slow member is still alive. The caller decides what follows: it keeps receiving writes, and is read last. The
+//! threshold has hysteresis, and old samples expire, so a member that no longer gets requests is tried again.
 
 use super::config::Config;
 use rondel_proto::id::NodeId;
@@ -47,7 +46,7 @@ impl Slowness {
         self.peers.retain(|node, _| keep(*node));
     }
 
-    /// Who has become slow (`true`) or ceased to be.
+    /// Returns the members that have become slow (`true`) or have recovered (`false`).
     pub(super) fn judge(&mut self, config: &Config, now: Instant) -> Vec<(NodeId, bool)> {
         let mut changed = self.forget(config, now);
         let limits: Vec<Option<f64>> = self.peers.keys().map(|node| self.limit(*node, config)).collect();
@@ -70,7 +69,7 @@ impl Slowness {
         forgiven
     }
 
-    /// The latency from which `node` is slow; none if there is nobody to compare it with.
+    /// Returns the latency above which `node` is slow; `None` if no other member has samples.
     fn limit(&self, node: NodeId, config: &Config) -> Option<f64> {
         let mut others: Vec<f64> = self
             .peers

@@ -1,9 +1,8 @@
-//! One member under suspicion: who accuses it, since when, and when that becomes its death [Lifeguard §IV-B].
+//! Suspicion timeouts [Lifeguard §IV-B]: a suspect's accusers, and when it is declared dead.
 //!
-//! A lone accuser waits for the longest time; every independent one after it brings the wait down towards the
-//! minimum, logarithmically. A suspicion ripens only while this node itself can't reach the member: nobody is
-//! declared dead on hearsay alone, so a node that has gone deaf cannot talk the others into burying the living. Where
-//! nobody is left who could confirm, there is nobody to wait for.
+//! The timeout starts at its maximum, and each independent confirmation lowers it logarithmically towards the minimum.
+//! If no other member is alive to confirm, the minimum applies. A suspicion expires only while this node itself can't
+//! reach the member, so a node that receives nothing can't get healthy members declared dead.
 
 use super::config::Config;
 use rondel_proto::id::NodeId;
@@ -18,7 +17,7 @@ pub(super) struct Suspicion {
     by: BTreeSet<NodeId>,
     /// This node's own last probe of the member failed.
     seen: bool,
-    /// Somebody has declared it dead already.
+    /// Another member has already declared the suspect dead.
     condemned: bool,
 }
 
@@ -31,7 +30,7 @@ impl Suspicion {
         self.began
     }
 
-    /// Whether this accuser is news; no more are counted than can shorten the wait.
+    /// Adds an accuser, and returns whether it was counted. Only as many are counted as can shorten the timeout.
     pub(super) fn accuse(&mut self, by: NodeId, config: &Config) -> bool {
         self.by.len() <= config.confirmations && self.by.insert(by)
     }
@@ -44,20 +43,21 @@ impl Suspicion {
         self.seen = true;
     }
 
-    /// The member has answered us: what we saw before no longer counts.
+    /// Restarts the suspicion and discards this node's evidence, because the member has responded or this node was
+    /// paused.
     pub(super) fn doubt(&mut self, now: Instant) {
         self.seen = false;
         self.condemned = false;
         self.began = now;
     }
 
-    /// Somebody who accuses it.
+    /// Returns one of the accusers.
     pub(super) fn accuser(&self) -> NodeId {
         *self.by.first().expect("a suspicion has an accuser from the start")
     }
 
-    /// When the member is to be declared dead; none while we have not seen its silence ourselves. So many other members
-    /// are `alive` to confirm it.
+    /// Returns when the member is to be declared dead; `None` until this node's own probe has failed. `alive` is the
+    /// number of other members that could confirm.
     pub(super) fn deadline(&self, members: usize, alive: usize, config: &Config) -> Option<Instant> {
         match (self.seen, self.condemned) {
             (false, _) => None,
@@ -67,8 +67,8 @@ impl Suspicion {
     }
 }
 
-/// How long a suspicion lasts that so many have confirmed, in a cluster of so many members, of which so many others are
-/// alive.
+/// Returns the timeout of a suspicion with `confirmed` confirmations, in a cluster of `members` with `alive` other live
+/// members.
 #[expect(clippy::cast_precision_loss, reason = "cluster sizes are small numbers")]
 pub(super) fn timeout(confirmed: usize, members: usize, alive: usize, config: &Config) -> Duration {
     let min = config.suspicion_min.mul_f64((members as f64).log10().max(1.0));

@@ -1,4 +1,4 @@
-//! What rumours and evidence make of the members: the only place where a status changes.
+//! Status transitions: applies rumours and direct evidence to members. No other module changes a status.
 //!
 //! Claims of a higher generation win; within one generation dead goes before suspect and suspect before alive.
 
@@ -24,7 +24,7 @@ impl Liveness {
                 self.revive(rumour.node);
             }
             Claim::Alive => {}
-            // An accusation comes from a member, and we know best whom we accuse ourselves.
+            // Only accusations by other members count: this node knows its own first-hand.
             _ if rumour.by == self.me || rumour.by == rumour.node => {}
             _ if !self.members.contains_key(&rumour.by) => {}
             Claim::Suspect => self.suspect(rumour, now),
@@ -35,7 +35,8 @@ impl Liveness {
         }
     }
 
-    /// Objects to accusations. An accusation that still reaches us also says that we were slow to answer.
+    /// Refutes accusations against this node. An accusation also suggests that it was slow to respond, so its health
+    /// score rises.
     fn hear_of_myself(&mut self, rumour: Rumour) {
         if rumour.is_accusation() && rumour.generation >= self.generation {
             self.generation = rumour.generation.next();
@@ -43,7 +44,7 @@ impl Liveness {
             let node = self.me;
             self.rumours.spread(Rumour { node, by: node, generation: self.generation, claim: Claim::Alive });
         } else if !rumour.is_accusation() {
-            // Left over from an earlier run of this node: we go on from there.
+            // The rumour may be from an earlier run of this node. Continue from its generation.
             self.generation = self.generation.max(rumour.generation);
         }
     }

@@ -1,4 +1,4 @@
-//! What is said and answered: pings, acknowledgements, and both on behalf of others.
+//! Message handling: direct and indirect pings, and their acknowledgements.
 
 use super::{Belief, Liveness, RELAYS_MAX};
 use crate::liveness::{
@@ -29,7 +29,7 @@ impl Liveness {
             return;
         }
         let sequence = self.next_sequence();
-        // A little earlier than the origin gives up, so that it hears at least that we are here.
+        // Time out before the origin does, so that it at least gets a negative acknowledgement.
         let deadline = now + self.config.probe_timeout.mul_f64(0.8);
         let relay = Relay { origin, origin_sequence: request.sequence, target: request.target, deadline };
         self.relays.insert(sequence, relay);
@@ -69,7 +69,8 @@ impl Liveness {
         self.send(to, Message::Ping(Ping { sequence, generation: self.generation, rumours }));
     }
 
-    /// What `to` is to hear: first what `about` are accused of, so that they can object, then the rest.
+    /// Returns the rumours to piggyback for `to`. Accusations against the nodes in `about` come first, so that they can
+    /// refute them.
     pub(super) fn rumours_for(&mut self, to: NodeId, about: &[NodeId]) -> Vec<Rumour> {
         let mut rumours: Vec<Rumour> = about.iter().filter_map(|node| self.accusation(*node)).collect();
         let times = rumours::times(self.members.len() + 1, self.config.rumour_factor);

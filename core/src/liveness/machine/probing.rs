@@ -1,4 +1,4 @@
-//! Whom to ask next, and what a missing answer means.
+//! Probing: selects the next member to probe, and handles probe timeouts.
 
 use super::{Belief, Liveness, Member};
 use crate::liveness::{
@@ -29,7 +29,7 @@ impl Liveness {
         }
     }
 
-    /// Suspects and the dead are looked after by themselves.
+    /// Whether a member gets a regular probe. Suspect and dead members have their own schedules.
     fn wants_turn(&self, node: NodeId) -> bool {
         self.status(node) == Some(Status::Alive) && !self.probes.contains_key(&node)
     }
@@ -41,7 +41,7 @@ impl Liveness {
         self.ping(node, sequence);
     }
 
-    /// The second stage of a probe: helpers, and the member itself once more.
+    /// Starts the indirect stage of a probe: asks the helpers, and pings the member again.
     pub(super) fn ask_helpers(&mut self, node: NodeId, now: Instant) {
         let helpers = self.helpers(node);
         let timeout = self.probe_timeout(node);
@@ -57,7 +57,8 @@ impl Liveness {
         }
     }
 
-    /// A node in doubt of itself is slow to accuse, but not slow to give the accused their chances.
+    /// Returns the probe timeout. Poor local health stretches it, except for suspects, which need frequent chances to
+    /// refute.
     fn probe_timeout(&self, node: NodeId) -> Duration {
         match self.status(node) {
             Some(Status::Suspect) => self.config.probe_timeout,
@@ -84,7 +85,8 @@ impl Liveness {
         }
     }
 
-    /// A sign of life from somebody who is not alive here: ask, with the accusation on the question.
+    /// Probes a suspect or dead member that has shown a sign of life. The ping carries the accusation, for the member
+    /// to refute.
     pub(super) fn ask_if_doubted(&mut self, node: NodeId, now: Instant) {
         let doubted = self.members.get(&node).is_some_and(|member| member.status() != Status::Alive);
         if doubted {
@@ -92,7 +94,8 @@ impl Liveness {
         }
     }
 
-    /// Begins a probe, unless there is one or the last one out of turn is less than a timeout ago.
+    /// Starts an unscheduled probe, unless one is in flight or the last began less than a timeout ago. Returns whether
+    /// it did.
     pub(super) fn probe_out_of_turn(&mut self, node: NodeId, now: Instant) -> bool {
         let Some(member) = self.members.get_mut(&node) else { return false };
         let too_soon = member.extra.is_some_and(|at| now < at + self.config.probe_timeout);
@@ -116,7 +119,7 @@ impl Liveness {
         if let Some(Member { belief: Belief::Suspect(suspicion), .. }) = self.members.get_mut(&node) {
             suspicion.see();
         }
-        // Who did not even say that the member is silent has missed a question of ours: that was its direct probe.
+        // A helper that sent no reply at all has in effect failed a direct probe.
         for helper in probe.mute() {
             if self.status(helper) == Some(Status::Alive) && self.probe_out_of_turn(helper, now) {
                 self.ask_helpers(helper, now);

@@ -1,4 +1,4 @@
-//! Detectors in a virtual network. Every test runs over many seeds, and names the one that failed.
+//! Failure detector tests in a virtual network. Tests run over many seeds, and name the one that failed.
 
 mod network;
 
@@ -16,8 +16,8 @@ const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
 
-/// The longest a dead member may stay undeclared where no message is lost: every member has its turn within two
-/// rounds, the probe takes two timeouts, the suspicion at most its maximum; then the others have to hear of it.
+/// The longest detection time without message loss: two rounds until the member is probed, two timeouts for the probe,
+/// the maximum suspicion timeout, and the time for the rumour to spread.
 fn detection_bound(size: u32) -> Duration {
     let config = Config::default();
     let suspicion = super::suspicion::timeout(0, size as usize, size as usize, &config);
@@ -63,7 +63,7 @@ fn a_killed_node_of_three_is_mostly_dead_to_all_within_two_and_a_half_seconds() 
     assert!(quick * 10 >= usize::try_from(runs).unwrap() * 9, "{quick} of {runs}");
 }
 
-/// Nobody is left who could help or confirm, and until both are given up no write has enough replicas.
+/// No member is left to help or confirm, and no write has enough replicas until both are declared dead.
 #[test]
 fn the_last_of_three_gives_the_others_up_as_soon_as_one_alone() {
     for seed in 0..200 {
@@ -295,7 +295,7 @@ fn the_slowest_is_demoted_but_stays_alive() {
     assert!(network.nodes[&A].is_slow(NodeId(4)) && network.everyone_is_alive());
 }
 
-/// A detector among four whose messages go nowhere, ticked when it wants to be.
+/// One of four detectors, whose messages are all lost.
 struct Alone {
     node: Liveness,
     now: std::time::Instant,
@@ -309,7 +309,7 @@ impl Alone {
         Self { node, now }
     }
 
-    /// Ticks until `node` is held to be `status`; how long that took, or none within a minute.
+    /// Ticks until `node` has `status`. Returns the time taken; `None` after a minute.
     fn wait_for(&mut self, node: NodeId, status: Status) -> Option<Duration> {
         let start = self.now;
         while self.node.status(node) != Some(status) {
@@ -353,7 +353,7 @@ fn a_rumour_of_death_kills_only_who_does_not_answer_us_either() {
 
 #[test]
 fn confirmations_of_others_hasten_a_death() {
-    // Somebody else answers, and does not confirm it.
+    // Another member responds, and does not confirm the suspicion.
     let mut lone = Alone::new();
     let began = lone.now;
     while lone.node.status(C) != Some(Status::Dead) {

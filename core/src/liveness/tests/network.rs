@@ -1,4 +1,5 @@
-//! A virtual network of detectors: seeded delay and loss, one-way cuts, crashes, pauses; no clock but its own.
+//! A virtual network of failure detectors, with virtual time, seeded delay and loss, one-way partitions, crashes and
+//! pauses.
 
 use super::super::{Config, Liveness, Message, Output, RUMOURS_PER_MESSAGE_MAX, Status};
 use crate::env::Rng;
@@ -18,7 +19,7 @@ pub(in super::super) fn epoch() -> Instant {
     Instant::now()
 }
 
-/// What travels, ordered by arrival and then by departure.
+/// Messages in flight, ordered by arrival and then by departure.
 type Flight = BTreeMap<(Instant, u64), (NodeId, NodeId, Message)>;
 
 pub(super) struct Network {
@@ -26,13 +27,13 @@ pub(super) struct Network {
     pub(super) loss: f64,
     pub(super) delay: (Duration, Duration),
     pub(super) now: Instant,
-    /// Every change of status: when (since the start), seen by whom, of whom, to what.
+    /// Every status change: time since the start, observer, subject, and new status.
     pub(super) changes: Vec<(Duration, NodeId, NodeId, Status)>,
     pub(super) slow: Vec<(NodeId, NodeId, bool)>,
     pub(super) sent: u64,
     start: Instant,
     flight: Flight,
-    /// When each running node wants its tick.
+    /// When each running node's next tick is due.
     ticks: BTreeSet<(Instant, NodeId)>,
     due: BTreeMap<NodeId, Instant>,
     cuts: BTreeSet<(NodeId, NodeId)>,
@@ -81,7 +82,7 @@ impl Network {
         self.schedule(node);
     }
 
-    /// A crashed node comes back and remembers nothing.
+    /// Restarts a crashed node with empty state.
     pub(super) fn restart(&mut self, node: NodeId) {
         self.crashed.remove(&node);
         let mut new = Liveness::new(node, Config::default(), self.rng.fork(), self.now);
@@ -150,7 +151,7 @@ impl Network {
         self.now = end;
     }
 
-    /// Runs until `done`, at most for `bound`; says whether it came to that.
+    /// Runs until `done`, for at most `bound`. Returns whether `done` became true.
     pub(super) fn run_until(&mut self, bound: Duration, done: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + bound;
         while !done(self) {
@@ -162,7 +163,7 @@ impl Network {
         true
     }
 
-    /// What the running nodes (but `of` itself) hold `of` to be.
+    /// Returns the statuses that the other running nodes have for `of`.
     pub(super) fn views(&self, of: NodeId) -> BTreeSet<Status> {
         let running = self.nodes.iter().filter(|(id, _)| **id != of && !self.crashed.contains(id));
         running.filter_map(|(_, node)| node.status(of)).collect()
@@ -216,7 +217,7 @@ impl Network {
     }
 }
 
-/// What the receiver reads after archiving, checking and reading.
+/// Returns the message after a round trip through encoding and validation.
 fn over_the_wire(message: Message) -> Message {
     fn travel<T: Wire>(value: &T) -> T {
         let archive = Msg::new(value).bytes().clone();
