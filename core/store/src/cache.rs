@@ -1,4 +1,4 @@
-//! Rows that memory knows besides the ones not yet on disk: a bounded, scan-resistant cache, absences included.
+//! The row cache: bounded and scan-resistant. It also caches the absence of a row.
 
 use bytes::Bytes;
 use quick_cache::{
@@ -11,13 +11,13 @@ use std::{
     sync::{PoisonError, RwLock, RwLockWriteGuard},
 };
 
-/// What an entry costs besides its key and value: the cache's own slots and two reference counts.
+/// Memory per entry beyond its key and value: the cache's slots and two reference counts.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
-/// Parts with a lock each. Fixed, so that eviction is the same on all machines.
+/// Number of independently locked shards. Fixed, so that eviction is the same on all machines.
 const SHARDS: usize = 8;
 /// Only sizes the list of recently evicted keys.
 const TYPICAL_ROW_BYTES: u64 = 1024;
-/// Slots of a part that are no waste however few rows it has.
+/// Slot memory that a shard may keep, however few rows it holds.
 const SLOT_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Clone)]
@@ -31,10 +31,10 @@ impl Weighter<Bytes, Option<Bytes>> for Weight {
 
 type Shard = Cache<Bytes, Option<Bytes>, Weight, FxBuildHasher>;
 
-/// Encoded keys and their rows; `None` is a row known to be absent.
+/// Maps encoded keys to rows. `None` marks a row known to be absent.
 pub(super) struct RowCache {
     shards: [RwLock<Shard>; SHARDS],
-    /// Those of each part.
+    /// The options of each shard.
     options: Options,
 }
 
@@ -54,13 +54,12 @@ impl RowCache {
         self.shard_of(key).read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
     }
 
-    /// Keeps a row as it was found. A row too large for the cache ends the version that it replaces.
+    /// Caches the result of a read. A row too large to cache still evicts its previous version.
     pub(super) fn put(&self, key: Bytes, value: Option<Bytes>) {
         locked(self.shard_of(&key)).insert(key, value);
     }
 
-    /// Keeps the newest version of a row that was written. One that was removed takes no room: it may never be asked for
-    /// again, and many are often removed at once.
+    /// Caches a written row. A removal only evicts the entry: removals often come in bulk, and may never be read again.
     pub(super) fn replace(&self, key: &Bytes, value: Option<&Bytes>) {
         match value {
             Some(value) => self.put(key.clone(), Some(value.clone())),
@@ -68,7 +67,7 @@ impl RowCache {
         }
     }
 
-    /// Forgets which rows are absent, and gives memory back that was for many more rows than there are.
+    /// Drops entries for absent rows, and shrinks oversized shards.
     pub(super) fn tidy_up(&self) {
         for each in &self.shards {
             let mut each = locked(each);
@@ -79,7 +78,7 @@ impl RowCache {
             }
             let mut fewer = shard(&self.options);
             for (key, value) in each.drain() {
-                // Copied, as what is left is strewn over memory that could be given back but for them.
+                // Copy the surviving entries, which would otherwise pin fragmented memory.
                 let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
                 fewer.insert(copy(key), value.map(copy));
             }
@@ -93,7 +92,7 @@ impl RowCache {
     }
 
     fn shard_of(&self, key: &[u8]) -> &RwLock<Shard> {
-        // A part goes by the lowest and the highest bits of the same hash.
+        // Use the middle bits: each shard indexes by the lowest and highest bits of the same hash.
         &self.shards[(FxBuildHasher.hash_one(key) >> 32) as usize % SHARDS]
     }
 }

@@ -1,9 +1,9 @@
-//! Small records that are replaced whole: who this node is, how often it started, what was decided.
+//! Atomically replaced metadata records, such as the node's identity, its start count and the cluster state.
 //!
-//! A file has two slots; a write goes into one, is synced, and then into the other, and counts when both are. So a
-//! crash in the middle of a write leaves a whole record, and a slot that rots takes nothing with it: without the second copy
-//! the record before it would be read as after a crash, and whoever had promised something would not know of it. What
-//! reads back is the valid slot with the highest serial number; opening brings the other one up to it.
+//! A file has two slots. A write updates and syncs one slot, then the other, and completes when both are durable. A
+//! crash therefore leaves at least one intact record, and corruption of one slot loses nothing. Without the second
+//! copy, corruption would look like a torn write, and the node would revert to the previous record and forget its
+//! promises. Opening returns the valid slot with the highest serial number, and repairs the other slot.
 //!
 //! ```text
 //! header  at 0              magic [8] | layout u32 | 0 u32 | capacity u64 | check [16]
@@ -11,8 +11,9 @@
 //! slot 1  at 4096+capacity  the same
 //! ```
 //!
-//! Numbers are little-endian; `schema` is the released hash of the record's type (see `rondel_proto::schema`); `check` is the first half of the BLAKE3 of everything before it (and the archive). A
-//! record that outgrows its slot gets a new file of larger slots under the same name.
+//! Integers are little-endian. `schema` is the released hash of the record's type (see `rondel_proto::schema`). `check`
+//! is the first half of the BLAKE3 hash of the preceding fields and the archive. If a record outgrows its slot, the
+//! file is replaced by one with larger slots.
 
 use bytes::Bytes;
 use rondel_env::{Disk, File, is_shortage};
@@ -31,13 +32,13 @@ const SLOTS_AT: u64 = 4096;
 const SLOTS: u64 = 2;
 const SLOT_HEADER_BYTES: usize = 40;
 const CAPACITY_MIN: u64 = 64 << 10;
-/// No record is longer: a longer length is damage.
+/// Maximum record size. A greater length indicates corruption.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 
-/// Why a small durable file can't be used.
+/// An error from reading or writing a durable record.
 #[derive(Debug, thiserror::Error)]
 pub enum DurableError {
-    /// The operating system refused. After a failed write, what the file holds is either record, whole.
+    /// An I/O error. After a failed write, the file holds either the old or the new record, intact.
     #[error("{path}: {source}")]
     Io {
         /// The file.
@@ -45,27 +46,27 @@ pub enum DurableError {
         /// The error from the operating system.
         source: io::Error,
     },
-    /// The file is something else.
+    /// The file is not a Rondel record file.
     #[error("{path} is not a file of Rondel")]
     NotOurs {
         /// The file.
         path: PathBuf,
     },
-    /// The record has a form that this release does not read.
+    /// The record's format is not supported by this release.
     #[error("{path} was written by another release, in a form that this one does not read")]
     OtherRelease {
         /// The file.
         path: PathBuf,
     },
-    /// Neither slot holds a whole record.
+    /// The file is corrupt: it is truncated, or its header or both slots are invalid.
     #[error("{path} is damaged: {what}")]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         what: String,
     },
-    /// An earlier write failed, other than for want of room or descriptors: nothing is written any more.
+    /// Writes are refused because an earlier one failed for a reason other than lack of disk space or file descriptors.
     #[error("{path}: an earlier write failed, so nothing more is written")]
     Stopped {
         /// The file.
@@ -73,7 +74,7 @@ pub enum DurableError {
     },
 }
 
-/// A durable record of type `T`, replaced whole.
+/// A durable record of type `T`, replaced atomically.
 #[derive(Debug)]
 pub struct Durable<T: Wire> {
     disk: Arc<dyn Disk>,
@@ -81,17 +82,17 @@ pub struct Durable<T: Wire> {
     file: Arc<dyn File>,
     capacity: u64,
     serial: u64,
-    /// The next write begins with this slot: the last one may have torn it, and the other is whole.
+    /// The slot to write first. A failed write may have torn this one, while the other is intact.
     first: u64,
     failed: bool,
     of: PhantomData<fn() -> T>,
 }
 
 impl<T: Wire> Durable<T> {
-    /// Makes the file with its first record, durably; a file of that name is replaced in one step.
+    /// Durably creates the file with its first record, atomically replacing any file at `path`.
     ///
     /// # Errors
-    /// [`DurableError::Io`]: the name holds what it held before, or the whole new file.
+    /// [`DurableError::Io`]: `path` holds either its previous contents or the complete new file.
     pub fn create(disk: Arc<dyn Disk>, path: &Path, record: &T) -> Result<Self, DurableError> {
         let archive = record.encode();
         let capacity = capacity_for(archive.len());
@@ -101,10 +102,10 @@ impl<T: Wire> Durable<T> {
         Ok(Self { disk, path, file, capacity, serial: 1, first: 0, failed: false, of: PhantomData })
     }
 
-    /// The file and its current record; `None` if there is no such file.
+    /// Opens the file and returns it with its current record, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`DurableError`]; what the file holds is the same as before.
+    /// [`DurableError`]. The stored record is unchanged.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Option<(Self, T)>, DurableError> {
         let file = match disk.open(path, false) {
             Ok(file) => file,
@@ -124,7 +125,7 @@ impl<T: Wire> Durable<T> {
             Msg::<T>::from_bytes(slot.archive.clone()).map_err(|error| damaged(path, error))?.to_owned();
         let (serial, path) = (slot.serial, path.to_owned());
         if serial_of(&slots[1 - current]) != serial {
-            // A crash has come between the two, or one has rotted.
+            // The other slot is corrupt, or a crash came between the two writes.
             let bytes = slot_bytes::<T>(serial, &slot.archive);
             write_slot(&*file, capacity, 1 - current as u64, &bytes).map_err(io_at(&path))?;
         }
@@ -137,9 +138,9 @@ impl<T: Wire> Durable<T> {
     /// Replaces the record; it is durable when this returns.
     ///
     /// # Errors
-    /// [`DurableError::Io`]: after a restart it is either record. If that is for want of room or file descriptors, the record
-    /// can be written again; else nothing more is written until then ([`DurableError::Stopped`]), because a later success
-    /// would say nothing about this one.
+    /// [`DurableError::Io`]: a restart finds either the old or the new record. After a shortage of disk space or file
+    /// descriptors, the write can be retried. After any other error, writes return [`DurableError::Stopped`] until a
+    /// restart, because a later success would not prove that this write is durable.
     pub fn write(&mut self, record: &T) -> Result<(), DurableError> {
         if self.failed {
             return Err(DurableError::Stopped { path: self.path.clone() });
@@ -150,18 +151,18 @@ impl<T: Wire> Durable<T> {
         })
     }
 
-    /// The file.
+    /// Returns the path of the file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     fn try_write(&mut self, archive: &[u8]) -> io::Result<()> {
-        // Whatever becomes of it, this number is taken.
+        // The serial number is consumed even if the write fails.
         self.serial += 1;
         let bytes = slot_bytes::<T>(self.serial, archive);
         if bytes.len() as u64 > self.capacity {
-            // Until it has succeeded, either file may have the name: no other write goes into the old one.
+            // After a failure, the path may refer to either file, so prevent further writes to the old one.
             self.capacity = 0;
             let capacity = capacity_for(archive.len());
             self.file = write_anew(&self.disk, &self.path, capacity, self.serial, &bytes)?;
@@ -176,13 +177,13 @@ impl<T: Wire> Durable<T> {
     }
 }
 
-/// Writes a slot, durably.
+/// Writes and syncs a slot.
 fn write_slot(file: &dyn File, capacity: u64, slot: u64, bytes: &[u8]) -> io::Result<()> {
     file.write_at(SLOTS_AT + slot * capacity, bytes)?;
     file.sync()
 }
 
-/// A whole file with one record under a temporary name, then renamed: there is never half a file.
+/// Writes a complete file under a temporary name, then renames it atomically.
 fn write_anew(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -207,7 +208,7 @@ fn write_anew(
     disk.open(path, false)
 }
 
-/// The name under which a file is prepared before it takes its own.
+/// Returns the temporary path at which a file is written before it is renamed to `path`.
 #[doc(hidden)]
 pub fn draft_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
@@ -290,7 +291,7 @@ fn serial_of(slot: &Option<Slot>) -> u64 {
     slot.as_ref().map_or(0, |slot| slot.serial)
 }
 
-/// The slot's record if it is whole: a torn one is what a crash in the middle of a write leaves.
+/// Reads a slot, or returns `None` if it is torn or corrupt.
 fn read_slot(file: &dyn File, path: &Path, capacity: u64, slot: u64) -> Result<Option<Slot>, DurableError> {
     let at = SLOTS_AT + slot * capacity;
     let mut head = [0; SLOT_HEADER_BYTES];
@@ -467,7 +468,7 @@ mod tests {
             let done = file.write(&note(5)).is_ok();
             disk.restart();
             let found = read(&disk).unwrap();
-            // Whoever has read it may have promised something by it.
+            // The node may already have made promises based on this record.
             for at in [4096 + 50, second + 50] {
                 let whole = disk.content(path());
                 let mut bytes = whole.clone();

@@ -1,10 +1,10 @@
-//! The store files of a node: the rows, spread over one or more redb files by position prefix.
+//! A store's data files: redb files that divide the rows by position prefix.
 //!
-//! The number of files is fixed when the store is made. Each file keeps it, and its own number, and whatever else must
-//! be known of the store as a whole: so any one of them can be lost. A file that is missing or damaged at an opening
-//! ([`finding`]), or turns out to be damaged later, is set aside under another name, and an empty one takes its place,
-//! all of which is a gap ([`gaps`](super::gaps)). Only a store with a file that is whole goes on like this: what has
-//! lost everything is no owner of anything (docs/protocols.md §4).
+//! The number of files is fixed when the store is created. Each file records that number, its own number and all
+//! store-wide metadata, so the store survives the loss of any one file. A file found missing or corrupt on open
+//! ([`finding`]), or corrupt later, is renamed and replaced by an empty file whose whole range is marked lost
+//! ([`gaps`](super::gaps)). At least one intact file must remain: a store that has lost everything can't act as an
+//! owner (docs/protocols.md §4).
 
 use super::{
     OpenError, StoreConfig, StoreError, TableId,
@@ -27,17 +27,17 @@ use std::{
 
 const COUNT_MARK: &str = "files";
 const NUMBER_MARK: &str = "number";
-/// As many as a byte of position tells apart.
+/// Files are selected by at most the first byte of a position.
 pub(super) const FILES_MAX: u32 = 256;
-/// What is at the end of the name of a file that was set aside.
+/// The extension given to a corrupt file when it is replaced.
 const ASIDE: &str = "damaged";
 
-/// A page of redb's.
+/// redb's page size.
 const PAGE_BYTES: usize = 4096;
-/// A smaller part of a transaction would cost more than the pages that it spares.
+/// Minimum rows per partial commit. Smaller ones cost more than the page writes they save.
 const PART_ROWS_MIN: usize = 64;
 
-/// Open store files, by position prefix.
+/// The open data files, ordered by position prefix.
 #[derive(Clone)]
 pub(super) struct StoreFiles {
     files: Vec<Arc<Tables>>,
@@ -66,7 +66,7 @@ impl StoreFiles {
         Tables::open(disk, path, &self.setup)
     }
 
-    /// What a compaction that did not come to its end has left.
+    /// Removes the files of an interrupted compaction.
     pub(super) fn remove_unfinished(&self, disk: &dyn Disk, number: usize) -> Result<(), OpenError> {
         let path = self.successor_path(number);
         for path in [path.with_added_extension("new"), path] {
@@ -84,23 +84,23 @@ impl StoreFiles {
         self.path(number).with_added_extension("compact")
     }
 
-    /// Room that can still be written to. Blocks.
+    /// Returns the free disk space, in bytes. Blocks.
     pub(super) fn free_bytes(&self, disk: &dyn Disk) -> Result<u64, OpenError> {
         let failed = |source| OpenError::Io { path: self.directory.clone(), source };
         disk.free_bytes(&self.directory).map_err(failed)
     }
 
-    /// The file that is to take the place of another: made, or opened. Blocks.
+    /// Opens or creates the compaction output for file `number`. Blocks.
     pub(super) fn successor(&self, disk: &dyn Disk, number: usize) -> Result<Tables, OpenError> {
         self.open_file(disk, &self.successor_path(number))
     }
 
-    /// Whether a file has turned out to be damaged.
+    /// Returns whether any file is known to be corrupt.
     pub(super) fn is_damaged(&self) -> bool {
         self.files.iter().any(|file| file.is_damaged())
     }
 
-    /// A file that has turned out to be damaged, if that leaves one that is whole. Blocks.
+    /// Returns the number of a corrupt file, provided that another file is intact. Blocks.
     pub(super) fn lost(&self) -> Option<usize> {
         let lost = self.files.iter().position(|file| file.is_damaged())?;
         let is_whole = |file: &Arc<Tables>| {
@@ -109,7 +109,7 @@ impl StoreFiles {
         self.files.iter().any(is_whole).then_some(lost)
     }
 
-    /// Goes on without a file that is damaged: see [`StoreFiles::open`]. Blocks.
+    /// Replaces a corrupt file with an empty one. See [`StoreFiles::open`]. Blocks.
     pub(super) fn lose(&self, disk: &dyn Disk, number: usize, why: &StoreError) -> Result<Self, OpenError> {
         let mut files = self.clone();
         let others = self.files.iter().filter(|file| !file.is_damaged()).map(|file| &**file);
@@ -120,7 +120,7 @@ impl StoreFiles {
         Ok(files)
     }
 
-    /// Puts the successor, which has everything that the file has, in its place, durably. Blocks.
+    /// Durably replaces file `number` with its complete compaction output. Blocks.
     pub(super) fn succeed(
         &self,
         disk: &dyn Disk,
@@ -128,31 +128,31 @@ impl StoreFiles {
         successor: Tables,
     ) -> Result<Self, io::Error> {
         disk.rename(&self.successor_path(number), &self.path(number))?;
-        // Before anything is trimmed from the log that only the successor has.
+        // The rename must be durable before the log drops rows that only the new file has.
         disk.sync_dir(&self.directory)?;
         let mut files = self.clone();
         files.files[number] = Arc::new(successor);
         Ok(files)
     }
 
-    /// Rows that a part of a transaction has at most. Each may change a page of its own, and they should fit into the
-    /// half of the page cache that redb writes from.
+    /// Returns the maximum rows per partial commit. Each row may dirty its own page, and the pages should fit in the
+    /// half of the page cache that redb uses as a write buffer.
     pub(super) fn part_rows(&self) -> usize {
         self.part_rows
     }
 
-    /// What the files keep under a name that all of them have; those that have just been made do not.
+    /// Returns the metadata entry `name` of each file that has it. Newly created files may not.
     pub(super) fn marks(&self, name: &str) -> Result<Vec<u128>, StoreError> {
         let marks = self.files.iter().map(|file| file.mark(name));
         marks.filter_map(Result::transpose).collect()
     }
 
-    /// What each file keeps of its gaps.
+    /// Returns each file's bitmap of lost ranges.
     pub(super) fn gaps(&self) -> Result<Vec<u128>, StoreError> {
         self.files.iter().map(|file| Ok(file.mark(GAPS_MARK)?.unwrap_or(0))).collect()
     }
 
-    /// The files that were set aside in this directory, and are still there.
+    /// Returns the replaced corrupt files that are still in the directory.
     pub(super) fn aside(&self) -> &[PathBuf] {
         &self.set_aside
     }
@@ -161,29 +161,29 @@ impl StoreFiles {
         &self.files
     }
 
-    /// The file that holds a key.
+    /// Returns the number of the file that holds `key`.
     pub(super) fn of(&self, key: &[u8]) -> usize {
         file_of(key, self.files.len())
     }
 
-    /// The rows of all files as of their last commits.
+    /// Returns a snapshot of each file's last commit.
     pub(super) fn snapshots(&self) -> Result<Snapshots, StoreError> {
         self.files.iter().map(FileSnapshot::of).collect::<Result<_, _>>().map(Snapshots)
     }
 
-    /// By segment of the log, the bytes of records in it that rows are kept in.
+    /// Returns the bytes of live values in each log segment.
     pub(super) fn live_values(&self) -> BTreeMap<u64, u64> {
         let mut live = BTreeMap::new();
         self.files.iter().for_each(|file| file.add_live_values(&mut live));
         live
     }
 
-    /// Bytes of the files' filters.
+    /// Returns the total size of the Bloom filters, in bytes.
     pub(super) fn filter_bytes(&self) -> u64 {
         self.files.iter().filter_map(|file| file.filter()).map(|filter| filter.bytes()).sum()
     }
 
-    /// What has been written to them since they were opened, those included that have been replaced.
+    /// Returns the write counter shared by all files, including those since replaced.
     pub(super) fn writing(&self) -> &Writing {
         &self.setup.writing
     }
@@ -194,16 +194,16 @@ impl StoreFiles {
     }
 }
 
-/// The rows of all files, each as of one commit.
+/// One snapshot of each data file.
 pub(super) struct Snapshots(Vec<FileSnapshot>);
 
-/// Of one file, which stays open as long: another may take its place meanwhile.
+/// A snapshot of one data file. It keeps the file open, even if the file is replaced.
 struct FileSnapshot {
-    // Goes first: it reads from the file.
+    // Declared first, so that it is dropped before the file it reads.
     rows: Snapshot,
     file: Arc<Tables>,
     sums: Sums,
-    /// None until they have been counted.
+    /// `None` until the totals have been counted.
     totals: Option<KeptTotals>,
 }
 
@@ -219,12 +219,13 @@ impl Snapshots {
         Ok(Self(vec![FileSnapshot::of(file)?]))
     }
 
-    /// The sums of the rows, by file.
+    /// Returns each file's leaf hashes.
     pub(super) fn sums(&self) -> impl Iterator<Item = &Sums> {
         self.0.iter().map(|file| &file.sums)
     }
 
-    /// Adds the totals of all families of a table whose names begin so; false if a file's have not been counted. Blocks.
+    /// Adds the totals of the key prefixes that start with `beginning`. Returns `false` if any file is uncounted.
+    /// Blocks.
     pub(super) fn add_totals(
         &self,
         to: &mut ByClass,
@@ -243,12 +244,12 @@ impl Snapshots {
         of.file.noted(tables::get(&of.rows, key))
     }
 
-    /// Whether there is certainly no row of this key, not even one that came after these snapshots.
+    /// Returns whether the Bloom filter rules out `key`. This also covers rows committed after the snapshot.
     pub(super) fn deny(&self, key: &[u8]) -> bool {
         self.0[file_of(key, self.0.len())].file.filter().is_some_and(|filter| filter.denies(key))
     }
 
-    /// Remembers that a file is damaged, as a key found in it shows.
+    /// Marks the file that holds `key` as corrupt, and returns the error.
     pub(super) fn blame(&self, key: &[u8], what: &str) -> StoreError {
         self.blame_file(file_of(key, self.0.len()), what)
     }
@@ -259,11 +260,11 @@ impl Snapshots {
         error
     }
 
-    /// Whether a key that a walk over a file has met behind another one is where a look-up finds it. Rows are looked up by
-    /// halving, so one key that has rotted hides sound rows.
+    /// Checks that a scanned key sorts after `before` and that a point lookup finds it. Lookups use binary search, so
+    /// one corrupt key can hide intact rows.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if it is not: the file is.
+    /// [`StoreError::Damaged`] if the check fails. The file is marked corrupt.
     pub(super) fn check_order(
         &self,
         number: usize,
@@ -278,7 +279,7 @@ impl Snapshots {
         Err(self.blame_file(number, "a key has rotted: rows that are there can't be found"))
     }
 
-    /// The rows of one file behind a key, in order; none if there is no such file.
+    /// Scans the rows of file `number` that follow `after`. Returns `None` if there is no such file.
     pub(super) fn rows_of_file<'a>(
         &'a self,
         number: usize,
@@ -305,14 +306,14 @@ impl Snapshots {
             Bound::Included(to) | Bound::Excluded(to) if to.get(..4) == from.get(..4) => {
                 file_of(to, self.0.len())
             }
-            // It ends with the table, or with all of them.
+            // The upper bound is at or beyond the end of the table.
             _ => self.0.len() - 1,
         };
         FileRows { lower, upper, rows: None, waiting: self.0[file_of(from, self.0.len())..=last].iter() }
     }
 }
 
-/// Rows in order, file by file.
+/// An ordered scan across data files.
 pub(super) struct FileRows<'a> {
     lower: Bound<&'a [u8]>,
     upper: Bound<&'a [u8]>,
@@ -334,7 +335,7 @@ impl<'a> FileRows<'a> {
         }
     }
 
-    /// Goes on with the next file, if there is one.
+    /// Advances to the next file, and returns whether there is one.
     fn begin_next(&mut self) -> Result<bool, StoreError> {
         let Some(next) = self.waiting.next() else { return Ok(false) };
         let rows = next.file.noted(Rows::new(&next.rows, self.lower, self.upper))?;
@@ -343,14 +344,14 @@ impl<'a> FileRows<'a> {
     }
 }
 
-/// Which of so many files holds a key.
+/// Returns which of `files` data files holds `key`.
 pub(super) fn file_of(key: &[u8], files: usize) -> usize {
     // Both fit: there are at most 256 files, a power of two.
     let bits = files.trailing_zeros();
     usize::try_from(position_bits(key, bits)).unwrap_or(0)
 }
 
-/// Before all keys of a table that one of so many files holds, and behind those of the files before it.
+/// Returns the lowest possible key of `table` in file `number`.
 pub(super) fn first_key_of_file(table: u32, number: usize, files: usize) -> [u8; 12] {
     let position = (number as u64).checked_shl(u64::BITS - files.trailing_zeros()).unwrap_or(0);
     let mut key = [0; 12];

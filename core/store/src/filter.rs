@@ -1,15 +1,12 @@
-//! What a store file does not hold, known without the disk: a blocked Bloom filter over the keys of its rows.
+//! A blocked Bloom filter over the keys of one data file, so that lookups of absent rows skip the disk.
 //!
-//! It may take an absent row for a present one, never the other way round: a row that it denied would be lost. So a
-//! key is added before the transaction that brings its row is committed, and the same transaction keeps what was
-//! added: the keys' hashes one flush after the other, and all of the bits once those hashes are many. What is kept
-//! names the batch up to which it is complete, and has a checksum; if the rows have moved on without it (an older release
-//! wrote them, or its size has changed), or some of it has rotted, it is made anew by a walk over the rows, and denies
-//! nothing until that is done.
+//! A false negative would lose a row. Each key is therefore added before its row commits, and the same transaction
+//! persists the addition: as a list of key hashes per flush, or as the whole bit array once the lists are long. The
+//! persisted filter has a checksum and records the last batch it covers. If it is corrupt or out of date (an older
+//! release wrote rows, or the size changed), it is rebuilt by a scan and rules out no key until then.
 //!
-//! Removed rows stay in it. When they have come to be more than the rows that are there, and it has grown dense, it is
-//! made anew, too. Its size is fixed: with more keys than it was made for it is wrong more often, and no larger.
-//! ([Bloom], [Blocked Bloom])
+//! Removed keys stay in the filter, so it is also rebuilt when it is dense and they outnumber the live keys. Its size
+//! is fixed: more keys than it was sized for raise the false positive rate. ([Bloom], [Blocked Bloom])
 
 mod kept;
 
@@ -21,27 +18,27 @@ use std::sync::atomic::{
     fence,
 };
 
-/// One cache line: a look-up touches a single one.
+/// A block is one cache line, and a lookup touches one block.
 const WORDS_PER_BLOCK: usize = 8;
 const BLOCK_BYTES: usize = WORDS_PER_BLOCK * 8;
-/// Bits set for a key, nine bits of its hash each.
+/// Bits set per key. Each probe uses nine bits of the hash.
 const PROBES: u32 = 7;
-/// More than half of the bits set: from here on one answer in a hundred and more is a needless read.
+/// Above this share of set bits, the false positive rate is about 1% or more.
 const DENSE_FILL: f64 = 0.5;
 
-/// What the filter knows a key by. On disk: how it comes from the key's bytes, and which bits it sets, never changes.
+/// The hash of a key. It is persisted, so neither the hash function nor the probe positions may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct KeyHash(u64);
 
 impl KeyHash {
-    /// Of an encoded key.
+    /// Hashes an encoded key.
     fn of(key: &[u8]) -> Self {
         let hash = blake3::hash(key);
         Self(hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)))
     }
 
-    /// The bits within a block. The block is told by the hash itself: these come from a product of it, so that keys
-    /// of one block differ.
+    /// Returns the probes within a block. The hash itself selects the block, so it is remixed here to make keys in one
+    /// block differ.
     fn bits(self) -> impl Iterator<Item = (usize, u64)> {
         let mixed = (self.0 ^ (self.0 >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mixed = mixed ^ (mixed >> 29);
@@ -53,18 +50,18 @@ impl KeyHash {
     }
 }
 
-/// The filter of one store file. One thread adds; any may ask.
+/// The Bloom filter of one data file. One thread adds keys; any thread may query.
 #[derive(Debug)]
 struct Filter {
     words: Box<[AtomicU64]>,
     /// How many of the bits are set.
     ones: AtomicU64,
-    /// Odd while it is being made anew and denies nothing.
+    /// Odd during a rebuild, when the filter rules out no key.
     generation: AtomicU64,
 }
 
 impl Filter {
-    /// An empty one, for a file without rows. It takes this many bytes, rounded up to a block.
+    /// Creates an empty filter of `bytes`, rounded up to a whole block.
     fn new(bytes: usize) -> Self {
         let words = bytes.div_ceil(BLOCK_BYTES).max(1) * WORDS_PER_BLOCK;
         let words = (0..words).map(|_| AtomicU64::new(0)).collect();
@@ -80,7 +77,7 @@ impl Filter {
         self.generation.load(Acquire).is_multiple_of(2)
     }
 
-    /// Whether there is certainly no row of this key.
+    /// Returns whether the key is certainly absent.
     fn denies(&self, key: KeyHash) -> bool {
         let generation = self.generation.load(Acquire);
         if !generation.is_multiple_of(2) {
@@ -88,12 +85,12 @@ impl Filter {
         }
         let block = self.block(key);
         let denied = key.bits().any(|(word, bit)| block[word].load(Relaxed) & bit == 0);
-        // It may have been emptied while it was looked at.
+        // A rebuild may have cleared the bits during the lookup.
         fence(Acquire);
         denied && self.generation.load(Relaxed) == generation
     }
 
-    /// Adds a key; whether that changed anything.
+    /// Adds a key, and returns whether any bit changed.
     fn add(&self, key: KeyHash) -> bool {
         let block = self.block(key);
         let mut added = 0;
@@ -104,18 +101,18 @@ impl Filter {
         added > 0
     }
 
-    /// Empties it, to be made anew.
+    /// Clears the filter to start a rebuild.
     fn begin_anew(&self) {
         if self.is_complete() {
             self.generation.fetch_add(1, Relaxed);
         }
-        // Whoever sees an emptied word sees the generation, too.
+        // A reader that sees a cleared word must also see the new generation.
         fence(AcqRel);
         self.words.iter().for_each(|word| word.store(0, Release));
         self.ones.store(0, Relaxed);
     }
 
-    /// It holds all keys of the file now.
+    /// Ends a rebuild, after all keys have been added.
     fn finish_anew(&self) {
         if !self.is_complete() {
             self.generation.fetch_add(1, Release);
@@ -127,19 +124,19 @@ impl Filter {
         self.ones.load(Relaxed) as f64 / (self.bytes() * 8) as f64
     }
 
-    /// Whether it is dense with keys of rows that are gone: of those it holds, `rows` are left.
+    /// Returns whether the filter is dense and mostly holds removed keys, given `rows` live rows.
     fn is_stale(&self, rows: u64) -> bool {
         let fill = self.fill();
         if fill < DENSE_FILL {
             return false;
         }
-        // From [Bloom]: what share of the bits n keys leave unset.
+        // Estimates the number of keys from the share of unset bits [Bloom].
         let bits = (self.bytes() * 8) as f64;
         let keys = -(1.0 - fill.min(0.999_999)).ln() * bits / f64::from(PROBES);
         keys > 2.0 * rows as f64
     }
 
-    /// A piece of its bits, to be kept; `None` behind the end, and empty if no bit of it is set.
+    /// Serializes chunk `number` of the bit array. Returns `None` past the end, and an empty vector if no bit is set.
     fn piece(&self, number: usize, bytes: usize) -> Option<Vec<u8>> {
         let words = bytes / 8;
         let piece = self.words.get(number * words..)?;
@@ -153,7 +150,7 @@ impl Filter {
         Some(piece.iter().flat_map(|word| word.load(Relaxed).to_le_bytes()).collect())
     }
 
-    /// Puts a kept piece back; whether it fits.
+    /// Loads a persisted chunk, and returns whether it fits.
     fn restore(&self, number: usize, bytes: usize, piece: &[u8]) -> bool {
         let (kept, rest) = piece.as_chunks::<8>();
         let Some(words) = self.words.get(number * (bytes / 8)..) else { return false };
@@ -170,7 +167,7 @@ impl Filter {
 
     fn block(&self, key: KeyHash) -> &[AtomicU64] {
         let blocks = (self.words.len() / WORDS_PER_BLOCK) as u128;
-        // Below the number of blocks: the upper half of a product with it.
+        // The upper half of the product is always below `blocks`.
         let block = usize::try_from((u128::from(key.0) * blocks) >> 64).unwrap_or(0);
         &self.words[block * WORDS_PER_BLOCK..][..WORDS_PER_BLOCK]
     }

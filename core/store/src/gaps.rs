@@ -1,8 +1,8 @@
-//! Gaps: positions of which a store has lost rows together with one of its files, and has not got them back yet.
+//! Lost ranges (gaps): positions whose rows were lost with a data file and have not yet been rebuilt.
 //!
-//! What is absent in a gap is unknown, never "not found" (docs/protocols.md §2); what is there is as good as anywhere
-//! else. Each store file keeps its own gaps beside its rows, in one number: a bit for each of 128 equal parts of its
-//! positions. A part is filled, and its bit cleared, by itself, so that filling goes on after a restart where it was.
+//! An absent row in a lost range is unknown, never "not found" (docs/protocols.md §2). Rows that are present are valid.
+//! Each data file persists a bitmap with one bit for each of 128 equal parts of its range. Parts are rebuilt and
+//! cleared one at a time, so a rebuild resumes after a restart.
 
 use super::files::FILES_MAX;
 use rondel_proto::id::Position;
@@ -11,26 +11,26 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-/// What a file keeps of its gaps; nothing, or 0, if it has none.
+/// The metadata entry with a file's bitmap of lost ranges. Absent or 0 if it has none.
 pub(super) const GAPS_MARK: &str = "gaps";
-/// The mark of a file that has just been made in the place of one that is gone.
+/// The bitmap of a new file that replaces a lost one.
 pub(super) const ALL_GAPS: u128 = u128::MAX;
 const PART_BITS: u32 = 7;
 
-/// Positions of which a store may lack rows that it has acknowledged.
+/// A lost range: positions at which the store may lack rows that it has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Gap {
     /// The first position.
     pub first: Position,
-    /// The last position, included.
+    /// The last position, inclusive.
     pub last: Position,
     file: usize,
     part: u32,
-    /// How often the file had been lost since the store was opened.
+    /// How many times the file had been lost since the store was opened, when this range was listed.
     losses: u32,
 }
 
-/// The gaps of an open store.
+/// The lost ranges of an open store.
 pub(super) struct Gaps {
     files: RwLock<Vec<FileGaps>>,
     any: AtomicBool,
@@ -43,14 +43,14 @@ struct FileGaps {
 }
 
 impl Gaps {
-    /// The gaps of a store's files, as each of them keeps them.
+    /// Takes the persisted bitmap of each data file.
     pub(super) fn new(files: impl IntoIterator<Item = u128>) -> Self {
         let files: Vec<_> = files.into_iter().map(|bits| FileGaps { bits, losses: 0 }).collect();
         let any = AtomicBool::new(is_any(&files));
         Self { files: RwLock::new(files), any }
     }
 
-    /// Whether a row that is absent at this position may only be lost.
+    /// Returns whether the position is in a lost range.
     pub(super) fn has(&self, position: Position) -> bool {
         if !self.any.load(Relaxed) {
             return false;
@@ -60,12 +60,12 @@ impl Gaps {
         files.get(file).is_some_and(|gaps| gaps.bits >> part & 1 == 1)
     }
 
-    /// Whether there are any.
+    /// Returns whether any range is lost.
     pub(super) fn is_any(&self) -> bool {
         self.any.load(Relaxed)
     }
 
-    /// All of them, in order.
+    /// Returns all lost ranges, in ring order.
     pub(super) fn list(&self) -> Vec<Gap> {
         if !self.any.load(Relaxed) {
             return Vec::new();
@@ -80,19 +80,19 @@ impl Gaps {
         files.iter().enumerate().flat_map(parts).collect()
     }
 
-    /// How many files there are.
+    /// Returns the number of data files.
     pub(super) fn files(&self) -> usize {
         self.read().len()
     }
 
-    /// The share of all positions that they are, in millionths.
+    /// Returns the lost share of the ring, in parts per million.
     pub(super) fn share_ppm(&self) -> u64 {
         let files = self.read();
         let parts: u64 = files.iter().map(|gaps| u64::from(gaps.bits.count_ones())).sum();
         parts * 1_000_000 / ((files.len().max(1) as u64) << PART_BITS)
     }
 
-    /// Everything in a file is lost: to be said before anybody can find the file empty.
+    /// Marks a file's whole range as lost. Call this before its empty replacement becomes readable.
     pub(super) fn lose(&self, file: usize) {
         let mut files = self.write();
         if let Some(gaps) = files.get_mut(file) {
@@ -101,7 +101,7 @@ impl Gaps {
         self.any.store(is_any(&files), Relaxed);
     }
 
-    /// What a file has to keep once these of its gaps are filled; nothing if none of them is one (any more).
+    /// Returns the file's bitmap with the `filled` ranges cleared, or `None` if that changes nothing.
     pub(super) fn without(&self, file: usize, filled: &[Gap]) -> Option<u128> {
         let files = self.read();
         let gaps = files.get(file)?;
@@ -110,7 +110,7 @@ impl Gaps {
         (left != gaps.bits).then_some(left)
     }
 
-    /// A file keeps these from now on, durably.
+    /// Sets a file's bitmap, after it has been made durable.
     pub(super) fn set(&self, file: usize, bits: u128) {
         let mut files = self.write();
         if let Some(gaps) = files.get_mut(file) {
@@ -145,7 +145,7 @@ fn gap(file: usize, part: u32, losses: u32, files: usize) -> Gap {
     Gap { first: Position(first), last: Position(first | ((1 << bits) - 1)), file, part, losses }
 }
 
-/// How many of a position's bits tell its file and part.
+/// Returns how many leading bits of a position select its file and part.
 fn part_bits(files: usize) -> u32 {
     files.trailing_zeros() + PART_BITS
 }

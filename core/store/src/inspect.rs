@@ -1,7 +1,7 @@
-//! Looking at a store that no node runs on: what its log says, and whether every checksum of its files is right.
+//! Offline inspection of a store: dumps the write-ahead log and verifies checksums.
 //!
-//! To look changes nothing: what redb would write while it opens a file that a crash has left stays in memory. The data
-//! directory is taken for the time, so that no node begins to run on it meanwhile.
+//! Inspection is read-only: anything that redb writes during crash recovery stays in memory. The data directory is
+//! locked, so that no node can start on it meanwhile.
 
 mod log;
 mod rows;
@@ -17,10 +17,10 @@ use std::{
     sync::Arc,
 };
 
-/// Findings of one file that are described; further ones are only counted.
+/// Maximum number of findings described per file. Further ones are only counted.
 pub const FINDINGS_MAX: usize = 100;
 
-/// Why a store can't be looked at.
+/// An error from inspecting a store.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// There is no store.
@@ -29,7 +29,7 @@ pub enum InspectError {
         /// The directory.
         path: PathBuf,
     },
-    /// A node runs on it.
+    /// A running node has locked the directory.
     #[error("a node runs on {}: stop it first", path.display())]
     InUse {
         /// The directory.
@@ -41,7 +41,7 @@ pub enum InspectError {
         /// The directory.
         path: PathBuf,
     },
-    /// A start would not open it either.
+    /// The store can't be opened, and a node would fail to start on it.
     #[error(transparent)]
     Unusable(#[from] OpenError),
     /// The disk reported an error.
@@ -49,12 +49,12 @@ pub enum InspectError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }
 
-/// A store that is being looked at.
+/// A store that is locked for inspection.
 pub struct Inspection {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
@@ -62,33 +62,33 @@ pub struct Inspection {
     _lock: Box<dyn Send + Sync>,
 }
 
-/// What a file of a store is.
+/// The role of a file in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// A segment of the log whose records an opening would read.
+    /// A log segment that recovery would replay.
     Log,
-    /// A segment that waits to be written over, or to be written to for the first time.
+    /// A free segment, either preallocated or waiting for reuse.
     SpareLog,
-    /// A segment that no opening would read, in which rows have their values.
+    /// A value log segment: recovery does not need it, but it holds live values.
     Values,
-    /// A file of rows.
+    /// A data file.
     Rows,
 }
 
-/// What was found in one file.
+/// The result of verifying one file.
 #[derive(Debug, Clone)]
 pub struct FileReport {
     /// The file.
     pub path: PathBuf,
     /// The file's role in the store.
     pub kind: FileKind,
-    /// Its length.
+    /// The file's size, in bytes.
     pub bytes: u64,
-    /// Records or rows whose checksums were tried.
+    /// The number of records or rows verified.
     pub checked: u64,
-    /// What is wrong with it: the first [`FINDINGS_MAX`].
+    /// The first [`FINDINGS_MAX`] problems found.
     pub findings: Vec<String>,
-    /// How many more there are.
+    /// The number of problems beyond those in `findings`.
     pub more_findings: u64,
 }
 
@@ -105,7 +105,7 @@ impl FileReport {
         }
     }
 
-    /// Whether nothing is wrong with it.
+    /// Returns whether no problem was found.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.findings.is_empty()
@@ -113,12 +113,12 @@ impl FileReport {
 }
 
 impl Inspection {
-    /// Takes a data directory.
+    /// Locks a data directory for inspection.
     ///
     /// # Errors
     /// [`InspectError`].
     pub fn open(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Self, InspectError> {
-        // Before the lock, whose file would be left behind in somebody else's directory.
+        // Check first: locking would leave a lock file in an unrelated directory.
         let backend = Backend::found_in(&*disk, data_dir)
             .ok_or_else(|| InspectError::NoStore { path: data_dir.to_owned() })?;
         let lock = disk.lock(data_dir).map_err(|source| match source.kind() {
@@ -128,10 +128,10 @@ impl Inspection {
         Ok(Self { disk, data_dir: data_dir.to_owned(), backend, _lock: lock })
     }
 
-    /// Shows the records of the log that an opening would read, oldest first, until `seen` breaks off.
+    /// Passes each log record that recovery would replay to `seen`, oldest first, until `seen` breaks.
     ///
     /// # Errors
-    /// [`InspectError`]. A log that is damaged is no error: the summary says where it ends.
+    /// [`InspectError`]. A corrupt log is not an error: the summary reports where it ends.
     pub fn log(
         &self,
         mut seen: impl FnMut(LogRecord) -> std::ops::ControlFlow<()>,
@@ -145,10 +145,10 @@ impl Inspection {
             .map_err(|error| self.failed(&at, error))
     }
 
-    /// Tries every checksum of every file, and reports each file when it is done.
+    /// Verifies all checksums, and calls `done` with a report for each file.
     ///
     /// # Errors
-    /// [`InspectError`]: a file could not be read at all. Files that are damaged are no error.
+    /// [`InspectError`] if a file can't be read at all. Corruption is reported as a finding instead.
     pub fn verify(&self, mut done: impl FnMut(FileReport)) -> Result<(), InspectError> {
         let at = self.store();
         if self.backend == Backend::Redb {
@@ -172,14 +172,14 @@ impl Inspection {
         Ok(())
     }
 
-    /// Takes what the store has lost and not got back for never written, for good. Answers the share of all positions at
-    /// which something was lacking, in millionths.
+    /// Permanently clears all lost ranges, treating their missing rows as never written. Returns the share of the ring
+    /// that was lost, in parts per million.
     ///
-    /// Only for what no other member has, and nobody can bring back: of a key that others have, this node would say that it
-    /// is not there.
+    /// Use this only for data that no other member has and that can't be restored: this node will report a missing key
+    /// as not found, even if other members have it.
     ///
     /// # Errors
-    /// [`InspectError`]. What has been accepted before it stays accepted.
+    /// [`InspectError`]. Ranges cleared before the error stay cleared.
     pub async fn accept_loss(&self, env: &Env) -> Result<u64, InspectError> {
         if self.backend != Backend::Log {
             return Err(InspectError::NoLog { path: self.data_dir.clone() });
@@ -192,12 +192,12 @@ impl Inspection {
         Ok(lacking)
     }
 
-    /// Removes the rows that are damaged on disk, as if they had never been written. Answers how many there were.
+    /// Removes corrupt rows, as if they had never been written, and returns their number.
     ///
-    /// Only for what no other member has, as [`Inspection::accept_loss`].
+    /// Like [`Inspection::accept_loss`], use this only for data that no other member has.
     ///
     /// # Errors
-    /// [`InspectError`]. What has been removed before it stays removed.
+    /// [`InspectError`]. Rows removed before the error stay removed.
     pub async fn remove_damaged(&self, env: &Env) -> Result<u64, InspectError> {
         if self.backend != Backend::Log {
             return Err(InspectError::NoLog { path: self.data_dir.clone() });

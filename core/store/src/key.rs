@@ -1,5 +1,4 @@
-//! Keys of rows as the store keeps them: `table (4) | position (8) | key`, big-endian, so that the order of the bytes
-//! is the order of the rows.
+//! Key encoding: `table (4) | position (8) | key`, big-endian, so that byte order equals row order.
 
 use super::{RangeQuery, RowKey, TableId};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -10,7 +9,7 @@ pub(super) const PREFIX_BYTES: usize = 12;
 /// Keys up to this length are looked up without an allocation.
 const ON_STACK_BYTES: usize = 160;
 
-/// The key's bytes, in a buffer of their own: rows outlive the frames that brought them.
+/// Encodes a key into its own buffer, because rows outlive the network frames that carried them.
 pub(super) fn encode(at: &RowKey) -> Bytes {
     parts(at.table, at.position, &at.key)
 }
@@ -35,7 +34,7 @@ pub(super) fn table_and_position(bytes: &[u8]) -> Option<(TableId, Position)> {
     Some((TableId(u32::from_be_bytes(*table)), Position(u64::from_be_bytes(*position))))
 }
 
-/// The row's place; its key is a slice of `bytes`. `None` if they are too short for one.
+/// Decodes a key without copying it. Returns `None` if `bytes` is too short.
 pub(super) fn decode(bytes: &Bytes) -> Option<RowKey> {
     let (table, position) = table_and_position(bytes)?;
     Some(RowKey { table, position, key: bytes.slice(PREFIX_BYTES..) })
@@ -48,8 +47,7 @@ pub(super) fn position_bits(bytes: &[u8], bits: u32) -> u64 {
     position.checked_shr(u64::BITS - bits).unwrap_or(0)
 }
 
-/// The keys that a query is about, as a lower bound and an excluded upper one (`None`: no bound). `None` if there can
-/// be none.
+/// Returns a query's lower bound and exclusive upper bound (`None` if unbounded), or `None` if the range is empty.
 pub(super) fn bounds(query: &RangeQuery) -> Option<(Bound<Bytes>, Option<Bytes>)> {
     let first = parts(query.table, query.first, &[]);
     let lower = match &query.after {

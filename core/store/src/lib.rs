@@ -1,12 +1,12 @@
-//! The store of a node: one per node, behind every stateful vnode.
+//! The storage engine: one store per node, shared by all stateful vnodes.
 //!
-//! Writes are asynchronous: [`Store::apply`] makes a batch visible at once and gives its [`Lsn`];
-//! [`Store::progress`] says up to which LSN everything is durable. So one sync serves all vnodes of the node, and
-//! nobody who writes waits. Reads never wait either: [`Store::peek`] answers from memory or says that the row must
-//! be fetched with [`Store::read`].
+//! Writes use group commit. [`Store::apply`] makes a batch visible immediately and returns its [`Lsn`], and
+//! [`Store::progress`] reports the highest durable LSN. One fsync therefore serves all vnodes, and writers never block.
+//! Reads do not block either: [`Store::peek`] answers from memory, or reports that the row must be fetched with
+//! [`Store::read`].
 //!
-//! Rows are ordered by table, ring position and key; never by partition number (docs/protocols.md §8). What a row's
-//! bytes mean is [`row`]'s: the store keeps them as they are.
+//! Rows are ordered by table, ring position and key, never by partition number (docs/protocols.md §8). The store treats
+//! values as opaque bytes; [`row`] defines their format.
 
 mod cache;
 mod compaction;
@@ -60,24 +60,25 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// A log sequence number: batches of a store are numbered from 1 on in the order of their `apply`, anew at each open. A
-/// store may have batches of its own in between.
+/// A log sequence number. Batches are numbered in `apply` order, starting from 1 each time the store is opened. The
+/// store's internal batches also consume numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lsn(pub u64);
 
-/// A table of a store: the items of a service, its hints, its marks.
+/// Identifies a table in a store, such as a service's items, hints or metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableId(pub u32);
 
 impl TableId {
-    /// Whether its values are [`row::Row`]s. The low four bits of a table's number say what it holds, and 0 says that.
+    /// Returns whether the table's values are [`row::Row`]s. The low four bits of the id give the kind of table; 0
+    /// means rows.
     #[must_use]
     pub const fn holds_rows(self) -> bool {
         self.0 & 0xF == 0
     }
 }
 
-/// Where a row stands. The order of these is the order of the rows.
+/// The full key of a row. Rows are sorted by it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey {
     /// The table.
@@ -94,144 +95,146 @@ impl fmt::Debug for RowKey {
     }
 }
 
-/// A physical change of one row: its new bytes, or its end. Never an operation.
+/// A physical write of one row: its new bytes or its removal, never a logical operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// The key of the row.
     pub at: RowKey,
-    /// What it becomes; `None` removes it.
+    /// The new value, or `None` to remove the row.
     pub value: Option<Bytes>,
 }
 
-/// What memory knows of a row.
+/// The result of an in-memory lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peek {
-    /// The row as it is, or that there is none. It was written here, or its checksum was tried when it was read.
+    /// The current row, or `None` if it is absent. The row was either written by this process or verified when it was
+    /// read.
     Known(Option<Bytes>),
-    /// Only the disk knows.
+    /// The row must be read from disk.
     Unknown,
 }
 
-/// Where a slice of rows begins and ends, and how much of it is wanted at once.
+/// The bounds of a range scan, and the size limits for one slice of it.
 #[derive(Debug, Clone)]
 pub struct RangeQuery {
     /// The table.
     pub table: TableId,
     /// The first position.
     pub first: Position,
-    /// The last position, included.
+    /// The last position, inclusive.
     pub last: Position,
-    /// Where the slice before this one ended: rows up to this one are left out.
+    /// Resume after this position and key, where the previous slice ended.
     pub after: Option<(Position, Bytes)>,
-    /// At most this many rows.
+    /// The maximum number of rows to return.
     pub rows_max: usize,
-    /// No further row once their bytes (keys and values) have reached this.
+    /// The slice ends once its keys and values total this many bytes.
     pub bytes_max: usize,
 }
 
-/// Rows in order; a row that is present throughout a walk is returned exactly once.
+/// One page of a range scan, in key order. A row that exists throughout the scan is returned exactly once.
 #[derive(Debug, Clone, Default)]
 pub struct Slice {
     /// The rows.
     pub rows: Vec<(RowKey, Bytes)>,
-    /// Whether the range ends here; otherwise the next slice goes on after the last row.
+    /// Whether the scan is complete. If not, the next slice resumes after the last row.
     pub end: bool,
 }
 
-/// How far a store has got.
+/// A store's durable LSN and failure state.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     /// Every batch up to this one is durable.
     pub durable: Lsn,
-    /// Why the store has stopped for good, if it has. Batches above `durable` may be lost.
+    /// The error that permanently stopped the store, if any. Batches above `durable` may be lost.
     pub failed: Option<StoreError>,
 }
 
-/// Whether a store takes writes. What forbids more is greater.
+/// Admission control for client writes. More restrictive variants compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Admission {
     /// The store accepts all writes.
     Open,
-    /// It does, but the backlog grows: new client writes should wait a little.
+    /// The backlog is growing: new client writes should be delayed briefly.
     Slow,
-    /// No new client write: the backlog has reached its bound.
+    /// The backlog has reached its limit: new client writes are refused.
     Full,
-    /// No new client write: the disk has less room than the reserve. Removing things still works.
+    /// Free disk space is below the reserve: new client writes are refused, but deletes still work.
     DiskFull,
 }
 
-/// Figures of a store, for metrics.
+/// Store statistics, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreStats {
-    /// Bytes of rows in memory that the tables do not hold yet.
+    /// Bytes in memtables, not yet flushed to the data files.
     pub backlog_bytes: u64,
-    /// Those among them that are on their way into the tables.
+    /// The part of `backlog_bytes` in immutable memtables.
     pub frozen_bytes: u64,
-    /// Bytes of log that an opening after a crash would read. 0 for a store without a log.
+    /// Bytes of write-ahead log that crash recovery would replay. 0 for a store without a log.
     pub log_bytes: u64,
     /// Bytes of rows held in the cache.
     pub cache_bytes: u64,
-    /// Bytes of what knows which rows the tables do not have.
+    /// Bytes of Bloom filters.
     pub filter_bytes: u64,
-    /// Peeks that memory answered.
+    /// Peeks answered from memory.
     pub hits: u64,
-    /// Those among them that the cache answered.
+    /// Hits answered by the row cache.
     pub cache_hits: u64,
-    /// Those among them that were about rows which the filter knew to be absent.
+    /// Hits answered by a Bloom filter negative.
     pub denied: u64,
-    /// Reads of the disk that found no row: the filter was wrong, or not ready.
+    /// Disk reads that found no row: Bloom filter false positives, or reads before the filter was ready.
     pub vain_reads: u64,
-    /// Peeks that only the disk can answer.
+    /// Peeks that required a disk read.
     pub misses: u64,
-    /// Groups of batches made durable together.
+    /// Group commits completed.
     pub commits: u64,
     /// Batches made durable.
     pub batches: u64,
-    /// Bytes of keys and values of the batches applied. What was written for each of them is the sum of the next two.
+    /// Bytes of keys and values applied. Write amplification is `written_bytes` plus `table_written_bytes`, divided by
+    /// this.
     pub applied_bytes: u64,
-    /// Bytes written to the log, new segments included, which are filled with zeroes.
+    /// Bytes written to the log, including the zeros that preallocate new segments.
     pub written_bytes: u64,
-    /// Bytes written to the files of rows.
+    /// Bytes written to the data files.
     pub table_written_bytes: u64,
-    /// Bytes that the files of rows occupy.
+    /// Total size of the data files, in bytes.
     pub file_bytes: u64,
-    /// Files that have been replaced by smaller ones.
+    /// Data file compactions completed.
     pub compactions: u64,
-    /// Bytes that these gave back.
+    /// Bytes reclaimed by compaction.
     pub compacted_bytes: u64,
-    /// Bytes of log that is kept for the values in it, though no opening would read it.
+    /// Bytes of value log: segments that recovery no longer needs, retained for their values.
     pub kept_bytes: u64,
-    /// Bytes of values that rows have in the log, keys and checksums included.
+    /// Bytes of live values in the log, including keys and checksums.
     pub value_bytes: u64,
-    /// Segments of the log whose values have been written anew, as few of them were needed still.
+    /// Segments whose live values log garbage collection has rewritten.
     pub collected_segments: u64,
-    /// How often the scrubber has come to the end of the rows.
+    /// Complete passes of the scrubber.
     pub scrub_rounds: u64,
-    /// Rows whose checksums it has tried.
+    /// Rows that the scrubber has verified.
     pub scrubbed_rows: u64,
     /// Bytes that the scrubber has verified.
     pub scrubbed_bytes: u64,
-    /// Rows (or files that can't be read on) that it found damaged in its last round, or in this one if that is more, and
-    /// that have not been repaired since.
+    /// Corrupt rows and unreadable files that the scrubber has found and that are not yet repaired. Counts the previous
+    /// pass or the current one, whichever found more.
     pub damaged_rows: u64,
-    /// How long it took to open.
+    /// Time taken to open the store.
     pub opening: Duration,
-    /// Batches that came from the log then.
+    /// Batches replayed from the log on open.
     pub recovered_batches: u64,
-    /// The share of all positions at which rows may be missing, in millionths: see [`Store::gaps`].
+    /// The share of the ring in lost ranges, in parts per million. See [`Store::gaps`].
     pub gap_ppm: u64,
 }
 
-/// Why a store does not answer. Whether it has stopped for good (fail-stop), [`Progress::failed`] says.
+/// An error from a store operation. [`Progress::failed`] reports whether the store has stopped permanently (fail-stop).
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    /// The disk reported an error. What was not yet durable may be lost.
+    /// An I/O error. Writes that were not yet durable may be lost.
     #[error("the disk failed: {0}")]
     Io(Arc<std::io::Error>),
-    /// The files are not what was written.
+    /// The store's files are corrupt.
     #[error("the store's files are damaged: {0}")]
     Damaged(String),
-    /// The process has too many files open to read one more. Nothing is lost; the same call may succeed later.
+    /// The process is out of file descriptors. No data is lost, and a retry may succeed.
     #[error("too many files are open, allow the process more: {0}")]
     TooManyFiles(Arc<std::io::Error>),
     /// The store has stopped after an earlier error.
@@ -243,7 +246,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether there was no room, or too many files were open. Nothing that was durable is lost, and it passes.
+    /// Returns whether the error is a temporary shortage of disk space or file descriptors. No durable data is lost.
     #[must_use]
     pub fn is_shortage(&self) -> bool {
         match self {
@@ -254,18 +257,19 @@ impl StoreError {
     }
 }
 
-/// What keeps a node's rows on disk. A data directory stays with the one that it was made with.
+/// The on-disk storage backend. It is fixed when the data directory is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Backend {
-    /// A commit log, memtables and redb files behind it: a write is durable after one sync of the log.
+    /// A write-ahead log and memtables in front of redb data files. A write is durable after one fsync of the log.
     #[default]
     Log,
-    /// One redb file: a write is durable after a transaction of it. The reference that the other is compared with.
+    /// A single redb file. A write is durable after one redb transaction. This is the reference backend for
+    /// comparisons.
     Redb,
 }
 
 impl Backend {
-    /// Where it stands in a data directory.
+    /// Returns the name of the backend's file or subdirectory in a data directory.
     #[must_use]
     pub const fn name_in_directory(self) -> &'static str {
         match self {
@@ -274,7 +278,7 @@ impl Backend {
         }
     }
 
-    /// What keeps the rows of a data directory, if it has any. Blocks.
+    /// Detects the backend of a data directory, or returns `None` if it has no store. Blocks.
     #[must_use]
     pub fn found_in(disk: &dyn Disk, data_dir: &Path) -> Option<Self> {
         if disk.open(&data_dir.join(Self::Redb.name_in_directory()), false).is_ok() {
@@ -285,50 +289,47 @@ impl Backend {
     }
 }
 
-/// How a store on disk is set up.
+/// Configuration of an on-disk store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
-    /// What keeps the rows.
+    /// The storage backend.
     pub backend: Backend,
-    /// Bytes of rows kept in memory for reading. Default 64 MiB.
+    /// Size of the row cache, in bytes. Default 64 MiB.
     pub cache_bytes: u64,
-    /// Bytes of pages that the tables keep in memory. Default 64 MiB.
+    /// Size of the data files' page cache, in bytes. Default 64 MiB.
     pub page_cache_bytes: usize,
-    /// Bytes of memory that know which rows the tables do not have, so that a key's first write reads no disk; ten bits
-    /// for each row make it right 99 times in 100. Only with [`Backend::Log`]; 0 for none. Default 16 MiB.
+    /// Total size of the Bloom filters, in bytes. They let the first write of a key skip the disk read. Ten bits per
+    /// row give about 1% false positives. Only with [`Backend::Log`]; 0 disables them. Default 16 MiB.
     pub filter_bytes: usize,
-    /// Bytes of rows in memory that the tables do not hold yet, from which on no new client write is welcome; from four
-    /// fifths of it on they are slowed down. The more there is, the more rows share a page when they are moved into the
-    /// tables. Default 160 MiB.
+    /// Limit on unflushed memtable bytes. Client writes are throttled at 80% of it and refused at the limit. A higher
+    /// limit lets a flush write more rows per page. Default 160 MiB.
     pub backlog_bytes_max: u64,
-    /// Bytes of rows that services without tables on the disk may hold; client writes to them are refused beyond. Default
-    /// 1 GiB.
+    /// Limit on the bytes of rows held by in-memory services. Above it, client writes to them are refused. Default 1
+    /// GiB.
     pub memory_bytes_max: u64,
-    /// How long a batch that nobody waits for may stay in memory alone, if no other is made durable meanwhile: what a
-    /// crash may take of those. Only with [`Backend::Log`]; at most half a second. Default 200 ms.
+    /// Maximum delay before a lazily applied batch is synced, and so the window of such batches that a crash can lose.
+    /// Only with [`Backend::Log`]; capped at 500 ms. Default 200 ms.
     pub lazy_sync_within: Duration,
-    /// Room on the disk that client writes leave alone, for what makes room again. Default 256 MiB.
+    /// Bytes of disk space that client writes may not use, reserved for work that frees space. Default 256 MiB.
     pub disk_reserve_bytes: u64,
-    /// How often the room on the disk is looked at. Default 5 s.
+    /// Interval between checks of free disk space. Default 5 s.
     pub disk_check_every: Duration,
-    /// Bytes of rows whose checksums the scrubber tries in a second; 0 for no scrubber. Only with [`Backend::Log`].
-    /// Default 4 MiB.
+    /// Rate limit of the scrubber, in bytes per second; 0 disables it. Only with [`Backend::Log`]. Default 4 MiB.
     pub scrub_bytes_per_s: u64,
-    /// How long it rests between rounds; the first begins soon after the opening. Default 1 h.
+    /// Pause between scrubber passes. The first pass starts soon after the store opens. Default 1 h.
     pub scrub_pause: Duration,
-    /// Bytes of rows that are fetched in a second from other owners, in place of those that were lost with a file.
-    /// Default 16 MiB.
+    /// Rate limit for rebuilding lost rows from other owners, in bytes per second. Default 16 MiB.
     pub refill_bytes_per_s: u64,
-    /// How many reads of the disk run at once. Default 4.
+    /// Maximum number of concurrent disk reads. Default 4.
     pub readers_max: usize,
-    /// How a store with a commit log keeps it.
+    /// Configuration of the write-ahead log.
     pub log: LogConfig,
-    /// Of which families it counts the items.
+    /// The key prefixes for which the store counts items and bytes.
     pub families: Families,
-    /// Where it reports what it does, as it does it.
+    /// Histograms that record each group commit.
     pub meters: StoreMeters,
-    /// What the scrubber and compaction share with other work that nobody waits for. Default: no limit. A node gives its
-    /// own.
+    /// The rate limit that the scrubber and compaction share with other background work. Unlimited by default; a node
+    /// passes in its own.
     pub background: Pace,
 }
 
@@ -356,7 +357,7 @@ impl Default for StoreConfig {
     }
 }
 
-/// What to do about a store that is gone for good as a whole, or about the identity that it goes with.
+/// Advice appended to errors about the permanent loss of a whole store or of its node identity.
 #[doc(hidden)]
 pub const IF_LOST: &str = "; if they are lost, start the node under its old name with an empty directory and a new join \
                                   token: the other members fill it";
@@ -369,10 +370,10 @@ pub enum OpenError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error(
         "the store at {} is damaged ({detail}): put the node's files back as they were when it last ran{IF_LOST}",
         path.display()
@@ -380,7 +381,7 @@ pub enum OpenError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         detail: String,
     },
 }
@@ -408,7 +409,7 @@ impl OpenError {
     }
 }
 
-/// Ends when this batch is durable.
+/// Waits until the batch `lsn` is durable.
 #[doc(hidden)]
 pub async fn until_durable(store: &dyn Store, lsn: Lsn) -> Result<(), StoreError> {
     let mut progress = store.progress();
@@ -427,23 +428,25 @@ pub async fn until_durable(store: &dyn Store, lsn: Lsn) -> Result<(), StoreError
     }
 }
 
-/// What keeps the rows of a node.
+/// A node's storage engine.
 ///
-/// **Must**, for every implementor (the conformance suite checks all of it):
-/// * number batches in the order of `apply` and make them durable in that order, each whole or not at all;
-/// * after a crash hold exactly the batches up to some LSN that is at least the last `durable` ever reported;
-/// * show a batch to `peek`, `read` and `range` from the moment `apply` returns;
-/// * after an I/O error of a write report `failed` once, make nothing durable any more, and answer `Stopped`.
+/// Every implementation **must** (the conformance suite checks each rule):
+/// * number batches in `apply` order, and make them durable atomically and in that order;
+/// * recover from a crash to exactly the batches up to some LSN, no lower than the last `durable` it reported;
+/// * make a batch visible to `peek`, `read` and `range` as soon as `apply` returns;
+/// * after a write I/O error, report `failed` once, make nothing more durable, and return `Stopped`.
 pub trait Store: Send + Sync + 'static {
-    /// Takes a batch: visible at once, durable later. An empty batch gives the LSN of the one before it. Of several
-    /// writes of one row the last counts. Values are kept as they are: a slice of a large buffer keeps all of it.
+    /// Applies a batch and returns its LSN. The batch is visible immediately and becomes durable later.
+    ///
+    /// An empty batch returns the previous LSN. If a batch writes a row more than once, the last write wins. Values are
+    /// not copied, so a slice of a large buffer keeps the whole buffer alive.
     ///
     /// # Errors
-    /// [`StoreError`] if the store has stopped or is closed: nothing was taken.
+    /// [`StoreError`] if the store has stopped or is closed. Nothing was applied.
     fn apply(&self, batch: Vec<Write>) -> Result<Lsn, StoreError>;
 
-    /// As [`Store::apply`], where nobody waits for the batch to be durable. It becomes so in its order, no later than the
-    /// next batch of [`Store::apply`] (an empty one will do), and soon in any case.
+    /// Like [`Store::apply`], but does not request an fsync. The batch becomes durable in order, after a short delay or
+    /// with the next [`Store::apply`] (even an empty one), whichever comes first.
     ///
     /// # Errors
     /// As [`Store::apply`].
@@ -451,8 +454,8 @@ pub trait Store: Send + Sync + 'static {
         self.apply(batch)
     }
 
-    /// As these two, with what the batch changes of the sums of digests ([`Store::sums`]): only who writes a row knows what
-    /// it was before.
+    /// Applies a batch together with its changes to the hash tree leaves ([`Store::sums`]). The caller supplies them,
+    /// because only the writer knows each row's previous value.
     ///
     /// # Errors
     /// As [`Store::apply`].
@@ -461,7 +464,7 @@ pub trait Store: Send + Sync + 'static {
         if lazily { self.apply_lazily(batch) } else { self.apply(batch) }
     }
 
-    /// As these, with what the batch changes of all that the store counts.
+    /// Applies a batch together with its changes to the hash tree leaves and the key prefix totals.
     ///
     /// # Errors
     /// As [`Store::apply`].
@@ -469,8 +472,8 @@ pub trait Store: Send + Sync + 'static {
         self.apply_summed(batch, counts.sums, lazily)
     }
 
-    /// The totals of all families of a table whose names begin so, for each of these beginnings. None if the store does not
-    /// know them yet, or does not count any.
+    /// Returns, for each of `beginnings`, the combined totals of the key prefixes in `table` that start with it.
+    /// Returns `None` if the totals are not yet known or the store keeps none.
     fn totals(
         &self,
         table: TableId,
@@ -480,115 +483,116 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// The sums of the digests of a table's items, for each cell between two positions, over the n_val classes above one:
-    /// what two replicas compare. None while the store does not know them, or if it does not keep any.
+    /// Returns the hash tree leaves of `table` in `range`, which anti-entropy compares. Only items with an `n_val`
+    /// greater than `above` count. Returns `None` if the hashes are not yet known or the store keeps none.
     fn sums(&self, table: TableId, range: (Position, Position), above: u8) -> Option<CellSums> {
         let _ = (table, range, above);
         None
     }
 
-    /// The sum of all these cells, and how many items are missing in it.
+    /// Returns the combined hash of the leaves in `range`, and the number of items omitted because they have no digest.
     fn sum(&self, table: TableId, range: (Position, Position), above: u8) -> Option<(u64, u64)> {
         let CellSums { sums, undigested } = self.sums(table, range, above)?;
         let all = |of: Vec<u64>| of.into_iter().fold(0, u64::wrapping_add);
         Some((all(sums), all(undigested)))
     }
 
-    /// Has the sums be found from the rows themselves soon, in case a writer has said something else of them.
+    /// Requests that the leaf hashes soon be derived from the rows, in case a writer reported incorrect changes.
     fn settle_sums(&self) {}
 
-    /// How far the store has got, and every change of it.
+    /// Subscribes to the store's durable LSN and failure state.
     fn progress(&self) -> watch::Receiver<Progress>;
 
-    /// The row, if memory knows it. Never waits.
+    /// Looks up a row in memory. Never blocks.
     fn peek(&self, at: &RowKey) -> Peek;
 
-    /// The row, if it can be had at once though memory does not know it: the operating system often has it. None if the
-    /// readers have to look.
+    /// Looks up a row on the calling thread, which often succeeds from the operating system's page cache. Returns
+    /// `None` if the row must go through the reader pool.
     fn look(&self, at: &RowKey) -> Option<Option<Bytes>> {
         let _ = at;
         None
     }
 
-    /// The rows, in the order asked for, fetched by a bounded pool of readers.
+    /// Reads rows on a bounded reader pool, and returns them in request order.
     ///
-    /// The answer may be older than a batch applied while it was on its way: after it, `peek` again first.
+    /// The result may miss batches applied during the read, so call `peek` again before using it.
     fn read(&self, rows: Vec<RowKey>) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>>;
 
-    /// A slice of rows in order, as of some moment of the call.
+    /// Returns one slice of a range scan, as of some instant during the call.
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>>;
 
-    /// Whether new client writes are welcome.
+    /// Returns whether the store admits new client writes.
     fn admission(&self) -> Admission;
 
-    /// Whether a full disk still has room for writes that free some.
+    /// Returns whether a full disk still has enough reserve for writes that free space.
     fn has_last_room(&self) -> bool {
         false
     }
 
-    /// Whether a row that is absent at this position may only be lost: then its absence says nothing. Ask before the row
-    /// is looked up and after it: a store may lose rows, or get them back, in between.
+    /// Returns whether the position is in a lost range, where an absent row may still exist. Check both before and
+    /// after a lookup: the store may lose or rebuild rows in between.
     fn lacks(&self, at: Position) -> bool {
         let _ = at;
         false
     }
 
-    /// Whether rows may be missing anywhere.
+    /// Returns whether the store has any lost range.
     fn has_gaps(&self) -> bool {
         false
     }
 
-    /// Where rows may be missing, in parts that are filled one by one.
+    /// Returns the lost ranges, each of which can be rebuilt independently.
     fn gaps(&self) -> Vec<Gap> {
         Vec::new()
     }
 
-    /// Notes durably that everything that these gaps lacked is back, and durable. Gaps that rows have been lost in
-    /// since they were asked for stay.
+    /// Durably marks these lost ranges as rebuilt. Their rows must already be durable. A range that was lost again
+    /// after it was listed stays lost.
     fn fill(&self, gaps: Vec<Gap>) -> BoxFuture<Result<(), StoreError>> {
         drop(gaps);
         Box::pin(async { Ok(()) })
     }
 
-    /// Notes that rows may be missing anywhere: all of it is a gap, from now on for whoever asks, and durably when this is
-    /// answered.
+    /// Marks the whole ring as a lost range. This is visible immediately, and durable when the future resolves.
     fn lose_all(&self) -> BoxFuture<Result<(), StoreError>> {
         let cannot = "it may lack rows that it had acknowledged, and this backend can't fill gaps";
         Box::pin(async { Err(StoreError::Damaged(cannot.to_owned())) })
     }
 
-    /// How many batches it has durably had in all of its openings before this one; none if it does not count them.
+    /// Returns the number of batches made durable by all earlier incarnations, or `None` if the store does not count
+    /// them.
     fn batches_before(&self) -> Option<u64> {
         None
     }
 
-    /// Rows whose checksums were found to be wrong since this was asked last. Their keys are as the disk has them.
+    /// Returns the corrupt rows found since the last call. The keys are as read from disk.
     fn found_damaged(&self) -> Vec<RowKey> {
         Vec::new()
     }
 
-    /// Notes that somebody else has found one; whether it will be among [`Store::found_damaged`].
+    /// Reports a corrupt row that the caller found. Returns whether [`Store::found_damaged`] will include it.
     fn note_damaged(&self, at: RowKey) -> bool {
         drop(at);
         false
     }
 
-    /// Notes that one of them can be read again.
+    /// Reports that one corrupt row has been repaired.
     fn note_repaired(&self) {}
 
-    /// In how many files it keeps rows, by the leading bits of their positions: a power of two. Each can be lost alone.
+    /// Returns the number of data files, a power of two. The leading bits of a position select the file, and each file
+    /// can be lost independently.
     fn files(&self) -> usize {
         1
     }
 
-    /// The files that could not be read any more and lie beside the store's.
+    /// Returns the paths of corrupt data files that the store has renamed and replaced.
     fn set_aside(&self) -> Vec<PathBuf> {
         Vec::new()
     }
 
-    /// Figures for metrics.
+    /// Returns statistics for metrics.
     fn stats(&self) -> StoreStats;
 
-    /// Makes everything applied durable and closes the files. Later calls answer [`StoreError::Closed`].
+    /// Makes all applied batches durable and closes the files. Later calls return [`StoreError::Closed`].
     fn close(&self) -> BoxFuture<Result<(), StoreError>>;
 }

@@ -1,10 +1,10 @@
-//! What a store on disk holds after it has lost power, or was killed, at any moment.
+//! Crash recovery tests: checks an on-disk store after a power loss or kill at an arbitrary point.
 //!
-//! A run goes through several lives of one store on a simulated disk. In each, batches are applied until the power is
-//! cut in the middle of some change of the disk, or at some time, or the process is killed, or the disk fails, or the
-//! store is closed.
-//! It may die while it opens, too, or its directory may be put back to what it was some time before. Whenever it opens, it must hold exactly what some batch of the life before left,
-//! none before the last that was reported durable, and that batch whole.
+//! A run takes one store through several process lifetimes on a simulated disk. Each applies batches until the power is
+//! cut (during a disk operation or between two), the process is killed, the disk fails, or the store is closed. The
+//! process may also crash during recovery, and the directory may be rolled back to an earlier state. After each open,
+//! the store must hold exactly the state after some complete batch of the previous lifetime, no older than the last
+//! batch reported durable.
 
 use super::{Model, apply, collect, random_key, random_write, whole};
 use crate::{Lsn, OpenError, Peek, Progress, Store, StoreError, Write};
@@ -14,31 +14,31 @@ use rondel_sim::{CrashMode, DiskImage, Sim};
 use std::{sync::Arc, task::Poll, time::Duration};
 use tokio::sync::watch;
 
-/// Opens the store under test in a process of its own.
+/// Opens the store under test in a new simulated process.
 pub type OpenIn = dyn Fn(Env) -> BoxFuture<Result<Arc<dyn Store>, OpenError>>;
 
 const NODE: u32 = 0;
 const LIVES: u64 = 8;
 
-/// What a run has come across: a suite of runs in which nothing was ever at stake proves nothing.
+/// Counts the situations that a run exercised, so that a suite can check that it put data at risk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CrashReport {
-    /// Lives that ended by a cut of the power or by being killed.
+    /// Lifetimes that ended in a power loss or kill.
     pub deaths: u64,
-    /// Openings that did not finish.
+    /// Crashes during recovery.
     pub died_opening: u64,
-    /// Openings that found batches which had not been reported durable.
+    /// Recoveries that found batches not yet reported durable.
     pub found_more: u64,
-    /// Openings that found less than what had been applied.
+    /// Recoveries that lost applied batches.
     pub found_less: u64,
-    /// Lives in which an error of the disk stopped the store.
+    /// Lifetimes in which an I/O error stopped the store.
     pub failed: u64,
-    /// Lives after which the disk was put back to an earlier state.
+    /// Lifetimes after which the disk was rolled back.
     pub rolled_back: u64,
 }
 
 impl CrashReport {
-    /// Both together.
+    /// Returns the sum of two reports.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -51,17 +51,17 @@ impl CrashReport {
         }
     }
 
-    /// Lives that ended otherwise than in order, and openings among them.
+    /// Returns the number of crashes, including those during recovery.
     #[must_use]
     pub fn crashes(&self) -> u64 {
         self.deaths + self.died_opening
     }
 }
 
-/// One run, decided by its seed. `mode` says what a cut of the power leaves of the unsynced.
+/// Performs one run, determined by `seed`. `mode` selects which unsynced writes survive a power loss.
 ///
 /// # Panics
-/// If the store does not hold what it should.
+/// If the store recovers to an invalid state.
 pub fn crash(seed: u64, mode: CrashMode, open: &OpenIn) -> CrashReport {
     let sim = Sim::new(seed);
     let rng = sim.rng("crash");
@@ -91,15 +91,16 @@ struct Lives<'a> {
     sim: &'a Sim,
     mode: CrashMode,
     open: &'a OpenIn,
-    /// What the store held at the beginning of the last life, and after each of its batches.
+    /// The expected contents at the start of the latest lifetime, and after each of its batches.
     states: Vec<Model>,
-    /// Of the batch that each of them came with.
+    /// The LSN of each entry in `states`.
     numbers: Vec<Lsn>,
-    /// The first of the states that the store may come back with.
+    /// Index of the oldest state to which the store may recover.
     durable: usize,
-    /// The disk of an earlier moment, and what a store may hold that is opened on it.
+    /// An earlier disk image, with the `states` and `durable` that apply to it.
     kept: Option<(DiskImage, Vec<Model>, usize)>,
-    /// Rows differ in length by that of a seal: what is written over a group then often ends where one of its rows did.
+    /// Makes row lengths differ by the size of a seal, so that a write over an old group often ends on one of its
+    /// record boundaries.
     uniform: bool,
     rng: Rng,
     report: CrashReport,
@@ -108,7 +109,7 @@ struct Lives<'a> {
 impl Lives<'_> {
     async fn live(&mut self) {
         let armed = self.rng.chance(0.4);
-        // Without one to come, whatever cut the life before had left to come is put off for ever.
+        // If this lifetime plans no power cut, cancel any left pending by the previous one.
         let cut_after = if armed { self.rng.below(120) } else { u64::MAX };
         self.sim.cut_power_after(NODE, cut_after, self.mode);
         let Some(store) = self.reopen().await else {
@@ -136,7 +137,7 @@ impl Lives<'_> {
             self.end(&*store).await;
         }
         self.report.deaths += 1;
-        // What was reported before it died counts, and nothing after.
+        // Only progress reported before the crash counts.
         self.durable = self.reported(&progress);
         if self.rng.chance(0.2)
             && let Some((image, states, durable)) = self.kept.take()
@@ -147,7 +148,7 @@ impl Lives<'_> {
         }
     }
 
-    /// Opens the store and checks what it holds. `None` if it died over that.
+    /// Opens the store and checks its contents. Returns `None` if the process crashed meanwhile.
     async fn reopen(&mut self) -> Option<Arc<dyn Store>> {
         let env = self.sim.node_env(NODE);
         let opened = self.unless_died(async {
@@ -185,9 +186,9 @@ impl Lives<'_> {
         Some(store)
     }
 
-    /// Applies batches and looks at rows until the store dies or enough is done.
+    /// Applies batches and reads rows until the process crashes or the workload ends.
     async fn work(&mut self, store: &dyn Store, progress: &watch::Receiver<Progress>) {
-        // Short lives are many: what the one before left half written is then not yet written over.
+        // Favor short lifetimes, which leave the previous lifetime's torn writes in place.
         let batches = if self.rng.chance(0.3) { self.rng.below(3) } else { self.rng.below(120) };
         for _ in 0..batches {
             if !self.sim.is_running(NODE) {
@@ -224,7 +225,7 @@ impl Lives<'_> {
         }
     }
 
-    /// If the disk has failed the store, it has stopped for good.
+    /// Asserts that a store stopped by an I/O error stays stopped.
     async fn assert_stopped(&mut self, store: &dyn Store, progress: &watch::Receiver<Progress>) {
         let stopped = progress.borrow().clone();
         if stopped.failed.is_none() || !self.sim.is_running(NODE) {
@@ -270,7 +271,7 @@ impl Lives<'_> {
         batch
     }
 
-    /// Ends a life that has not ended by itself.
+    /// Ends a lifetime that has not already crashed.
     async fn end(&mut self, store: &dyn Store) {
         match self.rng.below(6) {
             0 => {
@@ -285,13 +286,13 @@ impl Lives<'_> {
         }
     }
 
-    /// The last of the states that were reported durable.
+    /// Returns the index of the last state reported durable.
     fn reported(&self, progress: &watch::Receiver<Progress>) -> usize {
         let durable = progress.borrow().durable;
         self.numbers.partition_point(|number| *number <= durable).saturating_sub(1)
     }
 
-    /// The future's value, unless the node dies first.
+    /// Awaits the future, or returns `None` if the node crashes first.
     async fn unless_died<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = std::pin::pin!(future);
         let mut died = std::pin::pin!(self.sim.died(NODE));
@@ -304,7 +305,7 @@ impl Lives<'_> {
         .await
     }
 
-    /// Whether the node is dead, or soon will be: the simulator deals with a power cut a little later.
+    /// Returns whether the node has crashed or is about to: the simulator handles a power cut after a short delay.
     async fn is_dying(&self) -> bool {
         self.unless_died(self.sim.sleep(Duration::from_secs(60))).await.is_none()
     }

@@ -1,9 +1,8 @@
-//! The suite that every [`Store`] passes: random histories against a model that is an ordered map.
+//! The conformance suite for every [`Store`]: random histories checked against an ordered map.
 //!
-//! [`Script::random`] makes a history from a seed, and [`Script::run`] plays it: batches, peeks, reads, walks in
-//! slices, waits for durability, reopening. [`race`] has several tasks write at once while others walk. [`crash`]
-//! kills a store on disk again and again. All panic at the first answer that the model does not give, so run them
-//! inside a test.
+//! [`Script::random`] generates a history from a seed, and [`Script::run`] executes its batches, peeks, reads, range
+//! scans, durability waits and reopens. [`race`] runs concurrent writers and scans. [`crash`] repeatedly crashes an
+//! on-disk store. All of them panic on the first deviation from the model, so call them from a test.
 
 #![expect(clippy::unwrap_used, reason = "a suite fails by panicking, as the test that runs it does")]
 
@@ -17,10 +16,10 @@ use rondel_env::{BoxFuture, Env, Rng};
 use rondel_proto::id::Position;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Opens the store under test: anew each time, on the files that the one before it left.
+/// Opens a new instance of the store under test, on the files left by the previous instance.
 pub type Open = dyn Fn() -> BoxFuture<Arc<dyn Store>> + Send + Sync;
 
-/// What a store should hold.
+/// The expected contents of a store.
 pub type Model = BTreeMap<RowKey, Bytes>;
 
 const TABLES: u32 = 2;
@@ -32,11 +31,11 @@ const KEYS: u64 = 12;
 pub enum Step {
     /// Applies a batch.
     Apply(Vec<Write>),
-    /// Looks a row up in memory, and on disk if memory does not know it.
+    /// Looks up a row in memory, falling back to disk.
     Look(RowKey),
     /// Reads rows.
     Read(Vec<RowKey>),
-    /// Walks a range in slices and applies a batch after the first.
+    /// Scans a range in slices, and applies a batch after the first slice.
     Walk(RangeQuery, Vec<Write>),
     /// Waits until everything applied is durable.
     Settle,
@@ -44,22 +43,22 @@ pub enum Step {
     Reopen,
 }
 
-/// A history.
+/// A sequence of operations on a store.
 #[derive(Debug, Clone)]
 pub struct Script(pub Vec<Step>);
 
 impl Script {
-    /// The history of a seed. With the same seed, a shorter one is the beginning of a longer one.
+    /// Generates a history from `seed`. For the same seed, a shorter history is a prefix of a longer one.
     #[must_use]
     pub fn random(seed: u64, steps: usize) -> Self {
         let mut rng = Rng::from_seed(seed);
         Self((0..steps).map(|_| random_step(&mut rng)).collect())
     }
 
-    /// Plays the history. `persistent` says whether rows outlive the store that holds them.
+    /// Executes the history. If `persistent`, rows must survive a reopen.
     ///
     /// # Panics
-    /// If the store is not what [`Store`] says.
+    /// If the store violates the contract of [`Store`].
     pub async fn run(self, open: &Open, persistent: bool) {
         let mut play = Play { store: open().await, model: Model::new(), last: Lsn(0), persistent };
         for step in self.0 {
@@ -71,10 +70,10 @@ impl Script {
     }
 }
 
-/// Everything that a store holds, by slices of every size.
+/// Returns all rows of a store, scanned in slices of varying size.
 ///
 /// # Panics
-/// If the store fails, or repeats or disorders a row.
+/// If the store fails, or returns a row twice or out of order.
 pub async fn dump(store: &dyn Store) -> Model {
     collect(store).await.unwrap()
 }
@@ -94,10 +93,11 @@ async fn collect(store: &dyn Store) -> Result<Model, StoreError> {
     Ok(rows)
 }
 
-/// Several tasks write at once, each a pair of rows per batch; others walk, and must never see half a batch.
+/// Checks batch atomicity: `writers` tasks each write a pair of rows per batch, and a concurrent scan must never see
+/// half a pair.
 ///
 /// # Panics
-/// If the store is not what [`Store`] says.
+/// If the store violates the contract of [`Store`].
 pub async fn race(env: &Env, open: &Open, seed: u64, writers: u64, batches: u64) {
     let store = open().await;
     let tasks = (0..writers).map(|writer| {
@@ -218,14 +218,14 @@ impl Play {
 /// # Panics
 /// If the store fails.
 pub async fn settle(store: &dyn Store, lsn: Lsn) {
-    // Somebody waits now for what may have been applied lazily. A store that has stopped says so below.
+    // An empty batch forces an fsync of lazily applied batches. A stopped store is detected below.
     let _ = store.apply(Vec::new());
     let mut progress = store.progress();
     let reached = progress.wait_for(|now| now.durable >= lsn || now.failed.is_some()).await.unwrap();
     assert!(reached.failed.is_none(), "the store has failed: {:?}", reached.failed);
 }
 
-/// Fetches the next slice into `rows` and moves the query on. True at the end.
+/// Appends the next slice to `rows` and advances the query. Returns `true` at the end of the range.
 async fn extend(store: &dyn Store, query: &mut RangeQuery, rows: &mut Model) -> Result<bool, StoreError> {
     let slice = store.range(query.clone()).await?;
     assert!(slice.rows.len() <= query.rows_max, "more rows than asked for");
@@ -262,7 +262,7 @@ fn random_step(rng: &mut Rng) -> Step {
     }
 }
 
-/// Applies a batch, one in three lazily: that must not make any difference to what is seen or kept.
+/// Applies a batch, lazily one time in three. That must not affect visibility or recovery.
 fn apply(store: &dyn Store, batch: Vec<Write>) -> Result<Lsn, StoreError> {
     if batch.len() % 3 == 1 { store.apply_lazily(batch) } else { store.apply(batch) }
 }
@@ -283,7 +283,7 @@ fn random_write(rng: &mut Rng) -> Write {
 
 fn random_key(rng: &mut Rng) -> RowKey {
     let position = POSITIONS[rng.index(POSITIONS.len())];
-    // Of varied length, some of them prefixes of others, the empty one among them.
+    // Keys vary in length, are prefixes of one another, and include the empty key.
     let key = vec![b'k'; rng.index(usize::try_from(KEYS).unwrap_or(1))];
     let table = TableId(u32::try_from(rng.below(u64::from(TABLES))).unwrap_or(0));
     RowKey { table, position: Position(position), key: key.into() }
@@ -297,7 +297,7 @@ fn random_query(rng: &mut Rng) -> RangeQuery {
     RangeQuery { table: one.table, first, last, after, rows_max, bytes_max }
 }
 
-/// The two rows of a pair stand next to each other.
+/// Returns two keys that are adjacent in key order.
 fn pair(writer: u64, slot: u64) -> [RowKey; 2] {
     let position = Position(writer << 56 | slot);
     [0, 1].map(|half| RowKey { table: TableId(0), position, key: Bytes::copy_from_slice(&[half]) })
@@ -348,7 +348,7 @@ async fn assert_pairs(store: &dyn Store) {
     }
 }
 
-/// Runs a task and gives its value.
+/// Spawns a task and returns a future for its result.
 fn joined<T: Send + 'static>(
     env: &Env,
     task: impl Future<Output = T> + Send + 'static,

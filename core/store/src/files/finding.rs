@@ -1,4 +1,4 @@
-//! Finding the files of a store: those that are there, those that should be, and those that are not what they were.
+//! Data file discovery: opens a store's files, and replaces those that are missing or corrupt.
 
 use super::{ASIDE, COUNT_MARK, FILES_MAX, NUMBER_MARK, StoreFiles};
 use crate::{
@@ -19,15 +19,15 @@ const PREFIX: &str = "rows-";
 const SUFFIX: &str = ".redb";
 
 impl StoreFiles {
-    /// Opens the files in a directory, or makes as many as configured (rounded up to a power of two). Files that are
-    /// missing or damaged are replaced by empty ones, all of which is a gap. Blocks.
+    /// Opens the data files in a directory, or creates the configured number (rounded up to a power of two). A missing
+    /// or corrupt file is replaced by an empty one whose whole range is marked lost. Blocks.
     ///
     /// # Errors
-    /// [`OpenError`]. Nothing is replaced unless a file that is whole is left, and what is left is of one store.
+    /// [`OpenError`]. No file is replaced unless an intact one remains and all remaining files belong to one store.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path, config: &StoreConfig) -> Result<Self, OpenError> {
         let names = Names::in_directory(disk, directory)?;
         let asked = config.log.store_files.clamp(1, FILES_MAX).next_power_of_two();
-        // So many there are, unless those with the highest numbers are missing.
+        // This guess is too low if the highest-numbered files are missing.
         let guess = names.numbers.last().map_or(asked, |last| (last + 1).next_power_of_two());
         let mut found = FoundFiles::open(disk, Self::unopened(directory, guess, config), &names)?;
         let count = found.count()?.unwrap_or(asked);
@@ -38,9 +38,10 @@ impl StoreFiles {
         found.complete(disk, count as usize, names.aside)
     }
 
-    /// Sets a file aside, if there is one, and makes an empty one in its place, all of which is a gap. Blocks.
+    /// Renames file `number`, if it exists, and creates an empty replacement whose whole range is marked lost. Blocks.
     ///
-    /// The new one keeps of the store what the others do. The name alone being gone is enough for an opening to do this.
+    /// The replacement gets the same store-wide metadata as the other files. After a crash between the two steps, the
+    /// next open finds the file missing and replaces it.
     pub(super) fn replace(
         &mut self,
         disk: &dyn Disk,
@@ -62,7 +63,7 @@ impl StoreFiles {
         self.open_file(disk, &self.path(number))
     }
 
-    /// Gives a file a name that is no store file's; the new name, if there was a file.
+    /// Renames a file so that the store ignores it. Returns the new path, or `None` if the file does not exist.
     fn move_aside(&self, disk: &dyn Disk, number: usize) -> Result<Option<PathBuf>, OpenError> {
         let path = self.path(number);
         let failed = |source| OpenError::Io { path: path.clone(), source };
@@ -83,7 +84,7 @@ impl StoreFiles {
         OpenError::Damaged { path: self.path(number), detail: "it is missing".to_owned() }
     }
 
-    /// Has every file keep what an older release kept in the first one only. Blocks.
+    /// Adds to every file the metadata that an older release kept only in the first. Blocks.
     fn introduce(&self) -> Result<(), StoreError> {
         for (number, file) in self.files.iter().enumerate() {
             if file.mark(NUMBER_MARK)?.is_none() {
@@ -98,12 +99,12 @@ impl StoreFiles {
     }
 }
 
-/// What tells a file from the others of its store.
+/// Returns the metadata that identifies a file within its store.
 fn identity(number: usize, count: usize) -> [(&'static str, u128); 2] {
     [(COUNT_MARK, count as u128), (NUMBER_MARK, number as u128)]
 }
 
-/// What a file keeps that replaces another, where these are left.
+/// Returns the metadata for a replacement file, derived from the surviving files.
 pub(super) fn identity_beside<'a>(
     number: usize,
     count: usize,
@@ -114,9 +115,9 @@ pub(super) fn identity_beside<'a>(
     Ok(marks)
 }
 
-/// What a directory has, by its names.
+/// The data file names found in a directory.
 struct Names {
-    /// The numbers of store files, in order.
+    /// The numbers of the data files, sorted.
     numbers: Vec<u32>,
     aside: Vec<PathBuf>,
 }
@@ -137,14 +138,14 @@ impl Names {
     }
 }
 
-/// The number of a store file, by its name.
+/// Parses the number of a data file from its name.
 pub(crate) fn number_of(path: &Path) -> Option<u32> {
     let name = path.file_name()?.to_str()?;
     let digits = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
     digits.parse().ok().filter(|number| *number < FILES_MAX)
 }
 
-/// Store files as they were found.
+/// The data files found on open, before any is replaced.
 struct FoundFiles {
     files: StoreFiles,
     sound: BTreeMap<usize, Tables>,
@@ -169,7 +170,7 @@ impl FoundFiles {
         Ok(Self { files, sound, damaged })
     }
 
-    /// How many files the store has, if any of them says so.
+    /// Returns the file count recorded in the files, if any records it.
     fn count(&mut self) -> Result<Option<u32>, OpenError> {
         let counts = self.marks(COUNT_MARK)?;
         if counts.is_empty()
@@ -185,7 +186,7 @@ impl FoundFiles {
         }
     }
 
-    /// The number that each sound file keeps under a name, if it does.
+    /// Returns the metadata entry `name` of each intact file that has it.
     fn marks(&self, name: &str) -> Result<Vec<u128>, OpenError> {
         let mark = |(number, file): (&usize, &Tables)| {
             file.mark(name).map_err(|error| OpenError::from_store(&self.files.path(*number), error))
@@ -197,7 +198,7 @@ impl FoundFiles {
         OpenError::Damaged { path: self.files.directory.clone(), detail: what.to_owned() }
     }
 
-    /// Makes the files that a new store has yet to get, and replaces those that another store has lost.
+    /// Creates the remaining files of a new store, or replaces the lost files of an existing one.
     fn complete(
         mut self,
         disk: &dyn Disk,
@@ -205,7 +206,7 @@ impl FoundFiles {
         aside: Vec<PathBuf>,
     ) -> Result<StoreFiles, OpenError> {
         self.check(count)?;
-        // Written once all files have been made.
+        // These entries are first written after all files have been created.
         let was_complete = !self.marks(APPLIED_MARK)?.is_empty() || !self.marks(GAPS_MARK)?.is_empty();
         self.files.set_aside = aside;
         let lost: Vec<usize> = (0..count).filter(|number| !self.sound.contains_key(number)).collect();
@@ -230,7 +231,7 @@ impl FoundFiles {
         Ok(files)
     }
 
-    /// Whether what is there can be one store.
+    /// Checks that the files belong to one store and have the right names.
     fn check(&self, count: usize) -> Result<(), OpenError> {
         let mut logs = self.marks(LOG_MARK)?;
         logs.dedup();
@@ -250,7 +251,7 @@ impl FoundFiles {
         Ok(())
     }
 
-    /// Replaces what is lost, if that leaves a file that is whole.
+    /// Replaces the lost files, provided that an intact file remains.
     fn lose(&mut self, disk: &dyn Disk, lost: &[usize], count: usize) -> Result<(), OpenError> {
         let Some(first) = lost.first() else { return Ok(()) };
         let path = self.files.directory.clone();

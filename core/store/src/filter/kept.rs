@@ -1,4 +1,4 @@
-//! A filter that is kept in its store file, in step with the rows.
+//! Bloom filter persistence: stores the filter in its data file, in the same transactions as the rows.
 
 use super::{BLOCK_BYTES, Filter, KeyHash};
 use redb::{Database, ReadableDatabase as _, TableDefinition, WriteTransaction};
@@ -11,34 +11,34 @@ use std::sync::{
 };
 use twox_hash::xxhash3_64;
 
-/// The bits, in pieces; a piece without one is left out.
+/// The bit array, in chunks. All-zero chunks are omitted.
 const BITS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("filter");
-/// Hashes added since the bits were kept, one flush after the other.
+/// Lists of key hashes added since the bit array was persisted, in flush order.
 const ADDED: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("filter added");
-/// With its key in one page of 64 KiB: redb's pages are powers of two.
+/// Fits in one 64 KiB page together with its key. redb's page sizes are powers of two.
 const PIECE_BYTES: usize = 60 << 10;
 const HASH_BYTES: usize = 8;
 
-/// The filter of one store file. One transaction changes it at a time; any thread may ask.
+/// The persisted Bloom filter of one data file. One transaction at a time updates it; any thread may query.
 #[derive(Debug)]
 pub(crate) struct KeptFilter {
     filter: Filter,
-    /// What the next durable transaction has to keep.
+    /// Hashes that the next durable transaction must persist.
     added: Mutex<Vec<KeyHash>>,
-    /// How many lists of added hashes there are, and their bytes.
+    /// The number of persisted hash lists. `list_bytes` is their total size.
     lists: AtomicU64,
     list_bytes: AtomicU64,
-    /// The checksum of all that is kept.
+    /// The checksum of all persisted chunks and lists.
     sum: AtomicU64,
-    /// The next transaction keeps all of the bits.
+    /// Whether the next transaction persists the whole bit array.
     whole: AtomicBool,
 }
 
 impl KeptFilter {
-    /// What the file says of its filter: see [`KeptFilter::mark`].
+    /// The name of the filter's metadata entry. See [`KeptFilter::mark`].
     pub(crate) const MARK: &'static str = "filter";
 
-    /// The filter of a file that has everything up to `applied`; `mark` is what it says of its filter.
+    /// Loads the filter of a file that holds all batches up to `applied`. `mark` is the filter's metadata entry.
     pub(crate) fn open(
         database: &Database,
         bytes: usize,
@@ -72,20 +72,20 @@ impl KeptFilter {
         }
     }
 
-    /// The checksum, and the batch up to which the filter is complete: a release that knows of no filter moves the rows on
-    /// without it. Builds that had no checksum kept the filter's size in its place.
+    /// Packs the checksum with the last batch that the filter covers, which detects writes by a release without
+    /// filters. Builds without a checksum stored the filter's size in its place.
     fn mark(&self, applied: u64) -> u128 {
         u128::from(self.sum.load(Relaxed)) << 64 | u128::from(applied)
     }
 
-    /// Takes a piece or a list into the checksum, which begins with the filter's size. One over all of them also tells of
-    /// those that are missing.
+    /// Adds a chunk or list to the checksum, which is seeded with the filter's size. A single running checksum also
+    /// detects missing entries.
     fn sum_up(&self, number: u64, bytes: &[u8]) {
         let sum = xxhash3_64::Hasher::oneshot_with_seed(self.sum.load(Relaxed), &number.to_le_bytes());
         self.sum.store(xxhash3_64::Hasher::oneshot_with_seed(sum, bytes), Relaxed);
     }
 
-    /// Takes what is kept; whether it fits.
+    /// Loads the persisted filter, and returns whether it fits.
     fn load(&self, database: &Database) -> Result<bool, redb::Error> {
         let transaction = database.begin_read()?;
         for piece in transaction.open_table(BITS)?.range::<u64>(..)? {
@@ -112,7 +112,7 @@ impl KeptFilter {
         Ok(true)
     }
 
-    /// Whether there is certainly no row of this key.
+    /// Returns whether the key is certainly absent.
     pub(crate) fn denies(&self, key: &[u8]) -> bool {
         self.filter.is_complete() && self.filter.denies(KeyHash::of(key))
     }
@@ -125,7 +125,7 @@ impl KeptFilter {
         }
     }
 
-    /// Loses what the next transaction should keep.
+    /// Discards the hashes that the next transaction should persist. For mutation tests.
     pub(crate) fn forget_added(&self) {
         self.added().clear();
     }
@@ -134,8 +134,8 @@ impl KeptFilter {
         self.added.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps what was added, in the transaction that brings its rows and the number of the batch up to which the file
-    /// has everything; gives the mark to set.
+    /// Persists the added keys in the transaction that commits their rows and `applied`. Returns the metadata entry to
+    /// set.
     pub(crate) fn keep(
         &self,
         transaction: &WriteTransaction,
@@ -146,7 +146,7 @@ impl KeptFilter {
             return Ok(None);
         }
         let list_bytes = self.list_bytes.load(Relaxed) + (added.len() * HASH_BYTES) as u64;
-        // Half of its size: then neither the lists nor the bits are most of what a flush writes.
+        // Rewriting the bits at half the filter's size keeps both lists and bits from dominating a flush's writes.
         if self.whole.load(Acquire) || list_bytes > self.filter.bytes() as u64 / 2 {
             self.keep_bits(transaction)?;
             self.lists.store(0, Relaxed);
@@ -181,19 +181,19 @@ impl KeptFilter {
         Ok(())
     }
 
-    /// Whether it denies nothing, and waits to be made anew.
+    /// Returns whether the filter needs a rebuild. It rules out no key until then.
     pub(crate) fn is_wanting(&self) -> bool {
         !self.filter.is_complete()
     }
 
-    /// Begins it anew if most of the keys that make it dense are gone: of theirs, `rows` are left.
+    /// Starts a rebuild if the filter is dense and mostly holds removed keys, given `rows` live rows.
     pub(crate) fn give_up_if_stale(&self, rows: u64) {
         if self.filter.is_complete() && self.filter.is_stale(rows) {
             self.filter.begin_anew();
         }
     }
 
-    /// All keys of the file have been added.
+    /// Ends a rebuild, after all keys of the file have been added.
     pub(crate) fn finish(&self) {
         self.whole.store(true, Release);
         self.filter.finish_anew();
@@ -217,7 +217,7 @@ mod tests {
         number.to_be_bytes()
     }
 
-    /// One transaction, which keeps these keys.
+    /// Adds and persists these keys in one transaction.
     fn keep(database: &Database, filter: &KeptFilter, keys: std::ops::Range<u64>, applied: u64) -> u128 {
         keys.for_each(|number| filter.add(&key(number)));
         let transaction = database.begin_write().unwrap();
@@ -226,10 +226,10 @@ mod tests {
         mark
     }
 
-    /// What becomes of a row: its new number, or that it can't be found any more.
+    /// Corrupts an entry. Returns its new number, or `None` to drop it.
     type Rot = fn(u64, &mut Vec<u8>) -> Option<u64>;
 
-    /// Changes what is kept, of which redb tries no checksum.
+    /// Corrupts the persisted filter, which redb does not verify on reads.
     fn rot(database: &Database, of: TableDefinition<'static, u64, &[u8]>, how: Rot) {
         let transaction = database.begin_write().unwrap();
         let mut table = transaction.open_table(of).unwrap();

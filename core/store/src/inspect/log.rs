@@ -1,4 +1,4 @@
-//! The log of a store that no node runs on.
+//! Offline inspection of the write-ahead log.
 
 use super::{FileKind, FileReport};
 use crate::{
@@ -26,48 +26,48 @@ use std::{
 pub struct LogRecord {
     /// The segment's file.
     pub segment: PathBuf,
-    /// Where in the file it begins.
+    /// The record's byte offset in the file.
     pub offset: u64,
-    /// The number of its batch, over all openings of the store; of a seal, that of the last batch before it.
+    /// The batch number, counted across all incarnations of the store. For a seal, the last batch of its group.
     pub number: u64,
     /// The decoded content of the record.
     pub recorded: Recorded,
 }
 
-/// What a record says.
+/// The content of a log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Recorded {
     /// The row has a new value.
     Put {
-        /// Which row; none if its key makes no sense.
+        /// The row's key, or `None` if it can't be decoded.
         at: Option<RowKey>,
-        /// How long the value is.
+        /// The length of the value, in bytes.
         value_bytes: usize,
     },
-    /// The row is gone.
+    /// The row was removed.
     Removed {
-        /// Which row; none if its key makes no sense.
+        /// The row's key, or `None` if it can't be decoded.
         at: Option<RowKey>,
     },
-    /// A group of batches ends; when it was written, all up to this number were durable.
+    /// A seal, the commit record that ends a group of batches.
     Sealed {
-        /// The number of the last durable batch.
+        /// The last batch that was durable when the seal was written.
         durable: u64,
     },
 }
 
-/// What was found in the log.
+/// The result of scanning the log.
 #[derive(Debug, Clone, Default)]
 pub struct LogSummary {
-    /// Segments that an opening would read.
+    /// The number of segments that recovery would replay.
     pub segments: u64,
-    /// Records in them.
+    /// The number of records in those segments.
     pub records: u64,
-    /// The last batch that is whole; none if there is none.
+    /// The last complete batch, if any.
     pub last: Option<u64>,
-    /// Where the last group ends: the file, and the offset in it.
+    /// The file and offset at which the last group ends.
     pub end: Option<(PathBuf, u64)>,
-    /// What was acknowledged and can't be read.
+    /// Acknowledged batches that can't be read, if any.
     pub loss: Option<Loss>,
 }
 
@@ -76,9 +76,9 @@ pub(super) struct Log {
     log: Option<u128>,
     needed: Vec<InspectedSegment>,
     spare: Vec<InspectedSegment>,
-    /// Those that rows have their values in.
+    /// Bytes of live values, by segment.
     live: LiveValues,
-    /// Which segments should be there, and the batch that comes next, if the store's files say so.
+    /// The required segments and the next batch number, if the data files record them.
     expected: Option<(Needed, u64)>,
 }
 
@@ -86,7 +86,7 @@ impl Log {
     pub(super) fn find(disk: &Arc<dyn Disk>, store: &Path) -> Result<Self, StoreError> {
         let all = segments_of(disk, &store.join("log"))?;
         let marks = Marks::read(&**disk, store)?;
-        // Without the marks: the newest opening's.
+        // Without metadata from the data files, use the newest incarnation's segments.
         let newest = all.iter().filter_map(|segment| segment.header()).max_by_key(|(_, number)| *number);
         let (log, segments) = match (&marks, newest) {
             (Some(marks), _) => (Some(marks.log), marks.needed),
@@ -103,7 +103,7 @@ impl Log {
         Ok(Self { log, needed, spare, live, expected })
     }
 
-    /// Shows every record that follows the one before it.
+    /// Passes each record to `seen`, for as long as the sequence is unbroken.
     pub(super) fn walk(
         &self,
         seen: &mut dyn FnMut(usize, LogRecord) -> ControlFlow<()>,
@@ -155,7 +155,7 @@ impl Log {
         Ok(summary)
     }
 
-    /// Where rows have their values, if it is known which log it is.
+    /// Returns a reader for the value log, if the log's id is known.
     pub(super) fn values(&self, disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Values>, StoreError> {
         let values = |log| Values::of_stopped(disk, &store.join("log"), log);
         self.log.map(values).transpose()
@@ -174,7 +174,7 @@ impl Log {
                 loss.from,
                 if loss.durable > 0 { format!(", up to {} at least", loss.durable) } else { String::new() }
             );
-            // The one in which reading ended, or the first.
+            // Report against the segment in which the scan ended, or else the first.
             let at = usize::try_from(summary.segments.saturating_sub(1)).unwrap_or(0);
             match reports.get_mut(at) {
                 Some(report) => report.find(text),
@@ -215,17 +215,17 @@ fn missing(text: String) -> FileReport {
     report
 }
 
-/// What the store's files say of the log.
+/// The log metadata recorded in the data files.
 struct Marks {
     log: u128,
     needed: Needed,
-    /// The batch that comes next.
+    /// The first batch that recovery would replay.
     next: u64,
     live: LiveValues,
 }
 
 impl Marks {
-    /// None if no file says anything. One that can't be read is reported where its rows are.
+    /// Returns `None` if no file has log metadata. Unreadable files are skipped here and reported by row verification.
     fn read(disk: &dyn Disk, store: &Path) -> Result<Option<Self>, StoreError> {
         let mut files = Vec::new();
         for path in disk.list(store).map_err(io_error)? {
@@ -240,7 +240,7 @@ impl Marks {
             Needed::of_marks(marks(FIRST_MARK).collect()).ok().and_then(|named| Needed::oldest(&named));
         let mut live = LiveValues::new();
         files.iter().for_each(|file| file.add_live_values(&mut live));
-        // A file that has just taken the place of another one says nothing of this.
+        // A new replacement file has no such entry.
         let applied = marks(APPLIED_MARK).min().and_then(|applied| u64::try_from(applied).ok());
         Ok(marks(LOG_MARK).next().zip(needed).map(|(log, needed)| Self {
             log,
@@ -251,7 +251,7 @@ impl Marks {
     }
 }
 
-/// The row that an encoded key names.
+/// Decodes a row key.
 pub(crate) fn place(key: &[u8]) -> Option<RowKey> {
     crate::key::decode(&Bytes::copy_from_slice(key))
 }

@@ -1,4 +1,4 @@
-//! One file of rows, of a store that no node runs on.
+//! Offline verification of one data file.
 
 use super::{FileKind, FileReport};
 use crate::{
@@ -14,8 +14,8 @@ use crate::{
 use rondel_env::Disk;
 use std::{ops::Bound, path::Path, sync::Arc};
 
-/// Tries the checksums of the file's pages, and of every row in it. `place` is which of how many files it is, `values` where
-/// rows have their values that do not have them in the file.
+/// Verifies the checksums of the file's pages and rows. `place` is the file's number and the file count. `values`
+/// resolves value pointers.
 pub(super) fn verify(
     disk: &dyn Disk,
     path: &Path,
@@ -30,7 +30,7 @@ pub(super) fn verify(
         Err(StoreError::Io(error)) => return Err(StoreError::Io(error)),
         Err(other) => report.find(format!("its pages are not sound: {other}")),
     }
-    // Anew: what the check of the pages repaired in memory is not what a node would read.
+    // Start afresh: a node would not see the repairs that the page check made in memory.
     let untouched = Untouched::new(file).map_err(io_error)?;
     match check_rows(untouched, place, values, &mut report) {
         Err(StoreError::Io(error)) => return Err(StoreError::Io(error)),

@@ -1,4 +1,4 @@
-//! Segments as they lie there, for whoever looks at a log that no node writes.
+//! Read-only access to log segments, for offline inspection.
 
 use super::{
     record::{self, Body},
@@ -13,17 +13,17 @@ use crate::{
 use rondel_env::Disk;
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
-/// A segment, and what its header says.
+/// A segment file with its parsed header.
 pub(crate) struct InspectedSegment {
     file: SegmentFile,
     header: Option<Header>,
 }
 
-/// Where reading a segment ended.
+/// Where the scan of a segment ended.
 pub(crate) struct SegmentEnd {
-    /// Behind its last whole group.
+    /// The offset after the last complete group.
     pub(crate) offset: u64,
-    /// What anything behind that says to be durable.
+    /// The highest batch that any seal after `offset` reports as durable.
     pub(crate) claim: Option<u64>,
 }
 
@@ -41,12 +41,12 @@ pub(crate) fn segments_of(
 }
 
 impl InspectedSegment {
-    /// Which log it belongs to, and its number.
+    /// Returns the log id and the segment number.
     pub(crate) fn header(&self) -> Option<(u128, u64)> {
         self.header.map(|header| (header.log, header.number))
     }
 
-    /// The batch that comes first in it.
+    /// Returns the number of the segment's first batch.
     pub(crate) fn first(&self) -> u64 {
         self.header.map_or(0, |header| header.first)
     }
@@ -59,12 +59,12 @@ impl InspectedSegment {
         self.file.bytes.len().map_err(io_error)
     }
 
-    /// How many copies of its header hold something that is none. One that was never written to holds nothing.
+    /// Returns how many header copies are corrupt. A copy that was never written does not count.
     pub(crate) fn damaged_headers(&self) -> Result<usize, StoreError> {
         self.file.damaged_headers().map_err(io_error)
     }
 
-    /// Shows its records until `seen` breaks off.
+    /// Passes each record to `seen` until it breaks.
     pub(crate) fn walk(
         &self,
         seen: &mut dyn FnMut(LogRecord) -> ControlFlow<()>,

@@ -1,10 +1,10 @@
-//! The commit log: what makes batches durable before they reach the tables.
+//! The write-ahead log, which also serves as the value log. It makes batches durable before they reach the data files.
 //!
-//! Batches are numbered over all openings of the store, without gaps. They are written in groups, each ended by a
-//! seal and made durable by one sync, to segments that are written over when their batches have reached the tables and
-//! no row has its value there any more ([`Segments`](segment::Segments)). An opening reads what the tables do not have yet ([`recovery`]), leaves it to the
-//! flush or puts it into the tables, and begins a segment of its own: nothing is ever appended to a segment of an earlier
-//! opening (docs/protocols.md §8).
+//! Batches are numbered consecutively across all incarnations of the store. They are written by group commit: each
+//! group ends in a commit record, the seal, and takes one fsync. A segment is reused once its batches are flushed and
+//! it holds no live values ([`Segments`](segment::Segments)). On open, [`recovery`] replays the unflushed batches into
+//! a memtable or the data files and starts a new segment. The log never appends to a segment of an earlier incarnation
+//! (docs/protocols.md §8).
 
 mod inspect;
 pub(super) mod mutant;
@@ -24,27 +24,27 @@ pub(super) use record::{change_bytes, record_bytes};
 pub(super) use recovery::io_error;
 pub use recovery::{Loss, Recovery};
 
-/// How a commit log is kept.
+/// Configuration of the write-ahead log and its data files.
 #[derive(Debug, Clone)]
 pub struct LogConfig {
-    /// Length of a segment. Default 32 MiB.
+    /// Size of a segment, in bytes. Default 32 MiB.
     pub segment_bytes: u64,
-    /// Bytes of log that an opening may have to read, from which on no new client write is welcome. Default 1 GiB.
+    /// Limit on the bytes of log that recovery would replay. At the limit, client writes are refused. Default 1 GiB.
     pub log_bytes_max: u64,
-    /// In how many files, by position, the rows are kept; a power of two, fixed when the store is made: one
-    /// that is damaged is replaced and filled again by itself. Default 16.
+    /// Number of data files: a power of two, fixed when the store is created. Rows are divided among them by position,
+    /// and a corrupt file is replaced and rebuilt on its own. Default 16.
     pub store_files: u32,
-    /// Bytes of rows moved into the tables at a time. Default 1 MiB.
+    /// Bytes of rows written per step of a flush. Default 1 MiB.
     pub flush_slice_bytes: u64,
-    /// A file of rows that is smaller than this is not compacted, however much of it is free. Default 4 MiB.
+    /// Minimum size in bytes of a data file to compact. Default 4 MiB.
     pub compact_file_bytes_min: u64,
-    /// A row's value of so many bytes or more stays in the log, where it is written once; shorter ones are kept with
-    /// their keys. Default 64.
+    /// Values of at least this many bytes stay in the value log, so they are written only once. Shorter values are
+    /// stored inline with their keys. Default 64.
     pub value_bytes_min: usize,
-    /// Bytes of values in the log that no row has any more, below which none of them is cleared away; above, it is as soon
-    /// as they are more than those that rows have. Default 256 MiB.
+    /// Log garbage collection starts when the dead values exceed both this many bytes and the live values. Default 256
+    /// MiB.
     pub garbage_bytes_min: u64,
-    /// A mistake to make on purpose, for a test to catch.
+    /// A deliberate bug to enable, for mutation tests.
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     pub mutant: Option<Mutant>,

@@ -1,10 +1,10 @@
-//! Mistakes that can be switched on, so that the tests prove that they would catch them.
+//! Mutation testing: deliberate bugs that can be enabled to show that the tests catch them.
 
 use super::LogConfig;
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// A rule of the log to break.
+        /// A deliberate violation of one of the log's rules.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Mutant {
             $($(#[$doc])* $name,)*
@@ -12,45 +12,45 @@ macro_rules! mutants {
 
         #[cfg(test)]
         impl Mutant {
-            /// All of them: no test can forget a new one.
+            /// Every mutant, so that tests can't miss a new one.
             pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
         }
     };
 }
 
 mutants! {
-    /// Checksums of all segments start alike.
+    /// All segments use the same checksum seed.
     UnseededChecksum,
     /// Recovery applies the changes of a group that has no seal.
     UnsealedGroup,
-    /// Segments are written over before the flush that makes them unneeded is durable.
+    /// Segments are reused before the flush that frees them is durable.
     EarlyTrim,
-    /// Batches are reported durable before the sync.
+    /// Batches are reported durable before the fsync.
     EarlyReply,
-    /// Groups are reported durable without any sync.
+    /// Groups are reported durable without an fsync.
     SkippedSync,
-    /// An opening goes on in the segment that it cut.
+    /// The log appends to the last segment that recovery replayed.
     AppendToCut,
-    /// An opening trusts that what it reads of the newest group is durable.
+    /// Recovery assumes that the newest group is durable because it is readable.
     UnprovenTail,
-    /// An opening that leaves what it read to the flush does not say that the log goes on behind it.
+    /// Recovery defers its rows to a flush, but does not record where the log continues.
     ForgottenJoint,
-    /// An opening that leaves what it read to the flush says that only its own segments are needed.
+    /// Recovery defers its rows to a flush, but records only its new segment as needed.
     HastyOpening,
-    /// A flush does not say how far it brings the tables.
+    /// A flush does not record its last batch.
     UnmarkedFlush,
-    /// A flush does not keep what it adds to the filter.
+    /// A flush does not persist its additions to the Bloom filter.
     ForgottenFilter,
-    /// A segment that no opening needs is written over though rows have their values in it.
+    /// A segment is reused while it still holds live values.
     ForgottenValues,
-    /// The collector writes rows anew that have been changed since it looked at them.
+    /// Log garbage collection rewrites rows that have changed since it checked them.
     BlindCollector,
-    /// A flush during a compaction does not change what has been copied.
+    /// A flush does not update the rows that a running compaction has copied.
     DeafCompaction,
 }
 
 impl LogConfig {
-    /// Whether this rule is to be broken.
+    /// Returns whether the mutant `rule` is enabled.
     pub(crate) fn breaks(&self, rule: Mutant) -> bool {
         #[cfg(feature = "testing")]
         return self.mutant == Some(rule);

@@ -1,42 +1,42 @@
-//! Which segments an opening has to read: what the store's files say of the log.
+//! The log checkpoint: the segments that recovery must replay, as recorded in the data files.
 
 use crate::StoreError;
 use std::ops::Range;
 
-/// The segments that an opening reads: those of one opening, and those of the next if that one has left what it read
-/// to the flush.
+/// The segments that recovery must replay: those of one incarnation, followed by those of the next if it deferred its
+/// recovered rows to a flush.
 ///
-/// On disk it is one number: the oldest segment in the lower half, and in the upper half, which is 0 without a joint,
-/// the lower half of the segment before the joint, and the opening behind it. A release that knows of no joint takes
-/// such a number for damage, and so does not miss what is behind it.
+/// On disk this is one integer. The lower half is the oldest segment. The upper half is 0 without a joint. With one, it
+/// holds the lower half of the last segment number before the joint, and the incarnation after it. A release without
+/// joints rejects such a value as corrupt, so it can't skip the later segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Needed {
-    /// The oldest.
+    /// The oldest needed segment.
     first: u64,
     joint: Option<Joint>,
 }
 
-/// Where the log goes on from the segments of one opening to those of the next.
+/// The point where the log continues from one incarnation's segments to the next one's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Joint {
-    /// The last one of the earlier opening.
+    /// The last segment of the earlier incarnation.
     last: u64,
-    /// The first one of the later.
+    /// The first segment of the later incarnation.
     next: u64,
 }
 
 impl Needed {
-    /// Those of one opening, from this one on.
+    /// Returns the segments of one incarnation, starting at `first`.
     pub(crate) fn from(first: u64) -> Self {
         Self { first, joint: None }
     }
 
-    /// These up to `last`, and then those from `next` on; `None` if there is a joint already.
+    /// Ends the range at `last` and continues it at `next`. Returns `None` if it already has a joint.
     pub(super) fn joined(self, last: u64, next: u64) -> Option<Self> {
         self.joint.is_none().then_some(Self { joint: Some(Joint { last, next }), ..self })
     }
 
-    /// What is left of these when the ones before `first` are not needed any more.
+    /// Drops the segments before `first`.
     pub(super) fn without_before(self, first: u64) -> Self {
         Self { first, joint: self.joint.filter(|joint| first <= joint.last) }
     }
@@ -49,7 +49,7 @@ impl Needed {
         self.joint.is_some()
     }
 
-    /// The one that comes after another.
+    /// Returns the segment that follows `number`.
     pub(crate) fn after(self, number: u64) -> u64 {
         self.joint.filter(|joint| joint.last == number).map_or(number + 1, |joint| joint.next)
     }
@@ -62,18 +62,18 @@ impl Needed {
         }
     }
 
-    /// The newest one that is certainly there: its header was durable before it was said to be needed.
+    /// Returns the newest segment known to exist: its header was durable before it was recorded as needed.
     pub(crate) fn newest(self) -> u64 {
         self.joint.map_or(self.first, |joint| joint.next)
     }
 
-    /// The oldest of those that store files name: one of them may have been brought up to date, and others not yet.
+    /// Returns the oldest of the data files' checkpoints. They differ if a crash interrupted their update.
     pub(crate) fn oldest(named: &[Self]) -> Option<Self> {
-        // An opening that joins its segments to those before them has begun its own.
+        // For the same first segment, prefer the checkpoint with a joint: its later segment already exists.
         named.iter().copied().min_by_key(|needed| (needed.first, !needed.is_joined()))
     }
 
-    /// What each store file names.
+    /// Decodes the checkpoint of each data file.
     pub(crate) fn of_marks(marks: Vec<u128>) -> Result<Vec<Self>, StoreError> {
         marks.into_iter().map(Self::of_mark).collect()
     }
@@ -97,13 +97,13 @@ impl Needed {
     }
 }
 
-/// The opening that a segment is of.
+/// Returns the sequence number of the incarnation that created a segment.
 pub(super) fn opening(segment: u64) -> u64 {
     segment >> 32
 }
 
-/// Whether no segment has ever had these numbers, and the one behind them comes next: it then begins with the batch after
-/// the last one of the segment before them. Earlier builds left out a number when the disk was too full for a header.
+/// Returns whether these segment numbers were merely skipped, which holds if the next segment starts with the next
+/// batch. Earlier builds skipped a number when the disk was too full for a header.
 pub(crate) fn skips_unused(numbers: Range<u64>, is_next_batch: bool) -> bool {
     is_next_batch && !numbers.is_empty() && opening(numbers.start) == opening(numbers.end)
 }

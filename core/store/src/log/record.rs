@@ -1,9 +1,8 @@
-//! Records of the log: `checksum (4) | length (4) | number (8) | kind (1) | body (length)`, little-endian.
+//! The log record format: `checksum (4) | length (4) | number (8) | kind (1) | body (length)`, little-endian.
 //!
-//! A record is a physical change of one row, or a seal. A seal ends a group of batches that were written with one
-//! sync: a group without its seal never happened. The checksum starts from the segment's seed, so that the valid
-//! records of a segment that is written over are not valid in the new one: CRC-32 of equal bytes from two seeds is
-//! never equal.
+//! A record is either a physical write of one row or a seal, the commit record that ends a group commit. Recovery
+//! ignores a group without a seal. Checksums are seeded per segment, so stale records in a reused file are invalid: the
+//! CRC-32 of the same bytes always differs between two seeds.
 
 use crate::memtable::Change;
 use bytes::Bytes;
@@ -16,12 +15,12 @@ const PUT: u8 = 1;
 const REMOVE: u8 = 2;
 const SEAL: u8 = 3;
 
-/// Where the checksums of a segment start.
+/// The initial CRC value for a segment's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Seed(pub(super) u32);
 
 impl Seed {
-    /// Of a segment of a log. Segment numbers are never used twice.
+    /// Derives the seed from the log id and the segment number, which is never reused.
     pub(super) fn new(log: u128, segment: u64) -> Self {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&log.to_le_bytes());
@@ -36,22 +35,22 @@ impl Seed {
     }
 }
 
-/// What a record says.
+/// The content of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Body<'a> {
-    /// The row has this value now, or none.
+    /// The row's new value, or `None` for a removal.
     Change { key: &'a [u8], value: Option<&'a [u8]> },
-    /// The group ends here. When it was written, every batch up to `durable` was durable.
+    /// The end of a group. All batches up to `durable` were durable when it was written.
     Seal { durable: u64 },
 }
 
-/// A record, read in place.
+/// A record that borrows from its buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Record<'a> {
-    /// The number of its batch; of a seal, that of the last batch of its group.
+    /// The batch number. For a seal, the last batch of its group.
     pub(super) number: u64,
     pub(super) body: Body<'a>,
-    /// How many bytes it takes.
+    /// The encoded size of the record.
     pub(super) bytes: usize,
 }
 
@@ -74,23 +73,23 @@ pub(super) fn write_seal(out: &mut Vec<u8>, seed: Seed, last: u64, durable: u64)
     write(out, seed, last, SEAL, 8, |out| out.extend_from_slice(&durable.to_le_bytes()));
 }
 
-/// Bytes that the record of a change takes.
+/// Returns the encoded size of a change.
 pub(crate) fn change_bytes((key, value): &Change) -> u64 {
     record_bytes(key.len(), value.as_ref().map_or(0, Bytes::len))
 }
 
-/// Bytes that the record of a change takes whose key and value have these lengths.
+/// Returns the encoded size of a change with these key and value lengths.
 pub(crate) fn record_bytes(key_bytes: usize, value_bytes: usize) -> u64 {
     (HEADER_BYTES + 4 + key_bytes + value_bytes) as u64
 }
 
-/// Bytes that a group of batches takes, seal included.
+/// Returns the encoded size of a group, including its seal.
 pub(super) fn group_bytes<'a>(batches: impl IntoIterator<Item = &'a [Change]>) -> u64 {
     let records = batches.into_iter().flat_map(|changes| changes.iter().map(change_bytes));
     records.sum::<u64>() + SEAL_BYTES as u64
 }
 
-/// The record at the beginning of `bytes`; `None` if there is no whole, valid one.
+/// Decodes the record at the start of `bytes`. Returns `None` if it is truncated or invalid.
 pub(super) fn read(bytes: &[u8], seed: Seed) -> Option<Record<'_>> {
     let (checksum, checked) = split_u32(bytes)?;
     let (len, rest) = split_u32(checked)?;
@@ -113,12 +112,12 @@ pub(super) fn read(bytes: &[u8], seed: Seed) -> Option<Record<'_>> {
     Some(Record { number, body, bytes: HEADER_BYTES + len })
 }
 
-/// The greatest number that any seal in `bytes`, at whatever offset, says to be durable.
+/// Returns the highest batch that any seal in `bytes` reports as durable.
 ///
-/// Only asked about what follows a record that can't be read, whose length says nothing any more.
+/// Tries every offset, because `bytes` follows an unreadable record whose length can't be trusted.
 pub(super) fn greatest_claim(bytes: &[u8], seed: Seed) -> Option<u64> {
     let claim = |window: &[u8]| {
-        // The length and kind of a seal first: nearly every offset ends here.
+        // Check the length and kind first, which rejects almost every offset.
         if window[4..8] != 8_u32.to_le_bytes() || window[16] != SEAL {
             return None;
         }
@@ -197,7 +196,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_record_of_another_segment_is_never_valid(one: u64, other: u32, value: Vec<u8>) {
-            // Numbers of one opening differ in their lower half only, and CRC-32 tells those apart for certain.
+            // Segment numbers of one incarnation differ only in their lower 32 bits, which CRC-32 always detects.
             let (one, other) = (Seed::new(9, one), Seed::new(9, one & !0xffff_ffff | u64::from(other)));
             prop_assume!(one != other);
             let mut out = Vec::new();

@@ -1,18 +1,18 @@
-//! Opening a log: what the tables do not have yet is read.
+//! Crash recovery: replays the batches in the write-ahead log that the data files lack.
 //!
-//! Whole groups are taken, in order, from the oldest segment that is needed. At the first record that can't be read
-//! the segment ends. If anything later says that a batch beyond it was durable (a seal behind it in the segment, or
-//! a later segment, which is only begun when everything before it is durable, or a store file that has it), acknowledged
-//! batches are gone: that is a [`Loss`], and the whole store becomes a gap, which its replicas fill. Otherwise it is the
-//! torn tail of a write that nobody was told of.
+//! Recovery replays complete groups in order, from the oldest needed segment. A segment ends at its first unreadable
+//! record. That is normally the torn tail of an unacknowledged write. It is a [`Loss`] of acknowledged batches if there
+//! is evidence that a later batch was durable: a later seal, a later segment (started only when all earlier batches are
+//! durable), or a data file that has the batch. The whole ring is then marked lost, and rebuilt from other replicas.
 //!
-//! Either way the segment is never written to again before its number is forgotten, because the opening begins a
-//! segment with a number of its own. The rows are left to the flush, which takes them for the oldest memtable; what was
-//! read stays needed until it has moved them. Where that can't be (they are too many, the opening before has left its
-//! own and was cut off before their flush, or something is lost) they go into the tables before the store opens.
-//! Both end in one transaction per store file. Until the last of them, nothing that any file names has been written over:
-//! an opening that is cut off is followed by one that finds no less than it did. The segment that it has begun may be
-//! named by some files and not by others, or by none; so the next opening's number is above all that have been used.
+//! Either way, recovery starts a new segment and never appends to the old one. The replayed rows normally become the
+//! oldest memtable, and their segments stay needed until it is flushed. Recovery writes them to the data files itself
+//! if they are too many, if batches were lost, or if the previous incarnation crashed before flushing its own recovered
+//! rows.
+//!
+//! Both paths end with one transaction per data file. No segment in any file's checkpoint is reused before the last of
+//! these commits, so an interrupted recovery loses nothing. Its new segment may appear in only some checkpoints, or in
+//! none, so the next incarnation takes a number above all that have been used.
 
 use super::{
     LogConfig,
@@ -36,15 +36,15 @@ use bytes::Bytes;
 use rondel_env::Disk;
 use std::{io, path::Path, sync::Arc};
 
-/// Which segments are needed. In every store file, as they can be lost: what names the oldest counts, since each brings
-/// itself up to date before it names newer ones.
+/// The metadata entry for the checkpoint. Every data file has one, since any file can be lost. The oldest counts,
+/// because each file advances its own only once it is up to date.
 pub(crate) const FIRST_MARK: &str = "log first";
-/// Which log it is; in every store file.
+/// The metadata entry for the log id, in every data file.
 pub(crate) const LOG_MARK: &str = "log";
-/// The first builds kept a loss here, and did not start with it: it is mended as one that is found. 0 if there is none.
+/// The first builds recorded a loss here and refused to start. It is handled like a newly found loss. 0 means none.
 const LOST_FROM_MARK: &str = "lost from";
 
-/// What a store file keeps of the log that replaces another, where these are left.
+/// Returns the log metadata for a replacement data file, derived from the surviving `files`.
 pub(crate) fn marks_of<'a>(
     files: impl Iterator<Item = &'a Tables> + Clone,
 ) -> Result<Vec<(&'static str, u128)>, StoreError> {
@@ -57,44 +57,44 @@ pub(crate) fn marks_of<'a>(
     Ok(marks.into_iter().filter_map(|(name, mark)| Some((name, mark?))).collect())
 }
 
-/// What an opening found in the log.
+/// The outcome of log recovery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Batches that came from the log.
+    /// The number of batches replayed.
     pub batches: u64,
-    /// Segments that were read.
+    /// The number of segments read.
     pub segments: u64,
-    /// What was acknowledged and is gone, if anything. From then on the store's gaps tell of it.
+    /// Acknowledged batches that were lost, if any. After recovery, the store's lost ranges reflect this.
     pub loss: Option<Loss>,
-    /// Segments that are not there though rows have their values in them: each of these rows is damaged.
+    /// The number of missing segments that held live values. The affected rows read as corrupt.
     pub lost_values: u64,
 }
 
-/// Acknowledged batches that are gone: the store is behind its replicas and must be filled from them. The segments in
-/// which that was found are kept, with `.lost` at the end of their names.
+/// A loss of acknowledged batches. The store must be rebuilt from other replicas. The affected segments are kept, with
+/// the extension `.lost`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loss {
-    /// The first batch that is gone, as numbered over all openings.
+    /// The first lost batch, numbered across all incarnations.
     pub from: u64,
-    /// The last batch that is known to have been acknowledged; 0 if nothing tells.
+    /// The last batch known to have been acknowledged, or 0 if unknown.
     pub durable: u64,
 }
 
 /// A log that is ready to be written to.
 pub(crate) struct Recovered {
     pub(crate) recovery: Recovery,
-    /// The last batch of the earlier openings: the next one has the number after it.
+    /// The last batch of earlier incarnations. Numbering continues after it.
     pub(crate) last: u64,
-    /// What the tables do not have of them, durable before this opening's first batch.
+    /// Recovered rows that are durable in the log but not yet flushed.
     pub(crate) rows: Folded,
     pub(crate) segments: Segments,
-    /// Which log it is.
+    /// The log id.
     pub(crate) log: u128,
-    /// The segment that comes next, and where in it.
+    /// Where the next group will be written.
     pub(crate) tail: Tail,
 }
 
-/// Where the log goes on, or has ended.
+/// The end of the records in a segment.
 #[derive(Clone)]
 pub(crate) struct Tail {
     pub(super) header: Header,
@@ -102,7 +102,7 @@ pub(crate) struct Tail {
     pub(super) at: u64,
 }
 
-/// Opens the log in `directory`. `new_log` identifies it if it is new. Blocks.
+/// Recovers the log in `directory`. `new_log` becomes its id if it is new. Blocks.
 pub(crate) fn recover(
     disk: Arc<dyn Disk>,
     directory: &Path,
@@ -111,7 +111,7 @@ pub(crate) fn recover(
     new_log: u128,
 ) -> Result<Recovered, StoreError> {
     make_directory(&*disk, directory).map_err(io_error)?;
-    // A process that was killed may have made files whose names are not durable yet.
+    // A killed process may have created files without syncing the directory.
     disk.sync_dir(directory).map_err(io_error)?;
     let log = files.marks(LOG_MARK)?.first().copied().unwrap_or(new_log);
     let named = Needed::of_marks(files.marks(FIRST_MARK)?)?;
@@ -130,14 +130,14 @@ pub(crate) fn recover(
         segments.set_aside(|file| present.iter().any(|(of, other)| other.is(file) && is_named(of.number)));
     let chain: Vec<_> = present.into_iter().filter(|(header, _)| is_needed(header.number)).collect();
 
-    // A file that has just been made takes all that the log has.
+    // A newly created data file receives everything in the log.
     let oldest = chain.first().map_or(1, |(header, _)| header.first);
     let applied = files.all().iter().map(|file| applied(file, oldest)).collect::<Result<Vec<_>, _>>()?;
     let mut opening = Opening { files, applied: &applied, log, segments };
     let mut replay = LogReplay::new(files, &applied, config);
     if let Some(needed) = needed {
         replay.read(needed, &chain)?;
-        // The store files take it one by one: what some of them have must not be gone from the log.
+        // Data files commit one at a time, so the log must durably hold whatever any of them receives.
         if !config.log.breaks(Mutant::UnprovenTail) {
             replay.prove().map_err(io_error)?;
         }
@@ -162,7 +162,7 @@ pub(crate) fn recover(
     Ok(Recovered { recovery, last, rows, segments: opening.segments, log, tail })
 }
 
-/// The end of an opening: it begins a segment of its own and says so.
+/// The last phase of recovery, which starts a new segment and records it in the data files.
 struct Opening<'a> {
     files: &'a StoreFiles,
     applied: &'a [u64],
@@ -171,7 +171,7 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Leaves the rows to the flush: the segments that were read stay needed, and the new one comes behind them.
+    /// Defers the recovered rows to a flush. The replayed segments stay needed, followed by the new one.
     fn leave(
         &mut self,
         replay: &mut LogReplay<'_>,
@@ -196,13 +196,13 @@ impl Opening<'_> {
                 transaction.commit()?;
             }
         }
-        // Nothing was in the others: only an opening that was cut off had named them.
+        // The other segments are empty: only an interrupted recovery had recorded them.
         let others = aside.into_iter().filter(|file| !read.iter().any(|read| read.file.is(file)));
         self.segments.sort_out(others.collect(), &self.files.live_values(), false).map_err(io_error)?;
         Ok((std::mem::take(&mut replay.rows), tail))
     }
 
-    /// Puts the rows into the tables: only the new segment is needed then.
+    /// Writes the recovered rows to the data files, after which only the new segment is needed.
     fn put_into_tables(
         &mut self,
         replay: &mut LogReplay<'_>,
@@ -216,7 +216,7 @@ impl Opening<'_> {
         };
         replay.move_rows()?;
         let is_lost = replay.recovery.loss.is_some();
-        // With the last of them the opening is done: before it the old segments are needed, after it the new one.
+        // The last commit completes recovery. Until then, the old segments are still needed.
         for (number, file) in self.files.all().iter().enumerate().rev() {
             let transaction = file.begin()?;
             if self.applied[number] != last || file.mark(APPLIED_MARK)?.is_none() {
@@ -237,14 +237,14 @@ impl Opening<'_> {
 
     fn begin(&mut self, first: u64) -> Result<Tail, StoreError> {
         let (header, file) = self.segments.begin(first).map_err(io_error)?;
-        // Durable before the tables say that it is needed.
+        // The header must be durable before a checkpoint refers to it.
         file.bytes.sync().map_err(io_error)?;
         self.segments.note_written(0);
         Ok(Tail { header, file, at: RECORDS_AT })
     }
 }
 
-/// The log's segments that are there, in order.
+/// Returns the log's existing segments, sorted by number.
 fn present(segments: &Segments, log: u128) -> Result<Vec<(Header, SegmentFile)>, StoreError> {
     let mut present = Vec::new();
     for file in segments.free() {
@@ -258,37 +258,37 @@ fn present(segments: &Segments, log: u128) -> Result<Vec<(Header, SegmentFile)>,
     Ok(present)
 }
 
-/// An opening that no segment is of. One that was cut off may have told no store file of its segment, and what a store
-/// file names may be gone: both count.
+/// Returns an unused incarnation number. Both inputs count: an interrupted recovery may not have recorded its segment,
+/// and a recorded segment may be missing.
 fn next_opening(named: &[Needed], used: impl Iterator<Item = u64>) -> u64 {
     let named = named.iter().map(|needed| needed.newest());
     named.chain(used).max().map_or(0, needed::opening) + 1
 }
 
-/// What has been read from the log so far.
+/// The state of a log replay.
 struct LogReplay<'a> {
     files: &'a StoreFiles,
-    /// By store file, the batch up to which it has everything.
+    /// The last batch applied to each data file.
     applied: &'a [u64],
     config: &'a StoreConfig,
     rows: Folded,
-    /// Some rows are on their way into the tables, and durable there with the next transaction of their file.
+    /// Whether rows have been written in partial commits, which become durable with their file's next transaction.
     moved: bool,
     recovery: Recovery,
-    /// The batch that comes next.
+    /// The next batch expected.
     next: u64,
-    /// The segments, and where each has ended.
+    /// The segments read, with the end of each.
     read: Vec<Tail>,
-    /// The newest group of the last one, and where it begins.
+    /// The offset and bytes of the newest group, which may not be durable yet.
     unproven: Option<(u64, Vec<u8>)>,
 }
 
-/// The whole groups of a segment, as offsets among its records.
+/// The extent of a segment's complete groups, as offsets from its first record.
 struct Groups {
-    /// Where the newest begins.
+    /// The start of the newest group.
     newest: usize,
     end: usize,
-    /// The batch that comes after them.
+    /// The first batch after these groups.
     next: u64,
 }
 
@@ -307,7 +307,7 @@ impl<'a> LogReplay<'a> {
         }
     }
 
-    /// Reads segments, which should be those that are needed.
+    /// Replays `chain`, and records a loss if it does not cover `needed`.
     fn read(&mut self, needed: Needed, chain: &[(Header, SegmentFile)]) -> Result<(), StoreError> {
         let (mut number, mut behind) = (needed.first(), None);
         for (header, file) in chain {
@@ -317,7 +317,7 @@ impl<'a> LogReplay<'a> {
                 self.lose(header.first.saturating_sub(1));
                 break;
             }
-            // This segment proves the ones before it durable: their rows may go into the tables.
+            // This segment proves that the earlier ones are durable, so their rows may go to the data files.
             if self.rows.bytes > self.config.backlog_bytes_max {
                 self.move_rows()?;
             }
@@ -327,7 +327,7 @@ impl<'a> LogReplay<'a> {
             (number, behind) = (needed.after(header.number), Some(next));
             self.recovery.segments += 1;
             self.read.push(Tail { header: *header, file: file.clone(), at: RECORDS_AT + end as u64 });
-            // A later segment proves this one durable, and will replace this.
+            // A later segment proves this group durable, and overwrites this field.
             self.unproven = Some((RECORDS_AT + newest as u64, bytes[newest..end].to_vec()));
             if let Some(durable) =
                 record::greatest_claim(&bytes[end..], seed).filter(|claim| *claim >= self.next)
@@ -339,7 +339,7 @@ impl<'a> LogReplay<'a> {
         if self.recovery.loss.is_none() && !chain.iter().any(|(header, _)| header.number == needed.newest()) {
             self.lose(0);
         }
-        // Only what is durable comes into a store file: one that has more than there is left of the log is a proof, too.
+        // Data files receive only durable batches, so a file that is ahead of the log also proves a loss.
         let proven = self.applied.iter().copied().max().unwrap_or(0);
         if self.recovery.loss.is_none() && self.next <= proven {
             self.lose(proven);
@@ -347,7 +347,7 @@ impl<'a> LogReplay<'a> {
         Ok(())
     }
 
-    /// Takes the whole groups of a segment.
+    /// Replays the complete groups of a segment.
     fn read_segment(&mut self, header: &Header, bytes: &[u8], seed: Seed) -> Groups {
         let mut groups = Groups { newest: 0, end: 0, next: header.first };
         let mut group: Vec<(u64, Bytes, Option<Stored>)> = Vec::new();
@@ -375,9 +375,9 @@ impl<'a> LogReplay<'a> {
         groups
     }
 
-    /// Makes the newest group durable. It may have been read from the memory of the operating system only: its sync
-    /// may have been cut short when the process was killed, or have failed, after which another sync would succeed
-    /// and do nothing. Every older group is durable, or this one would not have been written.
+    /// Rewrites and syncs the newest group, which may exist only in the page cache. Its fsync may have been interrupted
+    /// by a kill, or may have failed, in which case another fsync alone would succeed without writing anything. Older
+    /// groups are durable, or this one would not have been written.
     fn prove(&self) -> io::Result<()> {
         if let (Some(tail), Some((at, group))) = (self.read.last(), &self.unproven) {
             tail.file.write_header(&tail.header)?;
@@ -387,7 +387,7 @@ impl<'a> LogReplay<'a> {
         Ok(())
     }
 
-    /// Takes a group that is whole, but for what the store files have already.
+    /// Replays a complete group, skipping rows that the data files already have.
     fn take(&mut self, group: Vec<(u64, Bytes, Option<Stored>)>) {
         for (number, key, stored) in group {
             if number >= self.next {
@@ -400,15 +400,15 @@ impl<'a> LogReplay<'a> {
         }
     }
 
-    /// Whether the rows may be left to the flush. A second joint is not: openings that are cut off one after the other
-    /// would pile up segments.
+    /// Returns whether the rows can be deferred to a flush. A second joint is not allowed, because repeated crashes
+    /// would accumulate segments.
     fn can_wait(&self, needed: Needed) -> bool {
         let is_whole = self.recovery.loss.is_none() && !self.moved;
         let fits = !self.rows.is_empty() && self.rows.bytes <= self.config.backlog_bytes_max;
         is_whole && fits && !needed.is_joined() && !self.config.log.breaks(Mutant::AppendToCut)
     }
 
-    /// Puts the rows on their way into the tables.
+    /// Writes the replayed rows to the data files in partial commits.
     fn move_rows(&mut self) -> Result<(), StoreError> {
         let rows = std::mem::take(&mut self.rows);
         self.moved |= !rows.is_empty();
@@ -418,15 +418,15 @@ impl<'a> LogReplay<'a> {
         Ok(())
     }
 
-    /// Batches from the next one on are gone, though all up to `durable` were acknowledged.
+    /// Records that batches from `self.next` on are lost, although all up to `durable` were acknowledged.
     fn lose(&mut self, durable: u64) {
         self.recovery.loss = Some(Loss { from: self.next, durable });
-        // Numbers that a store file has seen are not given out again.
+        // Never reuse a batch number that a data file has seen.
         self.next = self.next.max(self.applied.iter().max().map_or(0, |applied| applied + 1));
     }
 }
 
-/// Counts the segments that are to be kept and are not there.
+/// Counts the missing segments that held live values.
 fn lost_values(live: &LiveValues, segments: &Segments, is_kept: impl Fn(u64) -> bool) -> u64 {
     let is_lost = |number: &&u64| is_kept(**number) && !segments.kept().contains_key(number);
     let lost = live.keys().filter(is_lost).count() as u64;
@@ -440,13 +440,14 @@ fn lost_values(live: &LiveValues, segments: &Segments, is_kept: impl Fn(u64) -> 
     lost
 }
 
-/// What an opening by one of the first builds found to be gone.
+/// Returns a loss recorded by one of the first builds.
 fn loss_of_first_builds(files: &StoreFiles) -> Result<Option<Loss>, StoreError> {
     let from = files.marks(LOST_FROM_MARK)?.into_iter().find(|from| *from != 0);
     from.map(|from| Ok(Loss { from: as_u64(from)?, durable: 0 })).transpose()
 }
 
-/// The batch up to which a file has everything that it can have, where the log begins with batch `oldest`.
+/// Returns the last batch applied to a file. For a new replacement file, that is the one before `oldest`, the log's
+/// first batch.
 fn applied(file: &Tables, oldest: u64) -> Result<u64, StoreError> {
     match file.mark(APPLIED_MARK)? {
         Some(applied) => as_u64(applied),

@@ -1,12 +1,11 @@
-//! Segments: the files that the log is written to, one after the other, and over again.
+//! Log segments: the files of the write-ahead log, written in sequence and then reused.
 //!
-//! A segment has a number that is never used again, not even if its opening was cut off: the upper half counts the
-//! openings of the store, the lower half the segments of one. Its header is there twice, so that no single bad page
-//! hides the records behind it, and says which batch comes first: everything before that one was durable when the
-//! segment was begun.
+//! A segment number is never reused, even after an interrupted recovery. Its upper half counts the store's
+//! incarnations, and its lower half the segments within one. The header is stored twice, so that one bad page can't
+//! hide the records. It gives the first batch; all earlier batches were durable when the segment was started.
 //!
-//! A segment that no opening needs any more is kept as long as rows have their values in it. Then its file waits to be
-//! written over, which spares the file system a change of length at every sync; of many that wait some are removed.
+//! A segment that recovery no longer needs is retained while it holds live values. Its file then joins a free list,
+//! because overwriting a file avoids a size change at every fsync. Surplus free files are deleted.
 
 use super::{needed::Needed, record::Seed, recovery::Tail};
 use rondel_env::{Disk, File, give_way};
@@ -17,29 +16,29 @@ use std::{
     sync::Arc,
 };
 
-/// Where records begin.
+/// The file offset of the first record.
 pub(super) const RECORDS_AT: u64 = 8192;
 const COPIES_AT: [u64; 2] = [0, 4096];
-/// What the page cache reads and writes.
+/// The page size of the operating system's page cache.
 pub(super) const PAGE_BYTES: usize = 4096;
 const MAGIC: [u8; 8] = *b"rondlog1";
 const HEADER_BYTES: usize = 44;
 const PREFIX: &str = "log-";
-/// Zeroes that are written at a time. Of more than this the log would wait for longer, and less takes the disk more time.
+/// Bytes zeroed per write during preallocation. Larger writes delay the log's fsyncs; smaller ones are less efficient.
 const ZEROES_BYTES: usize = 128 << 10;
-/// What is read at a stretch.
+/// Bytes read before yielding the CPU.
 const READ_BYTES: usize = 256 << 10;
-/// Files that may wait; more are removed. A log of the default length never has more than these in use.
+/// Maximum length of the free list. A log of the default size never has more segments than this in use.
 pub(crate) const FREE_MAX: usize = 32;
 
-/// What a segment's file says of it.
+/// A segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Which log it belongs to.
+    /// The log id.
     pub(super) log: u128,
-    /// Its number, never used again.
+    /// The segment number, never reused.
     pub(super) number: u64,
-    /// The batch that its first record is of.
+    /// The batch of the first record.
     pub(super) first: u64,
 }
 
@@ -71,7 +70,7 @@ impl Header {
     }
 }
 
-/// A file that holds a segment, or waits to.
+/// A segment file, in use or free.
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentFile {
     pub(super) bytes: Arc<dyn File>,
@@ -92,7 +91,7 @@ impl SegmentFile {
         Arc::ptr_eq(&self.bytes, &other.bytes)
     }
 
-    /// The header. Of two copies that differ (the machine died while one was written over) the newer one.
+    /// Reads the header. If a crash during an overwrite left two different copies, returns the newer one.
     pub(super) fn header(&self) -> io::Result<Option<Header>> {
         let mut newest: Option<Header> = None;
         for at in COPIES_AT {
@@ -111,13 +110,13 @@ impl SegmentFile {
     }
 
     pub(super) fn write_header(&self, header: &Header) -> io::Result<()> {
-        // Whole pages: of a part the page cache would have to read the rest.
+        // Write whole pages: a partial write would make the page cache read the rest.
         let mut page = [0; PAGE_BYTES];
         page[..HEADER_BYTES].copy_from_slice(&header.encode());
         COPIES_AT.iter().try_for_each(|at| self.bytes.write_at(*at, &page))
     }
 
-    /// How many copies of the header are not one, nor empty.
+    /// Returns how many header copies are neither valid nor all zeros.
     pub(super) fn damaged_headers(&self) -> io::Result<usize> {
         let len = self.bytes.len()?;
         let mut damaged = 0;
@@ -133,11 +132,11 @@ impl SegmentFile {
         &self.path
     }
 
-    /// Everything behind the header.
+    /// Reads everything after the header.
     pub(super) fn records(&self) -> io::Result<Vec<u8>> {
         let len = self.bytes.len()?.saturating_sub(RECORDS_AT);
         let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-        // A file that lost power while it grew may end within its header.
+        // After a power loss, a file that was growing may end within its header.
         for (number, piece) in bytes.chunks_mut(READ_BYTES).enumerate() {
             self.bytes.read_at(RECORDS_AT + (number * READ_BYTES) as u64, piece)?;
             give_way();
@@ -145,7 +144,7 @@ impl SegmentFile {
         Ok(bytes)
     }
 
-    /// Fills it with zeroes, which the disk takes bit by bit: a sync of the log waits behind all that it has been given.
+    /// Zero-fills the file, writing back in small steps, because an fsync of the log waits for all queued disk writes.
     fn fill(&self, len: u64) -> io::Result<()> {
         let zeroes = vec![0; ZEROES_BYTES];
         let mut at = 0;
@@ -165,24 +164,24 @@ struct Live {
     number: u64,
     first: u64,
     bytes: u64,
-    /// Its header is certainly there.
+    /// Whether the header has been synced.
     is_durable: bool,
     file: SegmentFile,
 }
 
-/// A segment that is not needed any more but for the values in it.
+/// A value log segment: recovery does not need it, but it holds live values.
 #[derive(Debug, Clone)]
 pub(crate) struct KeptSegment {
-    /// Its file, which is opened by whoever reads it: there may be more of them than files a process may have open.
+    /// Readers open the file on demand, since retained segments may outnumber the file descriptor limit.
     pub(crate) path: PathBuf,
-    /// Bytes of records in it, about.
+    /// Approximate bytes of records.
     pub(crate) bytes: u64,
 }
 
-/// Bytes of records that rows have their values in, by segment.
+/// Bytes of live value records, by segment.
 pub(crate) type LiveValues = BTreeMap<u64, u64>;
 
-/// The files of a log: those in use, oldest first, and those that wait.
+/// The files of a log: segments needed for recovery (oldest first), retained segments and free files.
 #[derive(Debug)]
 pub(crate) struct Segments {
     disk: Arc<dyn Disk>,
@@ -194,15 +193,15 @@ pub(crate) struct Segments {
     live: VecDeque<Live>,
     kept: BTreeMap<u64, KeptSegment>,
     free: Vec<SegmentFile>,
-    /// A file whose header could not be written, or only in part: the next segment begins in it.
+    /// A file whose header write failed, possibly partway. The next segment must use it.
     begun: Option<SegmentFile>,
-    /// What the store's files say.
+    /// The checkpoint recorded in the data files.
     needed: Needed,
 }
 
 impl Segments {
-    /// Finds the files of the log in a directory. But for those that are to be kept none is in use yet; which numbers they
-    /// get, [`Segments::set_opening`] says.
+    /// Lists the log's files in a directory. All but the retained segments start out free. [`Segments::set_opening`]
+    /// sets the numbering of new segments.
     pub(super) fn find(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -225,7 +224,7 @@ impl Segments {
                     kept.insert(header.number, file.into_kept()?);
                 }
                 Some(header) if is_named(header.number) => free.push(file),
-                // More would be more than a process may have open.
+                // Stay within the file descriptor limit.
                 _ if free.len() >= FREE_MAX => remove(&*disk, &file.path)?,
                 _ => free.push(file),
             }
@@ -246,13 +245,13 @@ impl Segments {
         })
     }
 
-    /// Numbers are those of this opening, which has to be one that no segment is of.
+    /// Numbers new segments for incarnation `opening`, which no existing segment may belong to.
     pub(super) fn set_opening(&mut self, opening: u64) {
         self.next_number = opening << 32;
     }
 
-    /// Keeps those of some files that rows have their values in. The others wait; if something was lost they are kept for
-    /// whoever wants to know what was in them, under names that are not the log's.
+    /// Retains those of `files` that hold live values, and frees the rest. After a loss, the rest are instead renamed
+    /// to `.lost` for later analysis.
     pub(super) fn sort_out(
         &mut self,
         files: Vec<SegmentFile>,
@@ -270,12 +269,12 @@ impl Segments {
         if is_lost { self.disk.sync_dir(&self.directory) } else { Ok(()) }
     }
 
-    /// The segments that are kept for the values in them, by number.
+    /// Returns the segments retained for their values, by number.
     pub(crate) fn kept(&self) -> &BTreeMap<u64, KeptSegment> {
         &self.kept
     }
 
-    /// Where a segment can be read: one that is needed, or one that is kept.
+    /// Returns `Ok` with the open file of a needed segment, or `Err` with the path of a retained one.
     pub(super) fn find_segment(&self, number: u64) -> Option<Result<SegmentFile, PathBuf>> {
         let live = || self.live.iter().rev().find(|live| live.number == number);
         match self.kept.get(&number) {
@@ -288,7 +287,7 @@ impl Segments {
         &self.free
     }
 
-    /// Sets files aside whose records may be needed: none of them is written over before [`Segments::give_back`].
+    /// Takes files that may be needed off the free list, so that they are not reused before [`Segments::give_back`].
     pub(super) fn set_aside(&mut self, needed: impl Fn(&SegmentFile) -> bool) -> Vec<SegmentFile> {
         let (aside, free) = std::mem::take(&mut self.free).into_iter().partition(needed);
         self.free = free;
@@ -299,8 +298,8 @@ impl Segments {
         self.free.extend(files);
     }
 
-    /// Begins the next segment, whose first record will be of batch `first`. Its header is written, not synced.
-    /// A file is made on the spot if none waits: slower than one that has been prepared, but the log never stands.
+    /// Starts the next segment at batch `first`. The header is written but not synced. If no file is free, one is
+    /// created on demand: that is slower than a preallocated file, but the log never stalls.
     pub(super) fn begin(&mut self, first: u64) -> io::Result<(Header, SegmentFile)> {
         let file = match self.begun.take() {
             Some(file) => file,
@@ -308,7 +307,7 @@ impl Segments {
         };
         let header = Header { log: self.log, number: self.next_number, first };
         if let Err(error) = file.write_header(&header) {
-            // It may be there, and no two files may have one number.
+            // The header may have reached the file, and no two files may share a segment number.
             self.begun = Some(file);
             return Err(error);
         }
@@ -318,7 +317,7 @@ impl Segments {
         Ok((header, file))
     }
 
-    /// A file to begin a segment in, with room for the header.
+    /// Takes or creates a file for a new segment, with space for the header.
     fn take_free(&mut self) -> io::Result<SegmentFile> {
         let prepared = self.free.iter().rposition(|file| self.has_its_length(file));
         let file = match prepared.map(|index| self.free.swap_remove(index)).or_else(|| self.free.pop()) {
@@ -340,31 +339,31 @@ impl Segments {
         }
     }
 
-    /// Goes on in a segment of an earlier opening: what [`Mutant::AppendToCut`](super::mutant::Mutant) does.
+    /// Continues a segment of an earlier incarnation, for [`Mutant::AppendToCut`](super::mutant::Mutant).
     pub(super) fn adopt(&mut self, tail: Tail) -> Tail {
         self.next_number = tail.header.number + 1;
         self.keep(&tail);
         tail
     }
 
-    /// Takes a segment of an earlier opening for one that is needed.
+    /// Marks a segment of an earlier incarnation as needed.
     pub(super) fn keep(&mut self, read: &Tail) {
         let Header { number, first, .. } = read.header;
         let (bytes, file) = (read.at - RECORDS_AT, read.file.clone());
         self.live.push_back(Live { number, first, bytes, is_durable: true, file });
     }
 
-    /// Notes what the store's files say.
+    /// Sets the checkpoint recorded in the data files.
     pub(super) fn set_needed(&mut self, needed: Needed) {
         self.needed = needed;
     }
 
-    /// What the store's files are to say once the segments before `first_needed` are not needed any more.
+    /// Returns the encoded checkpoint that starts at `first_needed`.
     pub(crate) fn mark_from(&self, first_needed: u64) -> u128 {
         self.needed.without_before(first_needed).mark()
     }
 
-    /// Notes how much has been written to the newest segment, and synced.
+    /// Records that `bytes` were written to the newest segment and synced.
     pub(super) fn note_written(&mut self, bytes: u64) {
         if let Some(newest) = self.live.back_mut() {
             newest.bytes += bytes;
@@ -372,16 +371,16 @@ impl Segments {
         }
     }
 
-    /// The oldest segment that is needed once everything up to `applied` is in the tables. Never one that a crash may
-    /// leave without its header: an opening would miss it.
+    /// Returns the oldest segment needed once all batches up to `applied` are flushed. It never returns a segment with
+    /// an unsynced header, which recovery might not find.
     pub(crate) fn first_needed(&self, applied: u64) -> u64 {
         let follows = |next: &&Live| next.first <= applied + 1 && next.is_durable;
         let unneeded = self.live.iter().skip(1).take_while(follows).count();
         self.live.get(unneeded).map_or(self.next_number, |segment| segment.number)
     }
 
-    /// Lets the segments before `first_needed` be written over, but for those that rows have their values in; gives the
-    /// files that are more than `free_max`, to be removed with [`remove`].
+    /// Frees the segments before `first_needed`, except those with live values. Returns the free files beyond
+    /// `free_max`, to be deleted with [`remove`].
     pub(crate) fn trim(&mut self, first_needed: u64, live: &LiveValues, free_max: usize) -> Vec<PathBuf> {
         while let Some(oldest) = self.live.front()
             && oldest.number < first_needed
@@ -400,36 +399,36 @@ impl Segments {
             let is_room = self.free.len() < free_max;
             match is_room.then(|| SegmentFile::open(&*self.disk, &path)) {
                 Some(Ok(file)) => self.free.push(file),
-                // One that can't be opened is of no use: the log makes another.
+                // Delete a file that can't be opened; the log will create another.
                 Some(Err(_)) | None => too_many.push(path),
             }
         }
         too_many
     }
 
-    /// Those of the files that wait that are more than `free_max`, to be removed with [`remove`].
+    /// Takes the free files beyond `free_max`, to be deleted with [`remove`].
     pub(crate) fn take_surplus(&mut self, free_max: usize) -> Vec<PathBuf> {
         let surplus = self.free.split_off(self.free.len().min(free_max));
         surplus.into_iter().map(|file| file.path).collect()
     }
 
-    /// Bytes of records that an opening would read.
+    /// Returns the bytes of records that recovery would replay.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Whether a file should be made before it is needed.
+    /// Returns whether a file should be preallocated.
     pub(crate) fn wants_spare(&self) -> bool {
         !self.free.iter().any(|file| self.has_its_length(file))
     }
 
-    /// Whether no write to the file changes its length, which would make each sync wait for the file system's journal.
+    /// Returns whether the file has its full size. Growing it would make each fsync wait for the file system's journal.
     pub(super) fn has_its_length(&self, file: &SegmentFile) -> bool {
         file.bytes.len().is_ok_and(|len| len >= self.segment_bytes)
     }
 
-    /// Takes the name of a new file, or of one that waits and is too short: make it with [`NewFile::make`], away from the
-    /// log, and give it back.
+    /// Reserves the path of a new file, or of a free file that is too short. Preallocate it with [`NewFile::make`]
+    /// outside the log task, then give it back.
     pub(crate) fn reserve(&mut self) -> NewFile {
         let short = self.free.iter().position(|file| !self.has_its_length(file));
         let path = match short.map(|index| self.free.swap_remove(index)) {
@@ -450,7 +449,7 @@ impl Segments {
     }
 }
 
-/// Removes a file of the log. Its room is given back though a reader has it open still, if it can be opened once more.
+/// Deletes a log file. If possible it is truncated first, which frees its space even while a reader has it open.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     if let Ok(file) = disk.open(path, false) {
         file.set_len(0)?;
@@ -458,7 +457,7 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     disk.remove(path)
 }
 
-/// A segment file to be made.
+/// A segment file to preallocate.
 pub(crate) struct NewFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -466,14 +465,14 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    /// Makes the file in its full length, so that no later sync has to change it. What there is of one that can't be made
-    /// is removed: it may be what has filled the disk.
+    /// Preallocates the file at full size, so that no fsync has to change its length. On failure the partial file is
+    /// deleted, since it may be what filled the disk.
     pub(crate) fn make(self) -> io::Result<SegmentFile> {
         let file = SegmentFile { bytes: self.disk.open(&self.path, true)?, path: self.path };
         let made = file.fill(self.bytes);
         let made = made.and_then(|()| self.disk.sync_dir(file.path.parent().unwrap_or(Path::new("."))));
         if let Err(error) = made {
-            // The next start finds it if this fails, too.
+            // If this also fails, the next start finds the file.
             let _ = remove(&*self.disk, &file.path);
             return Err(error);
         }

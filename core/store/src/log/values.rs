@@ -1,4 +1,4 @@
-//! Values that rows have in the log.
+//! The value log: reads values from log segments through their value pointers.
 
 use super::{
     LogConfig,
@@ -27,12 +27,12 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Records that are looked at at a stretch, some tens of microseconds.
+/// Records scanned before yielding the CPU; some tens of microseconds of work.
 const RECORDS_PER_TURN: usize = 64;
-/// Files of kept segments that are open at once.
+/// Maximum number of retained segments kept open.
 const OPEN_MAX: usize = 128;
 
-/// What is asked for may only be on the disk, or can't be read.
+/// A non-blocking read failed: the data needs disk I/O, or is unreadable.
 #[derive(Debug)]
 pub(crate) struct NotNow;
 
@@ -42,7 +42,7 @@ impl From<StoreError> for NotNow {
     }
 }
 
-/// Reads values where they were written first.
+/// Resolves value pointers.
 pub(crate) struct Values {
     disk: Arc<dyn Disk>,
     segments: Arc<Mutex<Segments>>,
@@ -64,7 +64,7 @@ impl Values {
         log: u128,
         config: LogConfig,
     ) -> Self {
-        // One shard: what is evicted must not follow the machine's cores.
+        // Use one shard, so that eviction does not depend on the number of CPUs.
         let options = OptionsBuilder::new()
             .shards(1)
             .weight_capacity(OPEN_MAX as u64)
@@ -75,17 +75,17 @@ impl Values {
         Self { disk, segments, log, config, open }
     }
 
-    /// Those of a log that no node writes.
+    /// Opens the value log of a stopped store.
     pub(crate) fn of_stopped(disk: &Arc<dyn Disk>, directory: &Path, log: u128) -> Result<Self, StoreError> {
         let segments =
             Segments::find(Arc::clone(disk), directory, 0, log, |_| true, |_| true).map_err(io_error)?;
         Ok(Self::new(Arc::clone(disk), Arc::new(Mutex::new(segments)), log, LogConfig::default()))
     }
 
-    /// The value that stands in a place under an encoded key; none if something else does, or nothing that can be read.
+    /// Reads the value of `key` at `place`. Returns `None` if the record there is invalid or belongs to another key.
     ///
     /// # Errors
-    /// Those of the disk. A file that is not there, or too short, is none, as is a value that the disk can't read.
+    /// I/O errors. A missing file, a short file or an unreadable sector yields `None` instead.
     pub(crate) fn read(&self, key: &[u8], place: Place) -> Result<Option<Bytes>, StoreError> {
         let Some(file) = self.file(place.segment)? else { return Ok(None) };
         let mut bytes = vec![0; place.bytes as usize];
@@ -96,7 +96,7 @@ impl Values {
         Ok(self.value(key, place, bytes))
     }
 
-    /// As [`Values::read`], if that takes no disk.
+    /// Like [`Values::read`], but without disk I/O.
     ///
     /// # Errors
     /// [`NotNow`].
@@ -110,12 +110,12 @@ impl Values {
         let mut bytes = vec![0; place.bytes as usize];
         match file.read_now(u64::from(place.offset), &mut bytes) {
             Ok(true) => Ok(self.value(key, place, bytes)),
-            // Whoever reads it by and by deals with errors.
+            // The blocking read that follows handles errors.
             Ok(false) | Err(_) => Err(NotNow),
         }
     }
 
-    /// The value of a record, if it is what should stand there.
+    /// Returns the record's value if its checksum, key and length match.
     fn value(&self, key: &[u8], place: Place, bytes: Vec<u8>) -> Option<Bytes> {
         let header = Header { log: self.log, number: place.segment, first: 0 };
         let found = record::read(&bytes, seed(&header, &self.config))?;
@@ -127,7 +127,7 @@ impl Values {
         Some(Bytes::from(bytes).slice(at..))
     }
 
-    /// Lets go of files that are open: one that is removed gives no room back before.
+    /// Closes cached files. A deleted file does not release its space while it is open.
     pub(crate) fn close_files(&self) {
         self.open.clear();
     }
@@ -153,24 +153,24 @@ impl Values {
     }
 }
 
-/// Whether a read fails because what should be in the log is not there any more, or can't be read.
+/// Returns whether the error means that the data is missing or on an unreadable sector.
 fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) || is_of_place(error)
 }
 
-/// All values of a kept segment that rows may have there, in the order of their keys, and what its file holds.
+/// The contents of a retained segment, with its possibly live values sorted by key.
 #[derive(Default)]
 pub(crate) struct Content {
     bytes: Bytes,
-    /// Keys, and where in `bytes` each has its value.
+    /// Each value's key, value pointer and range in `bytes`.
     values: Vec<(Bytes, Place, std::ops::Range<usize>)>,
 }
 
 impl Content {
-    /// Of a segment that should be in a file; of one that is not there any more it is nothing. Blocks.
+    /// Reads a segment from `path`. A missing segment yields empty content. Blocks.
     ///
     /// # Errors
-    /// Those of the disk. What can't be read on ends the content: the rows behind it keep the segment.
+    /// I/O errors. An unreadable record ends the content, and live values after it keep the segment retained.
     pub(crate) fn read(
         disk: &dyn Disk,
         path: &Path,
@@ -211,16 +211,16 @@ impl Content {
         self.values.len()
     }
 
-    /// A key, and where it has its value.
+    /// Returns the key and value pointer at `index`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If `index` is out of bounds.
     pub(crate) fn place(&self, index: usize) -> (Bytes, Place) {
         let (key, place, _) = &self.values[index];
         (key.clone(), *place)
     }
 
-    /// The first of some rows, up to the one that brings them to so many bytes, and those behind it.
+    /// Splits `rows` after the one that brings their total size to `bytes`.
     pub(crate) fn split_at_bytes<'a>(&self, rows: &'a [usize], bytes: u64) -> (&'a [usize], &'a [usize]) {
         let mut before = 0;
         let fits = |row: &&usize| {
@@ -231,30 +231,30 @@ impl Content {
         rows.split_at(rows.iter().take_while(fits).count())
     }
 
-    /// Bytes of the records of some rows.
+    /// Returns the total record size of `rows`.
     pub(crate) fn bytes_of(&self, rows: &[usize]) -> u64 {
         rows.iter().map(|row| u64::from(self.values[*row].1.bytes)).sum()
     }
 
-    /// A key and its value: copies, as slices would keep all of the segment in memory.
+    /// Copies the key and value at `index`. Slices would keep the whole segment in memory.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If `index` is out of bounds.
     pub(crate) fn copy(&self, index: usize) -> Change {
         let (key, _, value) = &self.values[index];
         (Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(&self.bytes[value.clone()])))
     }
 }
 
-/// The place of a record among those of a segment; none if it is too far behind to be named.
+/// Returns the value pointer for the record at `at`, or `None` if its offset or length exceeds 32 bits.
 pub(super) fn place(header: &Header, at: usize, bytes: usize) -> Option<Place> {
     let offset = u32::try_from(RECORDS_AT + at as u64).ok()?;
     Some(Place { segment: header.number, offset, bytes: u32::try_from(bytes).ok()? })
 }
 
 impl LogConfig {
-    /// Whether a row's value is left in the log. Tables of other things than rows have small values, which are looked at
-    /// in order; and what is left of a deleted item goes soon.
+    /// Returns whether a value stays in the value log. Values of non-row tables are small and scanned in order, and
+    /// tombstones are short-lived, so both are stored inline.
     pub(crate) fn keeps_in_log(&self, key: &[u8], value: &[u8]) -> bool {
         value.len() >= self.value_bytes_min && is_of_rows(key) && !row::is_gone(value)
     }

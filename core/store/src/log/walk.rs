@@ -1,28 +1,28 @@
-//! The records of one segment, as far as they follow one another.
+//! Iteration over the records of one log segment.
 
 use super::record::{self, Body, Record, Seed};
 
-/// Records in order. It ends at the first that can't be read, or that does not come next: batches are numbered without
-/// gaps, and a group ends in a seal.
+/// Yields records up to the first that is unreadable or out of sequence. Batch numbers are consecutive, and each group
+/// ends in a seal.
 pub(super) struct SegmentRecords<'a> {
     bytes: &'a [u8],
     seed: Seed,
     at: usize,
-    /// The batch of the record before.
+    /// The batch of the previous record.
     number: u64,
     /// Whether records have come since the last seal.
     open: bool,
 }
 
 impl<'a> SegmentRecords<'a> {
-    /// Of what stands behind a segment's header, which says that batch `first` comes first.
+    /// Iterates over `bytes`, the data after a segment header whose first batch is `first`.
     pub(super) fn new(bytes: &'a [u8], seed: Seed, first: u64) -> Self {
         Self { bytes, seed, at: 0, number: first.saturating_sub(1), open: false }
     }
 }
 
 impl<'a> Iterator for SegmentRecords<'a> {
-    /// Where a record begins, and what it says.
+    /// A record and its offset.
     type Item = (usize, Record<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {

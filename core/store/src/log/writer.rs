@@ -1,4 +1,4 @@
-//! The end of the log: groups of batches go to the newest segment, one sync each.
+//! The log writer: appends groups of batches to the newest segment, with one fsync per group.
 
 use super::{
     LogConfig, Mutant, record,
@@ -13,16 +13,15 @@ use std::{
     time::Duration,
 };
 
-/// A batch on its way to the log.
+/// A batch queued for the log.
 pub(crate) struct Batch {
     pub(crate) number: u64,
-    /// How many bytes of records have been queued before it, since the store was opened.
+    /// Total bytes of records queued before this batch since the store was opened.
     pub(crate) queued: u64,
     pub(crate) changes: Vec<Change>,
 }
 
-/// A segment whose file grows is left for one that has been prepared, once so much of it is written: a share of its
-/// length.
+/// The writer leaves a growing file for a preallocated one after writing `1 / GROWING_SHARE` of a segment.
 const GROWING_SHARE: u64 = 32;
 
 /// Appends groups. One per log.
@@ -31,37 +30,37 @@ pub(crate) struct Writer {
     segments: Arc<Mutex<Segments>>,
     config: LogConfig,
     tail: Tail,
-    /// The tail's file has been made on the spot.
+    /// Whether the tail's file was created on demand, and so grows with each write.
     growing: bool,
     /// The last batch that is durable.
     durable: u64,
-    /// A group may have been written in part at the tail: nothing goes behind it.
+    /// Whether the tail may end in a torn write. If so, nothing more is appended to this segment.
     torn: bool,
     buffer: Vec<u8>,
 }
 
-/// Records that stand in a segment one behind the other, as they were queued.
+/// Records stored contiguously in a segment, in queue order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// Bytes of records that have been queued before the first of them.
+    /// Total bytes of records queued before the first record.
     pub(crate) queued: u64,
     /// The segment's number.
     pub(crate) segment: u64,
-    /// Where in its file the first of them begins.
+    /// The file offset of the first record.
     pub(crate) at: u64,
 }
 
-/// What a group came to.
+/// The result of a group commit.
 pub(crate) struct Written {
-    /// What it took, the rest of its last page included.
+    /// Bytes written, including padding of the last page.
     pub(crate) bytes: u64,
-    /// Where its records stand.
+    /// The location of the group's records.
     pub(crate) run: Run,
-    /// How long its sync took.
+    /// The duration of the fsync.
     pub(crate) sync: Duration,
-    /// Whether a segment was begun for it.
+    /// Whether the group started a new segment.
     pub(crate) rolled: bool,
-    /// Whether it brought its segment to where the next one should be made ready.
+    /// Whether the next segment should now be preallocated.
     pub(crate) next_wanted: bool,
 }
 
@@ -77,10 +76,10 @@ impl Writer {
         Self { env, segments, config, tail, growing, durable, torn: false, buffer: Vec::new() }
     }
 
-    /// Makes a group of batches durable, whole. Blocks.
+    /// Appends a group of batches atomically and syncs it. Blocks.
     ///
     /// # Errors
-    /// Where [`is_shortage`](rondel_env::is_shortage) says so, nothing has been lost: the same group can be appended later.
+    /// I/O errors. If [`is_shortage`](rondel_env::is_shortage) holds, nothing is lost and the group can be retried.
     pub(crate) fn append(&mut self, group: &[Batch]) -> io::Result<Written> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else {
             return Err(io::Error::other("an empty group has no place in the log"));
@@ -105,7 +104,7 @@ impl Writer {
         self.tail.file.bytes.write_at(self.tail.at, &self.buffer).inspect_err(|_| self.torn = true)?;
         let began = self.env.now();
         if !self.config.breaks(Mutant::SkippedSync) {
-            // What a failed sync has lost no later one brings back, whatever was the reason.
+            // A failed fsync is never retried, whatever its cause: the data may already be lost.
             self.tail.file.bytes.sync().map_err(io::Error::other)?;
         }
         let sync = self.env.now() - began;
@@ -118,8 +117,8 @@ impl Writer {
         Ok(Written { bytes: self.buffer.len() as u64, run, sync, rolled, next_wanted })
     }
 
-    /// A page that a group is the first to write to is written whole: of a part the page cache would have to read the rest,
-    /// where it does not hold it.
+    /// Pads the group to the end of a page that it is the first to write. A partial write to an uncached page would
+    /// make the page cache read the rest.
     fn fill_last_page(&mut self) {
         let begun = usize::try_from(self.tail.at % PAGE_BYTES as u64).unwrap_or(0);
         let end = begun + self.buffer.len();
@@ -128,7 +127,7 @@ impl Writer {
         }
     }
 
-    /// Where in a segment the next one should be made ready.
+    /// Returns the offset at which the next segment should be preallocated.
     fn next_wanted_at(&self) -> u64 {
         let share = if self.growing { GROWING_SHARE } else { 2 };
         RECORDS_AT + self.config.segment_bytes / share
@@ -138,7 +137,7 @@ impl Writer {
         self.growing && self.tail.at >= self.next_wanted_at() && !self.lock().wants_spare()
     }
 
-    /// Where the next group goes, unless it needs a segment of its own.
+    /// Returns the offset of the next group, unless it starts a new segment.
     #[cfg(test)]
     pub(super) fn position(&self) -> u64 {
         self.tail.at
