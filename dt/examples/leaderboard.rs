@@ -1,13 +1,13 @@
-//! The leaderboards of games: data types in the entries of an application's own table.
+//! Game leaderboards: CRDTs embedded in the entries of an application's table.
 //!
 //! ```text
 //! cargo run -p rondel-dt --example leaderboard -- DIRECTORY
 //! ```
 //!
-//! Each game has one entry, with a counter for each player and the set of the rounds that were played. Rounds that end at
-//! the same time all count, whichever nodes they are reported to. A round that is reported again counts once, because its
-//! points and its name are in one change, and the replica looks for the name first. (Two replicas that get it at the same
-//! moment both count it.) A client could not do that from outside: this is what a table of one's own is for.
+//! Each game has one entry, with a counter per player and the set of rounds played. Concurrent rounds all count, on
+//! whichever nodes they are reported. A round reported twice counts once, because the replica checks its name and then
+//! records name and points in one change. (Two replicas that receive it concurrently both count it.) An external client
+//! could not do this atomically, which is the reason for a custom table.
 
 use rondel_core::{
     Cluster,
@@ -30,7 +30,7 @@ struct Game {
 }
 
 impl Game {
-    /// The map that is in it: `rounds` is a set, `points` a map of counters.
+    /// The game's map: `rounds` is a set, and `points` is a map of counters.
     fn fields(&self) -> BTreeMap<Field, Value> {
         match self.played.value(Kind::Map) {
             Some(Value::Map(fields)) => fields,
@@ -60,7 +60,7 @@ impl Entry for Game {
     }
 }
 
-/// A round has ended. The reply says whether it counts: it does once.
+/// Records a finished round. The reply is false if the round was already counted.
 #[message(id = 1, reply = bool, write)]
 struct Round {
     name: String,
@@ -81,7 +81,7 @@ impl Update<Game> for Round {
     }
 }
 
-/// Who has the most points.
+/// Reads the given number of top players.
 struct Best(usize);
 
 impl Read<Game> for Best {

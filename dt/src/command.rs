@@ -1,4 +1,4 @@
-//! What is asked of a partition: the service's messages. Numbers and layouts are fixed once released.
+//! Vnode messages of the CRDT service. Message ids and schemas are fixed once released.
 
 use crate::{
     facts::{ArchivedFacts, At, FactPlace, Facts},
@@ -10,94 +10,94 @@ use rondel_core::{
     message, wire,
 };
 
-/// Changes a value: first it removes, then it states, and all of it or nothing. Coordinated: sent with `update`.
+/// Atomically applies removals and then steps to a value. Send it with `update`, so that it runs on the coordinator.
 #[message(id = 1, reply = Updated, write, released = none)]
 pub struct Update {
-    /// What the client has seen, and so can remove. Without it, what the coordinator knows.
+    /// The causal context of the removals. Without it, they apply to all that the coordinator holds.
     pub(crate) seen: Option<VersionVector>,
     pub(crate) removals: Vec<Removal>,
     pub(crate) steps: Vec<Step>,
-    /// How exact HyperLogLogs become at most.
+    /// The maximum HyperLogLog precision.
     pub(crate) precision: u8,
-    /// Answer with the facts.
+    /// Whether to reply with the resulting facts.
     pub(crate) return_value: bool,
-    /// The most bytes that they may have afterwards.
+    /// The maximum size of the value after the update, in bytes.
     pub(crate) bytes_max: u64,
 }
 
-/// Removes what stands at a place and below it.
+/// Removes the facts at and below a path.
 #[wire(released = none)]
 pub struct Removal {
     pub(crate) place: Vec<u8>,
-    /// If the client has not said what it has seen, something must be there.
+    /// Whether an update without a context fails if there is nothing to remove.
     pub(crate) must_exist: bool,
 }
 
-/// States something at a place.
+/// Adds a fact at a path.
 #[wire(released = none)]
 pub struct Step {
     pub(crate) place: Vec<u8>,
     pub(crate) what: What,
 }
 
-/// What a step states.
+/// The operation of a step.
 #[wire(released = none)]
 pub enum What {
-    /// That something is there.
+    /// Records that an element or field exists.
     Presence,
-    /// A counter goes on by this.
+    /// Adds this amount to a counter.
     Count(i64),
-    /// A register has this text.
+    /// Assigns this value to a register.
     Assign(Vec<u8>),
-    /// A HyperLogLog was given things with these hashes.
+    /// Adds these hashes to a HyperLogLog.
     Observe(Vec<u64>),
 }
 
-/// What became of an update.
+/// The outcome of an update.
 #[wire(released = none)]
 pub enum Updated {
     /// The update was applied.
     Done,
-    /// It was done, and this is known now.
+    /// The update was applied, with these resulting facts.
     Facts(Facts),
-    /// It was not done, and nothing was changed.
+    /// The update was refused. Nothing was changed.
     Refused(UpdateRefusal),
 }
 
-/// Why an update was not done.
+/// Why an update was refused.
 #[wire(released = none)]
 pub enum UpdateRefusal {
-    /// There is nothing at this place to remove.
+    /// There is nothing to remove at this path.
     NotPresent(Vec<u8>),
-    /// A counter's part would exceed 64 bits.
+    /// An actor's share of a counter would exceed 64 bits.
     Full,
-    /// The value would have so many bytes.
+    /// The value would be too large. Holds its size in bytes.
     TooLarge(u64),
-    /// The client claims to have seen updates that have not been made.
+    /// The context covers dots that have not been issued.
     ContextAhead,
 }
 
-/// Asks for every row that begins so and holds something. Scanned.
+/// Scan message that selects non-empty rows by row key prefix.
 #[message(id = 2, reply = (), released = none)]
 pub struct List {
-    /// What the row begins with.
+    /// The row key prefix.
     pub(crate) prefix: Vec<u8>,
 }
 
-/// Asks for whole values. Scanned.
+/// Scan message that returns whole values.
 #[message(id = 3, reply = Facts, released = none)]
 pub struct Whole {
-    /// Also for those of which nothing is left.
+    /// Whether to include deleted values.
     pub(crate) with_removed: bool,
 }
 
-/// States again what a value was. Coordinated: sent with `update`.
+/// Restores a value under a new dot. Send it with `update`, so that it runs on the coordinator.
 #[message(id = 4, reply = RestoreReply, write, released = none)]
 pub struct Restore {
-    /// What a quorum of replicas has seen, and is to be replaced.
+    /// The version vector from a quorum read, which the restore supersedes.
     pub(crate) seen: VersionVector,
     pub(crate) facts: Facts,
-    /// Also where there is a value.
+    /// Whether to overwrite an existing value.
     pub(crate) replace: bool,
 }
 
@@ -106,7 +106,7 @@ pub struct Restore {
 pub enum RestoreReply {
     /// The value was restored.
     Done,
-    /// There is a value, which stays.
+    /// The key already has a value, which was kept.
     Stays,
 }
 
@@ -119,14 +119,14 @@ pub(crate) struct MergeBackup {
 }
 
 impl Update {
-    /// A change of the value of a key, by a client that has seen this of it.
+    /// Translates a change with the causal context `seen` into an update.
     pub(crate) fn of(change: &Change, seen: Option<VersionVector>) -> Self {
         let mut update = Self::nothing(seen);
         change.ask(&FactPlace::of(change.kind()), &mut update);
         update
     }
 
-    /// Removes whatever a key holds, as far as the client has seen it.
+    /// Returns an update that removes all facts that `seen` covers.
     pub(crate) fn delete(seen: Option<VersionVector>) -> Self {
         let mut update = Self::nothing(seen);
         update.remove(&FactPlace::default(), false);
@@ -144,7 +144,7 @@ impl Update {
         }
     }
 
-    /// Whether it comes to the same if two replicas carry it out.
+    /// Whether the result is the same if two replicas each apply the update.
     pub(crate) fn may_be_done_twice(&self) -> bool {
         let counts = self.steps.iter().any(|step| matches!(step.what, What::Count(_)));
         !counts && (self.removals.is_empty() || self.seen.is_some())

@@ -1,7 +1,7 @@
-//! What a reader has seen, as opaque bytes that its next update brings back.
+//! Causal contexts of CRDTs: opaque bytes that a read returns and the next update sends back.
 //!
-//! A removal takes away what its context covers and nothing else, so bytes that are not exactly a context are refused
-//! before anything is changed. The checksum is against damage, not against forgery.
+//! A removal affects exactly what its context covers, so a malformed context is refused before anything changes. The
+//! checksum detects corruption, not forgery.
 
 use bytes::Bytes;
 use rondel_core::{
@@ -9,21 +9,21 @@ use rondel_core::{
     proto::{Msg, Wire},
 };
 
-/// The first byte: which form the rest has. Contexts of objects begin with another.
+/// The format version, stored in the first byte. It differs from that of object contexts.
 const VERSION: u8 = 0x64;
 const CHECKSUM_BYTES: usize = 4;
 
-/// What a reader has seen of a value.
+/// The causal context of a value: the updates that a client has read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Context(pub(crate) VersionVector);
 
-/// Bytes that are no context. Nothing was done.
+/// The bytes are not a valid causal context. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a causal context of a data type: send back exactly what a read has given, or leave it out")]
 pub struct BadContext;
 
 impl Context {
-    /// As bytes for a client.
+    /// Encodes the context for a client.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION];
@@ -33,10 +33,10 @@ impl Context {
         bytes.into()
     }
 
-    /// From a client's bytes.
+    /// Decodes a context.
     ///
     /// # Errors
-    /// [`BadContext`] for everything that [`Context::to_bytes`] does not give.
+    /// [`BadContext`] unless the bytes come from [`Context::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadContext> {
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BadContext)?;
         let Some((&VERSION, vector)) = body.split_first().filter(|_| checksum(body) == *sum) else {

@@ -1,4 +1,4 @@
-//! The data types in entries of an application's own tables: an entry has [`Facts`] in it, beside whatever else it holds.
+//! CRDTs embedded in an application's table, as a [`Facts`] field of its entry type.
 
 use crate::{
     client::{UpdateError, VALUE_BYTES_MAX},
@@ -14,20 +14,20 @@ use rondel_core::{
 };
 
 impl Facts {
-    /// What they say of a type; `None` if nothing.
+    /// Returns the value of type `kind`, or `None` if there is none.
     #[must_use]
     pub fn value(&self, kind: Kind) -> Option<Value> {
         At::find(&Msg::new(self), &FactPlace::of(kind)).map(|at| Value::read(kind, at))
     }
 
-    /// What somebody has seen who reads them now: what a change needs to remove any of it.
+    /// Returns the causal context that a change needs to remove parts of the current value.
     #[must_use]
     pub fn context(&self) -> Context {
         Context(self.vector.clone())
     }
 
-    /// Changes a value, which need not exist, as a part of an update of the entry. `seen` is what the client has seen;
-    /// without it a removal concerns what this replica knows.
+    /// Changes a value within an update of the entry, creating the value if necessary. Removals apply to what the
+    /// context `seen` covers or, without one, to what this replica holds.
     ///
     /// # Errors
     /// [`Refusal`], with the text of an [`UpdateError`]. Nothing has changed.
@@ -45,7 +45,7 @@ impl Facts {
         Ok(())
     }
 
-    /// Merges what another copy of the entry knows into this one: for [`Entry::merge`](rondel_core::table::Entry::merge).
+    /// Merges another replica's facts into these. Call it from [`Entry::merge`](rondel_core::table::Entry::merge).
     pub fn merge(&mut self, other: Self) {
         match merge(&Msg::new(self), &Msg::new(&other)) {
             Merged::Held => {}

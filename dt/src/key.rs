@@ -1,12 +1,11 @@
-//! Keys: a type, a collection and a name in it, and how they make the key of a row.
+//! CRDT keys: bucket type, bucket and key, encoded as a row key.
 //!
-//! `rondel-buckets` says how parts stand in a row, and where the row stands on the ring. So a bucket of a cluster is one
-//! thing, whichever service holds its keys, and who serves a key does not depend on the service.
+//! `rondel-buckets` defines the encoding and the ring position, so a key has the same preference list in every service.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rondel_buckets::{NAME_BYTES_MAX, put_part};
 
-/// The longest three parts together, in bytes.
+/// The limit on the combined length of bucket type, bucket and key, in bytes.
 pub const KEY_PARTS_BYTES_MAX: usize = NAME_BYTES_MAX;
 
 /// The key of a value: bucket type, bucket and key.
@@ -15,7 +14,7 @@ pub struct Key {
     row: Bytes,
 }
 
-/// Parts that make no key. Nothing was done.
+/// Why a key is invalid. Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
     /// A part is empty.
@@ -32,7 +31,7 @@ pub enum BadKey {
 }
 
 impl Key {
-    /// The key of a value.
+    /// Creates a key from a bucket type (`kind`), a bucket and a name.
     ///
     /// # Errors
     /// [`BadKey`].
@@ -55,7 +54,7 @@ impl Key {
     }
 }
 
-/// What the rows of a type, or of a bucket, begin with; `more` bytes are to follow.
+/// Returns the row key prefix of a type or bucket. `more` is the number of bytes that will follow.
 pub(crate) fn prefix(kind: &[u8], bucket: Option<&[u8]>, more: usize) -> Result<BytesMut, BadKey> {
     let len = kind.len() + bucket.map_or(0, <[u8]>::len) + more;
     if len > KEY_PARTS_BYTES_MAX {

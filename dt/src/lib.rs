@@ -1,7 +1,8 @@
-//! Replicated data types on `rondel-core`: values that merge by what they mean, so that a conflict never shows.
+//! CRDTs (conflict-free replicated data types) on `rondel-core`: counters, sets, maps, registers, flags and
+//! HyperLogLogs. Concurrent updates merge automatically, without siblings.
 //!
-//! [`Client`] is what an application talks to, with a handle for each type; [`DtVnode`] is what serves a partition. What a
-//! replica knows of a key is one item, whatever its type: see `facts` in the source.
+//! Applications use [`Client`], which has a handle for each type, and [`DtVnode`] serves a partition. All types share
+//! one stored form: see the `facts` module in the source.
 //!
 //! ```no_run
 //! # async fn run(env: rondel_core::env::Env) -> Result<(), Box<dyn std::error::Error>> {
@@ -26,8 +27,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! An application can also have the types in entries of its own tables: [`Facts`] are the field for them, and
-//! `examples/leaderboard.rs` shows how.
+//! To embed a CRDT in your own table, give its entry a [`Facts`] field, as `examples/leaderboard.rs` does.
 //!
 //! The module [`counter`] is deprecated. Use [`Client::counter`], or [`rondel_core::merge::Counter`] in a table of your
 //! own.
@@ -58,7 +58,7 @@ pub use key::{BadKey, KEY_PARTS_BYTES_MAX, Key};
 pub use kinds::{Change, Field, Kind, MapChange, PRECISION_DEFAULT, PRECISION_MAX, PRECISION_MIN, Value};
 pub use vnode::DtVnode;
 
-/// The manual's program compiles.
+/// Compiles the example of the manual.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/data-types.md")]
 mod data_types {}

@@ -17,14 +17,14 @@ use rondel_core::{
 const MAP_DEPTH_MAX: usize = 32;
 /// A context may not bring a value's actors beyond this. Only node restarts add actors to a genuine context.
 const ACTORS_MAX: usize = 4_096;
-/// The most that a step of a place takes besides its name: a tag and a length.
+/// The maximum overhead of a path step: a tag and a length.
 const STEP_BYTES: usize = 5;
 
-/// The bytes of all places that a change names. Each place repeats the names of the fields above it, so a small change can
-/// name very many bytes.
+/// Returns the total size of all paths in a change. Each path repeats the names of its enclosing fields, so a small
+/// change can expand greatly.
 ///
 /// # Errors
-/// The maps are nested too deeply, or the places are larger than any value.
+/// The maps are nested too deeply, or the paths exceed the size limit of a value.
 pub(crate) fn expanded_bytes(change: &Change) -> Result<u64, UpdateError> {
     let Some(bytes) = expand(change, 0, MAP_DEPTH_MAX) else {
         let why = format!("maps are nested at most {MAP_DEPTH_MAX} levels deep: flatten the value");

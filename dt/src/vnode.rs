@@ -1,8 +1,8 @@
-//! What serves a partition: updates, run by one coordinator at a time, and listings. Reads are core's.
+//! The CRDT vnode: it coordinates updates and serves listings for one partition. Core handles reads.
 //!
-//! To count is not idempotent, so a row remembers no requests: one that is asked again after its coordinator was lost must
-//! not be found done where only a part of its replicas has it. Core answers from the coordinator's memory, or "unknown"
-//! (docs/protocols.md §7).
+//! Increments are not idempotent, and rows record no request ids: after a coordinator is lost, a retry must not be
+//! reported as done while only some replicas have the update. Core answers a retry from the coordinator's memory, or
+//! with "unknown" (docs/protocols.md §7).
 
 use crate::{
     command::{List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
@@ -24,10 +24,10 @@ use rondel_core::{
 };
 use std::collections::BTreeSet;
 
-/// Since this number of theirs, items have entries by which they are found in the order of their keys.
+/// The first version of `ENTRIES` that includes the key index.
 pub(crate) const KEYS_SINCE: u32 = 3;
 
-/// The service's vnode.
+/// The vnode of the CRDT service.
 #[derive(Debug)]
 pub struct DtVnode;
 
@@ -81,7 +81,7 @@ impl State for DtVnode {
     }
 }
 
-/// Whether all that is left is the memory of what was removed.
+/// Whether only the version vector remains, so that the row is a tombstone.
 fn says_nothing(item: &Msg<Facts>) -> bool {
     item.facts.is_empty() && item.removed.is_empty()
 }
@@ -125,7 +125,7 @@ impl Handle<Update> for DtVnode {
     }
 }
 
-/// What an update makes of facts, and whether it asks for them.
+/// Applies an update. Returns the new facts, and whether the client asked for them.
 pub(crate) fn changed(
     held: Facts,
     update: Update,
@@ -144,7 +144,7 @@ pub(crate) fn changed(
     if deferred_bytes > bytes_max.max(bytes_before as u64) {
         return Err(UpdateRefusal::TooLarge(deferred_bytes));
     }
-    // A removal takes time for every fact below its place, so a repeated one is skipped.
+    // A removal takes time for every fact below its path, so a repeated one is skipped.
     let mut removed = BTreeSet::new();
     for removal in &removals {
         if is_blind && removal.must_exist && !draft.knows(&removal.place) {
@@ -179,10 +179,10 @@ impl Handle<Restore> for DtVnode {
             Held::Unreadable => return Err(Refusal::Unreadable),
         };
         let Restore { seen, facts, replace } = restore.to_owned();
-        // Not under the old dots: they have been seen to go.
+        // Use a new dot: replicas may have recorded the old ones as removed.
         let dot = facts::restoring(&facts, &seen);
         if held.vector.covers(dot) {
-            // It was carried out before, perhaps by another replica: all are to have it.
+            // Already applied, perhaps by another replica. Put it again so that it reaches all replicas.
             ctx.put(&held);
             return Ok(RestoreReply::Done);
         }

@@ -1,4 +1,4 @@
-//! Whole objects for backups: every one that has changed since some time, deleted ones included.
+//! Backup scans: every object written since a given time, including tombstones.
 
 use crate::{
     client::Client,
@@ -13,7 +13,7 @@ use rondel_core::{
     vnode::Scan,
 };
 
-/// Asks for whole objects that were written since a time. Scanned.
+/// Scan message that selects objects written since a given time.
 #[message(id = 3, reply = Object, released = none)]
 pub struct Whole {
     /// Milliseconds since 1970; 0 for all.
@@ -26,15 +26,16 @@ impl Scan<KvVnode> for Whole {
     }
 }
 
-/// Whole objects under way, each with its row: see [`Bucket::row`](crate::Bucket::row).
+/// A running backup scan. Each object comes with its row key: see [`Bucket::row`](crate::Bucket::row).
 #[derive(Debug)]
 pub struct WholeObjects(Rows<Object>);
 
 impl WholeObjects {
-    /// The next objects, as archives; `None` after the last. An error is the last: what has come is not all then.
+    /// Returns the next batch of encoded objects, or `None` at the end. An error ends the scan and leaves it
+    /// incomplete.
     ///
     /// # Errors
-    /// [`RequestError`]: a part of the ring can't be answered for.
+    /// [`RequestError`]: too few replicas of a partition are available.
     pub async fn next(&mut self) -> Option<Result<Vec<(Bytes, Bytes)>, RequestError>> {
         let page = self.0.next().await?;
         Some(page.map(|page| page.into_iter().map(|(row, object)| (row, object.bytes().clone())).collect()))
@@ -42,11 +43,11 @@ impl WholeObjects {
 }
 
 impl Client {
-    /// All objects that so many slots hold at least and that were written since a time, in milliseconds since 1970, deleted
-    /// ones included. Every write that was acknowledged before is among them.
+    /// Scans objects with at least `n` replicas that were written since `since_ms` (milliseconds since 1970), including
+    /// tombstones. The scan sees every write acknowledged before the call.
     ///
     /// # Errors
-    /// [`RequestError`]: this node can't ask.
+    /// [`RequestError`]: this node can't start the scan.
     pub fn whole_objects(&self, n: u8, since_ms: u64) -> Result<WholeObjects, RequestError> {
         Ok(WholeObjects(self.service.scan_of(n, &Whole { since_ms })?))
     }

@@ -1,4 +1,4 @@
-//! Numbers as Riak writes ids: base 62, without padding.
+//! Base 62 encoding without padding, as Riak uses for ids.
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 

@@ -1,4 +1,4 @@
-//! The client: what an edge, or an embedding application, asks of the service.
+//! The key-value client, used by protocol front ends and embedding applications.
 
 use crate::{hooks::Hooks, pattern::PatternPool, vnode::KvVnode};
 use rondel_buckets::{Bucket, Buckets, NameError, Props, PropsChange};
@@ -14,27 +14,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The largest object, with all its siblings: what fits into one message between nodes.
+/// The size limit of an object with all its siblings. It must fit into one message between nodes.
 pub const OBJECT_BYTES_MAX: u64 = (ITEM_BYTES_MAX as u64) - (64 << 10);
 
-/// What all requests of a client have in common.
+/// Settings shared by all requests of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Config {
-    /// What objects may become.
+    /// Limits on object size and sibling count.
     pub limits: Limits,
-    /// What the default bucket type has as long as the cluster has not decided otherwise
-    /// ([`Client::set_type_props`]). To be the same on all nodes.
+    /// Properties of the default bucket type until [`Client::set_type_props`] changes them. Must be the same on all
+    /// nodes.
     pub default_type: Props,
     /// The commit hooks that properties may name.
     pub hooks: Hooks,
 }
 
-/// What objects may become by a put. Handoff and repair know no limits: what was acknowledged is kept.
+/// Limits enforced on puts. Handoff and repair ignore them, so that no acknowledged write is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// The largest object with all its siblings; at most [`OBJECT_BYTES_MAX`], which is also the default.
     pub object_bytes_max: u64,
-    /// The most siblings. Default 100.
+    /// The maximum number of siblings. Default 100.
     pub siblings_max: u32,
 }
 
@@ -44,7 +44,7 @@ impl Default for Limits {
     }
 }
 
-/// A client of the service, on a node of its cluster. Cheap to clone.
+/// A client of the key-value service that runs on a cluster node. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) service: Service<KvVnode>,
@@ -56,9 +56,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// How many objects there are, and how many bytes they take with their keys and all that is kept of them: in each
-    /// of some buckets ([`Bucket::prefix`]), or in all buckets of a type
-    /// ([`type_prefix`](rondel_buckets::type_prefix)).
+    /// Returns the object count and size in bytes, including keys and metadata, for each prefix. A prefix selects a
+    /// bucket ([`Bucket::prefix`]) or a bucket type ([`type_prefix`](rondel_buckets::type_prefix)).
     ///
     /// # Errors
     /// [`RequestError::NotServing`], also while no member has counted its objects yet.
@@ -74,10 +73,10 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client on this node.
+    /// Creates a client on this node.
     ///
     /// # Panics
-    /// If the node was not given the service: `builder.service::<KvVnode>(…)`.
+    /// If the service was not registered with `builder.service::<KvVnode>(…)`.
     #[must_use]
     pub fn new(cluster: &Cluster, config: Config) -> Self {
         let config = Arc::new(config);
@@ -93,7 +92,7 @@ impl Client {
         }
     }
 
-    /// Who would serve a key now: one for each of its slots, owners before those that stand in for them.
+    /// Returns the active preference list of a key: one node per slot, owners before fallbacks.
     ///
     /// # Errors
     /// [`NameError`].
@@ -108,18 +107,18 @@ impl Client {
         self.env.unix_ms()
     }
 
-    /// When a request that may take so long is of no more use.
+    /// The deadline of a request that starts now.
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
         self.env.now() + timeout.unwrap_or(DEADLINE_DEFAULT).min(self.cluster.deadline_max())
     }
 
-    /// How long that is from now.
+    /// The time left until `deadline`.
     pub(crate) fn left(&self, deadline: Instant) -> Duration {
         deadline.saturating_duration_since(self.env.now())
     }
 }
 
-/// Refuses to take what a data type holds for a plain value.
+/// Refuses object operations on a CRDT bucket.
 pub(crate) fn plain(props: &Props) -> Result<(), RequestError> {
     match props.datatype {
         Some(datatype) => Err(RequestError::Refused(format!(

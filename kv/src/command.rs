@@ -1,77 +1,77 @@
-//! What is asked of a partition: the service's messages. Numbers and layouts are fixed once released.
+//! Vnode messages of the key-value service. Message ids and schemas are fixed once released.
 
 use crate::{content::Content, object::Object};
 use rondel_core::{causal::VersionVector, message, proto::id::Hlc, wire};
 
-/// Writes a value, or the tombstone of a delete. Coordinated: sent with `update`.
+/// Writes a value or a tombstone. Send it with `update`, so that it runs on the coordinator.
 #[message(id = 1, reply = PutReply, write, released = 0x099f_39b8_a2a5_c517)]
 pub struct Put {
-    /// What the client has seen, and so replaces.
+    /// The causal context: the writes that this put replaces.
     pub context: VersionVector,
-    /// The latest time that it has seen.
+    /// The latest timestamp that the client has read.
     pub seen: Hlc,
     /// What to write.
     pub content: Content,
-    /// When to write it.
+    /// The precondition of the write.
     pub condition: Condition,
-    /// Keep siblings that the client has not seen. If not, they are dropped.
+    /// Whether to keep concurrent siblings. If false, they are dropped.
     pub allow_mult: bool,
-    /// Answer with the object.
+    /// Whether to reply with the resulting object.
     pub return_body: bool,
-    /// The most siblings that the object may have afterwards.
+    /// The maximum number of siblings after the put.
     pub siblings_max: u32,
-    /// The most bytes that it may have afterwards.
+    /// The maximum object size after the put, in bytes.
     pub object_bytes_max: u64,
 }
 
-/// On which condition a put is done. Tried against a quorum of replicas, and again by the coordinator in the same
-/// step as the write. Two coordinators may still agree to two writes at once; then both become siblings.
+/// The precondition of a put. It is checked by a quorum read, and again by the coordinator atomically with the write.
+/// Two coordinators may still accept concurrent writes, which then become siblings.
 #[wire]
 #[derive(Copy, PartialEq, Eq, Default)]
 pub enum Condition {
     /// The put is unconditional.
     #[default]
     Always,
-    /// If there is no object, or only a deleted one.
+    /// The object must be absent or deleted.
     Absent,
-    /// If there is an object, and the context has seen all of it.
+    /// The object must exist, and the context must cover all of it.
     Unchanged,
 }
 
-/// What became of a put.
+/// The outcome of a put.
 #[wire(released = 0xd83e_0643_ef2a_3337)]
 #[derive(PartialEq, Eq)]
 pub enum PutReply {
     /// The put was applied.
     Done,
-    /// It was done, and this is the object now.
+    /// The put was applied, with this resulting object.
     Object(Object),
-    /// It was not done, and nothing was changed.
+    /// The put was refused. Nothing was changed.
     Refused(PutRefusal),
 }
 
-/// Why a put was not done.
+/// Why a put was refused.
 #[wire]
 #[derive(Copy, PartialEq, Eq)]
 pub enum PutRefusal {
     /// [`Condition::Absent`] does not hold.
     MatchFound,
-    /// [`Condition::Unchanged`] does not hold: there is something that the context has not seen.
+    /// [`Condition::Unchanged`] does not hold: the context does not cover the object.
     Modified,
     /// The object would have too many siblings.
     TooManySiblings,
-    /// The object would have so many bytes.
+    /// The object would be too large. Holds its size in bytes.
     TooLarge(u64),
-    /// The context claims to have seen writes that have not been issued.
+    /// The context covers dots that have not been issued.
     ContextAhead,
 }
 
-/// Asks for every row that begins so and is not deleted. Scanned.
+/// Scan message that selects live objects by row key prefix.
 #[message(id = 2, reply = (), released = 0x7a4c_c727_f1d5_05a4)]
 pub struct List {
-    /// What the row begins with: see [`Bucket`](crate::Bucket).
+    /// The row key prefix: see [`Bucket`](crate::Bucket).
     pub prefix: Vec<u8>,
-    /// The time by which expiry is judged, the same for the whole listing: milliseconds since 1970.
+    /// The time that the whole listing checks expiry against, in milliseconds since 1970.
     pub now_ms: u64,
     /// Whether siblings are kept.
     pub allow_mult: bool,

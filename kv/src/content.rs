@@ -1,10 +1,10 @@
-//! What a client writes: a value, and what it says about it.
+//! Object content: a value and its metadata.
 
 use rondel_core::wire;
 
 /// One value with its metadata: what a client writes, and what a reader gets of each sibling.
 ///
-/// When it was written and its version tag are no part of it: they follow from the write itself
+/// The modification time and version tag are not part of the content. They derive from the write
 /// ([`Sibling::last_modified_us`](crate::Sibling::last_modified_us), [`Sibling::vtag`](crate::Sibling::vtag)).
 #[wire]
 #[derive(PartialEq, Eq, Default)]
@@ -15,17 +15,17 @@ pub struct Content {
     pub content_type: Option<Vec<u8>>,
     /// Its character set.
     pub charset: Option<Vec<u8>>,
-    /// How it is encoded, `gzip` say.
+    /// Its content encoding, such as `gzip`.
     pub content_encoding: Option<Vec<u8>>,
-    /// The client's own metadata, in its order.
+    /// User metadata, in the order given.
     pub user_metadata: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// Index entries: field and term.
+    /// Secondary index entries, as field and term.
     pub indexes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// Links to other objects.
     pub links: Vec<Link>,
-    /// When it is to read as deleted: milliseconds since 1970, by the reader's clock.
+    /// The expiry time in milliseconds since 1970. The value reads as deleted once the reader's clock reaches it.
     pub expires_at_ms: Option<u64>,
-    /// Not a value but the mark of a delete.
+    /// Whether this is a tombstone rather than a value.
     pub tombstone: bool,
 }
 
@@ -42,20 +42,20 @@ pub struct Link {
 }
 
 impl Content {
-    /// A plain text.
+    /// Creates a `text/plain` value.
     #[must_use]
     pub fn text(text: impl Into<String>) -> Self {
         let value = text.into().into_bytes();
         Self { value, content_type: Some(b"text/plain".to_vec()), ..Self::default() }
     }
 
-    /// The mark of a delete.
+    /// Creates a tombstone.
     #[must_use]
     pub fn tombstone() -> Self {
         Self { tombstone: true, ..Self::default() }
     }
 
-    /// The bytes that it is made of, without what an archive adds.
+    /// Returns the approximate size of the value and its metadata in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let length = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
@@ -76,8 +76,8 @@ impl Content {
             + links
     }
 
-    /// The first 16 bytes of BLAKE3 over every field, each behind its length: the same for ever and on every node,
-    /// whatever the encoding.
+    /// The first 16 bytes of a BLAKE3 hash over all fields, each prefixed with its length. It is independent of the
+    /// encoding and must never change.
     pub(crate) fn hash(&self) -> [u8; 16] {
         let mut hasher = Fields(blake3::Hasher::new());
         hasher.bytes(&self.value);
@@ -97,18 +97,18 @@ impl Content {
                 hasher.optional(field.as_deref());
             }
         }
-        // No time has the number 2^64 − 1, so "never" has it.
+        // No real expiry time is `u64::MAX`, so it stands for "never".
         hasher.number(self.expires_at_ms.unwrap_or(u64::MAX));
         hasher.number(u64::from(self.tombstone));
         *hasher.0.finalize().as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
     }
 }
 
-/// What an archive adds to a pair and to a link, about.
+/// The approximate encoding overhead of a pair and of a link.
 const PAIR_BYTES: usize = 20;
 const LINK_BYTES: usize = 36;
 
-/// Hashes fields so that no two lists of fields look alike.
+/// Hashes a sequence of fields unambiguously.
 struct Fields(blake3::Hasher);
 
 impl Fields {

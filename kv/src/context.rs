@@ -1,39 +1,40 @@
-//! What a reader has seen, as opaque bytes that its next write brings back (Riak's vclock).
+//! Causal contexts (Riak's vclock): opaque bytes that a read returns and the next write sends back.
 //!
-//! A write supersedes what its context covers and nothing else, so bytes that are not exactly a context are refused
-//! before anything is changed. The checksum is against damage, not against forgery: who may write may overwrite.
+//! A write supersedes exactly what its context covers, so a malformed context is refused before anything changes. The
+//! checksum detects corruption, not forgery: a client that may write may also overwrite.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_core::causal::{Actor, Dot, Entries, Hlc, Incarnation, VersionVector};
 
-/// The first byte: which form the rest has.
+/// The format version, stored in the first byte.
 const VERSION: u8 = 1;
-/// Version, clock and count before the entries; the bytes of an entry; the checksum after them.
+/// Sizes of the header (version, clock, entry count), of one entry, and of the trailing checksum.
 const HEAD_BYTES: usize = 1 + 8 + 2;
 const ENTRY_BYTES: usize = 3 * 8;
 const CHECKSUM_BYTES: usize = 4;
 
-/// What a reader has seen of an object. The empty one has seen nothing: a write with it overwrites no other value.
+/// The causal context of an object: the writes that a client has read. A write with the empty context overwrites no
+/// value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Context {
     pub(crate) vector: VersionVector,
-    /// The latest time among the siblings that were read, so that the next write is later.
+    /// The latest timestamp among the siblings read. The next write gets a later one.
     pub(crate) seen: Hlc,
 }
 
-/// Bytes that are no context. Nothing was done.
+/// The bytes are not a valid causal context. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a causal context: send back exactly what a read has given, or leave it out")]
 pub struct BadContext;
 
 impl Context {
-    /// Whether it has seen nothing.
+    /// Whether the context covers no writes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.vector.is_empty()
     }
 
-    /// As bytes for a client.
+    /// Encodes the context for a client.
     ///
     /// The format has room for 65,535 actors, and further ones are left out. Such a context supersedes less than its reader
     /// has seen, which loses no write.
@@ -54,10 +55,10 @@ impl Context {
         out.freeze()
     }
 
-    /// From a client's bytes; none at all are the empty context.
+    /// Decodes a context. Empty input yields the empty context.
     ///
     /// # Errors
-    /// [`BadContext`] for everything that [`Context::to_bytes`] does not give.
+    /// [`BadContext`] unless the bytes come from [`Context::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadContext> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -85,13 +86,13 @@ impl Context {
         Ok(Self { vector, seen })
     }
 
-    /// Whether two have seen the same.
+    /// Whether both contexts cover the same writes.
     #[must_use]
     pub fn has_seen_the_same(&self, other: &Self) -> bool {
         self.vector == other.vector
     }
 
-    /// Whether it has seen all that the other has.
+    /// Whether this context covers every write that `other` covers.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         self.vector.descends(&other.vector)

@@ -1,4 +1,4 @@
-//! Where the copies of an object are, and whether they are the same: for people who look into a cluster.
+//! Replica inspection for operators: where an object's replicas are, and whether they agree.
 
 use crate::{client::Client, error::GetError, object::Object, vnode::KvVnode};
 use rondel_buckets::Bucket;
@@ -11,38 +11,38 @@ use rondel_core::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// Who takes longer is told of as silent.
+/// A replica that takes longer is reported as not responding.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Asks a replica what it holds of a key, as it is there: nothing is merged or repaired.
+/// Asks a replica for the state of its row, without merging or read repair.
 #[message(id = 4, reply = HeldCopy, released = none)]
 pub struct LookAt {}
 
-/// What a replica holds of a key.
+/// The state of a key on one replica.
 #[wire(released = none)]
 #[derive(PartialEq, Eq)]
 pub enum HeldCopy {
     /// The replica has no row for the key.
     Absent,
-    /// Something that can't be read.
+    /// The row is corrupt.
     Damaged,
-    /// An object, or what a delete has left of it. Equal digests mean equal objects.
+    /// An object, possibly deleted. Equal digests mean equal objects.
     Object {
-        /// What it means, as replicas compare it.
+        /// The digest that replicas compare.
         digest: u64,
         /// How many siblings it has, tombstones included.
         siblings: u32,
-        /// Its size.
+        /// Its encoded size in bytes.
         bytes: u64,
     },
 }
 
-/// One of the places that a key has.
+/// One replica of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyAt {
-    /// Who serves it.
+    /// The slot and the node that serves it.
     pub slot: ServedSlot,
-    /// What is there; none if the node does not say.
+    /// The replica's state, or `None` if the node did not respond.
     pub held: Option<HeldCopy>,
 }
 
@@ -61,10 +61,10 @@ impl Handle<LookAt> for KvVnode {
 }
 
 impl Client {
-    /// What each node that serves a key now holds of it: owners first, then those that stand in for one.
+    /// Returns the state of a key on each node of its active preference list, owners before fallbacks.
     ///
     /// # Errors
-    /// [`GetError`], for a name or a type that there can't be.
+    /// [`GetError`]: the name is invalid or the bucket type is unknown.
     pub async fn copies(&self, bucket: &Bucket, key: &[u8]) -> Result<Vec<CopyAt>, GetError> {
         let (slots, row) = (self.preference_list(bucket, key)?, bucket.row(key)?);
         let n = u8::try_from(slots.len()).unwrap_or(u8::MAX);

@@ -1,5 +1,5 @@
-//! Deleting an object: a put of a tombstone that has seen what it deletes. Reference: riak_kv_delete.erl; tombstones
-//! are kept.
+//! Deletes: a delete is a put of a tombstone whose context covers the deleted values. Follows riak_kv_delete.erl, but
+//! keeps tombstones.
 
 use crate::{
     client::Client,
@@ -13,12 +13,12 @@ use rondel_buckets::Bucket;
 use rondel_core::{proto::id::RequestId, request::Need};
 use std::time::Duration;
 
-/// How to delete. What is not said is as the bucket type has it.
+/// Options of a delete. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// What the writer has seen, and so deletes. Without it, what a read finds is deleted.
+    /// The causal context to delete. Without it, the client reads the key and deletes what it finds.
     pub context: Option<Context>,
-    /// R and W, where those are not said. DW is as the bucket type has it, as in a put.
+    /// The default for `r` and `w`. DW defaults to the bucket's property, as in a put.
     pub rw: Option<Need>,
     /// Replicas that must answer the read.
     pub r: Option<Need>,
@@ -30,20 +30,20 @@ pub struct DeleteOptions {
     pub pw: Option<Need>,
     /// Replicas that must have the tombstone durably: see [`PutOptions::dw`].
     pub dw: Option<Need>,
-    /// Of how many replicas `quorum` and `all` speak, at most the bucket's n_val.
+    /// The N that `quorum` and `all` refer to, at most the bucket's `n_val`.
     pub n_val: Option<u8>,
-    /// Owners only, no stand-ins.
+    /// Use a strict quorum: owners only, no fallbacks.
     pub strict: bool,
-    /// When the answer is of no more use, from now. Default and limit: 60 s.
+    /// The request timeout. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
-    /// The same over all tries of one delete.
+    /// Identifies the delete across retries.
     pub request_id: Option<RequestId>,
 }
 
-/// What became of a delete.
+/// The outcome of a delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deleted {
-    /// The tombstone is written. Siblings that the context has not seen stay.
+    /// The tombstone was written. Siblings that the context does not cover remain.
     Done,
     /// There was nothing to delete, and nothing was written.
     Absent,
@@ -63,8 +63,8 @@ impl Client {
         self.delete_on_nodes(bucket, key, asked, None).await
     }
 
-    /// As [`Client::delete`], and waits until `node_confirms` distinct nodes have the tombstone durably. `None` leaves that
-    /// number to the bucket.
+    /// As [`Client::delete`], and waits until `node_confirms` distinct nodes have the tombstone on disk. `None` uses
+    /// the bucket's property.
     ///
     /// # Errors
     /// As [`Client::delete`].

@@ -1,27 +1,27 @@
-//! Why requests fail, in words that say what to do; each says whether anything was changed.
+//! Errors of key-value requests. Each says whether anything was changed.
 
 use crate::context::BadContext;
 use rondel_buckets::NameError;
 use rondel_core::request::RequestError;
 
-/// Why a get gives no answer. Nothing was changed.
+/// Why a get failed. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GetError {
-    /// A name can't be used.
+    /// A name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The replicas did not answer as asked.
+    /// The request to the replicas failed.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-/// Why a put was not done as asked.
+/// Why a put failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PutError {
-    /// A name can't be used. Nothing was done.
+    /// A name is invalid. Nothing was done.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The context is none. Nothing was done.
+    /// The causal context is invalid. Nothing was done.
     #[error(transparent)]
     Context(#[from] BadContext),
     /// The object is too large. Nothing was done.
@@ -43,41 +43,42 @@ pub enum PutError {
         /// The limit on siblings.
         max: u32,
     },
-    /// [`Condition::Absent`](crate::Condition::Absent): there is an object. Nothing was done.
+    /// [`Condition::Absent`](crate::Condition::Absent): the object exists. Nothing was done.
     #[error("there is an object under this key already")]
     MatchFound,
-    /// [`Condition::Unchanged`](crate::Condition::Unchanged): somebody has written since. Nothing was done.
+    /// [`Condition::Unchanged`](crate::Condition::Unchanged): the object was written after the context was read.
+    /// Nothing was done.
     #[error("the object has been written since the context was read")]
     Modified,
     /// [`Condition::Unchanged`](crate::Condition::Unchanged): there is no object. Nothing was done.
     #[error("there is no object under this key")]
     NotFound,
-    /// The replicas did not answer as asked; the error says what may have been done.
+    /// The request to the replicas failed. The error says whether the write may have been applied.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-/// Why a delete was not done as asked.
+/// Why a delete failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
-    /// What is there could not be read. Nothing was done.
+    /// The read that precedes the delete failed. Nothing was done.
     #[error("what is to be deleted can't be read: {0}")]
     Read(#[source] GetError),
-    /// The tombstone could not be written as asked.
+    /// Writing the tombstone failed.
     #[error(transparent)]
     Write(#[from] PutError),
 }
 
-/// Why a listing ends early. What it gave before is not complete.
+/// Why a listing failed. The results so far are incomplete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ListError {
-    /// A name can't be used.
+    /// A name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A partition could not be answered for.
+    /// Too few replicas of a partition are available.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The time was up.
+    /// The listing timed out.
     #[error("the listing took longer than {seconds} s: allow it more time")]
     Timeout {
         /// The timeout of the listing.
@@ -85,20 +86,20 @@ pub enum ListError {
     },
 }
 
-/// Why a query of an index has no answer. Nothing was changed.
+/// Why a secondary index query failed. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// A name can't be used, or there is no such bucket type.
+    /// A name is invalid, or the bucket type does not exist.
     #[error(transparent)]
     Name(NameError),
-    /// The index has no type.
+    /// The index name has no type suffix.
     #[error("the index `{0}` has no type: its name must end with _bin or _int, or be $key or $bucket")]
     Field(String),
-    /// A term of an index of integers is none.
+    /// A term for an integer index is not an integer.
     #[error("`{0}` is no integer")]
     NoInteger(String),
-    /// The regular expression can't be used.
+    /// The regular expression is invalid or too expensive.
     #[error("the regular expression can't be used: {0}")]
     Pattern(String),
     /// A part of the query is too long.
@@ -111,10 +112,10 @@ pub enum QueryError {
         /// The limit in bytes.
         max: usize,
     },
-    /// No page said so.
+    /// The continuation is malformed.
     #[error("the continuation is none that a page has given")]
     Continuation,
-    /// A partition could not be answered for.
+    /// Too few replicas of a partition are available.
     #[error(transparent)]
     Request(#[from] RequestError),
 }

@@ -1,4 +1,4 @@
-//! Reading an object. Reference: riak_kv_get_fsm.erl; where replicas disagree, core merges and repairs them.
+//! Quorum reads of objects. Follows riak_kv_get_fsm.erl. Core merges divergent replicas and performs read repair.
 
 use crate::{
     client::{Client, plain},
@@ -13,7 +13,7 @@ use rondel_core::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How to read. What is not said is as the bucket type has it.
+/// Options of a get. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GetOptions {
     /// Replicas that must answer.
@@ -22,32 +22,32 @@ pub struct GetOptions {
     pub pr: Option<Need>,
     /// Distinct nodes that must answer.
     pub node_confirms: Option<u8>,
-    /// Ask only the first so many slots of the key.
+    /// Read only the key's first `n_val` replicas.
     pub n_val: Option<u8>,
-    /// Fail as soon as a quorum of replicas has failed or has nothing.
+    /// Fail as soon as a majority of replicas has failed or returned not found.
     pub basic_quorum: Option<bool>,
-    /// A replica that has nothing counts as an answer.
+    /// Count a not-found response towards the quorum.
     pub notfound_ok: Option<bool>,
-    /// Ask owners only, no stand-ins.
+    /// Use a strict quorum: owners only, no fallbacks.
     pub strict: bool,
-    /// Only the metadata: values are empty.
+    /// Return only metadata, with empty values.
     pub head: bool,
-    /// When the answer is of no more use, from now. Default and limit: 60 s.
+    /// The request timeout. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
 }
 
 impl GetOptions {
-    /// What core is asked for by such a read of a bucket with these properties. For services beside this one whose keys are in
-    /// buckets, too.
+    /// Returns core's request options for this read in a bucket with `props`. Other services with buckets can use it
+    /// too.
     ///
     /// # Errors
-    /// [`RequestError::Unsatisfiable`]: the bucket has fewer copies than `n_val`.
+    /// [`RequestError::Unsatisfiable`]: `n_val` exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
         Reads::from(self).of_core(props)
     }
 
-    /// What core is asked for once more where a read has found nothing: since the bucket's n_val was raised, an object may
-    /// still be in its first `least` slots alone. None if there can't be any like that. For services beside this one, too.
+    /// Returns core's request options for a second read after the first found nothing. After the bucket's `n_val` was
+    /// raised, an object may still exist only in its first `least` slots. Returns `None` if no such object can exist.
     #[must_use]
     pub fn of_core_before(&self, props: &Props, least: u8) -> Option<Options> {
         Reads::from(self).of_core_before(props, least)
@@ -69,12 +69,12 @@ impl From<&GetOptions> for Reads {
     }
 }
 
-/// What was found under a key.
+/// An object as a read returns it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fetched {
-    /// The siblings, the newest first; never none. Some or all may be tombstones.
+    /// The siblings, newest first. Never empty, but some or all may be tombstones.
     pub siblings: Vec<Sibling>,
-    /// What a write needs to replace all of it.
+    /// The causal context with which a write replaces all these siblings.
     pub context: Context,
 }
 
@@ -94,7 +94,7 @@ impl Fetched {
     }
 }
 
-/// An object as it is held, and how a reader of its bucket sees it.
+/// A stored object, with the properties and time that determine how it reads.
 pub(crate) struct Read {
     object: Option<Msg<Object>>,
     props: Arc<Props>,
@@ -102,7 +102,7 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    /// Its siblings, if there is anything to see.
+    /// The visible siblings, if any.
     pub(crate) fn fetched(&self, head: bool) -> Option<Fetched> {
         let object = self.object.as_ref()?;
         let fetched = Fetched::of(object, self.now_ms, self.props.keeps_siblings(), head);
@@ -114,18 +114,18 @@ impl Read {
         self.object.as_ref()
     }
 
-    /// Whether it was written by this request.
+    /// Whether `request` wrote one of the siblings.
     pub(crate) fn has_request(&self, request: RequestId) -> bool {
         self.object.as_ref().is_some_and(|object| object::has_request(object, request))
     }
 }
 
 impl Client {
-    /// Reads an object: `None` if nobody has written it. One that was deleted is found, as tombstones, until they are
-    /// reaped: see [`Fetched::is_deleted`].
+    /// Reads an object, or returns `None` if there is none. A deleted object is returned as tombstones until they are
+    /// garbage-collected: see [`Fetched::is_deleted`].
     ///
     /// # Errors
-    /// [`GetError`]. Nothing was changed; trying again is harmless.
+    /// [`GetError`]. Nothing was changed, and a retry is safe.
     pub async fn get(
         &self,
         bucket: &Bucket,

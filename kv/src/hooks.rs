@@ -1,4 +1,4 @@
-//! Commit hooks: functions of the embedding program that properties name.
+//! Commit hooks: functions of the embedding application that bucket properties refer to by name.
 
 use crate::content::Content;
 use rondel_buckets::{Bucket, InvalidProp, Props, PropsChange};
@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, fmt, panic::AssertUnwindSafe, panic::catch_unwi
 type Before = Arc<dyn Fn(&Bucket, &[u8], Content) -> Result<Content, String> + Send + Sync>;
 type After = Arc<dyn Fn(&Bucket, &[u8], &Content) + Send + Sync>;
 
-/// The commit hooks of a program, by the names that properties call them. Every node of a cluster has the same.
+/// An application's commit hooks, by name. All nodes of a cluster must register the same hooks.
 ///
-/// They are called with bucket, key and content; that of a delete is a [tombstone](Content::tombstone). They run on the
-/// node that a client asks, and must not wait for anything. Repair, handoff and hints run none.
+/// A hook receives the bucket, key and content, which is a [tombstone](Content::tombstone) for a delete. Hooks run on
+/// the node that received the request, and must not block. Repair and handoff do not run them.
 ///
 /// ```
 /// use rondel_kv::{Config, Hooks};
@@ -54,7 +54,8 @@ fn address<T: ?Sized>(of: &Arc<T>) -> *const () {
 }
 
 impl Hooks {
-    /// Adds one that runs before a write. What it returns is written; or nothing is, and the writer is told why not.
+    /// Adds a pre-commit hook. It returns the content to write, or an error that rejects the write and is sent to the
+    /// client.
     #[must_use]
     pub fn pre_commit(
         mut self,
@@ -65,7 +66,7 @@ impl Hooks {
         self
     }
 
-    /// Adds one that runs after a write that was acknowledged; its writer does not wait for it.
+    /// Adds a post-commit hook. It runs in the background after a write is acknowledged.
     #[must_use]
     pub fn post_commit(
         mut self,
@@ -76,7 +77,7 @@ impl Hooks {
         self
     }
 
-    /// What a change of properties names and this program does not have.
+    /// Returns an error for each unregistered hook that a property change names.
     pub(crate) fn missing(&self, props: &Props, change: &PropsChange) -> Vec<InvalidProp> {
         let before = props.precommit.iter().filter(|name| !self.before.contains_key(&name.to_string()));
         let after = props.postcommit.iter().filter(|name| !self.after.contains_key(&name.to_string()));
@@ -91,7 +92,7 @@ impl Hooks {
         invalid.collect()
     }
 
-    /// What is to be written, or why nothing is.
+    /// Runs the pre-commit hooks, and returns the content to write or the reason for rejecting it.
     pub(crate) fn run_before(
         &self,
         props: &Props,
@@ -111,7 +112,7 @@ impl Hooks {
         Ok(content)
     }
 
-    /// Tells of a write.
+    /// Runs the post-commit hooks.
     pub(crate) fn run_after(&self, props: &Props, bucket: &Bucket, key: &[u8], content: &Content) {
         for name in &props.postcommit {
             let hook = self.after.get(&name.to_string());

@@ -1,9 +1,8 @@
-//! Secondary indexes: finding objects by what else than their key they were given. Reference: riak_index.erl.
+//! Secondary indexes (Riak's 2i): finding objects by fields other than their key. Reference: riak_index.erl.
 //!
-//! An object says with every write under which fields and terms it stands ([`Content::indexes`]). Fields whose name ends
-//! with `_bin` have terms of bytes, in their order; those with `_int` have integers of any size. Each object is also found by
-//! its key, under `$key`, and with all others of its bucket under `$bucket`. All siblings count; what is deleted or has
-//! expired does not.
+//! Each write carries the object's secondary index entries as fields and terms ([`Content::indexes`]). A `_bin` field
+//! has binary terms in byte order, and an `_int` field has integers of any size. Every object is also indexed under
+//! `$key` and `$bucket`. All siblings are indexed, except deleted and expired ones.
 
 use crate::{
     client::Client, content::Content, error::QueryError, integer, object::Object, pattern::TermFilter,
@@ -17,64 +16,65 @@ use rondel_core::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// The objects of a bucket by their keys.
+/// The built-in index of a bucket's objects by key.
 pub const KEY_INDEX: &[u8] = b"$key";
-/// All objects of a bucket.
+/// The built-in index that matches all objects of a bucket.
 pub const BUCKET_INDEX: &[u8] = b"$bucket";
 
-/// Before a field of a single bucket, which is none of [`keys_field`].
+/// Tag byte of a per-bucket field, which distinguishes it from a [`keys_field`].
 const OF_BUCKET: u8 = 1;
 
-/// The most bytes that the index entries of an object take, with all its siblings. Each write compares all of them.
+/// The size limit on the index entries of an object with all its siblings. Each write compares all of them.
 const ENTRIES_BYTES_MAX: usize = 16 << 20;
-/// What an index entry takes besides its field, its term and the name of its object, about.
+/// The approximate overhead of an index entry, excluding its field, term and row key.
 const ENTRY_BYTES: usize = 64;
-/// The longest field name or term that is written or asked for.
+/// The longest field name or term in a write or query.
 const TERM_BYTES_MAX: usize = 1 << 20;
-/// The longest continuation: a term and the name of an object in hexadecimal digits.
+/// The longest continuation: a term and a row key in hexadecimal.
 const CONTINUATION_BYTES_MAX: usize = 4 * TERM_BYTES_MAX;
 
-/// Which terms of an index are looked for.
+/// The terms that a query matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Terms {
-    /// Exactly this one.
+    /// An exact match.
     Is(Bytes),
-    /// All from the first to the second, both included.
+    /// An inclusive range.
     Between(Bytes, Bytes),
 }
 
-/// How to query.
+/// Options of a secondary index query.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueryOptions {
-    /// How many matches at most; none: as many as a page may have, 10,000.
+    /// The maximum number of matches. Default and maximum: 10,000.
     pub limit: Option<usize>,
-    /// Go on where another page has ended: what [`Matches::continuation`] said.
+    /// Resumes after an earlier page, from its [`Matches::continuation`].
     pub continuation: Option<Bytes>,
-    /// Only terms that match this regular expression, as text or byte by byte; not for integers. At most 4 KiB long.
+    /// A regular expression of at most 4 KiB that terms must match, as text or as bytes. Not allowed for integer
+    /// indexes.
     pub pattern: Option<String>,
-    /// When the answer is of no more use, from now; what has been found by then is a page. Default and limit: 60 s.
+    /// The request timeout. Matches found by then are returned as a page. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
 }
 
-/// An object that was found.
+/// One result of a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Match {
-    /// The term under which it stands, integers as decimal text.
+    /// The matching term. Integers are in decimal.
     pub term: Bytes,
-    /// Its key.
+    /// The object's key.
     pub key: Bytes,
 }
 
 /// A page of a query.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Matches {
-    /// In the order of terms, then of keys. An object with several of the terms comes several times.
+    /// Sorted by term, then by key. An object appears once for each matching term.
     pub matches: Vec<Match>,
-    /// What asks for the next page, if this one is full or its time was over; the next one may be empty.
+    /// The token for the next page, if this page is full or timed out. The next page may be empty.
     pub continuation: Option<Bytes>,
 }
 
-/// What the terms of an index are.
+/// The type of an index's terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Bytes,
@@ -82,7 +82,7 @@ enum Kind {
 }
 
 impl Kind {
-    /// As a field's name says it.
+    /// Derives the type from a field name's suffix.
     fn of(field: &[u8]) -> Option<Self> {
         let field = field.to_ascii_lowercase();
         match &field[..] {
@@ -92,7 +92,7 @@ impl Kind {
         }
     }
 
-    /// A term so that the order of its bytes is the order of terms.
+    /// Encodes a term so that byte order equals term order.
     fn encode(self, term: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Bytes => Some(term.to_vec()),
@@ -163,7 +163,7 @@ pub(crate) fn entries(row: &[u8], object: &Msg<Object>, out: &mut Index) {
         out.add_until(&keys_field(kind), &key_term(bucket, key), until);
         for pair in sibling.content.indexes.iter() {
             let (field, term) = (pair.0.as_slice(), pair.1.as_ref().map_or(&[][..], |term| term.as_slice()));
-            // What an earlier release has let in under other names is found by nobody.
+            // Invalid entries that an earlier release accepted are not indexed.
             if let Some(term) = Kind::of(field).and_then(|kind| kind.encode(term)) {
                 out.add_until(&field_of(kind, bucket, field), &term, until);
             }
@@ -179,18 +179,18 @@ fn field_of(kind: &[u8], bucket: &[u8], field: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A query as core takes it, and how its terms become those of the bucket.
+/// A query for core, and how to decode the terms that it returns.
 struct Prepared {
     query: IndexQuery,
     kind: Kind,
-    /// What stands before a term that is a key.
+    /// The length of the bucket prefix in a key term; 0 for other indexes.
     before_key: usize,
 }
 
-/// Whoever has the entries that a query looks for. A [`Client`] has those of objects; the keys of a bucket may hold
-/// something else, which another service has.
+/// A source of index entries. [`Client`] provides those of objects. Other services that store keys in buckets provide
+/// their own.
 pub trait Indexed: Sync {
-    /// A page of entries, as [`Service::query`](rondel_core::request::Service::query) gives it.
+    /// Returns a page of entries, like [`Service::query`](rondel_core::request::Service::query).
     fn page(&self, query: &IndexQuery) -> impl Future<Output = Result<IndexPage, RequestError>> + Send;
 }
 
@@ -201,8 +201,8 @@ impl Indexed for Client {
 }
 
 impl Client {
-    /// The objects of a bucket that stand under some terms of an index, page by page. A page is exact: it has every object
-    /// whose write was acknowledged before, and none that had left its term.
+    /// Queries a secondary index, and returns one page of matches. A page is exact: it includes every matching object
+    /// whose write was acknowledged before the call, and no object that had stopped matching.
     ///
     /// # Errors
     /// [`QueryError`]. Nothing was changed.
@@ -216,7 +216,7 @@ impl Client {
         self.query_in(self, bucket, index, terms, options).await
     }
 
-    /// The same of what somebody else has found, too.
+    /// As `query`, over the entries of `indexed`.
     ///
     /// # Errors
     /// [`QueryError`]. Nothing was changed.
@@ -231,7 +231,7 @@ impl Client {
         self.matches(indexed, bucket, prepare(bucket, index, terms)?, options).await
     }
 
-    /// The keys of a bucket from one on, in their order: a page as [`Client::query`] gives it.
+    /// Returns a page of a bucket's keys in order, starting at `first`. Pages work as in [`Client::query`].
     ///
     /// # Errors
     /// [`QueryError`]. Nothing was changed.
@@ -244,7 +244,7 @@ impl Client {
         self.keys_from_in(self, bucket, first, options).await
     }
 
-    /// The same of what somebody else has found, too.
+    /// As `keys_from`, over the entries of `indexed`.
     ///
     /// # Errors
     /// [`QueryError`]. Nothing was changed.
@@ -295,7 +295,7 @@ impl Client {
     }
 }
 
-/// A query for keys, whose terms begin with the bucket.
+/// A query on the key index, whose terms start with the bucket name.
 fn of_keys(bucket: &Bucket, from: Vec<u8>, to: Option<Vec<u8>>) -> Prepared {
     Prepared {
         query: IndexQuery {
@@ -309,7 +309,7 @@ fn of_keys(bucket: &Bucket, from: Vec<u8>, to: Option<Vec<u8>>) -> Prepared {
     }
 }
 
-/// Behind every key of a bucket: no key begins with its successor.
+/// The exclusive upper bound of a bucket's key terms.
 fn behind_all_keys(bucket: &Bucket) -> Option<Vec<u8>> {
     successor(key_term(bucket.name(), &[]))
 }
@@ -356,7 +356,7 @@ impl Prepared {
         found: &mut Vec<Match>,
     ) -> Result<bool, QueryError> {
         loop {
-            // With a filter, it is unknown how many entries a match takes.
+            // With a filter, the number of entries needed to fill the page is unknown.
             self.query.limit = if filter.is_some() { PAGE_ENTRIES_MAX } else { limit - found.len() };
             let IndexPage { entries, more } = indexed.page(&self.query).await?;
             let term = |entry| self.read(entry).map(|found| found.term).unwrap_or_default();
@@ -395,13 +395,13 @@ impl Prepared {
     }
 }
 
-/// The first bytes after these.
+/// The smallest byte string greater than `bytes`.
 fn behind(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.push(0);
     bytes
 }
 
-/// The first bytes after all that begin with these; none if there are none.
+/// The smallest byte string greater than all that start with `prefix`, if there is one.
 pub(crate) fn successor(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     while let Some(last) = prefix.pop() {
         if last < u8::MAX {
@@ -412,7 +412,7 @@ pub(crate) fn successor(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     None
 }
 
-/// Text, as it travels in addresses: the length of the term, the term, the key, in hexadecimal digits.
+/// Encodes a URL-safe continuation: term length, term and key in hexadecimal.
 fn continuation_behind(last: &IndexEntry) -> Bytes {
     let length = u32::try_from(last.term.len()).expect("terms are shorter than messages").to_be_bytes();
     let bytes = length.iter().chain(&last.term).chain(&last.key);

@@ -1,13 +1,13 @@
-//! Integers of any size as the terms of an index: bytes that stand in the order of the numbers.
+//! Order-preserving encoding of arbitrary-size integers as index terms.
 //!
-//! A number of up to 128 bits has 16 bytes, with its sign inverted. A greater one begins with the greatest of
-//! these, a smaller one with the least; then come the count of its digits and the digits, inverted if it is
-//! negative. The least number of 128 bits is written like the smaller ones, so that it stands behind them.
+//! An integer that fits into 128 bits takes 16 bytes, with the sign bit flipped. A larger one starts with the greatest
+//! 16-byte encoding, and a smaller one with the least. The digit count and the digits follow, inverted for negative
+//! numbers. `i128::MIN` uses the long form, so that it sorts after the smaller numbers.
 
 const SHORT_BYTES: usize = 16;
 const COUNT_BYTES: usize = 4;
 
-/// The term of a number in decimal digits; none if the text is no integer.
+/// Encodes a decimal integer, or returns `None` if the text is not one.
 pub(crate) fn encode(text: &str) -> Option<Vec<u8>> {
     if let Ok(number) = text.parse::<i128>()
         && number > i128::MIN
@@ -31,7 +31,7 @@ pub(crate) fn encode(text: &str) -> Option<Vec<u8>> {
     Some(term)
 }
 
-/// The number that a term stands for, in decimal digits.
+/// Decodes a term to a decimal integer.
 pub(crate) fn decode(term: &[u8]) -> Option<String> {
     let (short, rest) = term.split_first_chunk::<SHORT_BYTES>()?;
     if rest.is_empty() {

@@ -1,11 +1,12 @@
-//! Riak KV's semantics on `rondel-core`: objects with siblings under (bucket type, bucket, key).
+//! An eventually consistent key-value store on `rondel-core`, with Riak KV's semantics: objects with siblings,
+//! addressed by bucket type, bucket and key.
 //!
-//! [`Client`] is what an edge talks to; [`KvVnode`] is what serves a partition. Both use only what core offers to any
-//! application.
+//! Applications and protocol front ends use [`Client`], and [`KvVnode`] serves a partition. Both rely only on core's
+//! public API.
 //!
-//! What is promised: a put replaces what its context has seen and no other value, so a put without a context never
-//! overwrites; what it finds deleted it replaces all the same. Siblings are never dropped by a merge; a delete is a put of a
-//! tombstone. Last-write-wins is opt-in ([`Props::allow_mult`]) and documented as lossy.
+//! A put replaces the values that its causal context covers, so a put without a context replaces only tombstones. A
+//! merge never drops concurrent siblings. A delete is a put of a tombstone. Last-write-wins is opt-in
+//! ([`Props::allow_mult`]) and can lose writes.
 //!
 //! ```no_run
 //! # async fn run(env: rondel_core::env::Env) -> Result<(), Box<dyn std::error::Error>> {

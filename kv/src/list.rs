@@ -1,8 +1,7 @@
-//! Listing keys and buckets, in the order of their names, out of the index that finds objects by their keys. Deleted and
-//! expired objects are left out.
+//! Key and bucket listing, in name order, from the key index. Deleted and expired objects are omitted.
 //!
-//! Where a partition's index can't answer, as after an upgrade while indexes are built, the rest comes from a scan of
-//! all rows, in no order.
+//! If a partition's index is unavailable, as while it is built after an upgrade, the listing continues with an
+//! unordered scan of all rows.
 
 use crate::{client::Client, command::List, error::ListError, index::successor};
 use bytes::Bytes;
@@ -14,26 +13,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time that a listing may take if it is not told otherwise: Riak's.
+/// The default timeout of a listing, as in Riak.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
-/// For how long an index that has just given names is asked again before all rows are read: on a busy cluster that takes
-/// minutes, in which no names come.
+/// How long to retry an index that has just returned names before falling back to a scan. On a busy cluster a scan can
+/// return nothing for minutes.
 const INDEX_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two tries.
+/// The pause between retries of the index.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// Entries that are read at once where each may be of the same bucket. More are, as long as they bring new ones.
+/// The initial page size of a bucket listing, since all entries may belong to one bucket. It grows while pages yield
+/// new buckets.
 const BUCKETS_ENTRIES_MIN: usize = 64;
 
-/// How to list.
+/// Options of a listing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ListOptions {
-    /// How long all of it may take. Default: 5 minutes.
+    /// The timeout of the whole listing. Default: 5 minutes.
     pub timeout: Option<Duration>,
 }
 
 impl Client {
-    /// The keys of a bucket, batch by batch. After an error, which is the last item, the listing is not complete. Dropping
-    /// the stream ends it.
+    /// Streams the keys of a bucket in batches. An error ends the stream and leaves the listing incomplete. Dropping
+    /// the stream cancels the listing.
     pub fn list_keys(
         &self,
         bucket: &Bucket,
@@ -51,7 +51,7 @@ impl Client {
         Listing::start(self, Names::Keys, of, query, bucket.prefix(), options)
     }
 
-    /// The buckets of a type that hold objects, batch by batch, each once. Errors as with [`Client::list_keys`].
+    /// Streams the non-empty buckets of a type in batches, without duplicates. Errors are as in [`Client::list_keys`].
     pub fn list_buckets(
         &self,
         kind: &[u8],
@@ -77,7 +77,7 @@ enum Names {
 /// Where the next names come from.
 enum Source {
     Index(IndexQuery),
-    /// Of the terms from the first one on, which the index has not given.
+    /// A scan for the terms at or after `from`, which the index has not returned.
     Scan {
         rows: Rows<()>,
         from: Bytes,
@@ -86,7 +86,7 @@ enum Source {
     End,
 }
 
-/// A listing under way.
+/// A running listing.
 struct Listing {
     client: Client,
     names: Names,
@@ -95,12 +95,12 @@ struct Listing {
     n_val: u8,
     until: Instant,
     timeout: Duration,
-    /// Until then the index is asked again if it can't answer.
+    /// An unavailable index is retried until this time.
     index_until: Instant,
 }
 
 impl Listing {
-    /// Of rows that so many slots hold at least, and which may keep siblings.
+    /// Starts a listing. `of` holds the least replication factor of the rows, and whether they may have siblings.
     fn start(
         client: &Client,
         names: Names,
@@ -180,7 +180,7 @@ impl Listing {
 }
 
 impl Names {
-    /// The names in terms of the index, which stand in their order.
+    /// Extracts the names from sorted index terms.
     fn of_terms<'a>(self, terms: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
         let mut names: Vec<Bytes> = Vec::new();
         for term in terms {
@@ -194,13 +194,13 @@ impl Names {
         names
     }
 
-    /// What is still to be asked for after a page that ended with this term, and had so many names.
+    /// Returns the query that follows a page which ended at `last` and yielded `names` names.
     fn rest(self, query: &IndexQuery, last: Option<&Bytes>, names: usize) -> Option<IndexQuery> {
         let (last, mut rest) = (last?, query.clone());
         rest.from = match self {
             Self::Keys => [last, &[0][..]].concat().into(),
             Self::Buckets => {
-                // The other keys of a bucket are passed over.
+                // Skip the remaining keys of the bucket.
                 let mut bucket = Vec::new();
                 put_part(&mut bucket, take_part(last)?.0);
                 let many_new = names > query.limit / 2;
@@ -212,7 +212,7 @@ impl Names {
         Some(rest)
     }
 
-    /// The names in rows of a scan that the index has not given.
+    /// Extracts from scanned rows the names that the index has not returned.
     fn of_rows(
         self,
         rows: impl Iterator<Item = Bytes>,

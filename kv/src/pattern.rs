@@ -109,14 +109,14 @@ impl TermFilter {
     }
 }
 
-/// A pattern in two readings. Riak matches the bytes of a term, while users who write text mean characters. A term is found
-/// if either reading matches, so none is missed that is not UTF-8, or only looks like it.
+/// A pattern compiled both as text and as bytes. Riak matches bytes, while users who write text expect characters. A
+/// term matches if either form does, so no binary term is missed, even one that happens to be valid UTF-8.
 struct Pattern {
-    /// The readings that compile: at least one.
+    /// The forms that compile: at least one.
     readings: Vec<Regex>,
-    /// The reading as text exceeds [`AUTOMATON_BYTES_MAX`]. The reading as bytes can replace it for ASCII terms only.
+    /// The text form exceeds [`AUTOMATON_BYTES_MAX`]. The byte form can replace it for ASCII terms only.
     is_ascii_only: bool,
-    /// The memory of all readings.
+    /// The memory used by all forms.
     bytes: usize,
 }
 
@@ -197,7 +197,7 @@ mod tests {
             ("^K[äö]ln$", "Köln".as_bytes()),
             (r"^K\p{L}ln$", "Köln".as_bytes()),
             (r"(?s)^.{8}login$", &packed),
-            // Its time is text, of seven characters.
+            // The 8-byte timestamp is also valid UTF-8, of seven characters.
             (r"(?s)^.{8}login$", b"\0\0\0\0\0\0\xc3\xa9login"),
         ] {
             assert!(is_match(pattern, term), "{pattern} {}", term.escape_ascii());

@@ -1,4 +1,4 @@
-//! What holds for buckets, asked of the client of objects: see [`Buckets`], which does all of it.
+//! Bucket and bucket type properties on the key-value client, which delegates to [`Buckets`].
 
 use crate::{client::Client, error::GetError};
 use rondel_buckets::{
@@ -6,7 +6,7 @@ use rondel_buckets::{
 };
 
 impl Client {
-    /// What names mean in this cluster, for services beside this one whose keys are in buckets, too.
+    /// Returns the cluster's bucket types and properties, for other services that store keys in buckets.
     #[must_use]
     pub fn buckets(&self) -> &Buckets {
         &self.buckets
@@ -28,7 +28,7 @@ impl Client {
         self.buckets.least_n_val(bucket)
     }
 
-    /// With how few slots a key of any bucket of a type may have been written.
+    /// Returns the lowest replication factor with which a key in any bucket of the type may have been written.
     ///
     /// # Errors
     /// [`NameError::UnknownType`].
@@ -53,7 +53,7 @@ impl Client {
     /// As [`Buckets::create_type`].
     ///
     /// # Errors
-    /// [`PropsError`]; nothing has changed, unless it says that this is unknown.
+    /// [`PropsError`]. Nothing has changed, unless the error says that the outcome is unknown.
     pub async fn create_type(&self, kind: &[u8], change: &PropsChange) -> Result<(), PropsError> {
         self.buckets.create_type(kind, change).await
     }
@@ -118,8 +118,9 @@ impl Client {
         self.buckets.surplus_copies()
     }
 
-    /// Removes the copies of an object that are more than its bucket's `n_val`, once the others are durable. False if
-    /// it must be tried again. Every node must have heard of that `n_val`, and ended what it began before.
+    /// Removes an object's replicas beyond its bucket's `n_val`, once the others are durable. Returns false if the call
+    /// must be retried. Every node must already know that `n_val`, and have finished the requests that it started
+    /// earlier.
     ///
     /// # Errors
     /// [`GetError`]; nothing was changed.

@@ -1,5 +1,5 @@
-//! Writing an object. Reference: riak_kv_put_fsm.erl. The coordinator's vnode makes the sibling; core sends the
-//! resulting object to all replicas at once and waits for enough of them to have it, as durably as is asked for.
+//! Quorum writes of objects. Follows riak_kv_put_fsm.erl. The coordinator's vnode creates the sibling. Core then sends
+//! the resulting object to all replicas in parallel, and waits for the requested quorum and durability.
 
 use crate::{
     base62::base62,
@@ -20,53 +20,51 @@ use rondel_core::{
 };
 use std::time::Duration;
 
-/// How to write. What is not said is as the bucket type has it.
+/// Options of a put. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PutOptions {
-    /// What the writer has seen, and so replaces. With the empty context the value becomes a sibling of whatever is there,
-    /// except for tombstones.
+    /// The causal context: the writes that this put replaces. With the empty context, the value replaces tombstones and
+    /// becomes a sibling of existing values.
     pub context: Context,
-    /// On which condition it is done.
+    /// The precondition of the write.
     pub condition: Condition,
-    /// Replicas that must have it: durably, unless `dw` asks for fewer durable ones.
+    /// Replicas that must acknowledge the write. All must have it on disk, unless `dw` is lower.
     pub w: Option<Need>,
-    /// Owners that must have it durably.
+    /// Owners that must have the write on disk.
     pub pw: Option<Need>,
-    /// Replicas that must have it durably, at least one. What is said here counts even if it is less than `w`: for the
-    /// rest it is then enough that a replica has it in memory, and the write survives only as long as fewer than `dw`
-    /// stores are lost. If nothing is said, as many as `w`, and no fewer than the bucket type asks for. The type's
-    /// [`SyncOnWrite`](crate::SyncOnWrite) may say otherwise of both.
+    /// Replicas that must have the write on disk, at least one. If it is less than `w`, the other replicas may
+    /// acknowledge from memory, and the write survives only the loss of fewer than `dw` stores. Defaults to the greater
+    /// of `w` and the bucket's `dw`. The bucket's [`SyncOnWrite`](crate::SyncOnWrite) may override both rules.
     pub dw: Option<Need>,
-    /// Distinct nodes that must have it durably.
+    /// Distinct nodes that must have the write on disk.
     pub node_confirms: Option<u8>,
-    /// Of how many replicas `quorum` and `all` speak, at most the bucket's n_val. The write goes to all of those in
-    /// any case.
+    /// The N that `quorum` and `all` refer to, at most the bucket's `n_val`. The write still goes to all of the
+    /// bucket's replicas.
     pub n_val: Option<u8>,
-    /// Owners only, no stand-ins.
+    /// Use a strict quorum: owners only, no fallbacks.
     pub strict: bool,
-    /// Give back the object as the coordinator has it afterwards.
+    /// Return the coordinator's object after the write.
     pub return_body: bool,
-    /// After which time the value reads as deleted, to the second. What the content says itself goes before; without either it
-    /// is as the bucket has it.
+    /// The time to live, in whole seconds. An expiry time in the content overrides it. Defaults to the bucket's `ttl`.
     pub ttl: Option<Duration>,
-    /// When the answer is of no more use, from now. Default and limit: 60 s.
+    /// The request timeout. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
-    /// The same over all tries of one write, so that it is done once by each coordinator and shown once to readers. A write
-    /// with an id also replaces a sibling that says the same.
+    /// Identifies the write across retries, so that each coordinator applies it once and readers see it once. A write
+    /// with an id also replaces a sibling with equal content.
     pub request_id: Option<RequestId>,
 }
 
 impl PutOptions {
-    /// What core is asked for by such a write to a bucket with these properties. For services beside this one whose keys are
-    /// in buckets, too.
+    /// Returns core's request options for this write in a bucket with `props`. Other services with buckets can use it
+    /// too.
     ///
     /// # Errors
-    /// [`RequestError::Unsatisfiable`]: the bucket has fewer copies than `n_val`.
+    /// [`RequestError::Unsatisfiable`]: `n_val` exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
         Writes::from(self).of_core(props)
     }
 
-    /// The same with these quorums.
+    /// Replaces the quorum options and the timeout.
     #[must_use]
     pub fn with_quorums(self, asked: Writes) -> Self {
         let Writes { w, pw, dw, node_confirms, n_val, strict, timeout } = asked;
@@ -81,21 +79,21 @@ impl From<&PutOptions> for Writes {
     }
 }
 
-/// What became of a write.
+/// The result of a successful put.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stored {
-    /// The key, made by this node if the request had none.
+    /// The key, which this node generates if the request had none.
     pub key: Bytes,
-    /// The object, if it was asked for.
+    /// The resulting object, if `return_body` was set.
     pub object: Option<Fetched>,
 }
 
 impl Client {
-    /// Writes a value. Without a key, one is made.
+    /// Writes a value. If `key` is `None`, generates a key.
     ///
     /// # Errors
-    /// [`PutError`]; it says whether anything may have been written. A write that failed half-way is not undone.
-    /// Trying again is harmless with the same `request_id`.
+    /// [`PutError`], which says whether anything may have been written. A partial write is not rolled back. A retry
+    /// with the same `request_id` is safe.
     pub async fn put(
         &self,
         bucket: &Bucket,
@@ -139,12 +137,12 @@ impl Client {
                 Some(Fetched::of(&Msg::new(&object), self.now_ms(), props.keeps_siblings(), false))
             }
             Ok(PutReply::Refused(refusal)) => return Err(self.refused(refusal)),
-            // It was done by an earlier try, and has been made sure of; only the answer is gone.
+            // An earlier attempt succeeded and reached its quorum. Only the reply was lost.
             Err(RequestError::Repeated) if !asked.return_body => None,
             Err(RequestError::Repeated) => {
                 let timeout = Some(self.left(deadline));
                 let read = self.get(bucket, &key, GetOptions { timeout, ..GetOptions::default() }).await;
-                // Whatever ails the read, the put is done: its error must not say that nothing was.
+                // The put succeeded, so a failed read must not report that nothing was written.
                 read.map_err(|_| PutError::Request(RequestError::Repeated))?
             }
             Err(error) => return Err(error.into()),
@@ -182,7 +180,7 @@ impl Client {
         }))
     }
 
-    /// The content as it is written: with its time of expiry, and as the bucket's hooks want it.
+    /// Runs the pre-commit hooks and sets the expiry time.
     fn to_write(
         &self,
         bucket: &Bucket,
@@ -197,14 +195,14 @@ impl Client {
         }
         let ttl = ttl.or(props.ttl).filter(|_| !content.tombstone && content.expires_at_ms.is_none());
         if let Some(ttl) = ttl {
-            // To the second: a write that is tried again soon says the same, and does not become a sibling.
+            // Round to a second, so that a prompt retry has equal content and creates no sibling.
             let at_s = self.now_ms().div_ceil(1_000).saturating_add(ttl.as_secs());
             content.expires_at_ms = Some(at_s.saturating_mul(1_000));
         }
         Ok(content)
     }
 
-    /// Asks a quorum whether the condition holds: the coordinator, which is asked again, may lag behind it.
+    /// Checks the precondition with a quorum read. The coordinator checks it again, but its replica may be stale.
     async fn try_condition(
         &self,
         bucket: &Bucket,
@@ -245,7 +243,7 @@ impl Client {
         }
     }
 
-    /// A new key, as for a value that is written without one.
+    /// Generates a random key, as a put without a key does.
     #[must_use]
     pub fn make_key(&self) -> Bytes {
         base62(self.env.random_u128()).into()

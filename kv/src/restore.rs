@@ -31,7 +31,7 @@ use std::sync::LazyLock;
 pub enum Restored {
     /// The key was restored.
     Done,
-    /// The key has a value, which stays.
+    /// The key already has a value, which was kept.
     Stays,
     /// The key was deleted in the backup, or has expired since.
     Nothing,

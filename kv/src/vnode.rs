@@ -1,8 +1,8 @@
-//! What serves a partition: puts, run by one coordinator at a time, and listings. Reads of items are core's.
+//! The key-value vnode: it coordinates puts and serves listings for one partition. Core handles reads.
 //!
-//! The rule that it keeps: a put supersedes what the client's context covers, siblings that say the same if the client has
-//! named the put, and tombstones if it has no context; no other value. Its dot is new; its time is later than everything
-//! that the client or this replica has seen. A put that is refused changes nothing.
+//! With `allow_mult`, a put supersedes only the siblings that its context covers, siblings with equal content if the
+//! client supplied a request id, and tombstones if it has no context. Its dot is new, and its timestamp is later than
+//! any that the client or this replica has seen. A refused put changes nothing.
 
 use crate::{
     backup::Whole,
@@ -26,25 +26,25 @@ use rondel_core::{
     },
 };
 
-/// How far a client's context may move this node's clock: clocks of different nodes differ by less, and nobody may
-/// turn them to the end of time.
+/// How far a context may advance this node's clock. The limit exceeds real clock skew, and stops a client from moving
+/// the clock arbitrarily far.
 const CONTEXT_AHEAD_MS_MAX: u64 = 24 * 3600 * 1000;
-/// Objects and siblings beyond these are written, and logged.
+/// Puts above this size or sibling count succeed, but log a warning.
 const OBJECT_BYTES_WARN: usize = 5 << 20;
 const SIBLINGS_WARN: usize = 25;
 /// A context may not bring an object's version vector beyond this many actors. Only node restarts add actors to a genuine one.
 const ACTORS_MAX: usize = 4_096;
 
-/// The service's vnode.
+/// The vnode of the key-value service.
 #[derive(Debug)]
 pub struct KvVnode {
     mutants: Mutants,
 }
 
-/// What every vnode is given.
+/// Configuration shared by all vnodes of the service.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct VnodeConfig {
-    /// Rules to break, in tests.
+    /// Deliberate bugs to enable in tests.
     pub mutants: Mutants,
 }
 
@@ -159,7 +159,7 @@ fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -
     let live = held.filter(|held| !object::reads_as_deleted(held, now_ms, put.allow_mult));
     match (Condition::decode(&put.condition), live) {
         (Condition::Absent, Some(_)) => Err(PutRefusal::MatchFound),
-        // This replica may lag behind the quorum that found an object; it may not know of more.
+        // This replica may lag behind the quorum read, but must hold no write that the context lacks.
         (Condition::Unchanged, _) if held.is_some_and(|held| !put.context.descends(&held.vector)) => {
             Err(PutRefusal::Modified)
         }

@@ -1,4 +1,4 @@
-//! Whole values, as backups have them, and bringing them back.
+//! Backup and restore of CRDT values.
 
 use super::{Client, UpdateError};
 use crate::{
@@ -13,16 +13,16 @@ use rondel_core::{
     request::{Options, RequestError, Rows},
 };
 
-/// Whole values under way, each with its row.
+/// A running backup scan. Each value comes with its row key.
 #[derive(Debug)]
 pub struct WholeValues(Rows<Facts>);
 
 impl WholeValues {
-    /// The next values, as archives, those that were removed included; `None` after the last. An error is the last: what
-    /// has come is not all then.
+    /// Returns the next batch of encoded values, including deleted ones, or `None` at the end. An error ends the scan
+    /// and leaves it incomplete.
     ///
     /// # Errors
-    /// [`RequestError`]: a part of the ring can't be answered for.
+    /// [`RequestError`]: too few replicas of a partition are available.
     pub async fn next(&mut self) -> Option<Result<Vec<(Bytes, Bytes)>, RequestError>> {
         let page = self.0.next().await?;
         Some(page.map(|page| page.into_iter().map(|(row, facts)| (row, facts.bytes().clone())).collect()))
@@ -30,17 +30,17 @@ impl WholeValues {
 }
 
 impl Client {
-    /// All values that so many slots hold at least.
+    /// Scans all values that have at least `n` replicas.
     ///
     /// # Errors
-    /// [`RequestError`]: this node can't ask.
+    /// [`RequestError`]: this node can't start the scan.
     pub fn whole_values(&self, n: u8) -> Result<WholeValues, RequestError> {
         Ok(WholeValues(self.service.scan_of(n, &Whole { with_removed: true })?))
     }
 
-    /// Brings a value back as it was, where there is none now or it is to be replaced. Gives whether it has; none if
-    /// there was nothing. To do it again changes nothing, whatever became of it the first time. `is_trial`: only says what
-    /// would become of it.
+    /// Restores a value if the key has none or `replace` is set. Returns whether it was restored, or `None` if the
+    /// backup holds no value. It is idempotent, even after a failed attempt. With `is_trial` it only reports the
+    /// outcome.
     ///
     /// # Errors
     /// [`UpdateError`].
@@ -82,7 +82,7 @@ impl Client {
         // collected that removal and another replica has not.
         seen.add(Dot { counter: self.cluster.env().unix_ms(), ..facts::restoring(&facts, &seen) });
         let restore = Restore { seen, facts, replace };
-        // Carried out by a second replica as well, it says the same.
+        // Retrying on another replica is safe: both produce the same facts.
         let options = Options { retry_elsewhere: true, ..writes };
         match self.service.update(key.row(), restore).options(options).await {
             Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(Some(true)),

@@ -1,16 +1,16 @@
-//! Why an update fails, and whether it may have been done all the same.
+//! Errors of CRDT updates, and whether a failed update may have been applied.
 
 use crate::{command::UpdateRefusal, context::BadContext, facts::Step, kinds::Kind};
 use bytes::Bytes;
 use rondel_core::request::RequestError;
 
-/// Why an update was not done as asked.
+/// Why an update failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
-    /// An element is to be removed that is not there. Nothing was done.
+    /// The element to remove does not exist. Nothing was done.
     #[error("there is no element `{}` to remove", .0.escape_ascii())]
     NoElement(Bytes),
-    /// A field is to be removed that is not there. Nothing was done.
+    /// The field to remove does not exist. Nothing was done.
     #[error("there is no {kind} `{}` to remove", name.escape_ascii())]
     NoField {
         /// Its name.
@@ -18,7 +18,7 @@ pub enum UpdateError {
         /// Its type.
         kind: Kind,
     },
-    /// The context is none. Nothing was done.
+    /// The causal context is invalid. Nothing was done.
     #[error(transparent)]
     Context(#[from] BadContext),
     /// The value is too large. Nothing was done.
@@ -29,18 +29,18 @@ pub enum UpdateError {
         /// The size limit in bytes.
         max: u64,
     },
-    /// A counter is full. Nothing was done.
+    /// A counter would overflow. Nothing was done.
     #[error(
         "one replica's part of this counter would exceed 64 bits: count in smaller steps, or on several keys"
     )]
     Full,
-    /// The replicas did not answer as asked; the error says what may have been done.
+    /// The request to the replicas failed. The error says whether the update may have been applied.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
 impl UpdateError {
-    /// Whether it is certain that nothing was done and nothing will be, so that trying again counts nothing twice.
+    /// Whether the update certainly was not and will not be applied, so that a retry can't count twice.
     #[must_use]
     pub fn nothing_was_done(&self) -> bool {
         match self {
@@ -49,7 +49,7 @@ impl UpdateError {
         }
     }
 
-    /// What a replica says of an update, of a value that may have `max` bytes.
+    /// Converts a replica's refusal. `max` is the value's size limit in bytes.
     pub(crate) fn refused(refusal: UpdateRefusal, max: u64) -> Self {
         match refusal {
             UpdateRefusal::NotPresent(place) => Self::not_present(&place),

@@ -1,4 +1,4 @@
-//! Typed handles: a key, and what can be asked of a value of its type.
+//! Typed handles: a key with the operations of one CRDT.
 
 use super::{Client, Fetched, UpdateError, UpdateOptions};
 use crate::{
@@ -22,7 +22,7 @@ macro_rules! handles {
             }
 
             impl $name {
-                /// The same key, asked with other options.
+                /// Returns the handle with other request options.
                 #[must_use]
                 pub fn with_options(self, options: Options) -> Self {
                     Self { options, ..self }
@@ -38,7 +38,7 @@ macro_rules! handles {
                         context: context.cloned(), return_value: true, options, ..UpdateOptions::default()
                     };
                     let changed = self.client.update(&self.key, &change, asked).await?;
-                    // It is gone only if somebody has deleted it before it could be read again.
+                    // The value is missing only if it was deleted before it could be read back.
                     Ok(changed.unwrap_or_else(|| Fetched {
                         value: Value::empty(Kind::$kind), context: Context::default()
                     }))
@@ -59,31 +59,31 @@ macro_rules! handles {
 }
 
 handles! {
-    /// A counter.
+    /// A handle to a counter.
     CounterKey, counter, Counter;
-    /// A set.
+    /// A handle to a set.
     SetKey, set, Set;
-    /// A set that only grows.
+    /// A handle to a grow-only set.
     GsetKey, gset, Gset;
-    /// A map.
+    /// A handle to a map.
     MapKey, map, Map;
-    /// A HyperLogLog.
+    /// A handle to a HyperLogLog.
     HllKey, hll, Hll;
 }
 
 impl CounterKey {
-    /// Counts on, down if it is less than nothing, and gives what the counter then stands at on the replica that counted.
+    /// Adds `by`, which may be negative, and returns the counter's new value on the coordinator.
     ///
     /// # Errors
-    /// [`UpdateError`]. Unless [nothing was done](UpdateError::nothing_was_done), counting again may count twice.
+    /// [`UpdateError`]. Unless [nothing was done](UpdateError::nothing_was_done), a retry may count twice.
     pub async fn add(&self, by: i64) -> Result<i128, UpdateError> {
         self.change(Change::Counter(by), None).await.map(|changed| changed.value.count())
     }
 
-    /// What it stands at; one that was never counted on stands at 0.
+    /// Returns the counter's value, or 0 if it does not exist.
     ///
     /// # Errors
-    /// [`RequestError`]; to ask again does no harm.
+    /// [`RequestError`]. A retry is safe.
     pub async fn value(&self) -> Result<i128, RequestError> {
         Ok(self.fetch().await?.map_or(0, |fetched| fetched.value.count()))
     }
@@ -93,16 +93,16 @@ impl SetKey {
     /// Adds elements.
     ///
     /// # Errors
-    /// [`UpdateError`]; adding again does no harm.
+    /// [`UpdateError`]. A retry is safe.
     pub async fn add(&self, elements: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<(), UpdateError> {
         let add = elements.into_iter().map(Into::into).collect();
         self.change(Change::Set { add, remove: Vec::new() }, None).await.map(drop)
     }
 
-    /// Removes elements as a reader has seen them. What others have added since stays.
+    /// Removes elements as observed in the context `seen`. Concurrent additions survive.
     ///
     /// # Errors
-    /// [`UpdateError`]; removing again does no harm.
+    /// [`UpdateError`]. A retry is safe.
     pub async fn remove(
         &self,
         elements: impl IntoIterator<Item = impl Into<Bytes>>,
@@ -112,10 +112,10 @@ impl SetKey {
         self.change(Change::Set { add: Vec::new(), remove }, Some(seen)).await.map(drop)
     }
 
-    /// Its elements, and what to remove them with.
+    /// Returns the elements, and the causal context for removing them.
     ///
     /// # Errors
-    /// [`RequestError`]; to ask again does no harm.
+    /// [`RequestError`]. A retry is safe.
     pub async fn elements(&self) -> Result<(BTreeSet<Bytes>, Context), RequestError> {
         Ok(self.fetch().await?.map(|it| (it.value.elements(), it.context)).unwrap_or_default())
     }
@@ -125,27 +125,26 @@ impl GsetKey {
     /// Adds elements.
     ///
     /// # Errors
-    /// [`UpdateError`]; adding again does no harm.
+    /// [`UpdateError`]. A retry is safe.
     pub async fn add(&self, elements: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<(), UpdateError> {
         self.change(Change::Gset(elements.into_iter().map(Into::into).collect()), None).await.map(drop)
     }
 
-    /// Its elements.
+    /// Returns the elements.
     ///
     /// # Errors
-    /// [`RequestError`]; to ask again does no harm.
+    /// [`RequestError`]. A retry is safe.
     pub async fn elements(&self) -> Result<BTreeSet<Bytes>, RequestError> {
         Ok(self.fetch().await?.map(|it| it.value.elements()).unwrap_or_default())
     }
 }
 
 impl MapKey {
-    /// Changes fields, all at once, and gives the map as the replica has it that changed them. `seen` is what a reader has
-    /// seen; without it a removal concerns what that replica knows.
+    /// Changes fields atomically, and returns the coordinator's resulting map. Removals apply to what the context
+    /// `seen` covers or, without one, to what the coordinator holds.
     ///
     /// # Errors
-    /// [`UpdateError`]. Unless [nothing was done](UpdateError::nothing_was_done), counters in it may be counted twice if
-    /// it is done again.
+    /// [`UpdateError`]. Unless [nothing was done](UpdateError::nothing_was_done), a retry may increment counters twice.
     pub async fn update(
         &self,
         change: MapChange,
@@ -154,28 +153,28 @@ impl MapKey {
         self.change(Change::Map(change), seen).await.map(|changed| changed.value.fields())
     }
 
-    /// Its fields, and what to remove them with.
+    /// Returns the fields, and the causal context for removing them.
     ///
     /// # Errors
-    /// [`RequestError`]; to ask again does no harm.
+    /// [`RequestError`]. A retry is safe.
     pub async fn fields(&self) -> Result<(BTreeMap<Field, Value>, Context), RequestError> {
         Ok(self.fetch().await?.map(|it| (it.value.fields(), it.context)).unwrap_or_default())
     }
 }
 
 impl HllKey {
-    /// Adds things.
+    /// Adds elements.
     ///
     /// # Errors
-    /// [`UpdateError`]; adding again does no harm.
+    /// [`UpdateError`]. A retry is safe.
     pub async fn add(&self, things: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<(), UpdateError> {
         self.change(Change::Hll(things.into_iter().map(Into::into).collect()), None).await.map(drop)
     }
 
-    /// About how many different things were added.
+    /// Returns the estimated number of distinct elements.
     ///
     /// # Errors
-    /// [`RequestError`]; to ask again does no harm.
+    /// [`RequestError`]. A retry is safe.
     pub async fn count(&self) -> Result<u64, RequestError> {
         Ok(self.fetch().await?.map_or(0, |fetched| match fetched.value {
             Value::Hll(count) => count,

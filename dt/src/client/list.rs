@@ -1,7 +1,7 @@
-//! Listing keys and buckets: a scan of every partition, each answered by one replica. It reads every row of the service.
+//! Key and bucket listing for CRDTs, by a coverage query that scans every row of the service.
 //!
-//! In their order, the keys of a bucket come from an index, page by page. Where that can't answer, as while nodes are
-//! upgraded, each page is the first of what a scan finds.
+//! Sorted pages of keys come from the key index. If the index is unavailable, as during an upgrade, each page is
+//! computed from a scan.
 
 use super::Client;
 use crate::{
@@ -17,35 +17,35 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time that a listing may take if it is not told otherwise: Riak's.
+/// The default timeout of a listing, as in Riak.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Why a listing can't begin.
+/// Why a listing could not start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ListError {
-    /// A name can't be used.
+    /// A name is invalid.
     #[error(transparent)]
     Key(#[from] BadKey),
-    /// This node can't ask.
+    /// This node can't start the scan.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-/// A listing under way.
+/// A running listing.
 #[derive(Debug)]
 pub struct Names {
     client: Client,
     rows: Rows<()>,
     until: Instant,
-    /// Which part of a row is listed.
+    /// The part of the row key to list: 1 for the bucket, 2 for the key.
     which: usize,
-    /// Names that many rows have are given once.
+    /// Names already returned, to deduplicate a bucket listing.
     seen: Option<BTreeSet<Bytes>>,
 }
 
 impl Client {
-    /// The keys of a bucket that hold something, in no order. `n` is the least number of slots that any was written with;
-    /// all of it may take `timeout`, or 5 minutes.
+    /// Lists the keys of a bucket that have a value, unordered. `n` is the lowest replication factor that any was
+    /// written with. `timeout` applies to the whole listing, and defaults to 5 minutes.
     ///
     /// # Errors
     /// [`ListError`].
@@ -59,7 +59,7 @@ impl Client {
         self.list(prefix(kind, Some(bucket), 0)?.to_vec(), n, timeout, 2)
     }
 
-    /// The buckets of a type that hold something, each once. `n` and `timeout` are as in [`Client::keys`].
+    /// Lists the non-empty buckets of a type, without duplicates. `n` and `timeout` are as in [`Client::keys`].
     ///
     /// # Errors
     /// [`ListError`].
@@ -68,8 +68,8 @@ impl Client {
         Ok(Names { seen: Some(BTreeSet::new()), ..names })
     }
 
-    /// A page of the keys of a bucket that hold something, in their order. They stand as `rondel-kv` has those of
-    /// objects: the type names the field, and each term is a bucket with a key of it.
+    /// Returns a sorted page of a bucket's keys that have a value. Entries are encoded as in `rondel-kv`: the field
+    /// names the bucket type, and each term is a bucket followed by a key.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -81,7 +81,7 @@ impl Client {
         }
     }
 
-    /// The same from all rows: no more of them are kept than the page has.
+    /// Computes a page of keys from a full scan, keeping at most one page in memory.
     async fn scan_keys(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
         let IndexQuery { field, from, to, after, limit, n } = query;
         let mut prefix = type_prefix(field.get(1..).unwrap_or_default());
@@ -99,7 +99,7 @@ impl Client {
                     && to.as_ref().is_none_or(|to| *term < **to)
                     && after.as_ref().is_none_or(|after| (term, &row[..]) > (&after.term, &after.key));
                 if is_wanted {
-                    // Memory of its own: each row is a slice of all that came with it.
+                    // Copy the row key: as a slice it would keep its whole batch alive.
                     let key = Bytes::copy_from_slice(&row);
                     first.insert(IndexEntry { term: key.slice(row.len() - term.len()..), key });
                 }
@@ -126,10 +126,10 @@ impl Client {
 }
 
 impl Names {
-    /// The next names; `None` after the last.
+    /// Returns the next batch of names, or `None` at the end.
     ///
     /// # Errors
-    /// [`RequestError`]: the names so far are not all.
+    /// [`RequestError`]: the listing is incomplete.
     pub async fn next(&mut self) -> Option<Result<Vec<Bytes>, RequestError>> {
         let env = self.client.cluster.env();
         let rows = match env.timeout_at(self.until, self.rows.next()).await {

@@ -1,4 +1,4 @@
-//! The client: what an edge, or an embedding application, asks of the service.
+//! The CRDT client, used by protocol front ends and embedding applications.
 
 mod backup;
 mod error;
@@ -31,19 +31,19 @@ use std::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The largest value: what fits into one message between nodes.
+/// The size limit of a value. It must fit into one message between nodes.
 pub const VALUE_BYTES_MAX: u64 = (ITEM_BYTES_MAX as u64) - (64 << 10);
 
-/// The memory that a client's large updates take together while they are under way.
+/// The memory budget shared by a client's large in-flight updates.
 const UPDATES_BYTES_MAX: usize = 256 << 20;
 /// Updates up to this size do not count towards [`UPDATES_BYTES_MAX`].
 const SMALL_UPDATE_BYTES: u64 = 64 << 10;
 
-/// What all requests of a client have in common.
+/// Settings shared by all requests of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
-    /// The largest value as it is stored; at most [`VALUE_BYTES_MAX`], which is also the default. An update of a collection
-    /// costs time for all of it.
+    /// The limit on a value's stored size: at most [`VALUE_BYTES_MAX`], which is also the default. An update takes time
+    /// proportional to the size of the whole value.
     pub value_bytes_max: u64,
 }
 
@@ -53,17 +53,17 @@ impl Default for Config {
     }
 }
 
-/// How to update. The default is a quorum of copies on disk.
+/// Options of an update. The default waits for a majority of replicas to have it on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdateOptions {
-    /// What the client has seen, and so what it can remove. Without it removals concern what the replica knows that carries
-    /// them out, and to remove what is not there is an error.
+    /// The causal context, which limits what the update can remove. Without it, removals apply to what the coordinator
+    /// holds, and removing something absent is an error.
     pub context: Option<Context>,
-    /// Give back the value as the coordinator has it afterwards.
+    /// Return the coordinator's value after the update.
     pub return_value: bool,
-    /// How exact HyperLogLogs are: 4 to 16.
+    /// The HyperLogLog precision: 4 to 16.
     pub precision: u8,
-    /// How many replicas, of which kind, by when.
+    /// Quorums and deadline.
     pub options: Options,
 }
 
@@ -78,7 +78,7 @@ impl Default for UpdateOptions {
 pub struct Fetched {
     /// The value.
     pub value: Value,
-    /// What an update needs to remove any of it.
+    /// The causal context that an update needs to remove parts of the value.
     pub context: Context,
 }
 
@@ -89,7 +89,7 @@ impl Fetched {
     }
 }
 
-/// A client of the service, on a node of its cluster. Cheap to clone.
+/// A client of the CRDT service that runs on a cluster node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Client {
     service: Service<DtVnode>,
@@ -100,17 +100,17 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client on this node.
+    /// Creates a client on this node.
     ///
     /// # Panics
-    /// If the node was not given the service: `builder.service::<DtVnode>(())`.
+    /// If the service was not registered with `builder.service::<DtVnode>(())`.
     #[must_use]
     pub fn new(cluster: &Cluster, config: Config) -> Self {
         let budget = Arc::new(Semaphore::new(UPDATES_BYTES_MAX));
         Self { service: cluster.service(), cluster: cluster.clone(), config, budget }
     }
 
-    /// How many values there are in buckets whose rows begin so, and how many bytes they take with their keys.
+    /// Returns the value count and size in bytes, including keys, for each row key prefix.
     ///
     /// # Errors
     /// [`RequestError::NotServing`], also while no member has counted its values yet.
@@ -118,10 +118,10 @@ impl Client {
         self.service.totals(prefixes).await
     }
 
-    /// Reads a value of a type: `None` if the key holds none.
+    /// Reads a value of type `kind`, or returns `None` if the key holds none.
     ///
     /// # Errors
-    /// [`RequestError`]. Nothing was changed; trying again is harmless.
+    /// [`RequestError`]. Nothing was changed, and a retry is safe.
     pub async fn fetch(
         &self,
         key: &Key,
@@ -132,7 +132,7 @@ impl Client {
         Ok(found.item.and_then(|facts| Fetched::of(&facts, kind)))
     }
 
-    /// Changes a value, which need not exist. Gives it back if that was asked for.
+    /// Updates a value, creating it if necessary. Returns the new value if `return_value` is set.
     ///
     /// # Errors
     /// [`UpdateError`], which [says](UpdateError::nothing_was_done) whether anything may have been done.
@@ -147,7 +147,8 @@ impl Client {
         self.run(key, change.kind(), update, asked).await
     }
 
-    /// Whether a change would only remove from the value of a key, or assign texts that are no longer, according to a read.
+    /// Whether, according to a read, a change would only remove from a value or assign register values that are no
+    /// longer than the current ones.
     ///
     /// # Errors
     /// [`UpdateError`]. Nothing was changed.
@@ -179,7 +180,7 @@ impl Client {
         Ok(Some(permits.ok().and_then(Result::ok).ok_or(RequestError::Overloaded)?))
     }
 
-    /// Deletes what the context has seen of a value, or what the replica knows that carries it out.
+    /// Deletes the parts of a value that the context covers or, without a context, all that the coordinator holds.
     ///
     /// # Errors
     /// As [`Client::update`].
@@ -190,7 +191,7 @@ impl Client {
         self.run(key, Kind::Map, update, asked).await.map(drop)
     }
 
-    /// Lets only the first `n` slots hold a value that was written for more. False if it must be tried again: see
+    /// Reduces a value's replicas to its first `n` slots. Returns false if the call must be retried: see
     /// [`Service::hold_in_fewer`].
     ///
     /// # Errors
@@ -219,14 +220,14 @@ impl Client {
             Ok(Updated::Done) => Ok(None),
             Ok(Updated::Facts(facts)) => Ok(Fetched::of(&Msg::new(&facts), kind)),
             Ok(Updated::Refused(refusal)) => Err(UpdateError::refused(refusal, value_bytes_max)),
-            // It was done by an earlier try, and has been made sure of; only the answer is gone.
+            // An earlier attempt succeeded and reached its quorum. Only the reply was lost.
             Err(RequestError::Repeated) if !asked.return_value => Ok(None),
             Err(RequestError::Repeated) => self.read_back(key, kind, until, asked.options).await,
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The value after an update whose answer was lost. Whatever ails this read, the update is done.
+    /// Reads the value after an update whose reply was lost. The update succeeded even if this read fails.
     async fn read_back(
         &self,
         key: &Key,

@@ -1,7 +1,7 @@
-//! The client of counters: what it asks, and what its errors mean.
+//! The client of the deprecated counter table.
 //!
-//! To count is not idempotent: once more is one more. So the question after an error is whether anything was counted,
-//! and [`CountError`] answers it with "no" or "unknown", never with "no" where it is unknown (docs/protocols.md §7).
+//! Increments are not idempotent, so after an error the caller must know whether one was applied. [`CountError`]
+//! reports "not counted" only if that is certain, and "unknown" otherwise (docs/protocols.md §7).
 
 use super::{Counter, Decrement, Increment, Value};
 use rondel_core::{
@@ -19,35 +19,35 @@ pub struct Counters {
     options: Options,
 }
 
-/// Why it is not known to have been counted.
+/// Why an increment or decrement failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CountError {
-    /// Nothing was counted, and nothing will be: to ask again does no harm.
+    /// The update was not and will not be applied. A retry is safe.
     #[error("nothing was counted: {0}")]
     NotCounted(#[source] RequestError),
-    /// It may have been counted, on some replicas or on all; or may yet be. To ask again may count twice: read the
-    /// value first, or live with the difference.
+    /// The update may have been applied on some or all replicas, or may be applied later. A retry may count twice: read
+    /// the value first, or accept the inaccuracy.
     #[error("it is unknown whether it was counted: {0}")]
     Unknown(#[source] RequestError),
 }
 
 impl Counters {
-    /// The counters of a cluster whose builder was given `.table::<Counter>(…)`.
+    /// Returns the counters of a cluster built with `.table::<Counter>(…)`.
     ///
     /// # Panics
-    /// If it was not: a mistake of the application, shown by its first start.
+    /// If the table was not registered.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Self {
         Self { table: cluster.table(), options: Options::default() }
     }
 
-    /// The same counters, asked with other options. A request id in them is not used: each request has its own.
+    /// Returns the client with other request options. Their request id is ignored: each request gets its own.
     #[must_use]
     pub fn with_options(self, options: Options) -> Self {
         Self { options: Options { request_id: None, retry_elsewhere: false, ..options }, ..self }
     }
 
-    /// Counts up, and gives what the counter then stands at on the replica that counted.
+    /// Increments a counter, and returns its new value on the coordinator.
     ///
     /// # Errors
     /// [`CountError`], which says whether anything was counted.
@@ -55,7 +55,7 @@ impl Counters {
         self.count(key, Increment { by }).await
     }
 
-    /// Counts down, and gives what the counter then stands at on the replica that counted.
+    /// Decrements a counter, and returns its new value on the coordinator.
     ///
     /// # Errors
     /// [`CountError`], which says whether anything was counted.
@@ -63,12 +63,12 @@ impl Counters {
         self.count(key, Decrement { by }).await
     }
 
-    /// What a counter stands at: the merge of as many replicas as the options need, a quorum by default. It holds all
-    /// that was acknowledged before if reads and counts overlap (`need` of both together more than n) and no stand-in
-    /// was needed; with `owners` too, also if one was. A key that was never counted on stands at 0.
+    /// Returns a counter's value, or 0 if it does not exist. By default it merges a majority of replicas. The value
+    /// includes every acknowledged update if R + W > N (`need`) and no fallback was used, or if the quorums overlap in
+    /// `owners` too.
     ///
     /// # Errors
-    /// [`RequestError`]; to ask again does no harm.
+    /// [`RequestError`]. A retry is safe.
     pub async fn value(&self, key: impl AsRef<[u8]>) -> Result<i128, RequestError> {
         self.table.get(key, Value).options(self.options.clone()).await
     }

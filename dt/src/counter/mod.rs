@@ -1,12 +1,11 @@
-//! A counter that goes up and down, and that every replica may count on at once.
+//! A PN-counter, which all replicas can increment and decrement concurrently.
 //!
-//! Each actor counts in a part of its own: how much it has counted up, and how much down. Only its actor changes
-//! a part, and neither number ever falls, so of two copies of a part the one with the larger numbers is the later
-//! one. Invariant: the parts are in the order of their actors, one for each.
+//! Each actor has its own part, with its totals of increments and decrements. Only that actor changes the part, and
+//! both totals only grow, so a merge takes the maximum. Invariant: there is one part per actor, sorted by actor.
 //!
-//! An actor is one birth of a row under one opening of a store (docs/protocols.md §1), never a node: a replica that
-//! comes back without its row begins a new part, instead of counting on from a number that others already hold. Parts
-//! are never folded together, so a counter grows by 32 bytes whenever a node that counts on it is restarted.
+//! An actor is an incarnation and a row's birth (docs/protocols.md §1), not a node. A replica that loses its row
+//! therefore starts a new part instead of reusing totals that other replicas hold. Parts are never combined, so a
+//! counter grows by 32 bytes whenever a node that updates it restarts.
 //!
 //! Source: the PN-counter [CRDT §3.1.3]; Riak's `riak_dt_pncounter`, which has a part for each vnode.
 
@@ -29,7 +28,7 @@ pub struct Counter {
     parts: Vec<Part>,
 }
 
-/// What one actor has counted. Neither number ever falls.
+/// One actor's totals. Both only grow.
 #[wire]
 #[derive(Copy, PartialEq, Eq)]
 struct Part {
@@ -38,40 +37,40 @@ struct Part {
     down: u64,
 }
 
-/// Counts up. The reply is the coordinator's view, which may lack what others have counted meanwhile.
+/// Increments a counter. The reply is the coordinator's value, which may lack concurrent updates.
 #[message(id = 1, reply = i128, write, released = 0xf9f0_de03_605e_4ea5)]
 #[derive(Copy, PartialEq, Eq)]
 pub struct Increment {
-    /// By how much.
+    /// The amount to add.
     pub by: u64,
 }
 
-/// Counts down. The reply is as that of [`Increment`].
+/// Decrements a counter. The reply is as for [`Increment`].
 #[message(id = 2, reply = i128, write, released = 0x5922_7c62_f1cb_b3d0)]
 #[derive(Copy, PartialEq, Eq)]
 pub struct Decrement {
-    /// By how much.
+    /// The amount to subtract.
     pub by: u64,
 }
 
-/// What a counter stands at.
+/// Reads a counter's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Value;
 
 impl Counter {
-    /// All that was counted up, less all that was counted down. Nothing overflows: parts are 64 bits wide.
+    /// Returns the increments minus the decrements. It can't overflow, because each total has 64 bits.
     #[must_use]
     pub fn value(&self) -> i128 {
         self.parts.iter().map(|part| i128::from(part.up) - i128::from(part.down)).sum()
     }
 
-    /// How many actors have counted: what the counter's size depends on.
+    /// Returns the number of actors, which determines the counter's size.
     #[must_use]
     pub fn actors(&self) -> usize {
         self.parts.len()
     }
 
-    /// Counts by one actor. If the actor can count no further in a direction, nothing changes.
+    /// Adds to an actor's totals. On overflow, nothing changes.
     fn count(&mut self, actor: Actor, up: u64, down: u64) -> Result<i128, Refusal> {
         let part = self.part(actor);
         match (part.up.checked_add(up), part.down.checked_add(down)) {
@@ -94,7 +93,8 @@ impl Counter {
     }
 }
 
-/// Counting on from the other end would lose what was counted, and stopping short would acknowledge what was not.
+/// Overflow is an error: wrapping would lose earlier updates, and saturating would acknowledge one that was not
+/// applied.
 const FULL: &str = "one replica's part of this counter would exceed 64 bits: nothing was counted; count in smaller \
                     steps, or on several keys";
 
@@ -159,7 +159,7 @@ mod tests {
         Actor { incarnation: Incarnation(number / 2), birth: number % 2 }
     }
 
-    /// What happens to the copies of one key.
+    /// An event on the replicas of one key.
     #[derive(Debug, Clone)]
     enum Step {
         Count {
@@ -192,7 +192,7 @@ mod tests {
         )
     }
 
-    /// Runs the steps; gives every copy that there was, and what of it all was counted somewhere.
+    /// Runs the steps, and returns every intermediate state and the final replicas.
     fn run(steps: &[Step]) -> (Vec<Counter>, [Counter; REPLICAS]) {
         let mut replicas: [Counter; REPLICAS] = Default::default();
         let mut actors = [0, 1, 2];
@@ -224,7 +224,7 @@ mod tests {
         })
     }
 
-    /// Whether a counter holds all that another holds.
+    /// Whether `counter` includes every update of `other`.
     fn holds(counter: &Counter, other: &Counter) -> bool {
         other.parts.iter().all(|part| {
             let held = counter.parts.iter().find(|held| held.actor == part.actor);

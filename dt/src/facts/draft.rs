@@ -1,26 +1,27 @@
-//! An update under way: what it takes away and what it states. All of it has one dot, so it arrives elsewhere as a whole.
+//! An update in progress: the facts that it removes and adds. All new facts share one dot, so they replicate
+//! atomically.
 
 use super::{ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond};
 use rondel_core::causal::{Actor, Dot, Entries, VersionVector};
 use std::{collections::BTreeMap, ops::Range};
 
-/// Facts, and what an update makes of them.
+/// A value's facts with the pending changes of one update.
 #[derive(Debug)]
 pub(crate) struct Draft {
     facts: Facts,
     dot: Dot,
-    /// What its client has seen; none for all that is here.
+    /// The client's causal context. `None` covers all local facts.
     seen: Option<VersionVector>,
-    /// What that has beyond the facts.
+    /// The entries of the context that are ahead of the local version vector.
     ahead: VersionVector,
-    /// Which of the facts it takes away.
+    /// For each fact, whether the update removes it.
     gone: Vec<bool>,
-    /// What it states, by place.
+    /// The new facts, by path.
     stated: BTreeMap<Vec<u8>, Option<Box<Holds>>>,
 }
 
 impl Draft {
-    /// Begins an update. Its dot is new: nobody has seen it.
+    /// Begins an update. `dot` must be new.
     pub(crate) fn new(facts: Facts, dot: Dot, seen: Option<VersionVector>) -> Self {
         let is_ahead =
             |(actor, counter): &(_, _)| !facts.vector.covers(Dot { actor: *actor, counter: *counter });
@@ -29,12 +30,12 @@ impl Draft {
         Self { facts, dot, seen, ahead, gone, stated: BTreeMap::new() }
     }
 
-    /// Who makes it.
+    /// The actor that issues the update.
     pub(crate) fn actor(&self) -> Actor {
         self.dot.actor
     }
 
-    /// Whether this replica knows of anything at a place or below it.
+    /// Whether this replica has a fact at or below a path.
     pub(crate) fn knows(&self, place: &[u8]) -> bool {
         !self.below(place).is_empty()
     }
@@ -44,7 +45,7 @@ impl Draft {
         (removals as u64).saturating_mul((self.ahead.count() * ENTRY_BYTES) as u64)
     }
 
-    /// Takes away what its client has seen at a place and below it, also what has not arrived here yet.
+    /// Removes the facts at and below a path that the context covers, including those that have not arrived yet.
     pub(crate) fn remove(&mut self, place: &[u8]) {
         for at in self.below(place) {
             let dot = self.facts.facts[at].dot;
@@ -55,14 +56,14 @@ impl Draft {
         }
     }
 
-    /// States something in place of all that is known there.
+    /// Adds a fact that replaces all local facts at its path.
     pub(crate) fn state(&mut self, place: Vec<u8>, holds: Option<Holds>) {
         let known = self.at(&place);
         self.gone[known].fill(true);
         self.stated.insert(place, holds.map(Box::new));
     }
 
-    /// What is known at a place and is not taken away, with its dot; what this update has stated there comes last.
+    /// The surviving payloads at a path, with their dots. This update's own comes last.
     pub(crate) fn known<'a>(&'a self, place: &'a [u8]) -> impl Iterator<Item = (Dot, &'a Holds)> {
         let here = self.at(place).filter(|at| !self.gone[*at]).map(|at| &self.facts.facts[at]);
         let here = here.filter_map(|fact| Some((fact.dot, fact.holds.as_deref()?)));
@@ -70,7 +71,7 @@ impl Draft {
         here.chain(stated)
     }
 
-    /// As [`Draft::state`], but what other actors have stated there stays.
+    /// As [`Draft::state`], but keeps the facts of other actors.
     pub(crate) fn state_own(&mut self, place: Vec<u8>, holds: Holds) {
         for at in self.at(&place) {
             self.gone[at] |= self.facts.facts[at].dot.actor == self.dot.actor;
@@ -87,7 +88,7 @@ impl Draft {
             vector.add(dot);
         }
         facts.extend(stated.into_iter().map(|(place, holds)| Fact { place, dot, holds }));
-        // Two runs that are in order already, which this sort makes use of.
+        // The sort is fast because the input is two sorted runs.
         facts.sort_by(|one, other| one.place.cmp(&other.place).then(one.dot.cmp(&other.dot)));
         let removed = beyond(&vector, removed);
         Facts { vector, facts, removed }

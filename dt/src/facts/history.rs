@@ -1,5 +1,5 @@
-//! What a value remembers of updates of which nothing is left. Each restart of a node leaves an entry in the version vectors
-//! of the keys that it updates; core says when nobody can need one any more (docs/protocols.md §1).
+//! Version vector pruning for CRDTs. Each node restart adds an actor to the version vectors of the keys that the node
+//! updates. Core decides when an entry is no longer needed (docs/protocols.md §1).
 
 use super::{ArchivedFact, ArchivedFacts, Fact, Facts, Removed};
 use rondel_core::{
@@ -8,10 +8,10 @@ use rondel_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Up to so many actors are remembered for good: they cost less than to ask about them.
+/// Version vectors with up to this many actors are not pruned: keeping them is cheaper.
 const ACTORS_MAX: usize = 16;
 
-/// Up to which dots a value remembers updates of which nothing is left, if it remembers many.
+/// Returns the prunable entries of a long version vector: the last dot of each actor without a fact.
 pub(crate) fn history(facts: &ArchivedFacts) -> Vec<Dot> {
     if !is_long(facts) {
         return Vec::new();
@@ -21,12 +21,12 @@ pub(crate) fn history(facts: &ArchivedFacts) -> Vec<Dot> {
     dots.into_iter().filter(|dot| !live.contains(&dot.actor)).collect()
 }
 
-/// Whether a value remembers so many actors that some are to go.
+/// Whether a value has enough actors to be pruned.
 pub(crate) fn is_long(facts: &ArchivedFacts) -> bool {
     facts.vector.count() > ACTORS_MAX || (!facts.removed.is_empty() && seen(facts).count() > ACTORS_MAX)
 }
 
-/// The value without anything up to these dots; none if it has nothing of the kind.
+/// Removes everything up to the dots in `history`. Returns `None` if there is nothing to prune.
 pub(crate) fn forget(facts: &Msg<Facts>, history: &[Dot]) -> Option<Facts> {
     let (forgotten, known) = (covering(history.iter().map(|dot| (dot.actor, dot.counter))), seen(facts));
     let is_gone = |dot: Dot| forgotten.covers(dot);
@@ -46,12 +46,12 @@ pub(crate) fn forget(facts: &Msg<Facts>, history: &[Dot]) -> Option<Facts> {
     })
 }
 
-/// All that the value or a removal in it has seen.
+/// The union of the value's version vector and the contexts of its deferred removals.
 fn seen(facts: &ArchivedFacts) -> VersionVector {
     union(&facts.vector, facts.removed.iter().map(|removed| &removed.seen))
 }
 
-/// All that a decoded value or a removal in it has seen.
+/// As `seen`, for a decoded value.
 pub(crate) fn seen_by(facts: &Facts) -> VersionVector {
     union(&facts.vector, facts.removed.iter().map(|removed| &removed.seen))
 }
@@ -84,7 +84,7 @@ mod tests {
         dots.into_iter().map(|dot| (dot.actor, dot.counter)).collect()
     }
 
-    /// A set with one element, of the last of so many actors; a removal has seen one more.
+    /// A one-element set added by the last of `actors` actors. A deferred removal covers one more actor.
     fn value(actors: u64) -> Facts {
         let fact = Fact { place: b"x".to_vec(), dot: dot(actors, actors), holds: None };
         let removed = Removed { place: b"y".to_vec(), seen: vector([dot(1000, 7)]) };
@@ -108,11 +108,11 @@ mod tests {
         let less = Msg::new(&less);
         assert!(forget(&less, &gone).is_none(), "once is enough");
         assert!(history(&less).is_empty());
-        // A copy that has not forgotten it yet says the same.
+        // Merging an unpruned replica restores the longer version vector.
         let Merged::Incoming = merge(&less, &long) else {
             panic!("the longer memory has all of the shorter one")
         };
-        // What comes late of it is gone as well.
+        // Pruning also removes a fact that arrives late.
         let late = Facts {
             vector: vector([dot(1, 1)]),
             facts: vec![Fact { place: b"x".to_vec(), dot: dot(1, 1), holds: None }],

@@ -1,17 +1,16 @@
-//! What the replicas of a key know, whatever the key holds: facts, each with a place, the dot of the update that
-//! stated it, and perhaps something to hold. The item of a row.
+//! The state and merge shared by all CRDTs: an observed-remove set of facts. A fact has a path within the value (its
+//! `place`), the dot of the update that added it, and an optional payload.
 //!
-//! Every data type is made of facts. An element of a set is one; so is what an actor has counted, or the text that was
-//! assigned to a register. Updates add facts and take away those that their client has seen. So there is one merge for
-//! all types, and maps need no other than sets.
+//! A fact is a set element, one actor's share of a counter, or a register's value. Updates add facts and remove those
+//! that their causal context covers, so one merge serves all types, including maps.
 //!
-//! The merge keeps a fact that both copies have, or that one has and the other has never seen. A copy has seen what its
-//! version vector covers: what it covers and does not have was taken away. In other words, a copy stands for two sets of
-//! facts, all that it has seen and those of them that are gone, and the merge is the union of both. Hence its laws: it
-//! is commutative, associative and idempotent, and forgets nothing. No removed element leaves anything behind.
+//! The merge keeps a fact if both replicas have it, or if one has it and the other has never seen it. A replica has
+//! seen the dots that its version vector covers, so a covered fact that it lacks was removed. A replica thus represents
+//! two sets, the facts seen and the facts removed, and the merge takes the union of each. It is therefore commutative,
+//! associative and idempotent, and loses no update. Removed elements leave no tombstones.
 //!
-//! A removal may have seen more than the replica that carries it out. What it has seen is then kept beside the vector
-//! ([`Removed`]) until the vector has caught up, and counts as seen at that place alone.
+//! A removal's context may be ahead of the replica that applies it. The removal is then deferred: its context is kept
+//! ([`Removed`]) until the version vector catches up, and counts as seen only at and below its path.
 //!
 //! Sources: the set without tombstones \[ORSWOT\]; the causal context that all parts of a value share \[Delta\].
 
@@ -37,74 +36,74 @@ use rondel_core::{
 };
 use std::{cmp::Ordering, collections::BTreeMap, iter};
 
-/// Everything that a replica knows of a value, whatever its type.
+/// A replica's state of a CRDT of any type.
 ///
-/// In an application's own table, an entry with such a field hands on to it: [`merge`](Facts::merge) and
-/// [`issued`](Facts::issued) from [`Entry`](rondel_core::table::Entry), [`change`](Facts::change) from its updates, and
-/// [`value`](Facts::value) from what reads it.
+/// To embed it in a table's entry, call [`merge`](Facts::merge) and [`issued`](Facts::issued) from
+/// [`Entry`](rondel_core::table::Entry), [`change`](Facts::change) from updates, and [`value`](Facts::value) from
+/// reads.
 #[wire(released = none)]
 #[derive(PartialEq, Eq, Default)]
 pub struct Facts {
     /// The updates that this value has seen.
     pub(crate) vector: VersionVector,
-    /// What of that is not gone: in the order of their places, and of their dots at one place.
+    /// The live facts, sorted by path and then by dot.
     pub(crate) facts: Vec<Fact>,
-    /// What was removed before it arrived here, in the order of places.
+    /// Deferred removals, sorted by path.
     pub(crate) removed: Vec<Removed>,
 }
 
-/// Something that an update has stated. It never changes: an update that knows better takes it away and states anew.
+/// One dotted entry in a CRDT. Facts are immutable: an update removes one and adds its replacement.
 #[wire(released = none)]
 #[derive(PartialEq, Eq)]
 pub struct Fact {
-    /// Where, as [`FactPlace`] writes it.
+    /// The path, encoded by [`FactPlace`].
     pub(crate) place: Vec<u8>,
-    /// The update. All that one update states has one dot.
+    /// The dot of the update, shared by all facts that it added.
     pub(crate) dot: Dot,
-    /// What there is to know besides that something is there.
+    /// The payload, or `None` if the fact records only presence.
     pub(crate) holds: Option<Box<Holds>>,
 }
 
-/// What a fact holds.
+/// The payload of a fact.
 #[wire(released = none)]
 #[derive(PartialEq, Eq)]
 pub enum Holds {
-    /// All that the dot's actor has counted at this place.
+    /// The counter totals of the dot's actor.
     Counted {
         /// The sum of the increments.
         up: u64,
         /// The sum of the decrements.
         down: u64,
     },
-    /// The text of a register.
+    /// The value of a register.
     Assigned {
-        /// When: later than all that its coordinator knew of.
+        /// The timestamp, later than any that the coordinator knew.
         at: Hlc,
-        /// The text.
+        /// The assigned bytes.
         value: Vec<u8>,
     },
-    /// Of a HyperLogLog, all that the dot's coordinator knew.
+    /// The HyperLogLog registers as the dot's coordinator knew them.
     Observed(Registers),
 }
 
-/// A removal that had seen more than the replica that keeps it.
+/// A deferred removal, whose context is ahead of this replica.
 #[wire(released = none)]
 #[derive(PartialEq, Eq)]
 pub struct Removed {
-    /// At and below which place.
+    /// The path at and below which it removes facts.
     pub(crate) place: Vec<u8>,
-    /// What it had seen beyond the vector.
+    /// The entries of its context that the version vector does not cover yet.
     pub(crate) seen: VersionVector,
 }
 
-/// What an archive takes besides places, vectors and what facts hold, at most.
+/// Upper bounds on encoding overhead, excluding variable-length data.
 const FACTS_BYTES: usize = 32;
 const FACT_BYTES: usize = 40;
 const HOLDS_BYTES: usize = 24;
 const ENTRY_BYTES: usize = 24;
 
 impl Facts {
-    /// About how many bytes the archive has; never less.
+    /// An upper bound on the encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let facts: usize = self.facts.iter().map(Fact::bytes).sum();
         let vector = |vector: &VersionVector| vector.count() * ENTRY_BYTES;
@@ -113,7 +112,7 @@ impl Facts {
         FACTS_BYTES + vector(&self.vector) + facts + removed
     }
 
-    /// The number of the last update that they know of an actor: for
+    /// Returns the highest counter known for `actor`. Call it from
     /// [`Entry::issued`](rondel_core::table::Entry::issued).
     #[must_use]
     pub fn issued(&self, actor: Actor) -> u64 {
@@ -134,7 +133,7 @@ impl Fact {
 }
 
 impl Holds {
-    /// What two actors have stated, taken together.
+    /// Combines the payloads of two actors.
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Counted { up, down }, Self::Counted { up: more_up, down: more_down }) => {
@@ -145,7 +144,7 @@ impl Holds {
                 let (at, value) = (at, value).max((at_other, other));
                 Self::Assigned { at, value }
             }
-            // No place has facts of two types.
+            // Facts at one path always have the same type.
             (one, _) => one,
         }
     }
@@ -172,7 +171,7 @@ impl ArchivedFacts {
         last_issued(&self.vector, self.removed.iter().map(|it| &it.seen), actor)
     }
 
-    /// Whether it has seen a fact, be it gone or not.
+    /// Whether this replica has seen a fact, whether or not it was removed since.
     fn has_seen(&self, fact: &ArchivedFact) -> bool {
         self.vector.covers(fact.dot())
             || self.removals_above(&fact.place).any(|it| it.seen.covers(fact.dot()))
@@ -205,12 +204,12 @@ impl ArchivedFacts {
     }
 }
 
-/// The number of the last dot that facts, or a removal among them, have seen of an actor.
+/// The highest counter of `actor` in a version vector and in the deferred removals.
 fn last_issued<'a, E: Entries + 'a>(vector: &E, removed: impl Iterator<Item = &'a E>, actor: Actor) -> u64 {
     removed.fold(vector.get(actor), |last, seen| last.max(seen.get(actor)))
 }
 
-/// What facts of several actors come to at each place, as one actor would state it.
+/// Combines the facts of all actors into one payload per path.
 pub(crate) fn at_once(facts: Facts) -> BTreeMap<Vec<u8>, Option<Holds>> {
     let mut all: BTreeMap<Vec<u8>, Option<Holds>> = BTreeMap::new();
     for Fact { place, holds, .. } in facts.facts {
@@ -223,14 +222,14 @@ pub(crate) fn at_once(facts: Facts) -> BTreeMap<Vec<u8>, Option<Holds>> {
     all
 }
 
-/// The update that brings facts back, where a quorum has seen this. Its name follows from both: replicas that carry it out
-/// without having heard of each other state the same, and a counter does not count twice.
+/// Returns the dot that restores `facts` over the quorum's version vector `seen`. It is deterministic, so replicas that
+/// apply the restore independently add the same facts, and a counter does not count twice.
 pub(crate) fn restoring(facts: &Facts, seen: &VersionVector) -> Dot {
     let actor = Actor { incarnation: Incarnation(digest(b"", &Msg::new(facts)).0), birth: 0 };
     Dot { actor, counter: seen.get(actor) + 1 }
 }
 
-/// Merges two copies. Facts are only copied if neither side is the result.
+/// Merges two replicas. Facts are copied only if the result differs from both.
 pub(crate) fn merge(held: &Msg<Facts>, incoming: &Msg<Facts>) -> Merged<Facts> {
     let kept = kept(held, incoming);
     let mut vector = held.vector.to_vector();
@@ -247,7 +246,7 @@ pub(crate) fn merge(held: &Msg<Facts>, incoming: &Msg<Facts>) -> Merged<Facts> {
     }
 }
 
-/// The facts that outlast a merge, and whether these are all that one side has.
+/// The facts that survive a merge, and whether they equal those of either side.
 struct KeptFacts<'a> {
     facts: Vec<&'a ArchivedFact>,
     is_held: bool,
@@ -265,7 +264,7 @@ fn kept<'a>(held: &'a ArchivedFacts, incoming: &'a ArchivedFacts) -> KeptFacts<'
             (None, Some(_)) => Ordering::Greater,
             (Some(ours), Some(theirs)) => ours.order(theirs),
         };
-        // Of a fact that one side lacks, the other side's is kept unless the first has seen it go.
+        // A fact on one side only survives unless the other side has seen it, and so has removed it.
         match order {
             Ordering::Equal => {
                 kept.facts.extend(ours.next());
@@ -289,11 +288,11 @@ fn kept<'a>(held: &'a ArchivedFacts, incoming: &'a ArchivedFacts) -> KeptFacts<'
     }
 }
 
-/// What removals have seen beyond a vector, said once: not below a place what holds there anyway.
+/// Normalizes deferred removals: drops the entries that `vector` or a removal at an enclosing path covers.
 fn beyond(vector: &VersionVector, mut removed: Vec<Removed>) -> Vec<Removed> {
     removed.sort_by(|one, other| one.place.cmp(&other.place));
     let mut said: Vec<Removed> = Vec::with_capacity(removed.len());
-    // Those of `said` at or above the place in hand.
+    // Indexes into `said` of the removals at or above the current path.
     let mut around: Vec<usize> = Vec::new();
     for Removed { place, seen } in removed {
         while around.pop_if(|at| !place.starts_with(&said[*at].place)).is_some() {}
@@ -314,7 +313,7 @@ fn beyond(vector: &VersionVector, mut removed: Vec<Removed>) -> Vec<Removed> {
     said
 }
 
-/// A hash of what the facts mean. What a fact holds follows from its place and dot.
+/// Hashes the facts independently of their encoding. Path and dot determine a payload, so payloads are omitted.
 pub(crate) fn digest(key: &[u8], facts: &Msg<Facts>) -> Digest {
     let mut hashed = Vec::with_capacity(64 + facts.facts.len() * 40);
     put_vector(&mut hashed, &facts.vector);

@@ -1,39 +1,38 @@
-//! Where a fact stands in the value of a key: the steps from the key down to it. What stands below a place begins with it,
-//! so it is found, and removed, as a range.
+//! Paths of facts: the steps from a key down to a part of its value. A path is a prefix of all paths below it, so a
+//! subtree is found and removed as a range.
 //!
-//! A step is a byte for what it leads to, a name behind its length (LEB128), and nothing else. Places are stored: the
-//! form is for ever.
+//! A step is a tag byte and a name prefixed with its length (LEB128). Paths are stored, so the format must not change.
 
 use crate::kinds::{Field, Kind};
 
-/// The byte of an element. Those of fields are the numbers of their kinds.
+/// The tag of an element. A field's tag is the number of its kind.
 const ELEMENT: u8 = 0;
 
 /// The steps from a key to something in its value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct FactPlace(Vec<u8>);
 
-/// One step of a place.
+/// One step of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step<'a> {
-    /// To an element of a set; or to the only one that a flag can have.
+    /// To an element of a set, or to a flag's only element.
     Element(&'a [u8]),
     /// To a field of a map.
     Field(Kind, &'a [u8]),
 }
 
 impl FactPlace {
-    /// Where the value of a kind stands.
+    /// The root path of a value of type `kind`.
     pub(crate) fn of(kind: Kind) -> Self {
         Self::default().below(kind.number(), b"")
     }
 
-    /// An element here.
+    /// The path of an element below this one.
     pub(crate) fn element(&self, name: &[u8]) -> Self {
         self.below(ELEMENT, name)
     }
 
-    /// A field here.
+    /// The path of a field below this one.
     pub(crate) fn field(&self, field: &Field) -> Self {
         self.below(field.kind.number(), &field.name)
     }
@@ -68,7 +67,7 @@ fn low_bits(length: usize) -> u8 {
 }
 
 impl<'a> Step<'a> {
-    /// The first step of what is left of a place, and how many bytes it has; none if there is no whole step.
+    /// Parses the first step of `rest`, and returns it with its length in bytes. Returns `None` if it is incomplete.
     pub(crate) fn first(rest: &'a [u8]) -> Option<(Self, usize)> {
         let (&tag, after) = rest.split_first()?;
         let (mut length, mut bytes) = (0_usize, 0);
@@ -86,7 +85,7 @@ impl<'a> Step<'a> {
         Some((step, 1 + bytes + length))
     }
 
-    /// The last step of a place.
+    /// The last step of a path.
     pub(crate) fn last(mut place: &'a [u8]) -> Option<Self> {
         let mut last = None;
         while let Some((step, bytes)) = Self::first(place) {

@@ -1,4 +1,4 @@
-//! Copies of a key against a model of events: what was stated, and what somebody has taken away who had seen it.
+//! Tests of CRDT replicas against an event model of additions and observed removals.
 
 use super::*;
 use crate::{
@@ -22,7 +22,7 @@ fn dot(who: u64, counter: u64) -> Dot {
     Dot { actor: actor(who), counter }
 }
 
-/// What an update makes of a copy; times follow what was seen, as those of a clock that lags behind.
+/// Applies an update to a replica. Timestamps follow the latest one seen, as with a lagging clock.
 fn update(held: &Facts, update: Update, dot: Dot) -> Result<Facts, UpdateRefusal> {
     changed(held.clone(), update, dot, |seen| Hlc(seen.0 + 1)).map(|(facts, _)| facts)
 }
@@ -43,7 +43,7 @@ fn value(facts: &Facts, kind: Kind) -> Option<Value> {
     At::find(&Msg::new(facts), &FactPlace::of(kind)).map(|at| Value::read(kind, at))
 }
 
-/// Where elements stand in the tests: in a set, as a flag, and in a set in a map, each of them in one map.
+/// The elements under test, all in one map: in a set, as a flag, and in a set in a nested map.
 const LEAVES: [(&str, &str); 6] =
     [("tags", "x"), ("tags", "y"), ("vip", ""), ("inner", "x"), ("inner", "y"), ("other", "x")];
 
@@ -70,7 +70,7 @@ fn kind_of(field: &str) -> Kind {
     }
 }
 
-/// Which elements a copy has.
+/// The elements present in a replica.
 fn elements(facts: &Facts) -> BTreeSet<usize> {
     let Some(Value::Map(fields)) = value(facts, Kind::Map) else { return BTreeSet::new() };
     let has = |leaf: &usize| {
@@ -91,7 +91,7 @@ enum Event {
         replica: usize,
         leaf: usize,
     },
-    /// Of an element, or of its whole field; by somebody who has read, or who has not.
+    /// Removes an element or its whole field, with or without a context.
     Remove {
         replica: usize,
         leaf: usize,
@@ -126,13 +126,13 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
     vec(event, 0..40)
 }
 
-/// A copy, and what it must say: the additions that it knows of, and those of them that somebody has taken away.
+/// A replica and its model: the additions that it knows, and those that have been removed.
 #[derive(Debug, Clone, Default)]
 struct Copy {
     facts: Facts,
     seen: BTreeSet<(usize, u64)>,
     gone: BTreeSet<(usize, u64)>,
-    /// Those that have arrived here. Of others only their removal has: who reads this copy has not seen them.
+    /// The additions that have arrived here. For the others only the removal has, so a read here does not cover them.
     arrived: BTreeSet<(usize, u64)>,
 }
 
@@ -174,7 +174,7 @@ impl Copy {
     }
 }
 
-/// Every copy that there was, those that the replicas have at the end last.
+/// Returns every replica state that occurs, ending with the final ones.
 fn run(events: &[Event]) -> Vec<Copy> {
     let mut replicas = vec![Copy::default(); REPLICAS];
     let mut actors = [0, 1, 2];
@@ -265,8 +265,8 @@ proptest! {
     }
 }
 
-/// Replica 1 knows of an addition only that it was removed: who reads it there has not seen the addition, and a removal by
-/// that reader takes nothing from a replica that has it.
+/// Replica 1 has received the removal of an addition, but not the addition. A context read there does not cover the
+/// addition, so a removal with that context does not affect a replica that has it.
 #[test]
 fn a_removal_that_overtakes_its_addition_is_no_sight_of_it() {
     let [mut first, mut overtaken, mut adder] = [(); 3].map(|()| Copy::default());
@@ -304,7 +304,7 @@ fn a_replica_that_lags_behind_removes_what_arrives_later() {
     let ahead = change(&Facts::default(), &add(&["x", "y"]), None, dot(1, 1));
     let lagging = change(&Facts::default(), &remove("x"), Some(&ahead.vector), dot(2, 1));
     assert_eq!(value(&lagging, Kind::Set), Some(set(&[])));
-    // It is kept on the way to a third replica, and when the whole value is deleted meanwhile.
+    // The deferred removal survives replication to a third replica, and a delete of the whole value.
     let third = merged(&Facts::default(), &lagging);
     let deleted = update(&third, Update::delete(None), dot(3, 1)).unwrap_or_default();
     for copy in [&lagging, &third, &deleted] {
@@ -347,7 +347,7 @@ fn a_counter_that_is_removed_and_counted_on_begins_anew() {
     };
     assert_eq!(visits(&two), Some(Value::Counter(2)));
     assert_eq!(visits(&merged(&five, &two)), Some(Value::Counter(2)));
-    // Who counts at the same time elsewhere is not lost.
+    // A concurrent increment on another replica survives.
     let elsewhere = change(&five, &count(1), None, dot(2, 1));
     assert_eq!(visits(&merged(&two, &elsewhere)), Some(Value::Counter(3)));
 }

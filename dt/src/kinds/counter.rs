@@ -1,20 +1,20 @@
-//! Counters: a fact for each actor that has counted, with all that it has counted, up and down.
+//! PN-counters: one fact per actor, with its totals of increments and decrements.
 //!
-//! Laws: the value is the sum of all parts. An actor states its part anew with each step, in place of its last one and of
-//! no other, so steps on different replicas are all counted, and a copy that arrives twice counts once.
+//! The value is the sum over all actors. An update replaces only its own actor's fact, so concurrent updates all count,
+//! and a fact that arrives twice counts once.
 //!
-//! A removal takes away the parts that it has seen. Who counts at the same time states his whole part anew, and all of
-//! it stays, as in Riak.
+//! A removal drops the facts that its context covers. If an actor updates concurrently, its whole total survives, as in
+//! Riak.
 //!
 //! Source: the PN-counter \[CRDT §3.1.3\].
 
 use crate::facts::{ArchivedHolds, At, Draft, Holds};
 
-/// An actor's part would not fit into its 64 bits. Nothing was counted.
+/// An actor's total would exceed 64 bits. Nothing was counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Full;
 
-/// Counts on.
+/// Adds `by` to the totals of the draft's actor.
 pub(crate) fn count(draft: &mut Draft, place: Vec<u8>, by: i64) -> Result<(), Full> {
     let actor = draft.actor();
     let (up, down) = match draft.known(&place).filter(|(dot, _)| dot.actor == actor).last() {

@@ -1,6 +1,6 @@
-//! Flags: a [set](super::set) that has one element or none.
+//! Enable-wins flags, implemented as a [set](super::set) with at most one element.
 //!
-//! Laws: those of the set, so who switches it on wins over who switches it off at the same time.
+//! As in the set, enabling wins over a concurrent disabling.
 //!
 //! Source: the set without tombstones \[ORSWOT\].
 
@@ -14,13 +14,13 @@ pub(super) fn ask(on: bool, at: &FactPlace, update: &mut Update) {
     if on {
         update.state(&element);
     } else {
-        // To switch off what is off is no mistake.
+        // Disabling a disabled flag is not an error.
         update.remove(&element, false);
         update.state(at);
     }
 }
 
-/// Whether it is on.
+/// Whether the flag is enabled.
 pub(super) fn read(at: At<'_>) -> bool {
     at.below().next().is_some()
 }

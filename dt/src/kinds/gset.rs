@@ -1,6 +1,6 @@
-//! Sets that only grow: a [set](super::set) of which nothing can be removed, only all of it deleted with its key.
+//! Grow-only sets: a [set](super::set) without removal. Only deleting the key removes elements.
 //!
-//! Law: what was added stays, so the merge is the union.
+//! The merge is the union.
 //!
 //! Source: the G-Set \[CRDT §3.3.1\].
 

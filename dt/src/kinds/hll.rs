@@ -1,47 +1,49 @@
-//! HyperLogLogs: about how many different things there were, in a few kilobytes.
+//! HyperLogLog: an estimate of the number of distinct elements, in a few kilobytes.
 //!
-//! A hash chooses a register by its first bits, and the register keeps the longest run of zeroes that followed. Laws: the
-//! merge takes the larger of each two registers, so it is commutative, associative and idempotent, and the order and the
-//! repetition of what is added make no difference. Registers of different precision merge with the lower one.
+//! The first bits of a hash select a register, which keeps the longest run of zeros that has followed them. The merge
+//! takes the maximum of each register, so it is commutative, associative and idempotent, and neither order nor
+//! repetition of elements matters. Sketches of different precision merge at the lower one.
 //!
-//! With precision p there are 2^p registers, and the estimate is off by 1.04 / √2^p, typically: 0.8 % at the default of
+//! Precision p gives 2^p registers and a standard error of 1.04 / √2^p: 0.8 % at the default of 14. Registers are
+//! stored sparsely while most are 0.
 //! 14. Registers are stored as a list while most of them are 0.
 //!
-//! Hash, registers and their layout are on disk for ever and must not change with a dependency, so the code is our own.
+//! The hash and the register format are stored on disk and must not change with a dependency, so they are implemented
+//! here.
 //!
-//! Sources: \[HyperLogLog\]; the estimate is that of \[Ertl\], which needs no corrections that were measured.
+//! Sources: \[HyperLogLog\]; the estimator of \[Ertl\], which needs no empirical bias correction.
 
 use crate::facts::{ArchivedHolds, At, Draft, Holds};
 use rondel_core::{proto::Wire, wire};
 
-/// The fewest bits that choose a register.
+/// The lowest HyperLogLog precision: the number of hash bits that select a register.
 pub const PRECISION_MIN: u8 = 4;
-/// The most.
+/// The highest HyperLogLog precision.
 pub const PRECISION_MAX: u8 = 16;
-/// As many as if nothing is said: Riak's.
+/// The default HyperLogLog precision, as in Riak.
 pub const PRECISION_DEFAULT: u8 = 14;
 
-/// What a HyperLogLog has observed.
+/// The stored registers of a HyperLogLog.
 #[wire(released = none)]
 #[derive(PartialEq, Eq)]
 pub struct Registers {
     precision: u8,
-    /// Registers that are not 0, by their numbers, if that takes less room than all of them.
+    /// The sparse form: index and value of each nonzero register. Used when it is smaller than the dense form.
     few: Vec<(u16, u8)>,
-    /// All registers, or none.
+    /// The dense form: all registers. Empty when the sparse form is used.
     all: Vec<u8>,
 }
 
-/// What an entry of `few` takes.
+/// The size of an entry of `few`.
 const ENTRY_BYTES: usize = 3;
 
-/// The hash of something that is added.
+/// Hashes an element.
 pub(crate) fn hash(element: &[u8]) -> u64 {
     let hash = blake3::hash(element);
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
 }
 
-/// Adds hashes: states all that is known at the place, and them.
+/// Adds one fact that merges `hashes` with all registers known at the path.
 pub(crate) fn observe(draft: &mut Draft, place: Vec<u8>, hashes: &[u64], precision: u8) {
     let mut sketch = Sketch::new(precision);
     for (_, holds) in draft.known(&place) {
@@ -53,7 +55,7 @@ pub(crate) fn observe(draft: &mut Draft, place: Vec<u8>, hashes: &[u64], precisi
     draft.state(place, Some(Holds::Observed(sketch.to_registers())));
 }
 
-/// About how many different things were added.
+/// Estimates the number of distinct elements.
 pub(super) fn read(at: At<'_>) -> u64 {
     let mut whole: Option<Sketch> = None;
     for fact in at.own() {
@@ -68,20 +70,20 @@ pub(super) fn read(at: At<'_>) -> u64 {
 }
 
 impl Registers {
-    /// What two have observed, taken together.
+    /// Merges two sets of registers.
     pub(crate) fn merged(&self, other: &Self) -> Self {
         let mut sketch = Sketch::of(self);
         sketch.merge(&Sketch::of(other));
         sketch.to_registers()
     }
 
-    /// What its archive takes besides its fields.
+    /// The encoded size of the registers, excluding fixed fields.
     pub(crate) fn bytes(&self) -> usize {
         self.few.len() * ENTRY_BYTES + self.all.len()
     }
 }
 
-/// Registers at work: all of them.
+/// Registers in dense form, for computation.
 #[derive(Debug, Clone, PartialEq)]
 struct Sketch {
     precision: u8,
@@ -117,7 +119,7 @@ impl Sketch {
         Registers { precision: self.precision, few, all }
     }
 
-    /// The longest run of zeroes that can follow the first bits, and one.
+    /// The highest register value: the longest possible run of zeros, plus one.
     fn most(&self) -> u8 {
         64 - self.precision + 1
     }
@@ -136,7 +138,7 @@ impl Sketch {
         *self = Self { precision, registers: registers.collect() };
     }
 
-    /// As it would be had the same been added with fewer first bits: the bits that are no longer first then follow.
+    /// Converts to a lower precision. The dropped index bits become the start of each run.
     fn at_precision(&self, precision: u8) -> Self {
         let mut lower = Self::new(precision);
         let dropped = self.precision - lower.precision;
@@ -177,7 +179,7 @@ fn count_of(registers: usize) -> f64 {
     f64::from(u32::try_from(registers).expect("at most 2^16 registers"))
 }
 
-/// For registers that are 0.
+/// The estimator's correction for registers that are 0.
 fn sigma(share: f64) -> f64 {
     if share >= 1.0 {
         return f64::INFINITY;
@@ -194,7 +196,7 @@ fn sigma(share: f64) -> f64 {
     }
 }
 
-/// For registers that can't grow any more.
+/// The estimator's correction for saturated registers.
 fn tau(share: f64) -> f64 {
     if share <= 0.0 || share >= 1.0 {
         return 0.0;

@@ -1,10 +1,8 @@
-//! Maps: fields, each with a name and a type, and the facts of its value below it. Two fields may have one name if their
-//! types differ.
+//! Observed-remove maps. A field is identified by name and type, and its value is the facts below its path.
 //!
-//! Laws: a field is there as long as it has a fact, and every change of a field leaves one. So a removal takes away what
-//! its client has seen of the field, and what others have changed at the same time stays. (Of a counter all that such a
-//! change's actor has ever counted there stays with it: see [`counter`](super::counter).) Maps in maps have the same laws,
-//! since there is only one merge.
+//! A field exists while it has a fact, and every change to a field leaves one. A removal drops the facts that its
+//! context covers, so concurrent changes survive. For a counter, the concurrent actor's whole total survives: see
+//! [`counter`](super::counter). Nested maps behave alike, since all types share one merge.
 //!
 //! Source: the map of causal types that share one context \[Delta\].
 
@@ -26,14 +24,14 @@ pub struct Field {
 }
 
 impl Field {
-    /// A field.
+    /// Creates a field identifier.
     #[must_use]
     pub fn new(name: impl Into<Bytes>, kind: Kind) -> Self {
         Self { name: name.into(), kind }
     }
 }
 
-/// What to do to a map. Fields are removed first, so one that is removed and changed begins anew.
+/// A change to a map. Removals apply first, so a field that is both removed and updated starts empty.
 ///
 /// ```
 /// use rondel_dt::MapChange;
@@ -46,14 +44,14 @@ impl Field {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MapChange {
-    /// Fields that go.
+    /// Fields to remove.
     pub remove: Vec<Field>,
-    /// Fields that change, or come to be.
+    /// Fields to update or create.
     pub update: Vec<(Bytes, Change)>,
 }
 
 impl MapChange {
-    /// Nothing yet.
+    /// Creates an empty change.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -66,14 +64,14 @@ impl MapChange {
         self
     }
 
-    /// Changes a field, in whatever way.
+    /// Applies any change to a field.
     #[must_use]
     pub fn update(mut self, name: impl Into<Bytes>, change: Change) -> Self {
         self.update.push((name.into(), change));
         self
     }
 
-    /// Counts on in a counter.
+    /// Adds `by` to a counter.
     #[must_use]
     pub fn count(self, name: impl Into<Bytes>, by: i64) -> Self {
         self.update(name, Change::Counter(by))
@@ -85,7 +83,7 @@ impl MapChange {
         self.update(name, Change::Register(text.into()))
     }
 
-    /// Switches a flag.
+    /// Enables or disables a flag.
     #[must_use]
     pub fn switch(self, name: impl Into<Bytes>, on: bool) -> Self {
         self.update(name, Change::Flag(on))
@@ -105,7 +103,7 @@ impl MapChange {
         self.update(name, Change::Set { add: Vec::new(), remove })
     }
 
-    /// Changes a map in this one.
+    /// Changes a nested map.
     #[must_use]
     pub fn within(self, name: impl Into<Bytes>, change: Self) -> Self {
         self.update(name, Change::Map(change))
@@ -125,7 +123,7 @@ pub(super) fn ask(change: &MapChange, at: &FactPlace, update: &mut Update) {
     }
 }
 
-/// Its fields.
+/// Returns the map's fields.
 pub(super) fn read(at: At<'_>) -> BTreeMap<Field, Value> {
     let field = |(step, at)| match step {
         Step::Field(kind, name) => {

@@ -1,5 +1,5 @@
-//! The data types: what each is called, how a change of it becomes facts, and how facts are read as its value. One file
-//! each, with its laws.
+//! The CRDT types: how a change becomes facts, and how facts are read as a value. Each submodule documents the merge
+//! semantics of one type.
 
 mod counter;
 mod flag;
@@ -25,34 +25,34 @@ use std::{
     fmt,
 };
 
-/// What a number counts for where bytes are counted.
+/// The size that a number counts as, in bytes.
 const NUMBER_BYTES: usize = 8;
 
-/// The data types.
+/// The type of a CRDT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// A number that is counted up and down.
+    /// A counter that can be incremented and decremented.
     Counter,
-    /// A set.
+    /// An add-wins set.
     Set,
-    /// A text; only in maps.
+    /// A last-write-wins register. Only allowed in maps.
     Register,
-    /// On or off; only in maps.
+    /// An enable-wins flag. Only allowed in maps.
     Flag,
-    /// Named fields, each a data type of its own.
+    /// A map of named fields, each a CRDT.
     Map,
-    /// A set that only grows.
+    /// A grow-only set.
     Gset,
-    /// About how many different things there were.
+    /// A HyperLogLog, which estimates the number of distinct elements.
     Hll,
 }
 
 impl Kind {
-    /// All of them, by their numbers from 1.
+    /// All types, ordered by their stored number.
     pub const ALL: [Self; 7] =
         [Self::Counter, Self::Set, Self::Register, Self::Flag, Self::Map, Self::Gset, Self::Hll];
 
-    /// Riak's word for it.
+    /// Returns Riak's name for the type.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -66,7 +66,7 @@ impl Kind {
         }
     }
 
-    /// Its number in what is stored: the same for ever.
+    /// The number that identifies the type on disk. It must never change.
     pub(crate) fn number(self) -> u8 {
         match self {
             Self::Counter => 1,
@@ -90,33 +90,33 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What to do to a value. All of it takes effect together.
+/// An atomic change to a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Adds to a counter; less than nothing counts down.
+    /// Adds to a counter. A negative amount decrements it.
     Counter(i64),
     /// Changes a set.
     Set {
-        /// What is then in it.
+        /// Elements to add.
         add: Vec<Bytes>,
-        /// What is then not in it, unless somebody has added it at the same time. Who changes a value with a context can't have
-        /// seen what the same change adds, so that stays.
+        /// Elements to remove. Concurrent additions survive. With a context, so do the additions of this same change,
+        /// which the context can't cover.
         remove: Vec<Bytes>,
     },
-    /// Assigns the text of a register.
+    /// Assigns a value to a register.
     Register(Bytes),
     /// Switches a flag on or off.
     Flag(bool),
     /// Changes fields of a map.
     Map(MapChange),
-    /// Adds to a set that only grows.
+    /// Adds to a grow-only set.
     Gset(Vec<Bytes>),
     /// Adds to a HyperLogLog.
     Hll(Vec<Bytes>),
 }
 
 impl Change {
-    /// Of which type it is.
+    /// Returns the type that the change applies to.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -130,7 +130,7 @@ impl Change {
         }
     }
 
-    /// How many bytes its elements, texts and names have.
+    /// Returns the total size of its elements, values and field names in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         let all = |elements: &[Bytes]| elements.iter().map(Bytes::len).sum::<usize>();
@@ -146,8 +146,8 @@ impl Change {
         }
     }
 
-    /// Adds to an update what this means at a place. It leaves at least one fact there or below, so that the value exists
-    /// afterwards.
+    /// Adds this change at a path to `update`. It leaves at least one fact at or below the path, so that the value
+    /// exists afterwards.
     pub(crate) fn ask(&self, at: &FactPlace, update: &mut Update) {
         match self {
             Self::Counter(by) => update.count(at, *by),
@@ -164,24 +164,24 @@ impl Change {
 /// A value as its readers see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
-    /// What a counter stands at.
+    /// The value of a counter.
     Counter(i128),
     /// The elements of a set.
     Set(BTreeSet<Bytes>),
-    /// The text of a register.
+    /// The value of a register.
     Register(Bytes),
     /// Whether a flag is on.
     Flag(bool),
     /// The fields of a map.
     Map(BTreeMap<Field, Value>),
-    /// The elements of a set that only grows.
+    /// The elements of a grow-only set.
     Gset(BTreeSet<Bytes>),
-    /// About how many different things a HyperLogLog was given.
+    /// A HyperLogLog's estimate of the number of distinct elements.
     Hll(u64),
 }
 
 impl Value {
-    /// How many bytes its elements, texts and names have.
+    /// Returns the total size of its elements, values and field names in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         match self {
@@ -194,7 +194,7 @@ impl Value {
         }
     }
 
-    /// What the facts at a place say.
+    /// Computes a value from the facts under its path.
     pub(crate) fn read(kind: Kind, at: At<'_>) -> Self {
         match kind {
             Kind::Counter => Self::Counter(counter::read(at)),
@@ -207,7 +207,7 @@ impl Value {
         }
     }
 
-    /// Of which type it is.
+    /// Returns the value's type.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {

@@ -1,8 +1,7 @@
-//! Registers: a text that is assigned as a whole.
+//! Last-write-wins registers.
 //!
-//! Laws: an assignment replaces every text that its client or its coordinator has seen. Of texts that were assigned at the
-//! same time all are kept, and readers see the latest, by hybrid logical clock and then by dot, on every replica the same
-//! one; the next assignment replaces them.
+//! An assignment replaces every value that its client or coordinator has seen. Concurrent values are all kept until the
+//! next assignment. Readers on every replica see the latest, ordered by hybrid logical clock and then by dot.
 //!
 //! Source: the LWW-register \[CRDT §3.2.1\].
 
@@ -10,7 +9,7 @@ use crate::facts::{ArchivedHolds, At, Draft, Holds};
 use bytes::Bytes;
 use rondel_core::proto::id::Hlc;
 
-/// Assigns a text. `later_than` gives a time after another.
+/// Assigns a value. `later_than` returns a timestamp later than its argument.
 pub(crate) fn assign(draft: &mut Draft, place: Vec<u8>, value: Vec<u8>, later_than: impl FnOnce(Hlc) -> Hlc) {
     let latest = draft.known(&place).filter_map(|(_, holds)| match holds {
         Holds::Assigned { at, .. } => Some(*at),
@@ -21,7 +20,7 @@ pub(crate) fn assign(draft: &mut Draft, place: Vec<u8>, value: Vec<u8>, later_th
     draft.state(place, Some(Holds::Assigned { at, value }));
 }
 
-/// Its text.
+/// Returns the register's value.
 pub(super) fn read(at: At<'_>) -> Bytes {
     let texts = at.own().filter_map(|fact| match fact.holds() {
         Some(ArchivedHolds::Assigned { at, value }) => Some((Hlc::from(at), fact.dot(), value)),

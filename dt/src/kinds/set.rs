@@ -1,9 +1,9 @@
-//! Sets: a fact for each element, with the dot of the update that has added it last.
+//! Add-wins observed-remove sets: one fact per element, with the dot of its latest addition.
 //!
-//! Laws: an element is in the set if some replica has added it and nobody who has seen that has removed it. So of an
-//! addition and a removal at the same time the addition wins. Adding an element again states it anew: a removal that has
-//! only seen the first time does not concern the second. A change that adds and removes an element adds it first, so it goes
-//! if the client has not said what it has seen, and stays otherwise, as in Riak.
+//! An element is present if it has an addition that no removal has observed, so an addition wins over a concurrent
+//! removal. Adding an element again gives it a new dot, which a removal of the earlier addition does not cover. If one
+//! change adds and removes an element, the addition applies first. As in Riak, the element then survives only if the
+//! change has a context.
 //!
 //! Source: the set without tombstones \[ORSWOT\].
 
@@ -17,10 +17,10 @@ use std::collections::BTreeSet;
 pub(super) fn ask(add: &[Bytes], remove: &[Bytes], at: &FactPlace, update: &mut Update) {
     let [added, removed] = [add, remove].map(|elements| elements.iter().collect::<BTreeSet<&Bytes>>());
     for element in remove {
-        // What the same change adds need not have been there.
+        // An element that the same change adds need not exist yet.
         update.remove(&at.element(element), !added.contains(element));
     }
-    // No client has seen what its change adds: only a removal of whatever is there concerns that.
+    // No context covers this change's own additions, so only a removal without a context cancels them.
     let is_blind = update.seen.is_none();
     let mut stay = add.iter().filter(|element| !(is_blind && removed.contains(element))).peekable();
     if stay.peek().is_none() {
@@ -29,7 +29,7 @@ pub(super) fn ask(add: &[Bytes], remove: &[Bytes], at: &FactPlace, update: &mut 
     stay.for_each(|element| update.state(&at.element(element)));
 }
 
-/// Its elements.
+/// Returns the set's elements.
 pub(super) fn read(at: At<'_>) -> BTreeSet<Bytes> {
     let element = |(step, _)| match step {
         Step::Element(name) => Some(Bytes::copy_from_slice(name)),

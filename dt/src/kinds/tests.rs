@@ -1,5 +1,4 @@
-//! The laws of all types, each by itself and in maps of maps, after random changes by clients that have read something and
-//! clients that have not.
+//! Property tests of all CRDTs, alone and in nested maps, under random changes with and without a context.
 
 use super::*;
 use crate::{
@@ -41,7 +40,7 @@ fn any_change() -> impl Strategy<Value = Change> {
     })
 }
 
-/// A change at a replica, by a client that has read a copy or none; then another replica hears of it.
+/// A change at one replica, with an optional context, followed by replication to another.
 #[derive(Debug, Clone)]
 struct Step {
     replica: usize,
@@ -55,7 +54,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     vec(step.prop_map(|(replica, change, read, to)| Step { replica, change, read, to }), 1..12)
 }
 
-/// Every copy that there was.
+/// Returns every replica state that occurs.
 fn run(steps: &[Step], mut look: impl FnMut(&Step, &Facts)) -> Vec<Facts> {
     let mut replicas = vec![Facts::default(); REPLICAS];
     let mut copies = replicas.clone();
@@ -88,8 +87,8 @@ fn merged(held: &Facts, incoming: &Facts) -> Facts {
     }
 }
 
-/// Whether a value is as its last change wants it: whatever that has added or assigned is there, but what it has removed
-/// blindly.
+/// Whether a value reflects its last change: all additions and assignments are present, except those that the change
+/// itself removed without a context.
 fn shows(value: Option<&Value>, change: &Change, is_blind: bool) -> bool {
     match (change, value) {
         (Change::Counter(_), Some(Value::Counter(_))) => true,

@@ -1,4 +1,4 @@
-//! Objects as a key's copies hold them, against a model of events.
+//! Tests of object replicas against an event model.
 
 use super::*;
 use crate::{content::tests::full, vnode::KvVnode};
@@ -35,7 +35,7 @@ fn merged(held: &Msg<Object>, incoming: &Msg<Object>) -> Msg<Object> {
     }
 }
 
-/// A copy, and what it must hold: the writes that it knows of, and those that some write has superseded.
+/// A replica and its model: the writes that it knows, and those that have been superseded.
 #[derive(Debug, Clone)]
 struct Copy {
     object: Msg<Object>,
@@ -88,7 +88,7 @@ fn any_history() -> impl Strategy<Value = Vec<Event>> {
     prop::collection::vec(event, 1..30)
 }
 
-/// All the copies that there were in a history.
+/// Every replica state that occurs in a history.
 fn copies_of(history: &[Event]) -> Vec<Copy> {
     let mut replicas: [Copy; REPLICAS] = std::array::from_fn(|_| Copy::new());
     let (mut reads, mut copies, mut counter) = (Vec::new(), Vec::new(), 0);
@@ -289,7 +289,7 @@ fn a_long_vector_forgets_what_is_gone_and_nothing_else() {
         object = put(Some(&object), &Object::context(&object).vector, dot(who, who));
     }
     assert_eq!(history(&object), []);
-    // Whoever wrote this one had read nothing.
+    // A write without a context.
     let object = put(Some(&object), &VersionVector::new(), dot(100, 1));
     let gone = history(&object);
     assert_eq!(gone, (1..ENTRIES_MAX as u64).map(|who| dot(who, who)).collect::<Vec<_>>());
@@ -298,7 +298,7 @@ fn a_long_vector_forgets_what_is_gone_and_nothing_else() {
     assert_eq!(less.vector.count(), 2);
     assert!(forget(&less, &gone).is_none());
     assert_eq!(dots(&merged(&less, &object)), dots(&object));
-    // An older copy has what was replaced; what comes late of it is gone as well.
+    // Pruning also removes a superseded value that arrives late from an older replica.
     let old = put(None, &VersionVector::new(), dot(1, 1));
     assert_eq!(dots(&Msg::new(&forget(&old, &gone).unwrap())), []);
 }
