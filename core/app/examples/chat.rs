@@ -1,4 +1,4 @@
-//! A chat: whoever is in a room, on any node, sees what is said there, and what was said last.
+//! A chat service: a room's members, on any node, see its recent history and new messages as they arrive.
 //!
 //! ```text
 //! chat --data a --found 3 kitchen ann
@@ -12,7 +12,7 @@ use rondel_app::prelude::*;
 use std::collections::BTreeSet;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// So many lines are kept of each room.
+/// Lines of history kept per room.
 const HISTORY: usize = 100;
 
 #[wire]
@@ -41,7 +41,7 @@ impl Room {
         lines.into_iter().try_for_each(|(id, _)| self.lines.remove(id, ctx).map(drop))
     }
 
-    /// The oldest line first.
+    /// Returns the room's history, oldest line first.
     #[read]
     fn newest(&self) -> Vec<(Id, Line)> {
         let mut lines: Vec<_> =

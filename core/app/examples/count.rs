@@ -1,4 +1,4 @@
-//! A counter that survives the loss of a node, with a line for each word that it reads.
+//! A replicated word counter that survives the loss of a node. It prints a total for each word that it reads.
 
 #![expect(clippy::print_stdout, reason = "it answers on its output")]
 
@@ -24,7 +24,7 @@ impl Count {
     }
 }
 
-/// Counts each word of its input, and says how often it has come, on any node.
+/// Counts each word on standard input, and prints its cluster-wide total.
 async fn serve(node: Running) -> Result<()> {
     let counts = node.table::<Count>();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();

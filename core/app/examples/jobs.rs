@@ -1,5 +1,5 @@
-//! Runs commands on whichever node has time: each line that is typed at any node is a job, which is done at least once. If
-//! its node dies, another one begins it again.
+//! An at-least-once job queue. Each line typed at any node is a shell command, which an idle node runs under a lease.
+//! If that node dies, the lease expires and another node runs the job again.
 //!
 //! ```text
 //! jobs --data a --found 3
@@ -16,12 +16,12 @@ use tokio::{
     process::Command,
 };
 
-/// A job is free again if nobody has said for so long that he is at it.
+/// How long a lease lasts unless the worker renews it.
 const HELD_MS: u64 = 10_000;
 const SAYS_EVERY: Duration = Duration::from_millis(HELD_MS / 3);
-/// A job that fails so often is not begun again.
+/// Attempts after which a job is no longer retried.
 const TRIES_MAX: u64 = 5;
-/// All jobs are in one queue, so all stand under one key.
+/// The key of the single queue that holds all jobs.
 const QUEUE: &str = "all";
 
 #[wire]
@@ -30,7 +30,7 @@ struct Job {
     command: Latest<String>,
     added_ms: Latest<u64>,
     tries: Counter,
-    /// Until when somebody is at it; none while it is free.
+    /// When the lease expires, or `None` if the job is free.
     held_until_ms: Latest<Option<u64>>,
 }
 
@@ -40,8 +40,8 @@ struct Queue {
     jobs: Items<Job>,
 }
 
-/// One node at a time runs all updates. So, unless nodes fail, no two workers get one job, and `hold` and `done` find the job
-/// that `take` has given out.
+/// The first owner runs all updates. Unless nodes fail, no two workers therefore get the same job, and `hold` and
+/// `done` find the job that `take` returned.
 #[table("jobs", by_first_owner)]
 impl Queue {
     #[update(1)]
@@ -52,7 +52,7 @@ impl Queue {
         self.jobs.add(job, ctx)
     }
 
-    /// Gives the oldest free job to whoever asks.
+    /// Leases the oldest free job to the caller.
     #[update(2)]
     fn take(&mut self, ctx: &mut Ctx<Self>) -> Result<Option<(Id, String)>, Refusal> {
         let Some(id) = self.free().first().copied() else { return Ok(None) };
@@ -62,7 +62,7 @@ impl Queue {
         Ok(command.map(|command| (id, command)))
     }
 
-    /// Says that somebody is still at it. False if it is done.
+    /// Renews the lease. Returns false if the job is already done.
     #[update(3)]
     fn hold(&mut self, id: Id, ctx: &mut Ctx<Self>) -> Result<bool, Refusal> {
         let until_ms = ctx.unix_ms() + HELD_MS;
@@ -74,12 +74,12 @@ impl Queue {
         self.jobs.remove(id, ctx)
     }
 
-    /// When the first worker is overdue.
+    /// When the earliest lease expires.
     fn wakes_ms(&self) -> Option<u64> {
         self.jobs.iter().filter_map(|(_, job)| job.held_until_ms.get().copied().flatten()).min()
     }
 
-    /// Frees the jobs of those who have not been heard of.
+    /// Frees the jobs whose leases have expired.
     #[wake(5)]
     fn give_back(&mut self, ctx: &mut Ctx<Self>) -> Result<(), Refusal> {
         let now_ms = ctx.unix_ms();
@@ -93,7 +93,7 @@ impl Queue {
         Ok(())
     }
 
-    /// The jobs that nobody is at, the oldest first.
+    /// Returns the jobs that are not leased, oldest first.
     #[read]
     fn free(&self) -> Vec<Id> {
         let is_free = |job: &Job| job.held_until_ms.get().copied().flatten().is_none();
@@ -104,7 +104,7 @@ impl Queue {
     }
 }
 
-/// Runs a job, and says meanwhile that it is being done. Where that fails, it is free again after a while.
+/// Runs a job and keeps renewing its lease. If the job fails, it is retried once the lease expires.
 async fn run(queue: &Table<Queue>, id: Id, command: &str) -> Result<()> {
     println!("begins: {command}");
     let mut running = Command::new("sh").args(["-c", command]).kill_on_drop(true).spawn()?;
@@ -112,7 +112,7 @@ async fn run(queue: &Table<Queue>, id: Id, command: &str) -> Result<()> {
     let ended = loop {
         tokio::select! {
             ended = running.wait() => break ended?,
-            // An error says nothing of the job: the next tick asks again.
+            // After an error, the next tick retries the renewal.
             _ = says.tick() => if let Ok(false) = queue.hold(QUEUE, id).deadline(SAYS_EVERY).await {
                 println!("somebody else has done it: {command}");
                 return Ok(());
@@ -122,7 +122,7 @@ async fn run(queue: &Table<Queue>, id: Id, command: &str) -> Result<()> {
     if !ended.success() {
         return Err(format!("{command}: {ended}").into());
     }
-    // To remove it twice does no harm.
+    // Removal is idempotent, so retrying is safe.
     while let Err(error) = queue.done(QUEUE, id).await {
         println!("done, and not taken off the list yet: {error}");
         says.tick().await;
@@ -131,7 +131,7 @@ async fn run(queue: &Table<Queue>, id: Id, command: &str) -> Result<()> {
     Ok(())
 }
 
-/// Takes one job after the other, as soon as there is one.
+/// Runs jobs one at a time as they become free.
 async fn work(queue: &Table<Queue>) -> Result<()> {
     let mut free = queue.free(QUEUE).watch();
     while free.next().await.is_some() {
@@ -152,7 +152,7 @@ async fn serve(node: Running) -> Result<()> {
                 println!("{whether} added: {command}: {error}");
             }
         }
-        // Nobody types here any more. The node goes on working.
+        // Standard input is closed. The node keeps running jobs.
         node.stopping().await;
         Ok(())
     };
@@ -161,7 +161,7 @@ async fn serve(node: Running) -> Result<()> {
             if let Err(error) = work(&queue).await {
                 println!("a job was given up here: {error}");
             }
-            // Whatever it was, such as too few nodes, is hardly over at once.
+            // Back off: causes such as a lost quorum rarely clear at once.
             node.env().sleep(Duration::from_secs(1)).await;
         }
     };
@@ -182,7 +182,7 @@ mod tests {
     use rondel_core::testing::{Shape, Sim, TestCluster};
     use std::collections::BTreeMap;
 
-    /// A worker takes a job and dies with its node, and another one gets it; while nothing fails, nobody gets one twice.
+    /// The job of a worker that dies goes to another worker. Without failures, no job is leased twice.
     #[test]
     fn each_job_is_done_though_its_first_worker_dies() {
         let sim = Sim::new(1);

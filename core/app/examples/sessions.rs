@@ -1,4 +1,4 @@
-//! Sessions of users, for web servers: kept in memory on three nodes, and gone a while after their last use.
+//! A session store for web servers. Sessions are replicated in memory on three nodes, and expire after their last use.
 //!
 //! ```text
 //! sessions --data a --found 3 127.0.0.1:8000
@@ -19,12 +19,12 @@ use rondel_app::prelude::*;
 /// How long a session lasts after its last use.
 const LASTS_MS: u64 = 5 * 60 * 1000;
 
-/// What is known of a user, and until when.
+/// A session's data and expiry time.
 #[wire]
 #[derive(Default, Mergeable)]
 struct Session {
     held: Latest<(String, u64)>,
-    /// When somebody has ended it; 0 if nobody has. A replica that has not heard of that may prolong it in vain.
+    /// When the session was ended, or 0. This overrides any extension by a replica that has missed the end.
     over_ms: Greatest<u64>,
 }
 
@@ -42,7 +42,7 @@ impl Session {
         self.held.set((data, ctx.unix_ms() + LASTS_MS), ctx)
     }
 
-    /// Gives what is known, and has the session last from now on. What refuses leaves nothing behind.
+    /// Extends the session and returns its data. A refused update stores nothing.
     #[update(2)]
     fn touch(&mut self, ctx: &mut Ctx<Self>) -> Result<String, Refusal> {
         let Some((data, _)) = self.held.get().cloned() else {
@@ -75,7 +75,7 @@ async fn visit(sessions: &Table<Session>, id: &str) -> Result<Option<String>, Re
     }
 }
 
-/// What a web server is told when the sessions can't be asked: it may try again, here or at another node.
+/// Maps a failed request to 503, so that the web server retries on this node or another.
 fn failed(error: RequestError) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! What a program tells its surroundings: `/metrics`, `/live`, `/ready` and `/status`.
+//! HTTP endpoints for monitoring: `/metrics`, `/live`, `/ready` and `/status`.
 
 use crate::program::Program;
 use axum::{Router, http::StatusCode, http::header::CONTENT_TYPE, response::IntoResponse, routing::get};
@@ -13,7 +13,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-/// A node from its first moment on, when there is little to tell.
+/// The state that the endpoints report. It exists before the node has started.
 #[derive(Clone)]
 pub(crate) struct Told {
     pub(crate) program: Program,
@@ -26,7 +26,7 @@ impl Told {
         Self { program, cluster: Arc::default(), is_stopping: Arc::default() }
     }
 
-    /// Why requests had better go elsewhere, if so.
+    /// Returns why the node is not ready, or `None` if it is.
     pub(crate) fn unready(&self) -> Option<String> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some("it is stopping".into());
@@ -60,7 +60,7 @@ impl Told {
     }
 }
 
-/// A node's state as people say it.
+/// Describes a node's state for humans.
 pub(crate) fn said(state: &NodeState) -> String {
     match state {
         NodeState::Serving => "it serves".into(),

@@ -1,4 +1,5 @@
-//! The frame of a program on `rondel-core`: your `main` is one line.
+//! An application framework for `rondel-core`: flags, logging, metrics, signals and admin commands in a one-line
+//! `main`.
 //!
 //! ```no_run
 //! use rondel_app::prelude::*;
@@ -32,7 +33,7 @@
 //! }
 //! ```
 //!
-//! The program then has the flags of a node (`--help` lists them), which may also stand in its environment or in a file:
+//! The program accepts a node's flags (see `--help`), which can also be set in the environment or in a file:
 //!
 //! ```text
 //! count --data a --found 3                    prints the token with which others join
@@ -41,8 +42,8 @@
 //! count --data a cluster --help               lists the commands that remove, replace and recover members
 //! ```
 //!
-//! Core itself prints nothing, reads no environment and ends no process. Whoever wants another frame builds it on
-//! [`Cluster::builder`](rondel_core::Cluster::builder).
+//! Core itself prints nothing, reads no environment variables and never exits the process. To embed a node without this
+//! framework, use [`Cluster::builder`](rondel_core::Cluster::builder).
 
 mod commands;
 mod http;
@@ -62,20 +63,20 @@ use rondel_core::{
     vnode::{BoxError, Storage, Vnode},
 };
 
-/// What a program uses: everything of `rondel_core::prelude`, and the frame.
+/// The usual imports of a program: `rondel_core::prelude` and this crate's main items.
 pub mod prelude {
     pub use crate::{App, Result, Running, app};
     pub use rondel_core::prelude::*;
     pub use std::process::ExitCode;
 }
 
-/// The result of a program, or of whatever has another error.
+/// A result whose error type defaults to a boxed error.
 pub type Result<T = (), E = BoxError> = std::result::Result<T, E>;
 
-/// A program around a node. See the [crate's documentation](crate).
+/// A builder for a program that runs a node. See the [crate's documentation](crate).
 #[must_use = "nothing happens before `run`"]
 pub struct App {
-    /// How the node is set up; from the command line if not given.
+    /// The node's configuration. Read from the command line if `None`.
     config: Option<NodeConfig>,
     /// The names of the program's own arguments, if it has declared them.
     args: Option<Vec<String>>,
@@ -88,22 +89,22 @@ impl std::fmt::Debug for App {
     }
 }
 
-/// A program that takes its settings from its command line, from its environment, and from the file that `--config` names;
-/// in this order.
+/// Creates a program that reads its settings from the command line, the environment and the `--config` file, in that
+/// order of precedence.
 pub fn app() -> App {
     App { config: None, args: None, parts: Vec::new() }
 }
 
 impl App {
-    /// A program whose node is set up like this. It reads no command line.
+    /// Creates a program with a fixed node configuration. It ignores the command line.
     pub fn of(config: NodeConfig) -> Self {
         Self { config: Some(config), args: None, parts: Vec::new() }
     }
 
     /// Declares the program's own arguments ([`Running::args`]): `&["ROOM", "NAME"]`, or `&[]` for none.
     ///
-    /// Any other number of arguments is then an error before the node starts, so a mistyped command cannot found a cluster.
-    /// Without a declaration, only arguments that resemble a command are refused.
+    /// Any other number of arguments is then rejected before the node starts, so a mistyped command cannot bootstrap a
+    /// cluster. Without a declaration, only arguments that resemble a command are rejected.
     pub fn args(mut self, names: &[&str]) -> Self {
         self.args = Some(names.iter().map(ToString::to_string).collect());
         self
@@ -119,14 +120,14 @@ impl App {
         self.with(move |node| node.service::<V>(config))
     }
 
-    /// Sets up whatever else core's builder can.
+    /// Applies any other setting to core's builder.
     pub fn with(mut self, more: impl FnOnce(Builder) -> Builder + 'static) -> Self {
         self.parts.push(Box::new(more));
         self
     }
 }
 
-/// The programs in the guide for builders compile, and run where they can.
+/// Runs the examples of the builders' guides as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building-on-core.md")]
 mod building_on_core {}

@@ -1,4 +1,4 @@
-//! Keeps log filters working that name a module whose code has moved. The `rondel` binary uses it too.
+//! Log filter aliases, which keep filters working after a module has moved. The `rondel` binary uses them too.
 
 const CORE_ALIASES: &[(&str, &str)] = &[
     ("rondel_core::env", "rondel_env"),
@@ -24,7 +24,7 @@ const CORE_ALIASES: &[(&str, &str)] = &[
 /// directive for the first path, or for any prefix of it, also applies to the second.
 #[must_use]
 pub fn with_aliases(filter: &str, aliases: &[(&str, &str)]) -> String {
-    // The fields of a span may have commas between them.
+    // Span fields may be separated by commas.
     let directives = filter.split(',').map(str::trim).filter(|part| !part.contains(['{', '}']));
     let directives = directives.map(|part| part.split_at(part.find(['=', '[']).unwrap_or(0)));
     let directives: Vec<_> = directives.filter(|(target, _)| !target.is_empty()).collect();
@@ -42,7 +42,7 @@ pub fn with_aliases(filter: &str, aliases: &[(&str, &str)]) -> String {
             }
         }
     }
-    // Of two that are about the same, the later one counts.
+    // Of two directives for the same target, the later one wins.
     parts.sort_by_key(|(target_len, _)| *target_len);
     parts.into_iter().map(|(_, part)| part).chain([filter.to_owned()]).collect::<Vec<_>>().join(",")
 }

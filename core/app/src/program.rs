@@ -1,7 +1,7 @@
 //! The program's name, and messages that use it.
 //!
-//! Core's advice names the commands of the `rondel` binary. A program has the same ones under its own name, so every text
-//! that leaves through the frame passes [`Program::reword`].
+//! Core's messages name commands of the `rondel` binary. A program offers the same commands under its own name, so all
+//! output passes through [`Program::reword`].
 
 use std::{
     ffi::OsStr,

@@ -1,4 +1,4 @@
-//! From the command line to the end of the process.
+//! Process lifecycle: argument parsing, node startup, signal handling and graceful shutdown.
 
 use crate::{
     App, Result,
@@ -30,18 +30,18 @@ use tokio::{
     sync::watch,
 };
 
-/// How long the program may go on when it was told to stop.
+/// Grace period for the program after a request to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
-/// How long the others may take to remove a node that has given everything away.
+/// How long a leaving node that has handed off its data waits to be removed from the cluster.
 const REMOVED_WITHIN: Duration = Duration::from_secs(60);
-/// How often a node that has withdrawn for a fork checks whether it is resolved.
+/// How often a node that is out of service because of a fork checks whether the fork is resolved.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The bounds of latencies, in seconds.
+/// Histogram buckets for latencies, in seconds.
 const SECONDS: [f64; 12] = [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
-/// The bounds of everything else.
+/// Histogram buckets for all other metrics.
 const COUNTS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 65_536.0, 1_048_576.0];
 
-/// A node that serves, as the program gets it: a [`Cluster`], and what concerns the process.
+/// A ready node: a [`Cluster`], together with the process's arguments and shutdown signal.
 #[derive(Debug, Clone)]
 pub struct Running {
     cluster: Cluster,
@@ -50,13 +50,14 @@ pub struct Running {
 }
 
 impl Running {
-    /// Ready once the program is to end: by a signal, or because the node leaves its cluster. It has 30 s from then on.
+    /// Completes when the program must stop, because of a signal or because the node is leaving its cluster. The
+    /// program then has 30 s to return.
     pub async fn stopping(&self) {
         // The sender lives as long as the program.
         let _ = self.stopping.clone().wait_for(|stops| *stops).await;
     }
 
-    /// The words on the command line that are no flags.
+    /// Returns the positional arguments of the command line.
     #[must_use]
     pub fn args(&self) -> &[String] {
         &self.args
@@ -71,7 +72,7 @@ impl Deref for Running {
     }
 }
 
-/// How a program ends before it has begun, or after.
+/// How a run ended, unless it failed.
 enum End {
     /// The program ended successfully.
     Done,
@@ -80,15 +81,15 @@ enum End {
 }
 
 impl App {
-    /// Runs the program: starts the node, calls `serve` once it serves, and ends when that has ended, when a signal says so,
-    /// or when the node has left its cluster.
+    /// Starts the node, calls `serve` once it is ready, and returns the exit code. The run ends when `serve` returns, a
+    /// signal arrives, or the node has left its cluster.
     ///
-    /// Logs go to the standard error output, unless the program has set up its own.
+    /// Logs go to standard error, unless the program has installed its own subscriber.
     pub fn run(self, serve: impl AsyncFnOnce(Running) -> Result<()>) -> ExitCode {
         match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
             Ok(runtime) => {
                 let code = runtime.block_on(self.run_here(serve));
-                // The node has ended. Whatever still waits, such as for a line of the input, does not hold up the process.
+                // The node has stopped. Do not wait for blocked tasks, such as a read from standard input.
                 runtime.shutdown_background();
                 code
             }
@@ -96,12 +97,12 @@ impl App {
         }
     }
 
-    /// As [`App::run`], within a tokio runtime of yours.
+    /// Like [`App::run`], on the caller's tokio runtime.
     pub async fn run_here(self, serve: impl AsyncFnOnce(Running) -> Result<()>) -> ExitCode {
         match self.go(serve).await {
             Ok(End::Done) => ExitCode::SUCCESS,
             Ok(End::Usage(error)) => {
-                // Nobody is there to read it.
+                // If printing fails, there is nowhere left to report it.
                 let _ = error.print();
                 u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
             }
@@ -186,7 +187,7 @@ async fn check_args(program: &Program, declared: Option<&[String]>, settings: &S
     if !settings.are_words_escaped
         && let Err(slip) = slips::check_resemblance(program, &settings.words)
     {
-        // A member that is stopped founds nothing, and must start with the arguments that it always had.
+        // A stopped member cannot bootstrap a cluster, and must be able to restart with its usual arguments.
         let dir = &settings.node.data_dir;
         if !is_member(dir) || socket::is_listening(dir).await {
             return Err(slip.into());
@@ -195,7 +196,7 @@ async fn check_args(program: &Program, declared: Option<&[String]>, settings: &S
     Ok(())
 }
 
-/// Names the command that prints a token, where a new one is the remedy.
+/// Adds the command that prints a join token to errors that a new token would fix.
 fn with_advice(program: &Program, error: StartError) -> BoxError {
     match error {
         StartError::Join(JoinError::Refused(
@@ -205,7 +206,7 @@ fn with_advice(program: &Program, error: StartError) -> BoxError {
     }
 }
 
-/// Waits while the cluster needs a node that will not serve: for the writes that only it has, or to resolve a fork.
+/// Waits while the cluster still needs this out-of-service node: for writes that only it has, or to resolve a fork.
 async fn until_dispensable(cluster: &Cluster) {
     cluster.handed_over().await;
     while cluster.fork().is_some() {
@@ -215,7 +216,7 @@ async fn until_dispensable(cluster: &Cluster) {
 
 const SHORT: &str = "the node has run short of room on its disk, or of files that it may open: see to that, and start it again";
 
-/// Runs the program on a node that serves. None if it is to end at once.
+/// Runs the program on a ready node. Returns `None` if a second signal demands an immediate exit.
 async fn served(
     env: &Env,
     node: &Running,
@@ -253,7 +254,7 @@ async fn served(
     Some(outcome)
 }
 
-/// Waits until a node has withdrawn for want of something that may be there again after the next start.
+/// Completes if the node goes out of service for lack of disk space or file descriptors, which a restart may fix.
 async fn has_run_short(node: &Running) {
     let mut state = node.state();
     let has_failed = state.wait_for(|state| matches!(state, NodeState::Failed(_))).await.is_ok();
@@ -267,7 +268,7 @@ fn failed(error: &BoxError) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The signals by which a process is told to end.
+/// The signals that request a shutdown.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -296,7 +297,7 @@ fn log(program: &Program, filter: &str) -> Result<()> {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || LogWriter(program.clone()));
     // Reporting a failed write on standard error would panic once the terminal has hung up.
     let logs = logs.log_internal_errors(false);
-    // A program that has set up logs of its own keeps them.
+    // A program that has installed its own subscriber keeps it.
     let _ = logs.with_ansi(std::io::stderr().is_terminal()).try_init();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The settings of a program: its command line, then its environment, then the file that `--config` names.
+//! Configuration from the command line, the environment and the `--config` file, in that order of precedence.
 
 use crate::{commands, program::Program, text_file};
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
@@ -16,13 +16,13 @@ use std::{
     str::FromStr,
 };
 
-/// The port for requests where none is named. The two after it are those for transfers and for HTTP.
+/// The default port for requests. The next two ports are for bulk transfers and HTTP.
 const PORT: u16 = 7400;
 
 /// The file that marks a data directory as that of a member.
 const DECIDED_FILE: &str = "decided";
 
-/// Name, what it takes, and what it is for.
+/// Each setting's name, value placeholder and help text.
 const SETTINGS: [(&str, &str, &str); 11] = [
     ("data", "DIR", "Directory of this node's data; made if it is missing [default: PROGRAM-data]"),
     ("name", "NAME", "Name of this node, for people [default: its address]"),
@@ -41,31 +41,31 @@ const SETTINGS: [(&str, &str, &str); 11] = [
     ("config", "FILE", "A TOML file with these settings"),
 ];
 
-/// What a program was told.
+/// A program's resolved settings.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
     pub(crate) http: Option<SocketAddr>,
     pub(crate) log: String,
-    /// The words besides the flags above: a command, or the program's own arguments.
+    /// The positional arguments: a command, or the program's own arguments.
     pub(crate) words: Vec<String>,
     /// Whether `--` precedes the words, which makes them the program's own.
     pub(crate) are_words_escaped: bool,
 }
 
-/// Where settings come from, each by its name.
+/// The sources of settings.
 struct Layers {
     matches: ArgMatches,
     file: BTreeMap<String, String>,
     file_name: String,
 }
 
-/// Why a program does not begin: its own text, to be printed as it is, and whether that was asked for.
+/// Why the settings could not be read.
 #[derive(Debug)]
 pub(crate) enum Unread {
     /// From clap: help, or a mistake in the flags.
     Usage(clap::Error),
-    /// A value that can't be used.
+    /// An invalid value.
     Value(BoxError),
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn is_member(dir: &Path) -> bool {
     dir.join(DECIDED_FILE).exists()
 }
 
-/// A command line in two parts, since the node's flags may stand before, within and after a command that has its own.
+/// A command line split into the node's flags and the rest. The flags may come before, within or after a command.
 #[derive(Default)]
 struct CommandLine {
     /// The program's path, and the node's flags with their values.
@@ -146,7 +146,7 @@ impl CommandLine {
     }
 }
 
-/// The node's flags. Their texts live as long as the process, as clap wants it.
+/// Defines the node's flags. The strings are leaked because clap needs `'static` ones.
 fn command(program: &Program, own_args: Option<&[String]>) -> Command {
     let program: &'static str = program.to_string().leak();
     let prefix: String = program
@@ -185,7 +185,7 @@ fn read_file(name: &str) -> Result<BTreeMap<String, String>, BoxError> {
 }
 
 impl Layers {
-    /// A setting as it was given, with where that was.
+    /// Returns a setting's raw value, and its origin for error messages.
     fn given(&self, name: &str) -> Option<(&str, String)> {
         if let Some(value) = self.matches.get_one::<String>(name) {
             let is_flag = self.matches.value_source(name) == Some(ValueSource::CommandLine);
@@ -222,7 +222,7 @@ impl Layers {
     fn settings(&self, program: &Program) -> Result<Settings, BoxError> {
         let port = self.parsed::<u16>("port")?.unwrap_or(PORT);
         let after = |more: u16| match port {
-            // The system chooses each.
+            // The operating system picks all three ports.
             0 => Ok(0),
             _ => port
                 .checked_add(more)

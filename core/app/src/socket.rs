@@ -1,4 +1,5 @@
-//! Carries a command to the node that runs on a data directory, over a Unix socket there that only its user can open.
+//! The control socket: a Unix socket in the data directory that carries commands to the node. Only its owner can open
+//! it.
 //!
 //! A request is a single word, or a JSON array of words. The answer is the text to print. Single words stay bare so that
 //! the shortcuts work between the builds before and after an upgrade.
@@ -25,7 +26,7 @@ use tokio::{
 const SOCKET_FILE: &str = "app.sock";
 /// Precedes the answer to a command that failed.
 const REFUSED: &str = "refused: ";
-/// Part of the answer of a build that knows only the shortcuts.
+/// Part of the response of an older build that supports only the shortcuts.
 const OF_EARLIER_BUILD: &str = "is not known; there are token, status, commit, leave";
 /// How long a request may take to arrive.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -23,7 +23,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
         let (pairs, []) = bytes.as_chunks() else { return None };
         char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
     };
-    // Both kinds of file begin with an ASCII character, so a zero byte tells UTF-16 without a mark.
+    // Both kinds of file begin with an ASCII character, so a zero byte identifies UTF-16 without a byte-order mark.
     let text = match bytes {
         [0xFF, 0xFE, ..] | [_, 0, ..] => utf16(u16::from_le_bytes)?,
         [0xFE, 0xFF, ..] | [0, _, ..] => utf16(u16::from_be_bytes)?,

@@ -1,4 +1,4 @@
-//! The tests that stand in the examples: each on simulated nodes that fail.
+//! Runs the examples' own tests, which inject failures into simulated clusters.
 
 #![expect(dead_code, reason = "nobody calls what `main` does")]
 

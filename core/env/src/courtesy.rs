@@ -1,23 +1,23 @@
-//! Letting other threads go first, as long as that is worth it.
+//! Adaptive yielding: a thread yields the CPU to collect larger batches, and stops while that costs too much.
 
 use super::{Env, give_way};
 use std::time::{Duration, Instant};
 
-/// After so many turns it is judged whether they were worth it.
+/// Number of yields between evaluations.
 const TURNS: u32 = 16;
-/// What a turn may take, whatever it brings: more than a system call, and less than anybody would notice.
+/// Time budget of any yield: longer than a system call, but too short to notice.
 const TURN_MAX: Duration = Duration::from_micros(100);
-/// What it may take besides for each thing that it brings. Beside two strangers that never wait a turn brings one for each
-/// 300 µs, and courtesy raises the median of a put from 1.1 to 6.7 ms.
+/// Additional budget for each work item that arrives during a yield. Next to two CPU-bound processes, an item arrives
+/// every 300 µs, and yielding raises the median put latency from 1.1 to 6.7 ms.
 const EACH_MAX: Duration = Duration::from_micros(150);
-/// How long nothing is given away after it was not worth it.
+/// How long yielding is suspended after it exceeded its budget.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The courtesy of a thread that is about to do for many what costs the same for one: a sync, a batch.
+/// The yield policy of a thread that is about to do work with a fixed cost, such as a sync or a batch.
 ///
-/// If it lets those go first that can run, they bring it more to do at once, and need not wake it for each. Where nothing
-/// else can run it costs next to nothing. But a stranger on the machine that never waits for anything takes its whole
-/// slice, milliseconds long, each time it is let by. Then this thread keeps its turn for a while.
+/// Yielding lets runnable threads add to the batch without waking this thread for each item, and is nearly free on an
+/// idle machine. A CPU-bound process, however, uses its whole time slice of several milliseconds on every yield. The
+/// policy then suspends yielding for a while.
 #[derive(Debug, Default)]
 pub struct Courtesy {
     turns: u32,
@@ -27,7 +27,7 @@ pub struct Courtesy {
 }
 
 impl Courtesy {
-    /// Lets others go first, unless that was not worth it lately. `waiting` counts what there is to do.
+    /// Yields the CPU, unless yielding is suspended. `waiting` returns the number of queued work items.
     pub fn give_way(&mut self, env: &Env, waiting: impl Fn() -> usize) {
         let began = env.now();
         if self.resumes.is_none_or(|resumes| resumes <= began) {
@@ -58,7 +58,7 @@ mod tests {
         runtime.block_on(async { Env::production().now() })
     }
 
-    /// Whether so many such turns end with a pause.
+    /// Whether `turns` such yields suspend yielding.
     fn pauses(courtesy: &mut Courtesy, turns: u32, took: Duration, brought: u32) -> bool {
         let at = now();
         (0..turns).any(|_| {

@@ -1,7 +1,7 @@
-//! Disks: what the store and the small durable files of a node rest on.
+//! The file system abstraction under the store and a node's small durable files.
 //!
-//! All calls are synchronous and may wait: they are made from [`Env::block`](super::Env::block) only (or before the
-//! node serves). What was written is durable after [`File::sync`]; names are durable after [`Disk::sync_dir`].
+//! All calls are synchronous and may block, so they are made only from [`Env::block`](super::Env::block) or before the
+//! node is ready. Data is durable after [`File::sync`], and directory entries after [`Disk::sync_dir`].
 
 use std::{
     fmt::Debug,
@@ -12,67 +12,67 @@ use std::{
 
 /// A file system as a node sees it.
 pub trait Disk: Send + Sync + Debug + 'static {
-    /// Opens a file for reading and writing. With `create` it is made if it is not there.
+    /// Opens a file for reading and writing. With `create`, a missing file is created.
     ///
     /// # Errors
-    /// `NotFound` without `create`; else those of the operating system.
+    /// `NotFound` if the file is missing and `create` is false, or any other I/O error.
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn File>>;
 
-    /// Makes a directory and its parents; no error if it is there.
+    /// Creates a directory and its parents, unless they exist.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// The files directly in a directory, sorted by name.
+    /// Returns the files directly in a directory, sorted by name.
     ///
     /// # Errors
     /// `NotFound` if there is no such directory.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Moves a file, replacing what was there.
+    /// Renames a file, replacing any file at `to`.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// `NotFound` if it is not there.
+    /// `NotFound` if the file does not exist.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Bytes that can still be written below this path.
+    /// Returns the available bytes of the file system that holds `path`.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Takes a directory for this process until the guard is dropped or the process ends.
+    /// Locks a directory exclusively until the guard is dropped or the process exits.
     ///
     /// # Errors
-    /// `WouldBlock` if another process has it.
+    /// `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
 /// An open file. Writes are visible at once and durable after a sync.
 pub trait File: Send + Sync + Debug + 'static {
-    /// Its length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it holds nothing.
+    /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -83,17 +83,18 @@ pub trait File: Send + Sync + Debug + 'static {
     /// `UnexpectedEof` past the end.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
-    /// Fills `out` from `offset` if that takes no disk, as the operating system has the bytes in memory; else says no. Never
-    /// waits, so a task may ask.
+    /// Fills `out` from `offset` if the bytes are in the page cache, and returns whether it did. Never blocks, so an
+    /// async task may call it.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn read_now(&self, offset: u64, out: &mut [u8]) -> io::Result<bool> {
         let _ = (offset, out);
         Ok(false)
     }
 
-    /// As [`File::read_at`], for a task that hardly ever has to wait: if it does, the tasks behind it go on elsewhere.
+    /// Like [`File::read_at`], for an async task whose reads rarely block. If one does, the other tasks of its thread
+    /// move to another thread.
     ///
     /// # Errors
     /// As [`File::read_at`].
@@ -101,36 +102,35 @@ pub trait File: Send + Sync + Debug + 'static {
         self.read_at(offset, out)
     }
 
-    /// Writes all of `bytes` at `offset`, growing the file if it must.
+    /// Writes all of `bytes` at `offset`, extending the file if necessary.
     ///
     /// # Errors
-    /// Those of the operating system; what was written then is unknown.
+    /// Any I/O error. The write may then have happened wholly, partly or not at all.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Cuts or grows (with zeroes) the file.
+    /// Truncates the file, or extends it with zeroes.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Has the disk take what has been written, and waits until it has, as far as the operating system can do that without
-    /// a sync. It is not durable by that; a sync after it has less to do.
+    /// Writes dirty pages to the device and waits for them, where the operating system supports it. This does not make
+    /// them durable, but shortens the next sync.
     ///
     /// # Errors
-    /// As of [`File::sync`].
+    /// As [`File::sync`].
     fn write_back(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Makes everything written before it durable (fdatasync).
+    /// Makes all earlier writes durable (`fdatasync`).
     ///
     /// # Errors
-    /// Those of the operating system. An error is final: what was written before may be lost, and a later success
-    /// says nothing about it.
+    /// Any I/O error. An error is final: earlier writes may be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Whether an error of the disk says that there is no room, or that too many files are open.
+/// Returns whether an error means a full disk, an exceeded disk quota or too many open files.
 pub fn is_shortage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
         || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))

@@ -1,9 +1,9 @@
-//! The one door to the outside world: clock, randomness, tasks, blocking work, sockets, disks.
+//! The runtime abstraction for deterministic simulation: clock, randomness, tasks, blocking work, sockets and disks.
 //!
-//! Everything in a node that is not deterministic comes through an [`Env`]. [`Env::production`] wires tokio,
-//! the operating system and real sockets; the simulator (`rondel-sim`) wires a virtual clock, seeded
-//! randomness, a seeded network and a volatile disk, and then the same code runs the same way every time.
-//! Nothing else reads time, spawns, opens files or draws random numbers: clippy's `disallowed_methods` sees to it.
+//! All nondeterminism enters a node through an [`Env`]. [`Env::production`] uses tokio and the operating system. The
+//! simulator (`rondel-sim`) substitutes a virtual clock and seeded randomness, network and disks, so the same code runs
+//! reproducibly. Clippy's `disallowed_methods` keeps other code from reading the time, spawning, opening files or
+//! generating random numbers.
 
 mod courtesy;
 mod disk;
@@ -31,39 +31,39 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A future that owns all it needs.
+/// A boxed `Send + 'static` future.
 pub type BoxFuture<T = ()> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What an [`Env`] is made of. Implemented twice: by production and by the simulator.
+/// The implementation behind an [`Env`]: production or the simulator.
 pub trait Backend: Send + Sync + 'static {
-    /// A clock that never goes back. It says nothing about the date.
+    /// Reads the monotonic clock.
     fn now(&self) -> Instant;
 
-    /// Time since 1970 by the machine's calendar clock, which may jump.
+    /// Returns the wall-clock time since the Unix epoch. It may jump.
     fn unix_time(&self) -> Duration;
 
-    /// Ready at `at`, or soon after.
+    /// Completes at `at`, or soon after.
     fn sleep_until(&self, at: Instant) -> BoxFuture;
 
-    /// Fills `out` with randomness fit for identities and keys.
+    /// Fills `out` with random bytes suitable for ids and cryptographic keys.
     fn entropy(&self, out: &mut [u8]);
 
-    /// Runs a task until it ends, or until the handle aborts it. Dropping the handle leaves the task alone.
+    /// Spawns a task. Dropping the handle detaches it.
     fn spawn(&self, name: &'static str, task: BoxFuture) -> TaskHandle;
 
-    /// Like [`Backend::spawn`], for a task that is never idle: in production it has a thread of its own.
+    /// Like [`Backend::spawn`], for a busy task. In production it gets a dedicated thread.
     fn spawn_thread(&self, name: String, task: BoxFuture) -> TaskHandle;
 
-    /// Runs work that may wait for a disk, away from the tasks. The future is ready when the work is done.
+    /// Runs blocking work, such as disk I/O, off the async threads. The future completes when the work is done.
     fn block(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture;
 
-    /// As [`Backend::block`], asked for by a task of [`Backend::spawn_thread`]: it may be the thread itself that waits.
+    /// Like [`Backend::block`], for a task of [`Backend::spawn_thread`]. It may block that task's own thread.
     fn block_thread(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture {
         self.block(work)
     }
 
-    /// Where a task of [`Backend::spawn_thread`] may stand still between looking something up and acting on it. In
-    /// production threads do that anywhere; tasks of a simulator do it only where they wait.
+    /// Marks a preemption point between a lookup and its use in a task of [`Backend::spawn_thread`]. Real threads can
+    /// be preempted anywhere, but simulated tasks only where they await.
     fn stand_still(&self) -> Option<BoxFuture> {
         None
     }
@@ -71,18 +71,18 @@ pub trait Backend: Send + Sync + 'static {
     /// The runtime that quinn's drivers run on.
     fn quic_runtime(&self) -> Arc<dyn quinn::Runtime>;
 
-    /// QUIC settings whose randomness comes from here.
+    /// Returns a QUIC endpoint configuration that uses this backend's randomness.
     fn quic_endpoint_config(&self) -> quinn::EndpointConfig;
 
-    /// The cryptography of TLS.
+    /// Returns the TLS crypto provider.
     fn crypto_provider(&self) -> rustls::crypto::CryptoProvider {
         tls_crypto()
     }
 
-    /// A datagram socket bound to `addr`; port 0 takes any.
+    /// Binds a UDP socket. Port 0 picks a free port.
     fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
-    /// A listener for clients; port 0 takes any.
+    /// Binds a TCP listener for clients. Port 0 picks a free port.
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("nobody can listen on {addr} here")))
     }
@@ -91,7 +91,7 @@ pub trait Backend: Send + Sync + 'static {
     fn disk(&self) -> Arc<dyn Disk>;
 }
 
-/// The one door to the outside world. Cheap to clone; one per node.
+/// A node's handle to time, randomness, tasks, network and disk. Cheap to clone.
 #[derive(Clone)]
 pub struct Env(Arc<dyn Backend>);
 
@@ -102,58 +102,60 @@ impl fmt::Debug for Env {
 }
 
 impl Env {
-    /// An environment over any backend.
+    /// Creates an environment with the given backend.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         Self(backend)
     }
 
-    /// The real world: must be called within a tokio runtime, whose tasks it will use.
+    /// Creates the production environment on the current tokio runtime.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
     #[must_use]
     pub fn production() -> Self {
         Self(Arc::new(production::Production::new(None)))
     }
 
-    /// As [`Env::production`]. A thread of [`Env::spawn_thread`] calls `on_thread_park` whenever it has nothing to do,
-    /// as the runtime's own threads call that of tokio's builder: a process whose allocator keeps memory for each
-    /// thread can take it back there.
+    /// Like [`Env::production`]. Threads of [`Env::spawn_thread`] call `on_thread_park` when they go idle, like the
+    /// hook of tokio's runtime builder. Use it to release an allocator's per-thread memory.
     #[must_use]
     pub fn production_with(on_thread_park: impl Fn() + Send + Sync + 'static) -> Self {
         Self(Arc::new(production::Production::new(Some(Arc::new(on_thread_park)))))
     }
 
-    /// A clock that never goes back.
+    /// Reads the monotonic clock.
     #[must_use]
     pub fn now(&self) -> Instant {
         self.0.now()
     }
 
-    /// Time since 1970 by the machine's calendar clock, which may jump.
+    /// Returns the wall-clock time since the Unix epoch. It may jump.
     #[must_use]
     pub fn unix_time(&self) -> Duration {
         self.0.unix_time()
     }
 
-    /// Milliseconds since 1970.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         u64::try_from(self.unix_time().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Ready at `at`, or soon after.
+    /// Completes at `at`, or soon after.
     pub fn sleep_until(&self, at: Instant) -> BoxFuture {
         self.0.sleep_until(at)
     }
 
-    /// Ready after `delay`.
+    /// Completes after `delay`.
     pub fn sleep(&self, delay: Duration) -> BoxFuture {
         self.0.sleep_until(self.0.now() + delay)
     }
 
-    /// The future's value, or [`Elapsed`] if it is not ready by `at`. The future is dropped then.
+    /// Awaits `future` until the deadline `at`.
     ///
     /// # Errors
-    /// [`Elapsed`].
+    /// [`Elapsed`] if the deadline passes first. The future is then dropped.
     pub async fn timeout_at<F: Future>(&self, at: Instant, future: F) -> Result<F::Output, Elapsed> {
         let mut future = std::pin::pin!(future);
         let mut timer = self.0.sleep_until(at);
@@ -166,20 +168,20 @@ impl Env {
         .await
     }
 
-    /// As [`Env::timeout_at`], counted from now.
+    /// Like [`Env::timeout_at`], with a deadline of `delay` from now.
     ///
     /// # Errors
-    /// [`Elapsed`].
+    /// [`Elapsed`] if the deadline passes first.
     pub async fn timeout<F: Future>(&self, delay: Duration, future: F) -> Result<F::Output, Elapsed> {
         self.timeout_at(self.0.now() + delay, future).await
     }
 
-    /// Fills `out` with randomness fit for identities and keys.
+    /// Fills `out` with random bytes suitable for ids and cryptographic keys.
     pub fn entropy(&self, out: &mut [u8]) {
         self.0.entropy(out);
     }
 
-    /// 128 random bits, fit for an identity.
+    /// Returns 128 random bits, suitable for an id.
     #[must_use]
     pub fn random_u128(&self) -> u128 {
         let mut bytes = [0; 16];
@@ -187,7 +189,7 @@ impl Env {
         u128::from_le_bytes(bytes)
     }
 
-    /// 64 random bits, fit for an incarnation.
+    /// Returns 64 random bits, suitable for an incarnation.
     #[must_use]
     pub fn random_u64(&self) -> u64 {
         let mut bytes = [0; 8];
@@ -195,18 +197,18 @@ impl Env {
         u64::from_le_bytes(bytes)
     }
 
-    /// A fast stream of random numbers of its own, for choices (never for keys).
+    /// Returns a new fast random number generator. It is not cryptographically secure.
     #[must_use]
     pub fn rng(&self) -> Rng {
         Rng::from_seed(self.random_u64())
     }
 
-    /// Runs a task; it goes on if the handle is dropped.
+    /// Spawns a task. Dropping the handle detaches it.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
         self.0.spawn(name, Box::pin(task))
     }
 
-    /// Runs a task that is never idle: in production on a thread of its own.
+    /// Spawns a busy task. In production it gets a dedicated thread.
     pub fn spawn_thread(
         &self,
         name: impl Into<String>,
@@ -215,7 +217,7 @@ impl Env {
         self.0.spawn_thread(name.into(), Box::pin(task))
     }
 
-    /// Runs work that may wait for a disk away from the tasks, and gives its value.
+    /// Runs blocking work, such as disk I/O, off the async threads, and returns its result.
     ///
     /// # Errors
     /// [`WorkLost`] if the work panicked or the node is shutting down; its effects are then unknown.
@@ -231,8 +233,8 @@ impl Env {
         receiver.await.map_err(|_| WorkLost)
     }
 
-    /// As [`Env::block`], for a task that [`Env::spawn_thread`] runs, and for no other: its thread does the work, which
-    /// spares two changes of threads.
+    /// Like [`Env::block`], only for tasks of [`Env::spawn_thread`]. The work runs on the task's own thread, which
+    /// saves two context switches.
     ///
     /// # Errors
     /// [`WorkLost`] if the work panicked or the node is shutting down; its effects are then unknown.
@@ -262,30 +264,30 @@ impl Env {
         self.0.quic_runtime()
     }
 
-    /// QUIC settings whose randomness comes from here.
+    /// Returns a QUIC endpoint configuration that uses this environment's randomness.
     #[must_use]
     pub fn quic_endpoint_config(&self) -> quinn::EndpointConfig {
         self.0.quic_endpoint_config()
     }
 
-    /// The cryptography of TLS.
+    /// Returns the TLS crypto provider.
     #[must_use]
     pub fn crypto_provider(&self) -> rustls::crypto::CryptoProvider {
         self.0.crypto_provider()
     }
 
-    /// A datagram socket bound to `addr`; port 0 takes any.
+    /// Binds a UDP socket. Port 0 picks a free port.
     ///
     /// # Errors
-    /// Those of the operating system: the address is taken, not ours, or not allowed.
+    /// If the address is in use, not local, or not permitted.
     pub fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         self.0.bind(addr)
     }
 
-    /// A listener for clients, who connect by TCP; port 0 takes any.
+    /// Binds a TCP listener for clients. Port 0 picks a free port.
     ///
     /// # Errors
-    /// Those of the operating system: the address is taken, not ours, or not allowed.
+    /// If the address is in use, not local, or not permitted.
     pub fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         self.0.listen(addr)
     }
@@ -297,34 +299,34 @@ impl Env {
     }
 }
 
-/// Lets threads go first that wait for a processor. Long work in the background does this every some tens of microseconds:
-/// a kernel that lets a thread use up its slice would keep the log, or whoever waits for it, for milliseconds each time.
+/// Yields the CPU. Long background work calls this every few tens of microseconds. Otherwise it could use a whole time
+/// slice and delay the write-ahead log, and the requests that wait for it, by milliseconds.
 #[doc(hidden)]
 pub fn give_way() {
     std::thread::yield_now();
 }
 
-/// The time was up first.
+/// The error of a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the time was up")]
 pub struct Elapsed;
 
-/// Blocking work ended without a value.
+/// Blocking work panicked, or was cancelled by a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("blocking work ended without a value")]
 pub struct WorkLost;
 
-/// A running task. Dropping it leaves the task running.
+/// A handle that can abort a task. Dropping it detaches the task.
 pub struct TaskHandle(Arc<dyn Fn() + Send + Sync>);
 
 impl TaskHandle {
-    /// A handle whose abort runs `abort`.
+    /// Creates a handle that calls `abort` to abort its task.
     #[must_use]
     pub fn new(abort: impl Fn() + Send + Sync + 'static) -> Self {
         Self(Arc::new(abort))
     }
 
-    /// Ends the task at its next wait. Its destructors run.
+    /// Aborts the task at its next await point. Its destructors run.
     pub fn abort(&self) {
         (self.0)();
     }
@@ -336,7 +338,7 @@ impl fmt::Debug for TaskHandle {
     }
 }
 
-/// The cryptography that TLS uses in production.
+/// Returns the TLS crypto provider of production.
 #[must_use]
 #[expect(deprecated, reason = "what has post-quantum algorithms needs more than a C compiler to be built")]
 pub fn tls_crypto() -> rustls::crypto::CryptoProvider {

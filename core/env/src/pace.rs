@@ -1,5 +1,5 @@
-//! How many bytes a node moves in a second of its own accord: one budget for transfers, refill, exchange, removal, the
-//! scrubber and compaction, changed while they run.
+//! Rate limiting for background I/O. Handoff, rebuild, anti-entropy, removal, scrubbing and compaction share one limit,
+//! which can be changed while they run.
 
 use super::Env;
 use std::{
@@ -10,14 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bytes per second that background work shares. Clones share one budget.
+/// A rate limit for background work, in bytes per second. Clones share one budget.
 #[derive(Debug, Clone)]
 pub struct Pace(Arc<Budget>);
 
 #[derive(Debug)]
 struct Budget {
     bytes_per_s: AtomicU64,
-    /// When everything that has been taken will have been paid for.
+    /// When all bytes charged so far will have been paid off.
     paid_at: Mutex<Option<Instant>>,
 }
 
@@ -29,7 +29,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// A budget of its own.
+    /// Creates an independent rate limit.
     #[must_use]
     pub fn new(bytes_per_s: u64) -> Self {
         Self(Arc::new(Budget { bytes_per_s: AtomicU64::new(bytes_per_s), paid_at: Mutex::new(None) }))
@@ -41,12 +41,12 @@ impl Pace {
         self.0.bytes_per_s.load(Ordering::Relaxed)
     }
 
-    /// Changes it, for all who share it.
+    /// Changes the limit for all clones.
     pub fn set(&self, bytes_per_s: u64) {
         self.0.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
     }
 
-    /// Takes so many bytes, and waits until those taken before are paid for.
+    /// Charges `bytes`, and waits until earlier charges are paid off.
     #[doc(hidden)]
     pub async fn take(&self, env: &Env, bytes: u64) {
         let wait = self.charge(env, bytes);
@@ -55,7 +55,8 @@ impl Pace {
         }
     }
 
-    /// Takes them for work that can't wait: others wait for it. Gives how long those taken before are not paid for yet.
+    /// Charges `bytes` without waiting, which delays later callers. Returns the time until earlier charges are paid
+    /// off.
     #[doc(hidden)]
     pub fn charge(&self, env: &Env, bytes: u64) -> Duration {
         let now = env.now();

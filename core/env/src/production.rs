@@ -1,8 +1,7 @@
-//! The real world behind an [`Env`](super::Env): tokio, the operating system, real sockets and files.
+//! The production backend of [`Env`](super::Env): tokio, and the operating system's sockets and files.
 //!
-//! Everything runs on the tokio runtime that was current when the environment was made, from whichever thread it is
-//! called: timers and sockets are created inside that runtime's context. A task with a thread of its own is driven
-//! by that thread and still reaches the runtime's timers and sockets.
+//! Timers and sockets belong to the tokio runtime that was current when the environment was created, whichever thread
+//! creates them. A task with a dedicated thread is polled by that thread, and uses the same timers and sockets.
 
 #![expect(
     clippy::disallowed_methods,
@@ -27,11 +26,11 @@ use std::{
 };
 use tokio::runtime::Handle;
 
-/// Kernel buffers of a datagram socket. A burst of a few hundred peers must not overflow it: QUIC takes a dropped
-/// datagram for congestion.
+/// Kernel buffer size of a UDP socket. It must absorb a burst from a few hundred peers, because QUIC treats a dropped
+/// datagram as congestion.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// The operating system, seen from one tokio runtime.
+/// The production backend, bound to one tokio runtime.
 pub(super) struct Production {
     runtime: Handle,
     disk: Arc<dyn Disk>,
@@ -41,7 +40,7 @@ pub(super) struct Production {
 type ParkHook = Arc<dyn Fn() + Send + Sync>;
 
 impl Production {
-    /// The world of the current tokio runtime.
+    /// Creates a backend on the current tokio runtime.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -88,7 +87,7 @@ impl Backend for Production {
         thread::Builder::new()
             .name(name)
             .spawn(move || {
-                // `Err` is an abort: the task has been dropped, which is all that was asked for.
+                // `Err` means that the task was aborted, which needs no handling.
                 let _ = runtime.block_on(task);
             })
             .expect("the operating system refuses a thread: raise the limit on threads of this process");
@@ -120,10 +119,10 @@ impl Backend for Production {
     fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
         if addr.is_ipv6() {
-            // `[::]` should serve both families; a kernel that can't still serves the one that was asked for.
+            // Prefer dual-stack for `[::]`. If the kernel refuses, IPv6 still works.
             let _ = socket.set_only_v6(false);
         }
-        // The kernel grants what its limits allow; less costs throughput, never correctness.
+        // The kernel may grant smaller buffers, which costs throughput but not correctness.
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let (receive, send) = (usable(socket.recv_buffer_size()?), usable(socket.send_buffer_size()?));
@@ -152,12 +151,12 @@ impl Backend for Production {
     }
 }
 
-/// What a buffer holds of which the kernel says that it has so many bytes: Linux counts as many again for itself.
+/// Returns the usable part of a reported buffer size. Linux reports twice the size, to cover its own overhead.
 fn usable(bytes: usize) -> usize {
     if cfg!(target_os = "linux") { bytes / 2 } else { bytes }
 }
 
-/// The settings of the system that keep a socket's buffers smaller than they should be, as `sysctl -w` takes them.
+/// Returns the `sysctl -w` arguments that would allow full-size socket buffers, if the buffers are too small.
 fn held_back_by(receive: usize, send: usize) -> Option<String> {
     let (receive_max, send_max) = match cfg!(target_os = "linux") {
         true => ("net.core.rmem_max", "net.core.wmem_max"),
@@ -185,7 +184,7 @@ mod tests {
     /// Far longer than a task takes to end.
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// Sends when dropped: the way to see that a task is gone.
+    /// Sends a message when dropped, which shows that its task has ended.
     struct Gone(mpsc::Sender<()>);
 
     impl Drop for Gone {

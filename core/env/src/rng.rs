@@ -1,19 +1,19 @@
-//! A seeded stream of random numbers for choices: peers, jitter, sampling.
+//! A seeded pseudorandom number generator for peer selection, jitter and sampling.
 
 use std::time::Duration;
 
-/// A fast, seeded stream. Not for keys or identities: those are [`Env::entropy`](super::Env::entropy).
+/// A fast, seeded generator. For cryptographic keys and ids, use [`Env::entropy`](super::Env::entropy).
 #[derive(Debug, Clone)]
 pub struct Rng(fastrand::Rng);
 
 impl Rng {
-    /// The stream of a seed: the same seed, the same numbers.
+    /// Creates a generator. Equal seeds produce equal sequences.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         Self(fastrand::Rng::with_seed(seed))
     }
 
-    /// A stream of its own, so that one consumer's draws do not shift another's.
+    /// Derives an independent generator, so that one consumer's draws do not shift another's.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.0.fork())
@@ -39,17 +39,17 @@ impl Rng {
         self.0.f64() < probability
     }
 
-    /// A duration between the two, evenly.
+    /// A uniformly distributed duration between `from` and `to`.
     pub fn between(&mut self, from: Duration, to: Duration) -> Duration {
         from + to.saturating_sub(from).mul_f64(self.0.f64())
     }
 
-    /// One of the items, or none if there are none.
+    /// A random item, or `None` if the slice is empty.
     pub fn choose<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.index(items.len()))
     }
 
-    /// A random order.
+    /// Shuffles `items` in place.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         self.0.shuffle(items);
     }

@@ -1,4 +1,4 @@
-//! Listeners for clients, and their connections: streams of bytes.
+//! TCP listeners and streams for client connections, real or simulated.
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::{
@@ -14,25 +14,25 @@ use tokio::{
     sync::mpsc,
 };
 
-/// How many connections may wait until they are accepted.
+/// Length of the accept queue.
 const BACKLOG: i32 = 1024;
-/// How often a client's machine is asked whether it is there, until it answers.
+/// Interval between TCP keepalive probes.
 const ASK_EVERY: Duration = Duration::from_secs(30);
 
-/// Accepts connections of clients.
+/// Accepts client connections.
 #[derive(Debug)]
 pub enum Listener {
-    /// The operating system's.
+    /// An operating system socket.
     Tcp(TcpListener),
-    /// A simulator's: where it is, and who comes.
+    /// A simulated listener: its address and its queue of incoming connections.
     Simulated(SocketAddr, mpsc::UnboundedReceiver<(DuplexStream, SocketAddr)>),
 }
 
 impl Listener {
-    /// Listens on an address of this machine; within a tokio runtime.
+    /// Binds a local address. Must be called within a tokio runtime.
     pub(crate) fn bind(addr: SocketAddr) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-        // A node that starts again finds connections of the last one.
+        // After a restart, connections of the previous process may still hold the port.
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         socket.bind(&addr.into())?;
@@ -40,10 +40,10 @@ impl Listener {
         TcpListener::from_std(socket.into()).map(Self::Tcp)
     }
 
-    /// The next connection, and where it comes from.
+    /// Returns the next connection and its peer address.
     ///
     /// # Errors
-    /// Those of the operating system; a later connection may be accepted all the same.
+    /// Any I/O error. Later calls may still succeed.
     pub async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
@@ -56,10 +56,10 @@ impl Listener {
         }
     }
 
-    /// Where it listens.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any I/O error.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(listener) => listener.local_addr(),
@@ -68,7 +68,7 @@ impl Listener {
     }
 }
 
-/// The connection of a client.
+/// A client connection.
 #[derive(Debug)]
 pub struct Stream(Kind);
 
@@ -79,10 +79,10 @@ enum Kind {
 }
 
 impl Stream {
-    /// Where it comes from.
+    /// Returns the client's address.
     ///
     /// # Errors
-    /// The client is gone.
+    /// If the client has disconnected.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Kind::Tcp(stream) => stream.peer_addr(),
@@ -90,10 +90,10 @@ impl Stream {
         }
     }
 
-    /// Sends each answer at once.
+    /// Sets `TCP_NODELAY`, so that each response is sent at once.
     ///
     /// # Errors
-    /// The client is gone.
+    /// If the client has disconnected.
     pub fn set_nodelay(&self) -> io::Result<()> {
         match &self.0 {
             Kind::Tcp(stream) => stream.set_nodelay(true),
@@ -101,11 +101,10 @@ impl Stream {
         }
     }
 
-    /// Has the operating system ask now and then whether the client's machine is still there, once nothing has come for
-    /// so long. If not, reading fails.
+    /// Enables TCP keepalive probes after an idle time of `after`. Reads fail if the client stops answering them.
     ///
     /// # Errors
-    /// The client is gone.
+    /// If the client has disconnected.
     pub fn keep_alive(&self, after: Duration) -> io::Result<()> {
         match &self.0 {
             Kind::Tcp(stream) => {
@@ -116,10 +115,10 @@ impl Stream {
         }
     }
 
-    /// Writes what there is room for now.
+    /// Writes without blocking, and returns the number of bytes written.
     ///
     /// # Errors
-    /// `WouldBlock` if there is none, and those of the operating system.
+    /// `WouldBlock` if the send buffer is full, or any other I/O error.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.0 {
             Kind::Tcp(stream) => stream.try_write(bytes),

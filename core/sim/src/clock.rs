@@ -1,7 +1,7 @@
-//! Virtual time: a clock that stands still while anything is ready, and then jumps to the next thing that is due.
+//! The virtual clock. It stands still while any task is runnable, and then jumps to the next event.
 //!
-//! Whatever is due later stands in one timeline, ordered by time and then by when it was put there. Times count
-//! nanoseconds from one real instant, taken once: `Instant` can't be made of nothing.
+//! Future events are kept in one timeline, ordered by time and then by insertion. Times are nanoseconds from one real
+//! instant, because an `Instant` cannot be constructed from a number.
 
 use super::{lock, net::Packet};
 use std::{
@@ -23,13 +23,13 @@ pub(super) type Nanos = u64;
 /// A place in the timeline: the time, and a number that makes it unique.
 type Slot = (Nanos, u64);
 
-/// What happens when its time comes.
+/// A scheduled event.
 pub(super) enum Due {
     Wake(Waker),
     Deliver(Packet),
 }
 
-/// The clock of a simulation and all that is due on it.
+/// The virtual clock and its scheduled events.
 pub(super) struct Clock {
     base: Instant,
     now: AtomicU64,
@@ -59,12 +59,12 @@ impl Clock {
         self.base + Duration::from_nanos(self.nanos())
     }
 
-    /// When an instant is, in virtual time. Instants before the beginning are the beginning.
+    /// Converts an instant to virtual time. Instants before the start become 0.
     pub(super) fn nanos_of(&self, at: Instant) -> Nanos {
         nanos(at.saturating_duration_since(self.base))
     }
 
-    /// Puts something into the timeline.
+    /// Schedules an event.
     pub(super) fn schedule(&self, at: Nanos, due: Due) -> Slot {
         let mut timeline = lock(&self.timeline);
         timeline.count += 1;
@@ -82,7 +82,7 @@ impl Clock {
         lock(&self.timeline).due.first_key_value().map(|(slot, _)| slot.0)
     }
 
-    /// Jumps to `at`, and takes all that is due then.
+    /// Advances to `at`, and moves the events that are due into `out`.
     pub(super) fn advance(&self, at: Nanos, out: &mut Vec<Due>) {
         self.now.store(at, Ordering::Relaxed);
         let mut timeline = lock(&self.timeline);
@@ -93,18 +93,18 @@ impl Clock {
         }
     }
 
-    /// Forgets all that is due. The caller drops it, outside of the lock: wakers may run code of others.
+    /// Removes all events. The caller drops them outside the lock, since dropping a waker can run arbitrary code.
     pub(super) fn clear(&self) -> Vec<Due> {
         std::mem::take(&mut lock(&self.timeline).due).into_values().collect()
     }
 }
 
-/// A duration in nanoseconds; 584 years is for ever.
+/// Converts a duration to nanoseconds, saturating at 584 years.
 pub(super) fn nanos(duration: Duration) -> Nanos {
     Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)
 }
 
-/// Ready at a time.
+/// A timer future.
 pub(super) struct Sleep {
     clock: Arc<Clock>,
     at: Nanos,
@@ -116,7 +116,7 @@ impl Sleep {
         Self { clock, at, slot: None }
     }
 
-    /// Moves it to another time.
+    /// Changes the deadline.
     pub(super) fn reset(&mut self, at: Instant) {
         self.cancel();
         self.at = self.clock.nanos_of(at);
@@ -128,7 +128,7 @@ impl Sleep {
         }
     }
 
-    /// Waits with this waker; the one it replaces is dropped outside of the lock.
+    /// Registers `waker`. The previous waker is dropped outside the lock.
     fn wait(&mut self, waker: &Waker) {
         if let Some(slot) = self.slot {
             let mut timeline = lock(&self.clock.timeline);

@@ -1,4 +1,4 @@
-//! What a test, or a task of it, can do to the world.
+//! Fault injection and inspection: the interface through which a test controls a simulation.
 
 use super::{
     CrashMode, Net, SimDisk, World, lock,
@@ -17,13 +17,13 @@ use std::{
 };
 use tokio::io::DuplexStream;
 
-/// What the calendar clocks of all machines say when a simulation begins: 2027-01-15.
+/// The wall-clock time of all machines at the start of a simulation: 2027-01-15.
 const UNIX_EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
-/// What a client's connection holds that nobody has read.
+/// Unread bytes that a client connection can buffer.
 const SOCKET_BUFFER_BYTES: usize = 64 << 10;
 
-/// A hand on the world. Cheap to clone; may be moved into tasks.
+/// A handle that controls a simulation. Cheap to clone, and can be moved into tasks.
 #[derive(Clone)]
 pub struct Control(Arc<World>);
 
@@ -36,13 +36,13 @@ impl Control {
         &self.0
     }
 
-    /// The seed that all of this follows from.
+    /// Returns the simulation's seed.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.0.seed
     }
 
-    /// The time, as every node's monotonic clock has it.
+    /// Reads the monotonic clock, which all nodes share.
     #[must_use]
     pub fn now(&self) -> Instant {
         self.0.clock.now()
@@ -54,17 +54,17 @@ impl Control {
         Duration::from_nanos(self.0.clock.nanos())
     }
 
-    /// Ready after some virtual time.
+    /// Completes after `duration` of virtual time.
     pub fn sleep(&self, duration: Duration) -> BoxFuture {
         Box::pin(self.0.sleep(duration))
     }
 
-    /// Runs a task of the test's own, which belongs to no node: a client, a nemesis.
+    /// Spawns a task that belongs to no node, such as a client or a nemesis.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
         self.0.spawn(name, None, Box::pin(task))
     }
 
-    /// A stream of random numbers for one purpose. The same seed and label give the same numbers.
+    /// Returns a random number generator that depends only on the seed and `label`.
     #[must_use]
     pub fn rng(&self, label: &str) -> Rng {
         stream(self.0.seed, label, 1)
@@ -76,7 +76,7 @@ impl Control {
         Net(self.clone())
     }
 
-    /// The disk of a node. It is there from the beginning and outlives every process.
+    /// Returns a node's disk, which always exists and outlives its processes.
     #[must_use]
     pub fn disk(&self, node: u32) -> SimDisk {
         self.machine(node).disk.clone()
@@ -84,10 +84,9 @@ impl Control {
 
     // Processes.
 
-    /// Starts a new process on a node, and gives the world as it sees it.
+    /// Starts a new process on a node, and returns its environment.
     ///
-    /// Earlier processes of the node go on, as two processes on one machine would: [`Control::kill`] them first if
-    /// that is not the point.
+    /// The node's earlier processes keep running. Call [`Control::kill`] first to stop them.
     #[must_use]
     pub fn node_env(&self, node: u32) -> Env {
         let machine = self.machine(node);
@@ -107,7 +106,7 @@ impl Control {
         self.boot(node);
     }
 
-    /// Kills what runs on a node, if anything does, and starts anew what [`Control::start`] was given.
+    /// Kills a node's processes, and runs the function given to [`Control::start`] again.
     ///
     /// # Panics
     /// If the node was never started.
@@ -127,67 +126,67 @@ impl Control {
         env.spawn("boot", boot(env.clone()));
     }
 
-    /// Ends the processes of a node as SIGKILL does: tasks are dropped, sockets vanish, what was written stays.
+    /// Kills a node's processes like SIGKILL: tasks are dropped and sockets closed, but written data survives.
     pub fn kill(&self, node: u32) {
         self.kill_machine(&self.machine(node));
     }
 
-    /// Cuts the power of a node: as [`Control::kill`], and its disk loses of the unsynced what the mode says.
+    /// Cuts a node's power: like [`Control::kill`], and the disk loses unsynced changes according to `mode`.
     pub fn crash(&self, node: u32, mode: CrashMode) {
         let machine = self.machine(node);
         self.kill_machine(&machine);
         machine.disk.crash(mode);
     }
 
-    /// Cuts the power of a node in the middle: its next `operations` changes of the disk happen, and with the one
-    /// after them all is dark. [`Control::died`] tells when.
+    /// Schedules a power cut: the next `operations` disk changes succeed, and the power fails during the one after
+    /// them. [`Control::died`] waits for it.
     pub fn cut_power_after(&self, node: u32, operations: u64, mode: CrashMode) {
         self.machine(node).disk.cut_after(operations, mode);
     }
 
-    /// Stops the tasks of a node as SIGSTOP does: nothing of it runs, datagrams pile up, timers are late.
+    /// Pauses a node like SIGSTOP: its tasks do not run, datagrams queue up and timers fire late.
     pub fn pause(&self, node: u32) {
         self.machine(node).pause();
         self.0.record(&Event::Pause { node });
     }
 
-    /// Lets the tasks of a node go on.
+    /// Resumes a paused node.
     pub fn resume(&self, node: u32) {
         let parked = self.machine(node).resume();
         self.0.record(&Event::Resume { node });
         self.0.tasks.unpark(parked);
     }
 
-    /// Whether the tasks of a node are stopped.
+    /// Returns whether a node is paused.
     #[must_use]
     pub fn is_paused(&self, node: u32) -> bool {
         self.machine(node).is_paused()
     }
 
-    /// Lets the threads of a node stand still for a while, each as soon as it has looked up what it acts on.
+    /// Stalls a node's threads for `duration`, each at its next preemption point (`Env::stand_still`).
     pub fn hold_threads(&self, node: u32, duration: Duration) {
         let until = self.0.clock.nanos().saturating_add(super::clock::nanos(duration));
         self.machine(node).hold_threads_until(until);
     }
 
-    /// How often in a million a thread loses its processor at such a place; never until this is set.
+    /// Sets how many times in a million a thread stalls at a preemption point. The default is 0.
     pub fn let_threads_stand_still(&self, in_a_million: u32) {
         self.0.still_in_a_million.store(in_a_million, Ordering::Relaxed);
     }
 
-    /// How often the software of a node has been started: it may have ended and be there again before anybody looks.
+    /// Returns how often a node has been started, which reveals restarts between two checks.
     #[must_use]
     pub fn starts(&self, node: u32) -> u64 {
         lock(&self.machine(node).state).starts
     }
 
-    /// Whether any process lives on a node.
+    /// Returns whether any process is running on a node.
     #[must_use]
     pub fn is_running(&self, node: u32) -> bool {
         self.machine(node).is_running()
     }
 
-    /// Ready when no process lives on a node.
+    /// Completes when no process is running on a node.
     pub async fn died(&self, node: u32) {
         loop {
             let death = self.0.deaths.notified();
@@ -202,7 +201,7 @@ impl Control {
     /// ends with the process.
     ///
     /// # Errors
-    /// `ConnectionRefused` if nobody listens there.
+    /// `ConnectionRefused` if nothing listens on the port.
     pub fn connect(&self, node: u32, port: u16) -> io::Result<DuplexStream> {
         let door = lock(&self.machine(node).state).doors.get(&port).cloned();
         let (client, server) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
@@ -211,7 +210,7 @@ impl Control {
         is_let_in.then_some(client).ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
     }
 
-    /// Sets the calendar clock of a node, forwards or back. It goes on from there.
+    /// Steps a node's wall clock forwards or backwards to `time`.
     pub fn set_unix_time(&self, node: u32, time: Duration) {
         let elapsed = i128::from(self.0.clock.nanos());
         let epoch = i128::try_from(time.as_nanos()).unwrap_or(i128::MAX).saturating_sub(elapsed);
@@ -219,13 +218,13 @@ impl Control {
         self.0.record(&Event::SetClock { node, millis: time.as_millis() });
     }
 
-    /// The names of the tasks that live on a node, to find leaks.
+    /// Returns the names of a node's live tasks, for finding leaks.
     #[must_use]
     pub fn tasks(&self, node: u32) -> Vec<String> {
         self.0.tasks.names(node)
     }
 
-    /// How many pieces of blocking work have panicked. In production nobody else would notice.
+    /// Returns how many blocking jobs have panicked. Such panics could otherwise go unnoticed.
     #[must_use]
     pub fn panicked_work(&self) -> u64 {
         self.0.panicked_work.load(Ordering::Relaxed)
@@ -239,28 +238,28 @@ impl Control {
         *self.0.trace.hash().as_bytes()
     }
 
-    /// Adds an event of the test's own to the trace: an acknowledged write, a check that passed.
+    /// Adds a note to the trace, such as an acknowledged write or a passed check.
     pub fn note(&self, text: &str) {
         self.0.record(&Event::Note { text });
     }
 
-    /// Keeps the last lines of what happens from now on, for [`Control::log`].
+    /// Starts retaining the last `lines_max` lines of the trace for [`Control::log`].
     pub fn keep_log(&self, lines_max: usize) {
         self.0.trace.keep(lines_max);
     }
 
-    /// The lines that were kept.
+    /// Returns the retained lines of the trace.
     #[must_use]
     pub fn log(&self) -> Vec<String> {
         self.0.trace.kept()
     }
 
-    /// Writes a line for everything that happens from now on.
+    /// Starts writing the trace to `writer`, one line per event.
     pub fn log_to(&self, writer: impl io::Write + Send + 'static) {
         self.0.trace.write_to(Box::new(writer));
     }
 
-    /// Ends everything; forgets how nodes are started, since that may hold on to this world.
+    /// Kills all nodes and drops their boot functions, which may hold references to the simulation.
     pub(super) fn kill_all(&self) {
         let machines: Vec<_> = lock(&self.0.machines).values().cloned().collect();
         for machine in machines {
@@ -296,7 +295,7 @@ impl World {
         self.deaths.notify_waiters();
     }
 
-    /// Deals with a power cut that came in the middle of a disk operation.
+    /// Completes a power cut that occurred during a disk operation.
     pub(super) fn finish_power_cut(&self, machine: &Machine) {
         if let Some(mode) = machine.disk.cut_mode() {
             self.kill_machine(machine);

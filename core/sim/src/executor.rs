@@ -1,7 +1,7 @@
-//! Runs every task of every node on one thread, in an order that the seed decides.
+//! The deterministic executor. It runs all tasks of all nodes on one thread, in an order that the seed determines.
 //!
-//! Of the tasks that are ready one is picked at random; when none is, the clock jumps. No lock of ours is held while
-//! a task is polled or dropped, and no waker is woken or dropped under one: both may call back into the world.
+//! It polls a random runnable task, and advances the clock when there is none. It holds no lock while it polls or drops
+//! a task, or wakes or drops a waker, because these may call back into the simulator.
 
 use super::{
     World,
@@ -23,13 +23,13 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-/// More polls than this at one instant of virtual time are taken for a loop that never waits.
+/// More polls than this at one instant of virtual time are reported as a livelock.
 const POLLS_PER_INSTANT_MAX: u64 = 2_000_000;
 
-/// The index that stands for the future that a run is about.
+/// The index of the main future of a run.
 const MAIN: u32 = u32::MAX;
 
-/// A task, for ever: a slot that is used again gets another generation.
+/// A task id that is never reused: a recycled slot gets a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct TaskId {
     index: u32,
@@ -54,15 +54,15 @@ struct Task {
     /// Absent while it is polled.
     future: Option<BoxFuture>,
     waker: Arc<TaskWaker>,
-    /// None: the test's own, which no fault touches.
+    /// `None` for the test's own tasks, which faults do not affect.
     process: Option<Arc<Process>>,
     aborted: bool,
 }
 
-/// Tasks that want to be polled, in the order of their numbers, and the stream that picks among them.
+/// Runnable tasks, sorted by id, and the generator that picks among them.
 ///
-/// Not in the order in which they were woken: one step may wake several, and some primitives (`tokio::sync::watch`)
-/// do that in an order of their own, which differs from run to run.
+/// Wake order would not be deterministic: some primitives (`tokio::sync::watch`) wake tasks in a different order in
+/// each run.
 struct Ready(Mutex<(Vec<TaskId>, Rng)>);
 
 struct TaskWaker {
@@ -126,7 +126,7 @@ impl Slots {
         Some(task)
     }
 
-    /// The tasks that a condition holds for, removed, in the order of their slots.
+    /// Removes and returns the tasks that match `condition`, in slot order.
     fn remove_all(&mut self, condition: impl Fn(&Task) -> bool) -> Vec<Task> {
         let chosen: Vec<_> = self
             .slots
@@ -155,7 +155,7 @@ impl Tasks {
         id
     }
 
-    /// Makes a task end the next time it is picked: whoever aborts may hold locks that its destructors need.
+    /// Marks a task to be dropped when it is next picked. The caller may hold locks that the task's destructors need.
     fn abort(&self, id: TaskId) {
         let Some(waker) = lock(&self.slots).get(id).map(|task| {
             task.aborted = true;
@@ -166,13 +166,13 @@ impl Tasks {
         waker.wake();
     }
 
-    /// Wakes tasks that were set aside while their node was paused.
+    /// Wakes tasks that were parked while their node was paused.
     pub(super) fn unpark(&self, parked: Vec<TaskId>) {
         parked.into_iter().for_each(|id| self.ready.push(id));
     }
 
-    /// Drops all tasks of a process, oldest slot first, and says how many there were. A task that is just being
-    /// polled is dropped when that poll returns.
+    /// Drops a process's tasks in slot order, and returns their number. A task that is being polled is dropped when
+    /// that poll returns.
     pub(super) fn kill(&self, process: &Process) -> usize {
         let killed = lock(&self.slots)
             .remove_all(|task| task.process.as_deref().is_some_and(|owner| owner.id == process.id));
@@ -203,8 +203,8 @@ enum Picked {
 }
 
 impl World {
-    /// Starts a task. That of a dead process never runs: it is dropped in its turn, and not here, since whoever
-    /// starts it may hold locks that its destructors need.
+    /// Spawns a task. A dead process's task never runs. It is dropped when picked rather than here, because the caller
+    /// may hold locks that its destructors need.
     pub(super) fn spawn(
         self: &Arc<Self>,
         name: impl Into<Cow<'static, str>>,
@@ -226,8 +226,7 @@ impl World {
     /// Runs everything until `main` is ready.
     ///
     /// # Panics
-    /// If nothing is left that could ever make it ready, if `until` comes first, or if tasks are polled for ever
-    /// without a wait.
+    /// On deadlock or livelock, or if virtual time reaches `until`.
     pub(super) fn run<F: Future>(&self, mut main: Pin<&mut F>, until: Nanos) -> F::Output {
         let id = {
             let mut slots = lock(&self.tasks.slots);
@@ -259,7 +258,7 @@ impl World {
         }
     }
 
-    /// Polls a task once and deals with what it came to.
+    /// Polls a task once and handles the outcome.
     fn poll(&self, id: TaskId) {
         let (mut future, waker, process) = match self.take(id) {
             Picked::Poll(future, waker, process) => (future, waker, process),
@@ -272,7 +271,7 @@ impl World {
         let poll = || future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
         let ended = match catch_unwind(AssertUnwindSafe(poll)) {
             Ok(ended) => ended,
-            // A machine without power runs nothing: what its software makes of the failing disk is not real.
+            // Ignore panics after a power cut: a real machine would not have run that code.
             Err(_) if process.as_ref().is_some_and(|process| process.machine.disk.is_cut()) => true,
             Err(panic) => resume_unwind(panic),
         };
@@ -308,7 +307,7 @@ impl World {
         task.future.take().map_or(Picked::Nothing, |future| Picked::Poll(future, waker, process))
     }
 
-    /// Goes to the next time at which something is due, and lets it happen.
+    /// Advances the clock to the next scheduled time, and fires its events.
     fn jump(&self, until: Nanos, due: &mut Vec<Due>) {
         let Some(at) = self.clock.next() else {
             panic!("simulation with seed {} stands still: no task is ready and nothing is due", self.seed);

@@ -1,10 +1,9 @@
-//! A deterministic simulator: many machines in one thread, on virtual time, from one seed.
+//! Deterministic simulation testing: many machines on one thread, in virtual time, driven by one seed.
 //!
-//! [`Sim`] runs the same code that runs in production. Only what lies behind [`Env`](rondel_env::Env) differs: the
-//! clock jumps from event to event, the next ready task is picked at random, datagrams are delayed, lost, doubled and
-//! overtaken, disks forget what was not synced, and nodes are killed, paused and restarted when the test says so.
-//! All of it is decided by the seed: the same seed takes the same course, every time, and
-//! [`Control::trace_hash`] proves it. A failing test prints its seed.
+//! [`Sim`] runs production code, and replaces only the backend of [`Env`](rondel_env::Env). The clock jumps from event
+//! to event, and tasks are scheduled at random. Datagrams are delayed, lost, duplicated and reordered, disks lose
+//! unsynced data, and the test kills, pauses and restarts nodes. The same seed always produces the same run, which
+//! [`Control::trace_hash`] verifies. A failing test prints its seed.
 //!
 //! # A first test
 //!
@@ -19,16 +18,16 @@
 //! assert_eq!(env.now() - before, Duration::from_secs(3600)); // an hour, in no time
 //! ```
 //!
-//! # How to write one
+//! # Writing a test
 //!
-//! * Start nodes with [`Control::start`], or take an `Env` with [`Control::node_env`] and do as you like with it.
-//! * Drive the test with [`Sim::run_until`]: its future is the test's own, which no fault touches. From there call
-//!   [`Control::kill`], [`Control::crash`], [`Control::pause`], [`Net::partition`], [`SimDisk::set_capacity`] …
-//! * Draw choices from [`Control::rng`], so that they follow from the seed too.
-//! * For a seed that fails, [`Control::log_to`] writes all that happened, line by line; the first line that differs
-//!   between two runs of one seed names what is not deterministic.
+//! * Start nodes with [`Control::start`], or get a bare `Env` from [`Control::node_env`].
+//! * Drive the test with [`Sim::run_until`], whose future is not affected by faults. From it, call [`Control::kill`],
+//!   [`Control::crash`], [`Control::pause`], [`Net::partition`], [`SimDisk::set_capacity`] …
+//! * Take random choices from [`Control::rng`], so that they also depend only on the seed.
+//! * To debug a seed, write its trace with [`Control::log_to`]. If two runs of one seed diverge, the first differing
+//!   line points to the nondeterminism.
 //!
-//! # What keeps a simulation deterministic
+//! # Rules for determinism
 //!
 //! Time, randomness, tasks, sockets and files come from `Env` only. Nothing iterates over a hash map with a random
 //! hasher. `select!` is `biased`. Certificates are Ed25519 (the length of an ECDSA signature varies). No thread but
@@ -70,7 +69,7 @@ use std::{
 };
 use trace::{Event, Trace};
 
-/// How much virtual time one run may take until [`Sim::set_time_max`] says otherwise.
+/// The default limit on a run's virtual time. See [`Sim::set_time_max`].
 const TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// The state of a simulated world.
@@ -106,9 +105,9 @@ impl World {
     }
 }
 
-/// A simulation. It owns its world: when it goes, all tasks go.
+/// A simulation. Dropping it drops all its tasks.
 ///
-/// Everything that can be done to the world from within is on [`Control`], which this derefs to.
+/// It dereferences to [`Control`], which has the methods for fault injection and inspection.
 pub struct Sim {
     control: Control,
     time_max: Mutex<Duration>,
@@ -116,7 +115,7 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// A new world. The same seed and the same program take the same course.
+    /// Creates a simulation. The same seed and program always produce the same run.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let world = World {
@@ -135,12 +134,11 @@ impl Sim {
         Self { control, time_max: Mutex::new(TIME_MAX), running: AtomicBool::new(false) }
     }
 
-    /// Runs the world until the future is ready, and gives its value.
+    /// Runs the simulation until `future` completes, and returns its output.
     ///
     /// # Panics
-    /// With the seed, if nothing is left that could ever make it ready, if it takes more virtual time than
-    /// [`Sim::set_time_max`] allows, or if tasks go round without time passing. If called from within itself. Panics
-    /// of tasks come through.
+    /// On deadlock, on livelock, or when the run exceeds [`Sim::set_time_max`]; the message includes the seed. Also on
+    /// a nested call. Panics of tasks propagate.
     pub fn run_until<F: Future>(&self, future: F) -> F::Output {
         assert!(!self.running.swap(true, Ordering::Relaxed), "a simulation can't be run from within itself");
         let _running = Running(&self.running);
@@ -149,7 +147,7 @@ impl Sim {
         world.run(pin!(future), until)
     }
 
-    /// Runs the world for some virtual time.
+    /// Runs the simulation for `duration` of virtual time.
     ///
     /// # Panics
     /// As [`Sim::run_until`].
@@ -157,13 +155,13 @@ impl Sim {
         self.run_until(self.control.sleep(duration));
     }
 
-    /// A hand on this world, to move into tasks.
+    /// Returns a handle that can be moved into tasks.
     #[must_use]
     pub fn control(&self) -> Control {
         self.control.clone()
     }
 
-    /// The longest virtual time that one run may take; an hour until set.
+    /// Limits the virtual time of one run. The default is an hour.
     pub fn set_time_max(&self, time_max: Duration) {
         *lock(&self.time_max) = time_max;
     }
@@ -188,7 +186,7 @@ impl Drop for Sim {
         let world = self.control.world();
         if thread::panicking() {
             self.say_how_to_repeat();
-            // Destructors of tasks that were cut short may panic too, which would hide what happened first.
+            // Leak the tasks: a second panic in a destructor would hide the first.
             world.tasks.clear().into_iter().for_each(std::mem::forget);
             world.clock.clear().into_iter().for_each(std::mem::forget);
             return;
@@ -230,7 +228,7 @@ fn stream(seed: u64, label: &str, number: u64) -> Rng {
     Rng::from_seed(u64::from_le_bytes(bytes))
 }
 
-/// Locks; what a panicking task left half done is no worse than the panic, which ends the simulation.
+/// Locks a mutex and ignores poisoning, since the panic ends the simulation anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,8 @@
-//! The network between simulated nodes: what becomes of each datagram, decided by the seed.
+//! The simulated network, with seeded latency, loss, duplication and partitions.
 //!
-//! Node `n` has the address [`ip`]`(n)`. Every datagram is delayed by a random time (so they overtake each other) and
-//! may be lost, doubled, too big for its link or eaten by a partition, also one that begins while it is under way.
-//! Whoever sends never learns which.
+//! Node `n` has the address [`ip`]`(n)`. Random delays reorder datagrams. A datagram may also be lost, duplicated, too
+//! large for its link, or dropped by a network partition, even one that begins while it is in flight. The sender is
+//! never notified.
 
 use super::{
     Control, World,
@@ -21,28 +21,28 @@ use std::{
     time::Duration,
 };
 
-/// Datagrams that wait at a socket; more are dropped, as a kernel does.
+/// Length of a socket's receive queue. Further datagrams are dropped, as by a kernel.
 const INBOX_DATAGRAMS_MAX: usize = 4096;
 
-/// The first of the ports that are given out when a socket asks for any.
+/// The first ephemeral port.
 const ANY_PORT_FIRST: u16 = 49_152;
 
 /// Node 0 has the address after this one.
 const NETWORK: u32 = u32::from_be_bytes([10, 0, 0, 0]);
 
-/// Nodes that have an address.
+/// The highest node number that has an address.
 const NODES_MAX: u32 = (1 << 24) - 2;
 
-/// A way between two nodes, in one direction.
+/// The properties of the network path from one node to another.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Link {
-    /// The shortest time that a datagram takes.
+    /// Minimum latency.
     pub latency_min: Duration,
-    /// The longest, spikes aside. Datagrams between them overtake each other.
+    /// Maximum latency, apart from spikes. The variation reorders datagrams.
     pub latency_max: Duration,
-    /// How likely a datagram is late (0 to 1).
+    /// Probability of a latency spike (0 to 1).
     pub spike_chance: f64,
-    /// By how much at most it is late then.
+    /// Maximum additional latency of a spike.
     pub spike_max: Duration,
     /// How likely a datagram is lost (0 to 1).
     pub loss: f64,
@@ -50,14 +50,14 @@ pub struct Link {
     pub duplication: f64,
     /// Larger datagrams are dropped. Bytes of payload; QUIC needs 1,200.
     pub datagram_bytes_max: usize,
-    /// Bytes a second that fit through, if that is bounded.
+    /// Bandwidth in bytes per second, or `None` for no limit.
     pub bandwidth: Option<u64>,
-    /// With a bandwidth: datagrams that would wait longer than this for their turn are dropped.
+    /// With limited bandwidth, the queueing delay beyond which datagrams are dropped.
     pub queue_max: Duration,
 }
 
 impl Link {
-    /// A link that does nothing but take half a millisecond.
+    /// Returns a fault-free link with a latency of 0.5 ms.
     #[must_use]
     pub fn perfect() -> Self {
         let latency = Duration::from_micros(500);
@@ -74,7 +74,7 @@ impl Link {
         }
     }
 
-    /// What a node's datagrams to itself take.
+    /// The link from a node to itself.
     fn loopback() -> Self {
         let latency = Duration::from_micros(20);
         Self { latency_min: latency, latency_max: latency, datagram_bytes_max: 65_507, ..Self::perfect() }
@@ -82,7 +82,7 @@ impl Link {
 }
 
 impl Default for Link {
-    /// A local network on an ordinary day: mostly a millisecond, now and then a spike, a loss, a double.
+    /// A typical LAN: about 1 ms of latency, with occasional spikes, losses and duplicates.
     fn default() -> Self {
         Self {
             latency_min: Duration::from_micros(200),
@@ -99,26 +99,26 @@ impl Default for Link {
 /// What became of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Fate {
-    /// On its way, or there.
+    /// In flight or delivered.
     Delivered,
-    /// On its way, twice.
+    /// Duplicated.
     Doubled,
     /// Dropped by chance.
     Lost,
-    /// Eaten by a partition.
+    /// Dropped by a network partition.
     Cut,
     /// Bigger than the link carries.
     TooBig,
     /// The link's queue or the socket's inbox is full.
     Full,
-    /// Nobody has that address, or nobody listens there.
+    /// No node has the address, or no socket is bound to the port.
     Nobody,
 }
 
-/// Where a datagram comes from and goes to: node and port.
+/// An endpoint: node and port.
 pub(super) type End = (u32, u16);
 
-/// A datagram under way.
+/// A datagram in flight.
 pub(super) struct Packet {
     from: End,
     to: End,
@@ -141,7 +141,7 @@ struct Inbox {
     waker: Option<Waker>,
 }
 
-/// A link that is up and down by turns.
+/// A link that alternates between up and down.
 struct Flapping {
     since: Nanos,
     up: Nanos,
@@ -156,7 +156,7 @@ pub(super) struct Network {
     cut: BTreeSet<(u32, u32)>,
     flapping: BTreeMap<(u32, u32), Flapping>,
     busy_until: BTreeMap<(u32, u32), Nanos>,
-    /// When a datagram last arrived, by the way that it came.
+    /// The time of the latest delivery, by sender and receiver.
     arrived: BTreeMap<(u32, u32), Nanos>,
     inboxes: BTreeMap<End, Inbox>,
     ports: BTreeMap<u32, u16>,
@@ -179,7 +179,7 @@ impl Network {
         }
     }
 
-    /// Opens a socket, and gives its number and port.
+    /// Opens a socket, and returns its id and port.
     pub(super) fn bind(&mut self, process: &Process, port: u16) -> io::Result<(u64, u16)> {
         let node = process.machine.node;
         let port = if port == 0 { self.any_port(node)? } else { port };
@@ -205,13 +205,13 @@ impl Network {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
-    /// Closes one socket; gives the waker of whoever read from it, to be dropped outside of the lock.
+    /// Closes a socket. Returns its reader's waker, which must be dropped outside the lock.
     pub(super) fn close(&mut self, end: End, socket: u64) -> Option<Waker> {
         self.inbox(end, socket)?;
         self.inboxes.remove(&end)?.waker
     }
 
-    /// Closes the sockets of a process; gives the wakers, to be dropped outside of the lock.
+    /// Closes a process's sockets. Returns their wakers, which must be dropped outside the lock.
     pub(super) fn close_all(&mut self, process: u64) -> Vec<Waker> {
         let closed = self.inboxes.extract_if(.., |_, inbox| inbox.process == process);
         closed.filter_map(|(_, inbox)| inbox.waker).collect()
@@ -226,7 +226,7 @@ impl Network {
         self.inbox(end, socket)?.datagrams.pop_front()
     }
 
-    /// Wakes this waker when a datagram comes; gives the one it replaces.
+    /// Registers `waker` for the next datagram, and returns the previous waker.
     pub(super) fn wait(&mut self, end: End, socket: u64, waker: &Waker) -> Option<Waker> {
         self.inbox(end, socket)?.waker.replace(waker.clone())
     }
@@ -238,7 +238,7 @@ impl Network {
         self.cut.contains(&way) || self.flapping.get(&way).is_some_and(down)
     }
 
-    /// What becomes of a datagram, and when it (and its double) arrives.
+    /// Decides a datagram's fate, and returns the arrival times of it and any duplicate.
     fn fate(&mut self, from: u32, to: u32, bytes: usize, now: Nanos) -> (Fate, Vec<Nanos>) {
         let link = match from == to {
             true => Link::loopback(),
@@ -296,7 +296,7 @@ impl Network {
         (Fate::Delivered, waker)
     }
 
-    /// The nodes that have exchanged datagrams with a node since a time, perhaps by way of others; it itself too.
+    /// Returns `node` and the nodes that have exchanged datagrams with it since `since`, directly or transitively.
     fn in_touch(&self, node: u32, since: Nanos) -> BTreeSet<u32> {
         let heard = |from, to| self.arrived.get(&(from, to)).is_some_and(|at| *at >= since);
         let (mut nodes, mut open) = (BTreeSet::from([node]), vec![node]);
@@ -340,7 +340,7 @@ impl World {
     }
 }
 
-/// The address of a node: 10.0.0.1 for node 0, and so on.
+/// Returns a node's address: 10.0.0.1 for node 0, and so on.
 ///
 /// # Panics
 /// For nodes beyond 16 million.
@@ -350,24 +350,24 @@ pub fn ip(node: u32) -> IpAddr {
     IpAddr::V4(Ipv4Addr::from(NETWORK + 1 + node))
 }
 
-/// The node that has an address, if any could.
+/// Returns the node number for an address in the simulated network.
 #[must_use]
 pub fn node_of(ip: IpAddr) -> Option<u32> {
     let IpAddr::V4(ip) = ip.to_canonical() else { return None };
     u32::from(ip).checked_sub(NETWORK + 1).filter(|node| *node <= NODES_MAX)
 }
 
-/// The network of a simulation, to be tampered with. Cheap to clone.
+/// A handle for injecting network faults. Cheap to clone.
 #[derive(Clone)]
 pub struct Net(pub(super) Control);
 
 impl Net {
-    /// Sets what links are like, except those that [`Net::set_link`] has set.
+    /// Sets the properties of all links, except those set by [`Net::set_link`].
     pub fn set_links(&self, link: Link) {
         lock(&self.0.world().network).link = link;
     }
 
-    /// Sets what the link from one node to another is like, in this direction.
+    /// Sets the properties of the link from `from` to `to`, in that direction only.
     pub fn set_link(&self, from: u32, to: u32, link: Link) {
         lock(&self.0.world().network).links.insert((from, to), link);
     }
@@ -377,7 +377,7 @@ impl Net {
         lock(&self.0.world().network).links.clear();
     }
 
-    /// Drops everything from one node to another, in this direction only, also what is under way.
+    /// Drops all datagrams from `from` to `to`, including those in flight. The other direction is unaffected.
     pub fn cut(&self, from: u32, to: u32) {
         lock(&self.0.world().network).cut.insert((from, to));
         self.changed("cut", from, to);
@@ -411,7 +411,7 @@ impl Net {
         }
     }
 
-    /// Lets the link from one node to another be up and down by turns, in this direction, from now on.
+    /// Makes the link from `from` to `to` alternate between up and down, in that direction only.
     ///
     /// # Panics
     /// If both times are zero.
@@ -423,7 +423,7 @@ impl Net {
         self.changed("flap", from, to);
     }
 
-    /// Mends every cut and every flapping link. What links are like stays.
+    /// Removes all cuts and flapping. Link properties are unchanged.
     pub fn heal(&self) {
         let mut network = lock(&self.0.world().network);
         network.cut.clear();
@@ -432,14 +432,14 @@ impl Net {
         self.changed("heal", u32::MAX, u32::MAX);
     }
 
-    /// Whether a datagram from one node to another would be eaten now.
+    /// Returns whether the link from `from` to `to` is currently cut.
     #[must_use]
     pub fn is_cut(&self, from: u32, to: u32) -> bool {
         lock(&self.0.world().network).is_cut(from, to, self.0.world().clock.nanos())
     }
 
-    /// The nodes that can have told a node anything since a time, or have been told anything by it: datagrams went
-    /// both ways since then, perhaps by way of others. The node itself is one of them.
+    /// Returns `node` and the nodes that may have exchanged information with it since `since`: datagrams have passed
+    /// both ways, directly or through other nodes.
     #[must_use]
     pub fn in_touch(&self, node: u32, since: Duration) -> BTreeSet<u32> {
         lock(&self.0.world().network).in_touch(node, nanos(since))

@@ -1,8 +1,8 @@
-//! Machines, the processes that run on them, and the [`Env`] that such a process sees.
+//! Simulated machines and processes, and the [`Env`] backend of a process.
 //!
-//! A machine has a node number, an address, a disk and a calendar clock, and outlives its processes. A process has
-//! tasks, sockets, open files and a stream of entropy, and ends as a whole. Once dead it can do nothing more: it
-//! starts no task, its sockets are gone, its files refuse.
+//! A machine has a node number, an address, a disk and a wall clock, and outlives its processes. A process owns tasks,
+//! sockets, open files and a source of entropy. Once it is dead, its tasks never run, its sockets are closed and its
+//! file operations fail.
 
 use super::{World, clock, disk::SimDisk, executor::TaskId, lock, quic, tls, trace::Event};
 use quinn::AsyncUdpSocket;
@@ -23,21 +23,21 @@ use tokio::{io::DuplexStream, sync::mpsc};
 /// How long blocking work waits for a thread of the pool.
 const WORK_DELAY: (Duration, Duration) = (Duration::from_micros(5), Duration::from_micros(80));
 
-/// How long a thread stands still that has lost its processor: mostly a moment, now and then long enough for the
-/// others to do a great deal.
+/// Ranges of a thread's stall at a preemption point: usually brief, but sometimes long enough for other threads to make
+/// much progress.
 const STILL: [(Duration, Duration); 2] = [
     (Duration::from_micros(1), Duration::from_micros(200)),
     (Duration::from_millis(1), Duration::from_millis(300)),
 ];
 
-/// What stays when a process ends.
+/// A simulated machine: the state that outlives its processes.
 pub(super) struct Machine {
     pub(super) node: u32,
     pub(super) disk: SimDisk,
     pub(super) state: Mutex<MachineState>,
     paused: AtomicBool,
     parked: Mutex<Vec<TaskId>>,
-    /// Until then, in virtual nanoseconds, threads stand still wherever they may.
+    /// Until this virtual time, in nanoseconds, threads stall at every preemption point.
     threads_still_until: AtomicU64,
 }
 
@@ -46,13 +46,13 @@ pub(super) struct MachineState {
     pub(super) processes: Vec<Arc<Process>>,
     pub(super) boot: Option<Boot>,
     pub(super) starts: u64,
-    /// Where its processes let clients in, by port.
+    /// The client listeners of its processes, by port.
     pub(super) doors: BTreeMap<u16, Door>,
-    /// The calendar clock at virtual time zero, in nanoseconds since 1970.
+    /// The wall clock at virtual time zero, in nanoseconds since the Unix epoch.
     pub(super) unix_epoch_nanos: i128,
 }
 
-/// Takes the connections of clients to a listener.
+/// Delivers client connections to a listener.
 pub(super) type Door = mpsc::UnboundedSender<(DuplexStream, SocketAddr)>;
 
 /// How the software of a node is started.
@@ -83,7 +83,7 @@ impl Machine {
         self.paused.store(true, Ordering::Relaxed);
     }
 
-    /// Lets tasks run again, and gives those that were set aside.
+    /// Unpauses the machine, and returns its parked tasks.
     pub(super) fn resume(&self) -> Vec<TaskId> {
         self.paused.store(false, Ordering::Relaxed);
         std::mem::take(&mut lock(&self.parked))
@@ -93,7 +93,7 @@ impl Machine {
         self.paused.load(Ordering::Relaxed)
     }
 
-    /// Sets a task aside if the machine is paused.
+    /// Parks a task if the machine is paused.
     pub(super) fn park(&self, task: TaskId) -> bool {
         let paused = self.is_paused();
         if paused {
@@ -109,7 +109,7 @@ pub(super) struct Process {
     pub(super) machine: Arc<Machine>,
     alive: AtomicBool,
     entropy: Mutex<Rng>,
-    /// What its disk operations have cost and no blocking work has waited for yet.
+    /// Disk latency that has been incurred, but not yet charged to blocking work.
     disk_debt_nanos: AtomicU64,
 }
 
@@ -135,7 +135,7 @@ impl Process {
         Duration::from_nanos(self.disk_debt_nanos.swap(0, Ordering::Relaxed))
     }
 
-    /// Whether a thread has just lost its processor, and for how long.
+    /// Decides whether a thread stalls at this preemption point, and for how long.
     fn loses_processor(&self, world: &World) -> Option<Duration> {
         let in_a_million = world.still_in_a_million.load(Ordering::Relaxed);
         if in_a_million == 0 {
@@ -160,7 +160,7 @@ impl fmt::Debug for Process {
     }
 }
 
-/// The world as a process sees it.
+/// The `Env` backend of one process.
 pub(super) struct ProcessEnv {
     pub(super) world: Arc<World>,
     pub(super) process: Arc<Process>,
@@ -196,9 +196,9 @@ impl Backend for ProcessEnv {
         self.world.spawn(name, Some(&self.process), task)
     }
 
-    /// The work waits a little, happens at one instant, and is known to be done only after the time that its disk
-    /// operations take. A crash before finds nothing done; one after, everything done and nobody told; one in the
-    /// middle is [`Control::cut_power_after`](super::Control::cut_power_after).
+    /// The work runs atomically after a short delay, and its completion is reported after its disk latency. A crash
+    /// therefore finds it either not started, or done but unreported. For a crash in the middle, see
+    /// [`Control::cut_power_after`](super::Control::cut_power_after).
     fn block(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture {
         let (done, finished) = tokio::sync::oneshot::channel();
         let (world, process) = (self.world.clone(), self.process.clone());

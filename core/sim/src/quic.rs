@@ -1,4 +1,4 @@
-//! quinn on the simulator: its timers, tasks, sockets and randomness. The only file that knows its traits.
+//! The quinn adapter: its timer, task, socket and randomness traits, implemented on the simulator.
 
 use super::{
     World,
@@ -75,7 +75,7 @@ impl AsyncTimer for Timer {
     }
 }
 
-/// QUIC settings that draw nothing from the operating system.
+/// Returns a QUIC endpoint configuration that uses no randomness from the operating system.
 pub(super) fn endpoint_config(mut entropy: impl FnMut(&mut [u8])) -> quinn::EndpointConfig {
     let (mut reset_key, mut seed, mut ids) = ([0; 64], [0; 32], [0; 8]);
     entropy(&mut reset_key);
@@ -201,7 +201,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn may_fragment(&self) -> bool {
-        // Otherwise quinn would not look for the largest datagram that a path carries.
+        // Otherwise quinn would disable path MTU discovery.
         false
     }
 }
@@ -219,7 +219,7 @@ impl fmt::Debug for Socket {
     }
 }
 
-/// The simulated network never pushes back.
+/// The simulated network applies no backpressure.
 #[derive(Debug)]
 struct AlwaysWritable;
 

@@ -1,4 +1,4 @@
-//! A disk in memory for tests: it can lose power after any byte, refuse, and be looked into.
+//! An in-memory disk for unit tests. It can lose power after any byte, fail writes, and be inspected.
 
 #![expect(clippy::unwrap_used, reason = "it is for tests alone")]
 
@@ -12,8 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Files by name. What was written and not synced is lost at [`TestDisk::restart`] after a crash, except that of
-/// the write in which the crash fell a prefix stays: the worst that a disk does without lying.
+/// An in-memory file system. After a crash, [`TestDisk::restart`] discards unsynced data, except for a prefix of the
+/// interrupted write. That is the worst case for a disk that honours syncs.
 #[derive(Debug, Clone, Default)]
 pub struct TestDisk(Arc<Mutex<Disks>>);
 
@@ -25,7 +25,7 @@ struct Disks {
     files: Vec<Content>,
     locked: BTreeSet<PathBuf>,
     bytes_left: Option<u64>,
-    /// That they run out is for want of room, and no loss of power.
+    /// Exhausting the byte budget simulates a full disk instead of a power cut.
     is_full: bool,
     refusal: Option<io::ErrorKind>,
 }
@@ -45,24 +45,24 @@ impl TestDisk {
         Arc::new(self.clone())
     }
 
-    /// The power goes after so many more bytes; each operation that is not a write counts as one.
+    /// Cuts the power after `bytes` more bytes. An operation other than a write counts as one byte.
     pub fn crash_after_bytes(&self, bytes: u64) {
         let mut disks = self.inner();
         (disks.bytes_left, disks.is_full) = (Some(bytes), false);
     }
 
-    /// The disk is full after so many more bytes, counted in the same way.
+    /// Makes the disk full after `bytes` more bytes. An operation other than a write counts as one byte.
     pub fn full_after_bytes(&self, bytes: u64) {
         let mut disks = self.inner();
         (disks.bytes_left, disks.is_full) = (Some(bytes), true);
     }
 
-    /// Everything that would write is refused with this.
+    /// Makes all modifying operations fail with `kind`.
     pub fn refuse(&self, kind: io::ErrorKind) {
         self.inner().refusal = Some(kind);
     }
 
-    /// Power is back: what was not durable is gone.
+    /// Restores power, and discards data that was not durable.
     pub fn restart(&self) {
         let mut disks = self.inner();
         disks.names = disks.durable_names.clone();
@@ -89,7 +89,7 @@ impl TestDisk {
         disks.files[index] = Content { now: bytes.clone(), durable: bytes };
     }
 
-    /// Whether the names in a directory were ever made durable.
+    /// Returns whether a directory has ever been synced.
     pub fn has_synced(&self, dir: &Path) -> bool {
         self.inner().synced_dirs.contains(dir)
     }
@@ -106,7 +106,7 @@ impl TestDisk {
 }
 
 impl Disks {
-    /// Pays for an operation: how many of its bytes still reach the disk.
+    /// Charges an operation to the byte budget.
     fn spend(&mut self, cost: u64) -> io::Result<()> {
         if let Some(kind) = self.refusal {
             return Err(kind.into());
@@ -263,7 +263,7 @@ fn put(content: &mut Vec<u8>, from: usize, bytes: &[u8]) {
     content[from..end].copy_from_slice(bytes);
 }
 
-/// An [`Env`] of this disk, seeded randomness and a calendar; nothing else of it is there.
+/// Returns an [`Env`] that supports only this disk, seeded randomness and a fixed wall clock.
 pub fn test_env(disk: &TestDisk, seed: u64) -> Env {
     Env::new(Arc::new(TestBackend { disk: disk.clone(), rng: Mutex::new(fastrand::Rng::with_seed(seed)) }))
 }
@@ -286,7 +286,7 @@ impl Backend for TestBackend {
         unreachable!("no clock in this test")
     }
 
-    /// The calendar stands still.
+    /// The wall clock is fixed.
     fn unix_time(&self) -> Duration {
         Duration::from_secs(1_700_000_000)
     }

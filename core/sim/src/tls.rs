@@ -1,9 +1,8 @@
-//! Cryptography whose randomness comes from the seed. The only file that knows how rustls asks for it.
+//! A deterministic rustls crypto provider, whose randomness comes from the seed.
 //!
-//! Ciphertext decides more than what it hides: an endpoint tries to read a stray packet as the first of a new
-//! connection, and a few bits of noise decide how far it gets. So the bytes on the simulated wire are the same for the
-//! same seed. Everything but the private key of the key exchange and the random numbers of handshakes is what
-//! production uses; the exchange itself is X25519, as there.
+//! Ciphertext affects control flow: an endpoint parses a stray packet as the start of a connection, and its random bits
+//! determine how far that gets. The bytes on the simulated wire must therefore be reproducible. Only the private key of
+//! the X25519 exchange and the handshake's random values differ from production.
 
 use super::lock;
 use rondel_env::{Rng, tls_crypto};
@@ -16,8 +15,8 @@ use rustls::{
 use std::{fmt, sync::Mutex};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// What production uses, with this randomness. A few bytes of it stay in memory for ever: rustls takes its parts from
-/// static places only.
+/// Returns the production provider with `rng` as its randomness. Leaks a few bytes, since rustls needs `'static`
+/// references.
 pub(super) fn provider(rng: Rng) -> CryptoProvider {
     let seeded: &'static Seeded = Box::leak(Box::new(Seeded(Mutex::new(rng))));
     CryptoProvider { kx_groups: vec![seeded], secure_random: seeded, ..tls_crypto() }

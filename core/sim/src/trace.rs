@@ -1,8 +1,8 @@
-//! What happened in a simulation: a running hash always, lines to read on demand.
+//! The event trace of a simulation: always a running hash, and on request a readable log.
 //!
-//! Two runs that took the same course have the same hash. It covers the schedule (who was polled when), datagrams
-//! (ends, sizes, fates), disk operations (files, offsets, sizes, fates) and faults. What decides the course shows in
-//! these, so contents are left out.
+//! Identical runs have the same hash. It covers the schedule, datagrams (endpoints, sizes, outcomes), disk operations
+//! (files, offsets, sizes, outcomes) and faults. Contents are left out, since any difference that matters shows in
+//! these.
 
 use super::{clock::Nanos, executor::TaskId, lock};
 use std::{
@@ -13,7 +13,7 @@ use std::{
     sync::Mutex,
 };
 
-/// Events gather here before they are hashed: blake3 is slow in small pieces.
+/// Events are buffered before hashing, because BLAKE3 is slow on small inputs.
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Something that happened.
@@ -114,7 +114,7 @@ impl Record {
     }
 }
 
-/// A derived `Hash` writes itself in here; so an event has one definition for the hash and for the reader.
+/// Collects the output of a derived `Hash`, so that one definition of an event serves both the hash and the log.
 struct Buffer(Vec<u8>);
 
 impl Hasher for Buffer {
@@ -127,7 +127,7 @@ impl Hasher for Buffer {
     }
 }
 
-/// Virtual time as a reader wants it.
+/// Displays virtual time in seconds.
 struct Seconds(Nanos);
 
 impl fmt::Display for Seconds {

@@ -1,4 +1,4 @@
-//! Carries out a command on the running node, and returns the text to print.
+//! Executes an admin command on the running node, and returns the text to print.
 
 use super::{ClusterCommand, Command, report};
 use crate::{Result, program::Program};
@@ -50,7 +50,7 @@ impl Executor<'_> {
             ClusterCommand::Commit { plan } => self.commit(plan).await,
             ClusterCommand::Clear => {
                 let staged = cluster.staged().await.len();
-                // Also with none: this node may not have learnt the latest change yet.
+                // Clear even if nothing seems staged: this node may not have received the latest change yet.
                 cluster.clear_staged().await?;
                 Ok(format!("nothing is staged now; changes discarded: {staged}\n"))
             }
@@ -88,11 +88,11 @@ impl Executor<'_> {
     }
 
     async fn token(&self) -> Result<String> {
-        // The founders' token ends at the first commit, and never lets a wiped node take its old place.
+        // The bootstrap token expires at the first commit, and never lets a wiped node rejoin in its old place.
         if self.cluster.status().cluster.is_some() {
             return Ok(self.cluster.new_join_token().await? + "\n");
         }
-        // A new token would shut out the founders that are still to come.
+        // A new token would lock out the initial members that have not joined yet.
         let token = self.cluster.join_token();
         Ok(token.ok_or("the cluster is still forming: ask the node that was started with --found")? + "\n")
     }
@@ -146,7 +146,7 @@ impl Executor<'_> {
         format!("{}committed: `{} cluster members` shows the progress\n", report::plan(plan), self.program)
     }
 
-    /// Lets this node leave, without committing other staged changes or leaving its own behind.
+    /// Decommissions this node. Commits no other staged change, and tries to unstage its own if it is refused.
     async fn leave_itself(&self) -> Result<String> {
         let Self { cluster, program } = *self;
         let leave = Wish::Leave { node: cluster.node(), forced: false };
@@ -197,7 +197,7 @@ impl Executor<'_> {
     }
 }
 
-/// Finds a member by its name or id. `kind` says in errors what `members` are.
+/// Finds a member by its name or id. `kind` describes `members` in error messages.
 fn find(members: &[Member], name: &str, kind: &str) -> Result<NodeId> {
     let is_meant = |member: &&Member| member.name == name || member.node.to_string() == name;
     let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };

@@ -1,6 +1,6 @@
-//! The commands that operate on a running node: their syntax, and which words of a command line are meant as one.
+//! Admin commands for a running node: their syntax, and how they are told apart from a program's own arguments.
 //!
-//! All commands but four shortcuts stand under `cluster`, so that they take no words from a program's own arguments.
+//! Except for four shortcuts, all are subcommands of `cluster`, which leaves other words free for the program.
 
 mod execute;
 mod report;
@@ -19,7 +19,7 @@ const SHORTCUTS: [&str; 4] = ["token", "status", "commit", "leave"];
 /// The same bound as in `rondel cluster capacity`.
 const CAPACITY_MAX: i64 = 1_000_000;
 
-/// Asks the node that runs on --data
+/// Send a command to the node that runs on --data
 #[derive(Parser, Debug, PartialEq, Eq)]
 #[command(no_binary_name = true)]
 pub(crate) enum Command {
@@ -29,7 +29,7 @@ pub(crate) enum Command {
     Token,
     /// Plan and commit in one step
     Commit,
-    /// Hand over this node's data, and end it
+    /// Decommission this node: hand off its data and stop it
     Leave,
     /// List, remove, replace and recover members: see `cluster --help`
     #[command(subcommand)]
@@ -43,9 +43,9 @@ pub(crate) enum ClusterCommand {
     Members,
     /// Print a token for `--join`. The previous token becomes invalid
     Token,
-    /// Show what the staged changes and the nodes that have joined would move
+    /// Preview the data movement for the staged changes and the joining nodes
     Plan,
-    /// Carry out the plan, unless the cluster has changed since it was made
+    /// Commit the plan, unless the cluster has changed since it was made
     Commit {
         /// The plan's name [default: the latest plan]
         #[arg(value_parser = plan_id)]
@@ -53,25 +53,25 @@ pub(crate) enum ClusterCommand {
     },
     /// Discard all staged changes
     Clear,
-    /// Stage that a member hands over its data and leaves
+    /// Stage the decommissioning of a member, which first hands off its data
     Leave {
         /// The member's name or id
         node: String,
-        /// The member is gone for good: refill from the other replicas. Writes that only it had are lost
+        /// The member is permanently lost: rebuild from the other replicas. Writes that only it had are lost
         #[arg(long)]
         force: bool,
     },
-    /// Stage that one member takes over all slots of another, which leaves
+    /// Stage the replacement of a member by another, which takes over all its slots
     Replace {
         /// The member that leaves
         old: String,
         /// The member that takes its place
         new: String,
-        /// The old member is gone for good: refill from the other replicas. Writes that only it had are lost
+        /// The old member is permanently lost: rebuild from the other replicas. Writes that only it had are lost
         #[arg(long)]
         force: bool,
     },
-    /// Stage another share of the data for a member
+    /// Stage a change of a member's share of the data
     Capacity {
         /// The member's name or id
         node: String,
@@ -79,14 +79,14 @@ pub(crate) enum ClusterCommand {
         #[arg(value_parser = value_parser!(u32).range(1..=CAPACITY_MAX))]
         capacity: u32,
     },
-    /// Stage another zone for a member
+    /// Stage a change of a member's zone
     Zone {
         /// The member's name or id
         node: String,
-        /// What fails together with the member, such as its rack
+        /// The member's failure domain, such as its rack
         zone: String,
     },
-    /// Stage more replicas of everything. The number can never be lowered
+    /// Stage a higher replication factor. It can never be lowered
     Replicas {
         /// The new number of replicas
         replicas: u8,
@@ -96,13 +96,13 @@ pub(crate) enum ClusterCommand {
         /// The removed member's name or id
         node: String,
     },
-    /// Restore consensus after most voters are gone for good
+    /// Restore consensus after the permanent loss of most voters
     Recover {
-        /// Confirm that the members that do not answer are gone for good
+        /// Confirm that the unreachable members are permanently lost
         #[arg(long = "unsafe")]
         is_confirmed: bool,
     },
-    /// End a fork of the cluster state by keeping one member's branch
+    /// Resolve a fork of the cluster state by keeping one member's branch
     ResolveFork {
         /// The member whose state the cluster keeps
         #[arg(long, value_name = "NODE")]
@@ -111,12 +111,12 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Count the items that nodes with an outdated data directory have set aside
+    /// Count the items that nodes with a stale data directory have quarantined
     SetAside {
-        /// The items were written: bring them back
+        /// Restore the items: they are valid writes
         #[arg(long, conflicts_with = "discard")]
         restore: bool,
-        /// The items were deleted: drop them for good
+        /// Discard the items permanently: they had been deleted
         #[arg(long)]
         discard: bool,
     },
@@ -140,7 +140,7 @@ impl Command {
         format!("Commands, for the node that runs on --data:{lines}")
     }
 
-    /// Parses a command. The error may also be the help that was asked for.
+    /// Parses a command. A request for help is also returned as an error.
     pub(crate) fn of(program: &Program, words: &[String]) -> Result<Self, clap::Error> {
         let syntax = Self::command().bin_name(program.to_string());
         Self::from_arg_matches(&syntax.try_get_matches_from(words)?)

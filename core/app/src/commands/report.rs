@@ -1,4 +1,4 @@
-//! The output of the commands, as text for a terminal.
+//! Text output of the admin commands.
 
 use crate::{
     http::{said, state_of},
@@ -83,7 +83,7 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
     text + &alerts(cluster, program)
 }
 
-/// What a plan changes.
+/// Describes the changes and data movement of a plan.
 pub(super) fn plan(plan: &PlanView) -> String {
     let names = Names(plan.members.iter().map(|member| (member.node, member.name.clone())).collect());
     let mut text: String = plan.wishes.iter().map(|staged| wish(&names, staged) + "\n").collect();
@@ -134,7 +134,7 @@ pub(super) fn recovered(cluster: &Cluster, program: &Program, recovered: &Recove
     text
 }
 
-/// What the resolution of a fork drops, and which nodes still need attention.
+/// Lists the branches that a fork resolution drops, and the nodes that still need attention.
 pub(super) fn fork_resolution(kept: &str, is_dry_run: bool, resolution: &ForkResolution) -> String {
     let tense = if is_dry_run { "would be" } else { "was" };
     let mut text = format!("the branch of {kept} {tense} kept\n");
@@ -155,7 +155,7 @@ pub(super) fn fork_resolution(kept: &str, is_dry_run: bool, resolution: &ForkRes
     text
 }
 
-/// Returns advice if too few voters are up to decide anything.
+/// Returns advice if too few voters are up for consensus.
 pub(super) fn lost_majority(cluster: &Cluster, program: &Program) -> Option<String> {
     // The missing voters may run on another branch. A recovery would only add a third.
     if cluster.fork().is_some() || !cluster.on_other_lineage().is_empty() {

@@ -1,7 +1,7 @@
-//! Recognises mistyped commands, before they start a node that founds a new cluster.
+//! Typo detection for commands, so that a mistyped command does not start a node and bootstrap a new cluster.
 //!
-//! Words that are no command are the program's own arguments. A program that has declared those gets an exact check. For
-//! any other, only a resemblance to a command is evidence of a slip.
+//! Words that are not a command are the program's own arguments. If the program declares its arguments, their number is
+//! checked. Otherwise only words that resemble a command are rejected.
 
 use super::{GROUP, SHORTCUTS, cluster_syntax};
 use crate::program::Program;

@@ -1,4 +1,4 @@
-//! Examples as processes, which are started, killed and asked.
+//! A harness that starts, kills and queries the examples as processes.
 //!
 //! `cargo test -p rondel-app` builds the examples first; with `--test processes` they run as they were built last.
 
@@ -20,7 +20,7 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
-/// No wait of these tests takes long on a machine that does anything else; past this they have failed.
+/// Timeout of every wait. Generous enough for a loaded machine.
 const DEADLINE: Duration = Duration::from_secs(120);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Below the ephemeral range, so the kernel gives none of them to another socket, and below the ports of the CLI's tests.
@@ -30,13 +30,13 @@ const PORTS_PER_NODE: u16 = 3;
 /// More blocks of ports than all tests of this binary reserve together.
 const BLOCKS_PER_RUN: u32 = 64;
 
-/// How a process is started, now and again.
+/// How to start and restart one process.
 pub(crate) struct Start {
     example: &'static str,
     pub(crate) data: PathBuf,
     port: u16,
     pub(crate) origin: [String; 2],
-    /// The words of the program itself.
+    /// The program's own arguments.
     words: Vec<String>,
 }
 
@@ -88,7 +88,7 @@ impl Start {
         }
     }
 
-    /// Three that form a cluster, each with words of its own, and their processes.
+    /// Starts a cluster of three processes, each with its own arguments.
     pub(crate) async fn three(
         example: &'static str,
         dir: &TempDir,
@@ -135,7 +135,7 @@ impl Start {
         if said.status.success() { Ok(text(said.stdout)) } else { Err(text(said.stderr)) }
     }
 
-    /// What the node on this directory answers to a command, once it does.
+    /// Retries a command on this node until it succeeds, and returns its output.
     pub(crate) async fn say(&self, line: &str) -> String {
         let env = Env::production();
         let until = env.now() + DEADLINE;

@@ -1,4 +1,4 @@
-//! The examples as three processes each, of which some are killed.
+//! End-to-end tests that run each example as three processes and kill some of them.
 
 #![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -22,7 +22,7 @@ async fn a_program_counts_on_though_each_node_is_killed_once() {
         starts[(killed + 1) % 3].until_all_are_up(3).await;
         starts[killed].until_all_are_up(3).await;
     }
-    // There are as many nodes as copies: before one can leave, another has to come.
+    // With three replicas on three nodes, another node must join before one can leave.
     let token = starts[0].say("token").await;
     let fourth = Start::new("count", &dir, "four", ["--join", token.trim()], &[]);
     let _four = fourth.node();
@@ -101,7 +101,7 @@ async fn what_is_said_in_a_room_is_seen_on_every_node_though_one_is_killed() {
     assert_eq!(nodes[0].line().await, "eve: where is ann?");
 }
 
-/// Its first worker never comes to an end.
+/// The job hangs on its first worker.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_done_by_another_node_when_its_worker_is_killed() {
     let dir = tempfile::tempdir().unwrap();

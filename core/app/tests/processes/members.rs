@@ -1,4 +1,4 @@
-//! The commands that change the members, and mistyped ones.
+//! End-to-end tests of membership commands and typo detection.
 
 use crate::harness::{Start, within_deadline};
 

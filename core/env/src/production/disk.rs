@@ -1,4 +1,4 @@
-//! The operating system's files. Errors pass through as they come: what they mean is the store's to decide.
+//! The production file system. Errors are passed through for the store to interpret.
 
 use crate::{Disk, File};
 use std::{
@@ -21,8 +21,7 @@ use {
     },
 };
 
-/// The file that marks a directory as taken. It stays when the lock is released: removing it would let two
-/// processes lock two different files of that name.
+/// A directory's lock file. It is never removed, or two processes could lock different files with this name.
 const LOCK_FILE: &str = "LOCK";
 
 /// The file system of this machine.
@@ -64,7 +63,7 @@ impl Disk for FileSystem {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        // The directory of a name without one is the working directory.
+        // The parent of a bare file name is the working directory.
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         fs::File::open(path)?.sync_all()
     }
@@ -84,12 +83,12 @@ impl Disk for FileSystem {
 }
 
 fn open(path: &Path, create: bool) -> io::Result<fs::File> {
-    // Private even in a directory that somebody else has made: one of the files holds the node's key.
+    // Owner-only even in a directory that the operator created: one of the files holds the node's private key.
     OpenOptions::new().read(true).write(true).create(create).truncate(false).mode(0o600).open(path)
 }
 
-/// Writes what the page cache holds of a file, without having the disk empty its own cache, for which the log would wait.
-/// Where that is not known or not allowed, nothing is done: the sync does it.
+/// Writes a file's dirty pages without flushing the device's cache, which would stall the write-ahead log. Does nothing
+/// where the system call is unsupported or forbidden.
 #[cfg(target_os = "linux")]
 fn write_back(file: &fs::File) -> io::Result<()> {
     use std::os::fd::AsRawFd as _;
@@ -109,13 +108,13 @@ fn write_back(file: &fs::File) -> io::Result<()> {
 #[derive(Debug)]
 struct OpenFile {
     file: fs::File,
-    /// The file system can't say what it has in memory.
+    /// Set once the file system has rejected a non-blocking read as unsupported.
     #[cfg(target_os = "linux")]
     never_now: AtomicBool,
 }
 
 impl OpenFile {
-    /// What an error of a read that must not wait means: no for now, no for ever, or a fault.
+    /// Classifies the error of a non-blocking read: not cached, unsupported, or a real failure.
     #[cfg(target_os = "linux")]
     fn not_now(&self, error: Errno) -> io::Result<bool> {
         match error {
@@ -141,7 +140,7 @@ impl File for OpenFile {
         }
         let len = out.len();
         let read = preadv2(&self.file, &mut [IoSliceMut::new(out)], offset, ReadWriteFlags::NOWAIT);
-        // Fewer bytes: the rest is on the disk, or the file ends.
+        // A short read means that the rest is not cached, or that the file ends.
         read.map_or_else(|error| self.not_now(error), |read| Ok(read == len))
     }
 
@@ -194,7 +193,7 @@ mod tests {
         let file = FileSystem.open(&folder.path().join("f"), true).unwrap();
         file.write_at(0, b"abcdef").unwrap();
         let mut out = [0; 4];
-        // Not every file system can tell.
+        // Not every file system supports non-blocking reads.
         let is_told = file.read_now(1, &mut out).unwrap();
         assert!(!is_told || out == *b"bcde");
         assert!(!file.read_now(4, &mut out).unwrap(), "the file ends before");

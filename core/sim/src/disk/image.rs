@@ -1,14 +1,14 @@
-//! The bytes of a file, in pages that copies share until one of them writes.
+//! File contents as copy-on-write pages.
 //!
-//! A file has two images: what running processes see, and what a power cut would leave. They share every page that
-//! is durable, so a sync moves pointers and a snapshot costs nothing.
+//! A file has two images: the one that processes see, and the durable one that survives a power cut. They share all
+//! durable pages, so syncs and snapshots copy only pointers.
 
 use std::{io, ops::Range, sync::Arc};
 
 /// Bytes of a page.
 pub(super) const PAGE_BYTES: usize = 4096;
 
-/// The bytes of a file. Pages that nobody wrote are absent and read as zeroes.
+/// A file's contents. Unwritten pages are absent and read as zeroes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Image {
     pages: Vec<Option<Arc<[u8; PAGE_BYTES]>>>,
@@ -52,7 +52,7 @@ impl Image {
         self.len = len;
     }
 
-    /// Takes over the pages that hold this range from another image of the file.
+    /// Shares the pages of this byte range with another image of the file.
     pub(super) fn share(&mut self, other: &Self, offset: usize, len: usize) {
         if offset + len > self.len {
             self.set_len(offset + len);
@@ -78,7 +78,7 @@ impl Image {
             .map(|(at, _)| at)
     }
 
-    /// Where these bytes stand: at least eight of them.
+    /// Returns the offsets at which `bytes` occurs. It must be at least eight bytes long.
     pub(super) fn places_of(&self, bytes: &[u8]) -> Vec<usize> {
         let mut all = vec![0; self.len];
         for page in self.used_pages() {
@@ -110,7 +110,8 @@ impl Image {
     }
 }
 
-/// Cuts a range of a file at page borders: the page, the range within it, and the range within what is moved.
+/// Splits a byte range at page boundaries. Yields the page, the range within it, and the range within the caller's
+/// buffer.
 fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     let mut at = offset;
     let end = offset + len;

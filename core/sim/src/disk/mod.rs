@@ -1,4 +1,4 @@
-//! The disk of a simulated machine: volatile until synced, and as unkind as real ones.
+//! A simulated disk with fault injection: lost and torn writes, I/O errors, corruption and lack of space.
 //!
 //! Writes are seen at once and durable after a sync of their file; names are durable after a sync of their directory.
 //! A killed process loses nothing that it wrote; a power cut loses what was not durable, wholly or in parts (see
@@ -26,48 +26,48 @@ use std::{
     },
 };
 
-/// What a power cut leaves of writes, lengths and names that were not durable.
+/// Which unsynced writes, lengths and directory entries survive a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CrashMode {
-    /// Everything that was not durable is lost.
+    /// None survive.
     LoseAll,
-    /// Everything, as if it had been synced.
+    /// All survive, as if they had been synced.
     KeepAll,
-    /// What came first, up to some point.
+    /// A prefix of the changes survives.
     KeepSome,
-    /// Each sector of 4096 bytes or not, in any order.
+    /// Each 4096-byte sector survives independently.
     Sectors,
-    /// Each sector of 512 bytes or not: pages are torn.
+    /// Each 512-byte sector survives independently, which tears pages.
     TornSectors,
 }
 
 impl CrashMode {
-    /// All of them.
+    /// All modes.
     pub const ALL: [Self; 5] =
         [Self::LoseAll, Self::KeepAll, Self::KeepSome, Self::Sectors, Self::TornSectors];
 }
 
-/// What can become of a file as a whole.
+/// A way to damage a whole file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Spoil {
-    /// It is half as long.
+    /// Truncates it to half its length.
     Cut,
-    /// Everything in it is noise.
+    /// Overwrites its contents with random bytes.
     Garble,
-    /// It is gone. Who has it open goes on with it.
+    /// Unlinks it. Open handles keep working.
     Remove,
 }
 
 impl Spoil {
-    /// All of them.
+    /// All kinds of damage.
     pub const ALL: [Self; 3] = [Self::Cut, Self::Garble, Self::Remove];
 }
 
-/// A copy of a disk: to roll it back later, or to give it to another machine.
+/// A disk snapshot, for rolling a disk back or cloning it to another machine.
 #[derive(Debug, Clone)]
 pub struct DiskImage(Snapshot);
 
-/// The disk of a simulated machine, to be tampered with. Cheap to clone.
+/// A handle for injecting faults into a machine's disk. Cheap to clone.
 #[derive(Clone)]
 pub struct SimDisk(Arc<Inner>);
 
@@ -76,7 +76,7 @@ struct Inner {
     clock: Arc<Clock>,
     trace: Arc<Trace>,
     state: Mutex<DiskState>,
-    /// The power went in the middle of an operation: the machine is to be stopped.
+    /// The power failed during an operation, and the machine must be stopped.
     cut: AtomicBool,
 }
 
@@ -91,12 +91,12 @@ impl SimDisk {
         }))
     }
 
-    /// How likely each operation that changes something fails with `EIO` (0 to 1).
+    /// Sets the probability (0 to 1) that a modifying operation fails with `EIO`.
     pub fn set_write_error_chance(&self, chance: f64) {
         lock(&self.0.state).faults.write_error_chance = chance;
     }
 
-    /// How likely each read fails with `EIO` (0 to 1).
+    /// Sets the probability (0 to 1) that a read fails with `EIO`.
     pub fn set_read_error_chance(&self, chance: f64) {
         lock(&self.0.state).faults.read_error_chance = chance;
     }
@@ -106,24 +106,22 @@ impl SimDisk {
         lock(&self.0.state).faults.refuse_open = refuse;
     }
 
-    /// Bytes that fit (1 TiB until set). Beyond that, writes fail with `StorageFull`; removing still works.
+    /// Sets the capacity in bytes (default 1 TiB). Writes beyond it fail with `StorageFull`, but removal still works.
     pub fn set_capacity(&self, bytes: u64) {
         lock(&self.0.state).faults.capacity = bytes;
     }
 
-    /// How many times slower than usual operations are.
+    /// Multiplies the latency of all operations by `factor`.
     pub fn set_slowness(&self, factor: f64) {
         lock(&self.0.state).faults.slowness = factor;
     }
 
-    /// Makes syncs succeed and do nothing, as a lying controller does. A test of durability that passes then tests
-    /// nothing.
+    /// Makes syncs succeed without effect, like a faulty disk controller. A sound durability test must then fail.
     pub fn set_ignore_sync(&self, ignore: bool) {
         lock(&self.0.state).faults.ignore_sync = ignore;
     }
 
-    /// Flips one bit of what is stored, in a random used page. Gives the file and the offset; `None` if nothing is
-    /// stored.
+    /// Flips one bit in a random used page. Returns the file and offset, or `None` if the disk is empty.
     #[must_use]
     pub fn flip_bit(&self) -> Option<(PathBuf, u64)> {
         self.flip_bit_where(|_| true)
@@ -137,38 +135,38 @@ impl SimDisk {
         flipped
     }
 
-    /// Flips one bit wherever these bytes, at least eight, stand in the files whose path passes the filter. Gives how
-    /// many places that were.
+    /// Flips one bit in each occurrence of `bytes` (at least eight) in the files that pass `filter`. Returns the number
+    /// of occurrences.
     pub fn flip_bits_of(&self, bytes: &[u8], filter: impl Fn(&Path) -> bool) -> usize {
         let flipped = lock(&self.0.state).flip_bits_of(bytes, filter);
         self.fault("flip bits", flipped as u64);
         flipped
     }
 
-    /// Spoils the files whose path passes the filter. Gives their paths.
+    /// Damages the files that pass `filter`, and returns their paths.
     pub fn spoil(&self, how: Spoil, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let spoilt = lock(&self.0.state).spoil(how, filter);
         self.fault("spoil", spoilt.len() as u64);
         spoilt
     }
 
-    /// Makes reads of the files fail with `EIO` whose path passes the filter, as of worn-out sectors. Gives their paths.
+    /// Makes reads of the files that pass `filter` fail with `EIO`, like bad sectors. Returns their paths.
     pub fn wear_out(&self, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let worn = lock(&self.0.state).wear_out(filter);
         self.fault("wear out", worn.len() as u64);
         worn
     }
 
-    /// A copy of everything that processes see, as if the machine had been shut down in order.
+    /// Takes a snapshot that includes unsynced changes, as after a clean shutdown.
     #[must_use]
     pub fn snapshot(&self) -> DiskImage {
         DiskImage(lock(&self.0.state).snapshot())
     }
 
-    /// Puts a copy back: of this disk (rolled back to an old state) or of another (a cloned machine).
+    /// Restores a snapshot of this disk (a rollback) or of another (a cloned machine).
     ///
-    /// Stop the machine first, unless the disk is to be exchanged under a running process: files that it has open
-    /// and that the copy does not have fail with `EIO`.
+    /// Stop the machine first, unless the test swaps the disk under a running process. Open files that the snapshot
+    /// lacks then fail with `EIO`.
     pub fn restore(&self, image: &DiskImage) {
         lock(&self.0.state).restore(&image.0);
         self.fault("restore", 0);
@@ -180,14 +178,14 @@ impl SimDisk {
         self.fault("wipe", 0);
     }
 
-    /// A hash of all names and bytes that a power cut would surely leave.
+    /// Returns a hash of all durable names and contents.
     #[must_use]
     pub fn image_hash(&self) -> [u8; 32] {
         *lock(&self.0.state).hash().as_bytes()
     }
 
-    /// Operations so far that changed something: what [`Control::cut_power_after`](super::Control::cut_power_after)
-    /// counts.
+    /// Returns the number of modifying operations so far, as counted by
+    /// [`Control::cut_power_after`](super::Control::cut_power_after).
     #[must_use]
     pub fn operations(&self) -> u64 {
         lock(&self.0.state).operations
@@ -199,7 +197,7 @@ impl SimDisk {
         lock(&self.0.state).syncs
     }
 
-    /// Changes that are not durable: those that a power cut would decide on.
+    /// Returns the number of changes that a power cut could lose.
     #[must_use]
     pub fn unsynced(&self) -> usize {
         lock(&self.0.state).pending()
@@ -218,12 +216,12 @@ impl SimDisk {
         self.0.cut.load(Ordering::Relaxed)
     }
 
-    /// The mode of a power cut that happened in the middle of an operation and is not dealt with yet.
+    /// Returns the mode of a power cut that occurred during an operation and has not been completed yet.
     pub(super) fn cut_mode(&self) -> Option<CrashMode> {
         lock(&self.0.state).off
     }
 
-    /// The power goes, and comes back.
+    /// Simulates a power cycle.
     pub(super) fn crash(&self, mode: CrashMode) {
         let mut state = lock(&self.0.state);
         let unsynced = state.pending() as u64;
@@ -233,7 +231,7 @@ impl SimDisk {
         self.fault("power cut", unsynced);
     }
 
-    /// A process is gone, and its locks with it.
+    /// Releases the locks of a dead process.
     pub(super) fn release(&self, process: u64) {
         lock(&self.0.state).locks.retain(|_, owner| *owner != process);
     }

@@ -1,7 +1,7 @@
-//! A simulated disk as a process sees it: the [`Disk`] and [`File`] of its `Env`.
+//! A process's view of a simulated disk: the [`Disk`] and [`File`] implementations of its `Env`.
 //!
-//! Every call first asks whether the process is still alive, then whether a fault is due, and leaves a trace and a
-//! cost in virtual time.
+//! Every call checks that the process is alive, injects any fault that is due, records a trace event and charges
+//! virtual time.
 
 use super::{
     SimDisk,
@@ -18,7 +18,7 @@ use std::{
 
 const READ_COST: Duration = Duration::from_micros(2);
 const WRITE_COST: Duration = Duration::from_micros(8);
-/// A sync of a good disk, and of one that is busy now and then.
+/// Latency ranges of a normal sync and of an occasional stall.
 const SYNC_COST: (Duration, Duration) = (Duration::from_micros(80), Duration::from_micros(1500));
 const STALL_COST: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(60));
 const STALL_CHANCE: f64 = 0.01;
@@ -76,7 +76,7 @@ impl Mount {
         self.process.owe(usual.mul_f64(state.faults.slowness));
     }
 
-    /// Asks for the disk in order to read from it.
+    /// Locks the disk's state for a read.
     fn reading(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let mut state = self.state()?;
         self.charge(&mut state, Cost::Read);
@@ -84,7 +84,7 @@ impl Mount {
         Ok(state)
     }
 
-    /// Does something that changes the disk, or `otherwise` if a fault is due.
+    /// Applies a modifying operation, or runs `otherwise` if a fault is injected.
     fn change<T>(
         &self,
         operation: Operation,
@@ -174,7 +174,7 @@ impl Disk for Mount {
     }
 }
 
-/// A directory that a process has for itself.
+/// A process's exclusive lock on a directory.
 struct Guard {
     mount: Mount,
     path: PathBuf,
@@ -183,7 +183,7 @@ struct Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         let mut state = lock(&self.mount.disk.0.state);
-        // The lock of a killed process is gone already, and may be another's by now.
+        // A killed process has already lost its lock, and another process may hold it now.
         if state.locks.get(&self.path) == Some(&self.mount.process.id) {
             state.locks.remove(&self.path);
         }
@@ -211,7 +211,7 @@ impl File for OpenFile {
         self.mount.reading()?.read(self.file, position(offset)?, out)
     }
 
-    /// The seed decides what is in memory.
+    /// The seed determines whether a read hits the page cache.
     fn read_now(&self, offset: u64, out: &mut [u8]) -> io::Result<bool> {
         let mut state = self.mount.state()?;
         if state.rng.chance(0.5) {
@@ -229,7 +229,7 @@ impl File for OpenFile {
                 Refusal::PowerCut => bytes.len(),
                 Refusal::Broken => state.rng.index(bytes.len() + 1),
             };
-            // No room: then nothing of it is there.
+            // On a full disk, nothing is written.
             let _ = state.write(file, at, &bytes[..written]);
         };
         let operation = self.operation("write", offset, bytes.len(), Cost::Write);
@@ -253,7 +253,7 @@ impl File for OpenFile {
     }
 }
 
-/// An offset in the memory that stands for the file.
+/// Converts a file offset to an index into its image.
 fn position(offset: u64) -> io::Result<usize> {
     usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge.into())
 }

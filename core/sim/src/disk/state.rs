@@ -1,8 +1,7 @@
-//! What is on a simulated disk, and what of it a power cut leaves.
+//! The crash model of a simulated disk: durable contents, and the changes that a power cut can lose.
 //!
-//! Every change that is not durable yet stands in one list, in order. A sync takes the changes of its file out of it
-//! and makes them durable; a power cut decides for each of the rest whether it reached the platter. What is durable
-//! is changed in no other way.
+//! Unsynced changes are kept in one ordered list. A sync applies its file's changes to the durable image, and a power
+//! cut applies or drops each of the rest. No other operation of a process changes the durable image.
 
 use super::{
     CrashMode, Spoil,
@@ -66,7 +65,7 @@ impl Change {
     }
 }
 
-/// What goes wrong on purpose.
+/// The faults to inject.
 #[derive(Debug, Clone)]
 pub(super) struct Faults {
     pub(super) write_error_chance: f64,
@@ -75,7 +74,7 @@ pub(super) struct Faults {
     pub(super) ignore_sync: bool,
     pub(super) capacity: u64,
     pub(super) slowness: f64,
-    /// Operations until the power goes, and what it then leaves.
+    /// Operations left until a power cut, and its mode.
     pub(super) cut_after: Option<(u64, CrashMode)>,
 }
 
@@ -114,10 +113,10 @@ pub(super) struct DiskState {
     pending: Vec<Change>,
     /// Files that can't be read.
     worn: BTreeSet<u64>,
-    /// Which process has which directory.
+    /// The process that holds each directory's lock.
     pub(super) locks: BTreeMap<PathBuf, u64>,
     next: u64,
-    /// The power is gone: nothing works until the crash has been dealt with.
+    /// Set after a power cut. All operations fail until the crash has been completed.
     pub(super) off: Option<CrashMode>,
     pub(super) operations: u64,
     pub(super) syncs: u64,
@@ -142,9 +141,9 @@ impl DiskState {
         }
     }
 
-    // What processes do.
+    // Operations of processes.
 
-    /// Counts an operation that changes something, and says whether it may go on.
+    /// Counts a modifying operation, and fails if a fault is injected.
     pub(super) fn begin(&mut self) -> Result<(), Refusal> {
         if self.off.is_some() {
             return Err(Refusal::PowerCut);
@@ -162,7 +161,7 @@ impl DiskState {
         if self.rng.chance(self.faults.write_error_chance) { Err(Refusal::Broken) } else { Ok(()) }
     }
 
-    /// Says whether a read may go on.
+    /// Fails if a fault is injected into this read.
     pub(super) fn begin_read(&mut self) -> io::Result<()> {
         match self.off.is_some() {
             true => Err(Refusal::PowerCut.into()),
@@ -194,7 +193,7 @@ impl DiskState {
         Ok(file)
     }
 
-    /// Makes directories. They are durable at once: no store makes one after it has begun to promise things.
+    /// Creates directories. They are durable at once, since no store creates one after it starts acknowledging writes.
     pub(super) fn create_directories(&mut self, path: &Path) -> io::Result<()> {
         for directory in path.ancestors().filter(|path| !path.as_os_str().is_empty()) {
             if self.names.contains_key(directory) {
@@ -289,7 +288,7 @@ impl DiskState {
         Ok(())
     }
 
-    /// What a failed sync does: the kernel reports the error once, takes the pages for clean and forgets them.
+    /// Models a failed sync: the kernel reports the error once, marks the pages clean and never writes them.
     pub(super) fn fail_sync(&mut self, file: u64) {
         if self.rng.chance(0.5) {
             self.pending.retain(|change| !change.is_of(file));
@@ -319,14 +318,14 @@ impl DiskState {
         self.contents.get_mut(&file).expect("names and changes are of files that are there")
     }
 
-    // What faults do.
+    // Faults.
 
-    /// Whether and how much of what is not durable a power cut would decide on.
+    /// Returns the number of unsynced changes.
     pub(super) fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// The power goes and comes back.
+    /// Simulates a power cycle.
     pub(super) fn crash(&mut self, mode: CrashMode) {
         let pending = std::mem::take(&mut self.pending);
         let keep_chance = 0.05 + 0.009 * self.rng.below(101) as f64;
@@ -339,7 +338,7 @@ impl DiskState {
         };
         for (at, change) in pending.into_iter().enumerate() {
             match (mode, change) {
-                // File systems journal names in order: of those, a prefix is kept in every mode.
+                // File systems journal directory changes in order, so every mode keeps a prefix of them.
                 (CrashMode::Sectors, Change::Write { file, offset, bytes }) => {
                     self.tear(file, offset, &bytes, PAGE_BYTES, keep_chance);
                 }
@@ -349,7 +348,7 @@ impl DiskState {
                 (CrashMode::Sectors | CrashMode::TornSectors, Change::SetLen { file, len }) => {
                     let kept = self.rng.chance(keep_chance);
                     let durable = &mut self.content_mut(file).durable;
-                    // A file that grew is found grown: its writes could not be there otherwise.
+                    // Growth is always kept, since surviving writes may lie in the new part.
                     if kept || len > durable.len() {
                         durable.set_len(len);
                     }
@@ -361,7 +360,7 @@ impl DiskState {
         self.reload();
     }
 
-    /// Each sector of a write reaches the platter or does not.
+    /// Applies a random subset of a write's sectors.
     fn tear(&mut self, file: u64, offset: usize, bytes: &[u8], sector: usize, keep_chance: f64) {
         let mut at = 0;
         while at < bytes.len() {
@@ -443,7 +442,7 @@ impl DiskState {
         Some((path, offset as u64))
     }
 
-    /// Flips one bit wherever these bytes stand, in files whose path passes the filter. Gives how many there were.
+    /// Flips one bit in each occurrence of `bytes` in the files that pass `filter`, and returns their number.
     pub(super) fn flip_bits_of(&mut self, bytes: &[u8], filter: impl Fn(&Path) -> bool) -> usize {
         let files: Vec<u64> =
             self.names.iter().filter(|(path, _)| filter(path)).map(|(_, file)| *file).collect();
@@ -463,7 +462,7 @@ impl DiskState {
         flipped
     }
 
-    /// Spoils the files whose path passes the filter, on the platter, too. Gives their paths.
+    /// Damages both images of the files that pass `filter`, and returns their paths.
     pub(super) fn spoil(&mut self, how: Spoil, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let spoilt: Vec<_> = self.names.iter().filter(|(path, _)| filter(path)).collect();
         let spoilt: Vec<(PathBuf, u64)> =
@@ -486,7 +485,7 @@ impl DiskState {
         spoilt.into_iter().map(|(path, _)| path).collect()
     }
 
-    /// Wears the files out whose path passes the filter. Gives their paths.
+    /// Makes the files that pass `filter` unreadable, and returns their paths.
     pub(super) fn wear_out(&mut self, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let worn = self.names.iter().filter(|(path, _)| filter(path));
         let (paths, files): (Vec<_>, Vec<_>) = worn.map(|(path, file)| (path.clone(), *file)).unzip();
@@ -518,10 +517,10 @@ impl DiskState {
     }
 }
 
-/// Why an operation did not happen, or not as it should.
+/// Why an operation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The power went, now or before.
+    /// The power failed during or before the operation.
     PowerCut,
     /// The medium reports an error.
     Broken,

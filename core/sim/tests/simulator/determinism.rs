@@ -1,4 +1,4 @@
-//! The same seed takes the same course: in one process, and in another.
+//! Determinism: a seed produces the same run, within one process and across processes.
 
 use crate::quic::{PORT, Tls, addr, call, echo};
 use quinn::{Connection, Endpoint};
@@ -11,10 +11,10 @@ use std::{
 
 const NODES: u32 = 5;
 
-/// Names the seed to a process that only tells its hash.
+/// Passes the seed to a child process, which prints its trace hash.
 const SEED_VARIABLE: &str = "RONDEL_SIMULATOR_SEED";
 
-/// What a node does: answers, asks everyone now and then, and writes down what it hears.
+/// A test node: it echoes requests, calls its peers periodically, and writes their responses to disk.
 async fn node(env: Env, endpoint: Endpoint, me: u32) {
     env.spawn("echo", echo(env.clone(), endpoint.clone()));
     let disk = env.disk();

@@ -1,4 +1,4 @@
-//! Disks: what is durable, what is not, and what goes wrong on purpose.
+//! Durability and fault injection of simulated disks.
 
 use rondel_env::{Env, File};
 use rondel_sim::{CrashMode, Sim};
@@ -54,7 +54,7 @@ fn a_killed_process_loses_nothing_and_its_files_refuse() {
     assert_eq!(sim.disk(0).unsynced(), 1);
 }
 
-/// What crashes leave of three unsynced writes, over many seeds: which of the writes are seen to be whole.
+/// Crashes after three unsynced writes, with many seeds. Returns which writes survived intact in each run.
 fn survivors(mode: CrashMode) -> Vec<[bool; 3]> {
     let survived = |seed| {
         let sim = Sim::new(seed);

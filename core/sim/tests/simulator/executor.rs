@@ -219,7 +219,7 @@ fn a_calendar_clock_jumps_and_the_monotonic_one_does_not() {
     assert_eq!(env.now() - before, Duration::from_secs(5));
 }
 
-/// What a run that fails says.
+/// Returns the panic message of a failing run.
 fn failure(run: impl FnOnce()) -> String {
     let panic = catch_unwind(AssertUnwindSafe(run)).unwrap_err();
     *panic.downcast::<String>().unwrap()

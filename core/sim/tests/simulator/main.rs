@@ -1,4 +1,4 @@
-//! The simulator itself: that it is deterministic, that its faults are real, and that real QUIC and redb run on it.
+//! Tests of the simulator: determinism, fault injection, and running unmodified QUIC and redb.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 

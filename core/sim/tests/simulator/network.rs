@@ -1,4 +1,4 @@
-//! Datagrams: what the network does to them. Over the bare sockets, without QUIC.
+//! Network faults, tested on bare UDP sockets without QUIC.
 
 use quinn::{
     AsyncUdpSocket,

@@ -36,7 +36,7 @@ impl Tls {
     pub(crate) fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
-        // Drawn from the key otherwise, and then sometimes a byte shorter.
+        // The default serial number derives from the key, and is sometimes a byte shorter.
         params.serial_number = Some(SerialNumber::from(7));
         let certificate = params.self_signed(&key).unwrap().der().clone();
         Self { certificate, key: Arc::new(PrivateKeyDer::try_from(key.serialize_der()).unwrap()) }
@@ -69,7 +69,7 @@ impl Tls {
         env.entropy(&mut token_key);
         let token_key = Arc::new(ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, &[]).extract(&token_key));
         let mut transport = quinn::TransportConfig::default();
-        // Longer than a client needs that lost its first flight: it takes the second it waited for the round trip.
+        // Long enough for a client that lost its first flight, and so overestimates the round trip as a second.
         transport.max_idle_timeout(Some(IDLE_TIMEOUT.try_into().unwrap()));
         transport.keep_alive_interval(Some(Duration::from_secs(1)));
         let transport = Arc::new(transport);
@@ -112,7 +112,7 @@ pub(crate) async fn echo(env: Env, endpoint: Endpoint) {
     }
 }
 
-/// Sends bytes to an echo, and gives what comes back.
+/// Sends bytes to an echo server, and returns the response.
 pub(crate) async fn call(connection: &Connection, bytes: &[u8]) -> Option<Vec<u8>> {
     let (mut sender, mut receiver) = connection.open_bi().await.ok()?;
     sender.write_all(bytes).await.ok()?;

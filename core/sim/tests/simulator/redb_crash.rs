@@ -1,4 +1,4 @@
-//! Real redb on simulated disks: it survives every crash, and a disk that ignores syncs is found out.
+//! Crash tests of redb on simulated disks: it survives every crash, and the test detects a disk that ignores syncs.
 
 use redb::{
     Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
@@ -101,7 +101,7 @@ fn work(database: &Database, rng: &mut Rng, legal: &mut Legal) -> Result<(), red
     Ok(())
 }
 
-/// Crashes a database again and again; gives how many crashes had something to decide on, or what went wrong.
+/// Crashes a database repeatedly. Returns how many crashes had unsynced changes, or the violation found.
 fn crash_again_and_again(seed: u64, mode: CrashMode, ignore_sync: bool) -> Result<u32, String> {
     let sim = Sim::new(seed);
     let mut rng = sim.rng("work");
@@ -120,7 +120,7 @@ fn crash_again_and_again(seed: u64, mode: CrashMode, ignore_sync: bool) -> Resul
         }
         legal = Legal(vec![found]);
         sim.cut_power_after(0, rng.below(300), mode);
-        // Whatever it is that stops it, a crash follows.
+        // A crash follows regardless of why the work stopped.
         let _ = work(&database, &mut rng, &mut legal);
         undecided += u32::from(sim.disk(0).unsynced() > 0);
         sim.crash(0, mode);
