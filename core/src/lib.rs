@@ -1,8 +1,8 @@
-//! A framework for distributed applications that go on while nodes fail.
+//! A framework for Dynamo-style distributed applications that stay available while nodes fail.
 //!
-//! You write what one key holds, how two copies of it merge, and what can be done to it. Core places the keys on a ring of
-//! nodes, replicates them, replaces nodes that are down, repairs what differs, and runs all of it in a simulator for your
-//! tests.
+//! You define the value of a key, how two replicas of it merge, and the operations on it. Core provides consistent
+//! hashing, replication with sloppy quorums, hinted handoff, read repair and anti-entropy, and a deterministic
+//! simulator for your tests.
 //!
 //! ```
 //! use rondel_core::prelude::*;
@@ -33,27 +33,28 @@
 //! }
 //! ```
 //!
-//! The crate `rondel-app` makes a program of it, with flags, logs, metrics and an orderly end, and `rondel new NAME` writes
-//! one to go on from. Without it, a node begins with [`Cluster::builder`].
+//! The crate `rondel-app` turns this into a program with flags, logs, metrics and graceful shutdown, and `rondel new
+//! NAME` generates a starter project. To run a node without that crate, start with [`Cluster::builder`].
 //!
-//! | you need | look at |
+//! | topic | see |
 //! |---|---|
-//! | what most programs use | [`prelude`] |
-//! | entries that merge, changes, questions | [`table`](mod@table), [`merge`], [`causal`] |
-//! | services with a layout or an order of their own, or without data | [`vnode`](mod@vnode) |
-//! | who must answer, how durably, until when; what an error means | [`request`] |
-//! | nodes: how one starts, joins and leaves, and what it says of itself | [`node`], [`Cluster`] |
-//! | tests with nodes that fail, in virtual time | `testing`, a feature |
+//! | common imports | [`prelude`] |
+//! | tables, CRDTs and version vectors | [`table`](mod@table), [`merge`], [`causal`] |
+//! | services with a custom item format or key placement, and stateless services | [`vnode`](mod@vnode) |
+//! | quorums, durability, deadlines and errors | [`request`] |
+//! | starting a node, membership changes and node status | [`node`], [`Cluster`] |
+//! | tests with fault injection, in virtual time | `testing` (a Cargo feature) |
 //!
-//! The feature `riak`, which is on by default, adds the messages of Riak's clients to [`proto`]. Programs that don't need
-//! them compile faster without.
+//! The default feature `riak` adds the messages of Riak's client protocol to [`proto`]. Disable it to compile faster if
+//! you don't need them.
 
 mod anti_entropy;
 pub mod causal;
 mod dispatch;
 mod gc;
 mod handoff;
-// What is hidden here works, and stays: earlier programs name it. Whatever a builder needs of it stands in the others, too.
+// Hidden modules stay public because existing programs import them. The documented modules re-export what builders
+// need.
 #[doc(hidden)]
 pub mod liveness;
 mod maintenance;

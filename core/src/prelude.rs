@@ -1,4 +1,4 @@
-//! What most applications use: `use rondel_core::prelude::*;`.
+//! The prelude of common imports: `use rondel_core::prelude::*;`.
 
 pub use crate::{
     Cluster,

@@ -1,4 +1,4 @@
-//! The way back to whoever asked: one answer per request, always.
+//! Replies and failure codes. Every request gets exactly one reply, even if its responder is dropped.
 
 use crate::env::Env;
 use bytes::Bytes;
@@ -10,20 +10,20 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// What a request came to: the reply's archive, or why there is none.
+/// The result of a request: the encoded reply, or a failure.
 pub type Outcome = Result<Bytes, Failure>;
 
-/// Why a node did not do what it was asked, as it travels between nodes.
+/// The failure of a request on one node, as sent between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}{}{}", if detail.is_empty() { "" } else { ": " }, shown(detail))]
 pub struct Failure {
-    /// The kind, kept on the wire for ever.
+    /// The kind of failure.
     pub code: FailureCode,
-    /// For people, except where the code says otherwise.
+    /// Human-readable text, unless the code documents a binary format.
     pub detail: Bytes,
 }
 
-/// A detail for people: a text as it is, other bytes so that they can be told apart.
+/// Formats a detail for display: text unchanged, other bytes escaped.
 fn shown(detail: &[u8]) -> String {
     match std::str::from_utf8(detail) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
@@ -32,13 +32,13 @@ fn shown(detail: &[u8]) -> String {
 }
 
 impl Failure {
-    /// A failure without detail.
+    /// Creates a failure without detail.
     #[must_use]
     pub fn new(code: FailureCode) -> Self {
         Self { code, detail: Bytes::new() }
     }
 
-    /// A failure that says more.
+    /// Creates a failure with a human-readable detail.
     #[must_use]
     pub fn because(code: FailureCode, detail: impl fmt::Display) -> Self {
         Self { code, detail: Bytes::from(detail.to_string()) }
@@ -47,18 +47,18 @@ impl Failure {
 
 macro_rules! failure_codes {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $text:literal;)*) => {
-        /// The kind of a [`Failure`]. Numbers are kept on the wire for ever; an unknown one reads as `Unknown`.
+        /// The kind of a [`Failure`]. Wire numbers never change; an unknown one decodes as `Unknown`.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum FailureCode { $($(#[$doc])* $name,)* }
 
         impl FailureCode {
-            /// The number on the wire.
+            /// Returns the wire number.
             #[must_use]
             pub fn number(self) -> u16 {
                 match self { $(Self::$name => $code,)* }
             }
 
-            /// The kind of a number.
+            /// Returns the code for a wire number, or `Unknown`.
             #[must_use]
             pub fn from_number(number: u16) -> Self {
                 match number { $($code => Self::$name,)* _ => Self::Unknown }
@@ -80,13 +80,14 @@ failure_codes! {
     Overloaded = 1, "the node is overloaded";
     /// No answer within the deadline. Whether the request was done is unknown.
     Expired = 2, "there was no answer within the deadline";
-    /// The request's `ver` is older than the partition's; the detail is the 4-byte little-endian `ver`. Nothing was done.
+    /// The request's partition version (`ver`) is out of date. Nothing was done. The detail is the current version, in
+    /// 4 little-endian bytes.
     Stale = 3, "the sender's view of the partition is out of date";
-    /// The node is not in the slot that it was addressed for; the detail is as in `Stale`. Nothing was done.
+    /// The node does not own the addressed slot. Nothing was done. The detail is as for `Stale`.
     NotOwner = 4, "the node does not own the slot";
-    /// The row's checksum fails: present, but unknown.
+    /// The row exists but fails its checksum, so its content is unknown.
     Corrupt = 5, "the row is damaged on this replica";
-    /// The service is not up on this node (yet, or any more); nothing was done.
+    /// The service has not started on this node, or has stopped. Nothing was done.
     NotServing = 6, "the service is not up on this node";
     /// The node does not know the service or the message; nothing was done.
     Unsupported = 7, "the node does not know this message";
@@ -96,35 +97,36 @@ failure_codes! {
     Panicked = 9, "the handler panicked";
     /// The store has failed or is closed. Whether a write is durable there is unknown.
     StoreFailed = 10, "the node's store has failed";
-    /// The connection that the request was given to was lost. Whether the request was done is unknown.
+    /// The connection that carried the request was lost. Whether the request was done is unknown.
     Disconnected = 11, "the connection to the node was lost";
     /// The responder was dropped without an answer, or the answer can't be sent. Whether the request was done is
     /// unknown.
     Dropped = 12, "the request was dropped without an answer";
     /// The bytes do not decode; nothing was done.
     BadRequest = 13, "the request does not decode";
-    /// The sender is not trusted for this; nothing was done. The detail is what the node knows of the decided state: its
-    /// lineage in 16 bytes and the epoch in 8, little-endian; empty from older releases.
+    /// The sender is not authorized. Nothing was done. The detail identifies the node's cluster state: the lineage in
+    /// 16 bytes and the epoch in 8, little-endian. Older releases leave it empty.
     NotAllowed = 14, "the sender may not do this";
-    /// The node's state is behind what the request needs; nothing was done.
+    /// The node's state is not yet current enough for the request. Nothing was done.
     NotReady = 15, "the node is not ready for this request";
     /// The disk is full or the object too large; nothing was done.
     NoRoom = 16, "the node has no room for this write";
-    /// A coordinator did not get what the request asks for; the detail is three bytes: which requirement, how many it
-    /// needs, how many it has. The write may have reached some replicas.
+    /// The coordinator did not reach the quorum. The write may have reached some replicas. The detail is three bytes:
+    /// the unmet requirement, the responses required and the responses received.
     Unmet = 17, "too few replicas answered";
-    /// A coordinator's deadline passed; the detail is two bytes: how many are needed, how many there are.
+    /// The coordinator's deadline passed. The detail is two bytes: the responses required and the responses received.
     TimedOut = 18, "the deadline passed before enough replicas answered";
-    /// The request had been done before and its reply is no longer known.
+    /// The request is a duplicate, and the original reply is no longer known.
     Repeated = 19, "the request had been done before";
-    /// A coordinator that was asked what came of a request does not know the request. Whether it was done is unknown.
+    /// The coordinator has no record of the request whose outcome it was asked for. Whether the request was done is
+    /// unknown.
     Forgotten = 20, "the node does not know whether the request was done";
-    /// No connection to the node can be made, or it is no member; nothing was done.
+    /// The node is unreachable or not a member. Nothing was done.
     Unreachable = 21, "the node can't be reached";
 }
 
 impl FailureCode {
-    /// Whether the request may have been done all the same.
+    /// Returns whether the request may have taken effect despite the failure.
     #[must_use]
     pub fn leaves_unknown(self) -> bool {
         matches!(
@@ -139,18 +141,18 @@ impl FailureCode {
     }
 }
 
-/// Takes the word that a write is in memory, which may come before its answer.
+/// Callback for the early acknowledgement that a write is in memory.
 pub(crate) type Accepted = Box<dyn FnOnce() + Send>;
 
-/// Takes the answer to one request. Dropped unanswered, it answers [`FailureCode::Dropped`] at once.
+/// The responder for one request. If dropped unanswered, it replies [`FailureCode::Dropped`] at once.
 pub struct ReplyTo {
     answer: Option<Box<dyn FnOnce(Outcome) + Send>>,
-    /// Only with a write whose sender does not wait for every answer.
+    /// Set only for writes whose quorum counts in-memory acknowledgements.
     accepted: Option<Accepted>,
 }
 
 impl ReplyTo {
-    /// Answers by calling `answer`, from whatever thread; it must not block.
+    /// Creates a responder that calls `answer`. The callback can run on any thread and must not block.
     #[must_use]
     pub fn new(answer: impl FnOnce(Outcome) + Send + 'static) -> Self {
         Self { answer: Some(Box::new(answer)), accepted: None }
@@ -163,18 +165,18 @@ impl ReplyTo {
         (Self::new(|outcome| drop(sender.send(outcome))), PendingReply(receiver))
     }
 
-    /// Lets whoever asks hear, before the answer, that its write is in memory.
+    /// Sets the callback for the in-memory acknowledgement.
     pub(crate) fn or_accepted(mut self, accepted: Option<Accepted>) -> Self {
         self.accepted = accepted;
         self
     }
 
-    /// Who is to hear that the write is in memory, if anybody and not yet.
+    /// Takes the callback for the in-memory acknowledgement, if it is set and has not run.
     pub(crate) fn take_accepted(&mut self) -> Option<Accepted> {
         self.accepted.take()
     }
 
-    /// Says that the write is in memory, if somebody wants to hear it: at most once, and never instead of the answer.
+    /// Sends the in-memory acknowledgement, if requested, at most once. The reply must still follow.
     pub(crate) fn accept(&mut self) {
         if let Some(accepted) = self.accepted.take() {
             accepted();
