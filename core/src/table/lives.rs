@@ -1,9 +1,8 @@
-//! Tables whose entries end ([`Entry::ENDS`]): what is stored of a key, and how an update sees it.
+//! Expiring table entries ([`Entry::ENDS`]): their stored form, and how updates see them.
 //!
-//! An entry that has ended reads as if it had never been written, and the next update begins a new one. A replica may still
-//! have the old entry, or have gone on with it meanwhile. So each update leaves a value of its own, with a dot, in place of
-//! all that it has seen ([`Siblings`]): what it has not seen stays beside it, and a reader gets the merge of all that have
-//! not ended.
+//! An expired entry reads as if it had never been written, and the next update starts a new one. Another replica may
+//! still hold the old entry, or have updated it meanwhile. Each update therefore writes a dotted sibling that replaces
+//! the siblings it has seen ([`Siblings`]). Concurrent siblings remain, and a read merges those that have not expired.
 
 use super::{Entry, Keyed};
 use crate::{
@@ -26,10 +25,10 @@ use rondel_proto::{
 };
 use std::{marker::PhantomData, sync::Arc};
 
-/// Longer vectors lose what they say of values that are gone, once only older copies would need it.
+/// Version vectors with more actors are pruned of those without a sibling, once no older replica remains.
 const VECTOR_MAX: usize = 16;
 
-/// What is stored of a key.
+/// The stored item of a key: its siblings and their version vector.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq, Default)]
 pub(crate) struct Lives {
@@ -41,9 +40,9 @@ pub(crate) struct Lives {
 #[derive(PartialEq, Eq)]
 struct Life {
     dot: Dot,
-    /// Milliseconds since 1970.
+    /// Expiry time in Unix milliseconds.
     ends_ms: Option<u64>,
-    /// The archive of the entry.
+    /// The encoded entry.
     entry: Vec<u8>,
 }
 
@@ -63,7 +62,7 @@ fn entry_of<E: Entry>(archive: &[u8]) -> Option<E> {
     Msg::<E>::from_bytes(Bytes::copy_from_slice(archive)).ok().map(|entry| entry.to_owned())
 }
 
-/// What a reader sees at a time: nothing if all has ended.
+/// Merges the siblings that are live at `now_ms`. Returns `None` if all have expired.
 fn seen<E: Entry>(lives: &Lives, now_ms: u64) -> Option<E> {
     let lasts = |life: &&Life| life.ends_ms.is_none_or(|ends| now_ms < ends);
     let entries = lives.lives.iter().filter(lasts).filter_map(|life| entry_of::<E>(&life.entry));
@@ -73,7 +72,7 @@ fn seen<E: Entry>(lives: &Lives, now_ms: u64) -> Option<E> {
     })
 }
 
-/// The service's rows, as replicas exchange them. Its messages are those of [`Keyed`].
+/// The replicated state of an expiring table. It uses the messages of [`Keyed`].
 struct Ending<E>(PhantomData<fn() -> E>);
 
 impl<E: Entry> State for Ending<E> {
@@ -138,7 +137,7 @@ impl<E: Entry> Vnode for Ending<E> {
     fn messages(_: &mut Registry<Self>) {}
 }
 
-/// The service of a table whose entries end.
+/// Builds the service for a table with expiring entries.
 pub(crate) fn service<E: Entry>(storage: Storage) -> ErasedService {
     let typed = ErasedService::new::<Keyed<E>>((), storage);
     let service = ErasedService::new::<Ending<E>>((), storage);
@@ -146,7 +145,7 @@ pub(crate) fn service<E: Entry>(storage: Storage) -> ErasedService {
     let of_entries =
         typed.table.iter().filter(|listed| !service.table.iter().any(|core| core.id == listed.id));
     let (of_entries, of_core) = (of_entries.copied().collect::<Vec<_>>(), service.table);
-    // Nodes whose programs disagree on whether entries end do not understand each other.
+    // Mixing the hashes makes nodes incompatible if their programs disagree on whether entries expire.
     let list = move |entry: ItemSchema| {
         let of_core = of_core.iter().map(|listed| Listed {
             shape: schema::mix(listed.shape, entry.shape),
@@ -169,7 +168,7 @@ pub(crate) fn service<E: Entry>(storage: Storage) -> ErasedService {
     })
 }
 
-/// The item with the entries within in another layout.
+/// Converts every entry within an item to another schema version.
 fn convert(item: &Bytes, entry: &dyn Fn(&Bytes) -> Option<Bytes>) -> Option<Bytes> {
     let mut lives = Msg::<Lives>::from_bytes(item.clone()).ok()?.to_owned();
     for life in &mut lives.lives {
@@ -178,7 +177,7 @@ fn convert(item: &Bytes, entry: &dyn Fn(&Bytes) -> Option<Bytes>) -> Option<Byte
     Some(lives.encode())
 }
 
-/// Shows the handlers of a table the entry as it is now.
+/// Presents the merge of the live siblings to a table's handlers.
 struct EndingVnode<E> {
     typed: Box<dyn ErasedVnode>,
     of: PhantomData<fn() -> E>,
@@ -204,7 +203,7 @@ impl<E: Entry> ErasedVnode for EndingVnode<E> {
             }
             other => (other.clone(), Lives::default()),
         };
-        // Where nothing is seen, what the entry counts begins under a new actor.
+        // If no sibling is live, the entry's counters restart under a new actor.
         let mut shown = RowCell { content, put: None, actor: None };
         let reply = self.typed.run(message, body, call.clone(), &mut shown, dots, coordinating)?;
         let Some(put) = shown.put.take() else { return Ok(reply) };

@@ -1,9 +1,9 @@
-//! The table layer: write one mergeable entry and what can be done to it; core writes the vnode.
+//! Tables: replicated key-value services defined by a mergeable value and its operations. Core supplies the vnode.
 //!
-//! An [`Entry`] is the value of one key. It merges with any other entry of that key; that is all replication needs.
-//! [`Update`]s run at one replica, which sends the entry to the others; a [`Read`] runs on the merge of a quorum.
-//! A `Table<E>` is a [`Service`](crate::request::Service) of the vnode [`Keyed<E>`], so nobody hits a wall: the
-//! vnode layer's requests work on it too.
+//! An [`Entry`] is the value of one key. Replication needs only its merge function. [`Update`]s run on one replica,
+//! which sends the resulting entry to the others. A [`Read`] runs on the merged entries of a read quorum. A `Table<E>`
+//! is a [`Service`](crate::request::Service) of the vnode [`Keyed<E>`], so the requests of the vnode layer also work on
+//! it.
 
 pub(crate) mod lives;
 
@@ -18,90 +18,102 @@ use bytes::Bytes;
 use rondel_proto::{Message, Msg, Wire, id::Actor};
 use std::marker::PhantomData;
 
-/// The value of one key, and how two of it merge.
+/// The value of one key in a table: a state-based CRDT.
+#[doc(alias = "item")]
+#[doc(alias = "CRDT")]
 pub trait Entry: Wire + Default + Clone {
-    /// The table's name, on the wire and on disk for ever: `[a-z0-9-]`, at most 32 characters.
+    /// The table's name: `[a-z0-9-]`, at most 32 characters. It is used on the wire and on disk, so it must never
+    /// change.
     const NAME: &'static str;
 
     /// Merges another entry of the same key into this one.
     ///
-    /// **Must** be commutative, associative and idempotent, and equal results must be equal values: ordered maps, no
-    /// caches. `testing::check_entry_laws` tries all of it.
+    /// **Must** be commutative, associative and idempotent. Equivalent results must be equal values, so use ordered
+    /// maps and no caches. `testing::check_entry_laws` checks these laws.
     fn merge(&mut self, other: Self);
 
-    /// How far the entry knows this actor: see [`State::issued`].
+    /// Returns the entry's counter for `actor`. See [`State::issued`].
     fn issued(&self, actor: Actor) -> u64 {
         let _ = actor;
         0
     }
 
-    /// Raised whenever [`Entry::entries`] or [`Entry::wakes_ms`] gives something else for an entry than before; see
-    /// [`State::ENTRIES`].
+    /// The index version. Increase it whenever [`Entry::entries`] or [`Entry::wakes_ms`] changes its result for
+    /// existing entries. See [`State::ENTRIES`].
+    #[doc(alias = "index version")]
     const ENTRIES: u32 = 0;
 
-    /// Under which fields and terms it is found, besides its key: `out.add(b"city", self.city.as_bytes());`. See
+    /// Adds the entry's secondary index terms to `out`, as in `out.add(b"city", self.city.as_bytes());`. See
     /// [`Service::query`](crate::request::Service::query).
+    #[doc(alias = "secondary index")]
+    #[doc(alias = "2i")]
     fn entries(&self, key: &[u8], out: &mut Index) {
         let _ = (key, out);
     }
 
-    /// Whether entries may end ([`Entry::ends_ms`]). Fixed once the table has been used.
+    /// Whether entries can expire ([`Entry::ends_ms`]). It must not change once the table has been used.
     const ENDS: bool = false;
 
-    /// When the entry is over, in milliseconds since 1970; only asked where [`Entry::ENDS`]. From then on the key reads as
-    /// if it had never been written, and the next update begins with a default entry. What has ended leaves the disk by
-    /// itself. An update that sets it to now removes the entry.
+    /// Returns the expiry time in Unix milliseconds. Core calls it only if [`Entry::ENDS`] is set.
+    ///
+    /// An expired key reads as if it had never been written, and the next update starts from a default entry. Core
+    /// removes expired entries from disk. To delete an entry, set its expiry time to now.
+    #[doc(alias = "expiry")]
+    #[doc(alias = "TTL")]
     fn ends_ms(&self) -> Option<u64> {
         None
     }
 
-    /// When the key is to be woken, in milliseconds since 1970: then core sends it the update that `fn messages` names with
-    /// [`Registry::wake`]. The time is part of the entry, so it merges with others, moves with the key, and is there after a
-    /// restart of all nodes.
+    /// Returns the time of the key's timer in Unix milliseconds.
     ///
-    /// The update **must** change the time, or core sends it again, ever more rarely. It runs once in the usual case, and at
-    /// least once in any, be nodes down, killed or replaced. It never runs before the time by the clock of the node that
-    /// runs it; afterwards within a second, or some seconds after the failure of a node.
+    /// At that time core sends the key the update that `fn messages` registers with [`Registry::wake`]. The time is
+    /// part of the entry, so it is merged, moves with the key, and survives a restart of all nodes.
     ///
-    /// An entry that ends is woken before its end or never.
+    /// The update **must** change the time, or core resends it at growing intervals. It normally runs once, and at
+    /// least once even if nodes are down, killed or replaced. It never runs early by the clock of the node that runs
+    /// it. It runs within a second of the time, or within several seconds after a node failure.
     ///
-    /// It costs an entry of an index, a second write for each time, and nothing where no update is named.
+    /// A timer never fires after its entry has expired.
+    ///
+    /// A timer costs one index entry, and a second write each time it fires. Tables without a timer update pay nothing.
+    #[doc(alias = "timer")]
     fn wakes_ms(&self) -> Option<u64> {
         None
     }
 
-    /// Whether the first owner of a key runs all of its updates, as if each request asked for
+    /// Whether the first owner of a key coordinates all of its updates, as if each request set
     /// [`by_first_owner`](crate::request::Request::by_first_owner).
     const BY_FIRST_OWNER: bool = false;
 
-    /// Names every update: `on.on::<Increment>();`.
+    /// Registers every update, as in `on.on::<Increment>();`.
     fn messages(on: &mut Registry<Keyed<Self>>);
 
-    /// Names the types that entries had in earlier releases of the application: see [`State::layouts`].
+    /// Declares the entry types of earlier releases, for schema migration. See [`State::layouts`].
+    #[doc(alias = "schema version")]
     fn layouts(on: &mut Layouts<Self>) {
         let _ = on;
     }
 }
 
-/// Changes an entry, at one replica.
+/// A write operation on an entry. It runs on one replica, the coordinator.
 #[diagnostic::on_unimplemented(
     message = "table `{E}` has no update `{Self}`",
     note = "implement `Update<{E}>` for `{Self}` and add `.on::<{Self}>()` to `fn messages`"
 )]
 pub trait Update<E: Entry>: Message {
-    /// Changes the entry and gives the reply: this replica's view, not yet that of the others.
+    /// Applies the update and returns the reply, which reflects only this replica's state.
     ///
     /// # Errors
-    /// [`Refusal`]: the entry stays as it was.
+    /// A [`Refusal`] leaves the entry unchanged.
     fn update(update: &Msg<Self>, entry: &mut E, ctx: &mut Ctx<'_, E>) -> Result<Self::Reply, Refusal>;
 }
 
-/// Asks something of the merge of a quorum of replicas.
+/// A read operation on the merged entries of a read quorum.
 pub trait Read<E: Entry>: Send + 'static {
-    /// The answer.
+    /// The result of the read.
     type Reply;
 
-    /// The answer for an entry; a key that was never written has the default one.
+    /// Computes the result from `entry`. A key that was never written has the default entry.
     fn read(self, entry: &E) -> Self::Reply;
 }
 
@@ -140,7 +152,8 @@ impl<E: Entry> State for Keyed<E> {
     }
 }
 
-/// The entries of an entry that ends at a time: see [`Entry::entries`] and [`Entry::wakes_ms`].
+/// Adds the index entries and the timer of an entry that expires at `ends_ms`. See [`Entry::entries`] and
+/// [`Entry::wakes_ms`].
 fn entries<E: Entry>(entry: &E, key: &[u8], ends_ms: Option<u64>, out: &mut Index) {
     entry.entries(key, out);
     let is_there = |at: &u64| ends_ms.is_none_or(|ends_ms| *at < ends_ms);
@@ -150,10 +163,11 @@ fn entries<E: Entry>(entry: &E, key: &[u8], ends_ms: Option<u64>, out: &mut Inde
 }
 
 impl<E: Entry> Registry<Keyed<E>> {
-    /// Adds the update that keys are sent when their time has come: see [`Entry::wakes_ms`].
+    /// Registers the update that a key receives when its timer fires. See [`Entry::wakes_ms`].
     ///
     /// # Panics
-    /// As [`Registry::on`], and if there is another one.
+    /// As [`Registry::on`], and if a timer update is already registered.
+    #[doc(alias = "timer")]
     pub fn wake<M: Update<E> + Message<Reply = ()>>(&mut self, message: &M) -> &mut Self {
         assert!(self.wake.is_none(), "the keys of `{}` are woken by one message", E::NAME);
         self.on::<M>();
@@ -165,7 +179,8 @@ impl<E: Entry> Registry<Keyed<E>> {
     }
 }
 
-/// Runs the update only if it is time: whoever has sent it may have an older entry, or another one was quicker.
+/// Runs the update only if the timer is due: the sender's entry may be stale, or another node may have fired it
+/// already.
 fn wake<E: Entry, M: Update<E>>(
     vnode: &mut Keyed<E>,
     message: Bytes,
