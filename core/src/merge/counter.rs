@@ -1,23 +1,25 @@
-//! A number that many replicas add to at once.
+//! A grow-only counter CRDT (G-Counter).
 
 use super::Mergeable;
 use crate::vnode::{Ctx, Refusal};
 use rondel_proto::{Wire, id::Actor, wire};
 use std::collections::BTreeMap;
 
-/// A sum of which every addition counts exactly once, whoever has made it.
+/// A grow-only counter (G-Counter). Every increment counts exactly once, whichever replica made it.
+#[doc(alias = "G-Counter")]
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq, Default)]
 pub struct Counter {
-    /// What each actor has added. Each changes its own number only, so the greater one is the newer one.
+    /// The total of each actor. An actor only increases its own, so the greater total is the newer one.
     by: BTreeMap<Actor, u64>,
 }
 
 impl Counter {
-    /// Adds to it, and gives what this replica then sees.
+    /// Adds `amount`, and returns the new sum on this replica.
     ///
     /// # Errors
-    /// [`Refusal::Because`] if the sum no longer fits into 64 bits; those of [`Ctx::actor`]. Nothing was added.
+    /// [`Refusal::Because`] if the sum would overflow 64 bits, and the errors of [`Ctx::actor`]. The counter is
+    /// unchanged.
     pub fn add<I: Wire>(&mut self, amount: u64, ctx: &mut Ctx<'_, I>) -> Result<u64, Refusal> {
         let actor = ctx.actor()?;
         let sum = self.by.values().try_fold(amount, |sum, by| sum.checked_add(*by));
@@ -26,10 +28,10 @@ impl Counter {
         Ok(sum)
     }
 
-    /// The sum.
+    /// Returns the sum, saturating at `u64::MAX`.
     #[must_use]
     pub fn get(&self) -> u64 {
-        // Each replica refuses to go beyond the end, and two may come near it at once.
+        // Each replica rejects overflow, but concurrent increments can still overflow once merged.
         self.by.values().fold(0, |sum, by| sum.saturating_add(*by))
     }
 }

@@ -1,4 +1,4 @@
-//! A collection of values with identities, which many replicas add to, change and remove from at once.
+//! An observed-remove collection CRDT, whose items have unique ids and mergeable values.
 
 use super::Mergeable;
 use crate::{
@@ -13,13 +13,13 @@ use rondel_proto::{
 };
 use std::{fmt, str::FromStr};
 
-/// A collection: *what was added stays until somebody removes it who has seen it, and of two changes at once both count.*
+/// An observed-remove collection. An item stays until a replica that has seen it removes it, and concurrent updates
+/// merge.
 ///
-/// The whole collection is one entry, which each change writes anew: it is made for thousands of items, not for millions.
+/// The whole collection is one entry, which every update rewrites. It suits thousands of items, not millions.
 ///
-/// A change leaves a value of its own in place of those that it has seen. Of two at once both values stay, and are merged
-/// when somebody reads the item. If they were merged when they are stored, a removal that has seen one of the two would
-/// end differently depending on which came first.
+/// An update replaces the item's values that it has seen. Concurrent updates are stored as siblings and merged on read.
+/// Merging them in storage would make a removal that has seen only one of them depend on the order of arrival.
 ///
 /// `T` must be [`Mergeable`] too. For plain values use `Items<Latest<String>>`.
 ///
@@ -32,27 +32,29 @@ use std::{fmt, str::FromStr};
 /// If clients pass an [`Id`] from one request to the next, declare the table `#[table("queue", by_first_owner)]`. Each
 /// update then sees all that were acknowledged before it, except for some seconds after a failure and during a network
 /// partition. To be sure even then, follow a `false` with a `#[read]`, and repeat the removal while the item is there.
+#[doc(alias = "OR-Set")]
+#[doc(alias = "observed-remove")]
 #[derive(Debug, Clone, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 #[rkyv(crate = rkyv)]
 pub struct Items<T> {
-    /// Everything that was ever added or changed here, as far as this copy has heard.
+    /// Covers every addition and update that this replica has seen.
     seen: VersionVector,
-    /// What is left of it, by dot: each value with the item that it belongs to.
+    /// The surviving values, sorted by dot, each with the id of its item.
     held: Vec<(Dot, Id, T)>,
 }
 
-/// The identity of an item: unique, also among items that were removed. As text it can go through URLs and logs.
+/// The id of an item. It is never reused, even after a removal. Its text form is safe in URLs and logs.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(Dot);
 
-/// A text that is no identity of an item.
+/// The error of parsing an invalid item id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is no id of an item: one has three numbers in hexadecimal digits, as in 9f3a-1-2c")]
 pub struct NoId;
 
 impl<T: Mergeable + Clone> Items<T> {
-    /// Adds an item.
+    /// Adds an item and returns its id.
     ///
     /// # Errors
     /// Those of [`Ctx::dot`].
@@ -62,11 +64,11 @@ impl<T: Mergeable + Clone> Items<T> {
         Ok(Id(dot))
     }
 
-    /// Changes an item, and gives what `change` gives; none if this replica does not have it
-    /// ([why it may not](Self#updates-that-name-an-item-need-by_first_owner)).
+    /// Applies `change` to an item and returns its result, or `None` if this replica does not have the item ([why it
+    /// may not](Self#updates-that-name-an-item-need-by_first_owner)).
     ///
     /// # Errors
-    /// Those of `change`, and of [`Ctx::dot`]. The item stays as it was.
+    /// Those of `change` and of [`Ctx::dot`]. The item is unchanged.
     pub fn update<I: Wire, R>(
         &mut self,
         id: Id,
@@ -79,13 +81,13 @@ impl<T: Mergeable + Clone> Items<T> {
         Ok(Some(result))
     }
 
-    /// An item as it is now.
+    /// Returns the value of an item, with concurrent updates merged.
     #[must_use]
     pub fn get(&self, id: Id) -> Option<T> {
         merged(self.held.iter().filter(|(_, of, _)| *of == id).map(|(_, _, value)| value))
     }
 
-    /// All items, in the order of their identities: those that one replica has added, in the order of their adding.
+    /// Iterates over the items in id order. Items added by the same actor appear in insertion order.
     pub fn iter(&self) -> impl Iterator<Item = (Id, T)> {
         let mut values: Vec<(Id, &T)> = self.held.iter().map(|(_, id, value)| (*id, value)).collect();
         values.sort_by_key(|(id, _)| *id);
@@ -101,21 +103,21 @@ impl<T> Items<T> {
     /// [what updates need](Self#updates-that-name-an-item-need-by_first_owner).
     ///
     /// # Errors
-    /// Those of [`Ctx::actor`]: a removal is a change, and needs a coordinator.
+    /// Those of [`Ctx::actor`]: a removal is a write, and needs a coordinator.
     pub fn remove<I: Wire>(&mut self, id: Id, ctx: &mut Ctx<'_, I>) -> Result<bool, Refusal> {
         ctx.actor()?;
         Ok(self.take_out(id))
     }
 
-    /// The same items with other values: for a new layout of entries ([`Layouts`](crate::vnode::Layouts)). `change` must be
-    /// a pure function, as each node makes its own.
+    /// Converts the values and keeps their ids, for schema migration ([`Layouts`](crate::vnode::Layouts)). `change`
+    /// must be pure, because each node converts its own replica.
     #[must_use]
     pub fn map<U>(self, mut change: impl FnMut(T) -> U) -> Items<U> {
         let held = self.held.into_iter().map(|(dot, id, value)| (dot, id, change(value))).collect();
         Items { seen: self.seen, held }
     }
 
-    /// How many items there are.
+    /// Returns the number of items.
     #[must_use]
     pub fn len(&self) -> usize {
         let mut ids: Vec<Id> = self.held.iter().map(|(_, id, _)| *id).collect();
@@ -124,7 +126,7 @@ impl<T> Items<T> {
         ids.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the collection has no items.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
@@ -200,7 +202,7 @@ impl FromStr for Id {
 
     fn from_str(text: &str) -> Result<Self, NoId> {
         let mut numbers = text.trim().split('-').map(|part| {
-            // `from_str_radix` takes a sign, too.
+            // `from_str_radix` would accept a sign.
             let is_plain = part.bytes().all(|byte| byte.is_ascii_hexdigit());
             u64::from_str_radix(part, 16).ok().filter(|_| is_plain).ok_or(NoId)
         });

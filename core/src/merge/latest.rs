@@ -1,4 +1,4 @@
-//! Values of which one stays: the one that was set last, or the greatest.
+//! Register CRDTs: last-write-wins and maximum.
 
 use super::Mergeable;
 use crate::vnode::{Ctx, Refusal};
@@ -10,13 +10,16 @@ use rondel_proto::{
 };
 use std::fmt;
 
-/// One value: whoever sets it last wins. Of two that are set at the same time on two replicas, one is lost.
+/// A last-write-wins (LWW) register. Of two concurrent writes, one is lost.
 ///
-/// "Last" is by the nodes' clocks, but never against causality: who has seen a value and sets another one comes after it.
+/// A hybrid logical clock orders the writes. It follows the nodes' wall clocks, but a write always wins over the value
+/// that its replica held.
+#[doc(alias = "LWW register")]
+#[doc(alias = "last-write-wins")]
 #[derive(Debug, Clone, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 #[rkyv(crate = rkyv)]
 pub struct Latest<T> {
-    /// When it was set, and by whom: no two are set by one actor at one time.
+    /// The timestamp, actor and value of the last write. An actor never uses a timestamp twice.
     last: Option<(Hlc, Actor, T)>,
 }
 
@@ -32,14 +35,14 @@ impl<T> Latest<T> {
         Ok(())
     }
 
-    /// The same with another value: for a new layout of entries ([`Layouts`](crate::vnode::Layouts)). `change` must be a
-    /// pure function, as each node makes its own.
+    /// Converts the value and keeps its timestamp, for schema migration ([`Layouts`](crate::vnode::Layouts)). `change`
+    /// must be pure, because each node converts its own replica.
     #[must_use]
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Latest<U> {
         Latest { last: self.last.map(|(time, actor, value)| (time, actor, change(value))) }
     }
 
-    /// The value, if it was ever set.
+    /// Returns the value, or `None` if it was never set.
     #[must_use]
     pub fn get(&self) -> Option<&T> {
         self.last.as_ref().map(|(_, _, value)| value)
@@ -82,7 +85,8 @@ where
     }
 }
 
-/// The greatest value that was ever put in. It begins with the default one.
+/// A max register: it keeps the greatest value ever written, starting from the default value.
+#[doc(alias = "max register")]
 #[derive(Debug, Clone, PartialEq, Eq, Default, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 #[rkyv(crate = rkyv)]
 pub struct Greatest<T> {
@@ -90,7 +94,7 @@ pub struct Greatest<T> {
 }
 
 impl<T: Ord> Greatest<T> {
-    /// Puts a value in. Whether it is the greatest so far.
+    /// Stores `value` if it is greater than the current one, and returns whether it was.
     pub fn put(&mut self, value: T) -> bool {
         let is_greater = value > self.value;
         if is_greater {
@@ -99,7 +103,7 @@ impl<T: Ord> Greatest<T> {
         is_greater
     }
 
-    /// The greatest value.
+    /// Returns the greatest value.
     #[must_use]
     pub fn get(&self) -> &T {
         &self.value

@@ -1,16 +1,16 @@
-//! Values that merge by themselves: what an [`Entry`](crate::table::Entry) is made of, if nobody wants to write a merge.
+//! CRDTs for building an [`Entry`](crate::table::Entry) without writing a merge function.
 //!
-//! | type | what two replicas make of it |
-//! |---|---|
-//! | [`Counter`] | every addition counts once |
-//! | [`Greatest`] | the greatest value stays |
-//! | [`Latest`] | the value that was set last stays; of two that were set at the same time, one |
-//! | [`Items`] | what was added stays until somebody removes it who has seen it |
-//! | `BTreeMap` | the keys of both; values of the same key merge |
-//! | `BTreeSet` of keys, as `BTreeMap<K, ()>` | the keys of both: it only grows |
+//! | type | CRDT | result of a merge |
+//! |---|---|---|
+//! | [`Counter`] | grow-only counter | every increment counts once |
+//! | [`Greatest`] | max register | the greatest value |
+//! | [`Latest`] | last-write-wins register | the last value written; one of two concurrent writes is lost |
+//! | [`Items`] | observed-remove collection | an item stays until a replica that has seen it removes it |
+//! | `BTreeMap` | grow-only map | the union of the keys; values of the same key merge |
+//! | `BTreeMap<K, ()>` | grow-only set | the union of the keys |
 //!
-//! `#[derive(Mergeable)]` merges a struct field by field. Each type here obeys the laws of a merge: it is commutative,
-//! associative and idempotent, and equal results are equal values.
+//! `#[derive(Mergeable)]` merges a struct field by field. Every merge here is commutative, associative and idempotent,
+//! and equivalent results are equal values.
 
 mod counter;
 mod items;
@@ -25,7 +25,8 @@ pub use rondel_proto::Mergeable;
 use rondel_proto::id::Actor;
 use std::collections::{BTreeMap, btree_map};
 
-/// A value that two replicas may change at once, because both changes can be joined.
+/// A state-based CRDT: a value that replicas can update concurrently and then merge.
+#[doc(alias = "CRDT")]
 #[diagnostic::on_unimplemented(
     message = "core does not know how to merge two `{Self}` that were changed at the same time",
     note = "if the newer one is to win, make it a `Latest<{Self}>`; if the greater one, a `Greatest<{Self}>`",
@@ -34,12 +35,12 @@ use std::collections::{BTreeMap, btree_map};
     note = "if `{Self}` is a struct of yours, put `#[derive(Mergeable)]` on it"
 )]
 pub trait Mergeable {
-    /// Takes over what the other one says.
+    /// Merges `other` into this value.
     ///
-    /// **Must** be commutative, associative and idempotent, and give equal values where the results are equal.
+    /// **Must** be commutative, associative and idempotent. Equivalent results must be equal values.
     fn merge(&mut self, other: Self);
 
-    /// How far it knows this actor: a number that only grows. See [`State::issued`](crate::vnode::State::issued).
+    /// Returns the value's counter for `actor`, which only grows. See [`State::issued`](crate::vnode::State::issued).
     fn issued(&self, actor: Actor) -> u64 {
         let _ = actor;
         0

@@ -1,4 +1,4 @@
-//! Copies of one value that replicas change and take over from each other, in any order.
+//! Property tests of the CRDTs: replicas update a value and merge in any order.
 
 use super::{items::Id, *};
 use proptest::prelude::*;
@@ -17,7 +17,7 @@ fn joined<T: Mergeable + Clone>(one: &T, other: &T) -> T {
     all
 }
 
-/// The laws, on every one, two and three copies.
+/// Checks the merge laws on all single values, pairs and triples.
 fn check_laws<T: Mergeable + Clone + PartialEq + Debug>(copies: &[T]) {
     for a in copies {
         assert_eq!(joined(a, a), *a, "idempotent");
@@ -51,8 +51,7 @@ fn any_steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..16)
 }
 
-/// What a replica has heard of: every value that was put, and which of them somebody has replaced or removed who had seen
-/// them.
+/// Reference model of a replica: every write it knows of, and those that were observed and then replaced or removed.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Truth {
     put: BTreeMap<Dot, (Id, BTreeSet<u64>)>,
@@ -60,7 +59,7 @@ struct Truth {
 }
 
 impl Truth {
-    /// Each item with all that is left of it.
+    /// Returns each item with the union of its surviving values.
     fn items(&self) -> BTreeMap<Id, BTreeSet<u64>> {
         let mut items: BTreeMap<Id, BTreeSet<u64>> = BTreeMap::new();
         for (_, (id, marks)) in self.put.iter().filter(|(dot, _)| !self.gone.contains(dot)) {
