@@ -1,17 +1,18 @@
-//! Hybrid logical clocks: times that follow the calendar and never contradict causality (\[HLC\],
-//! docs/protocols.md §6).
+//! Hybrid logical clocks: timestamps that follow the wall clock and respect causality (\[HLC\], docs/protocols.md §6).
 //!
-//! The upper 48 bits are milliseconds since 1970, the lower 16 a counter that runs over into them. A node gives no
-//! time twice, also over restarts: it gives none above a [`Horizon`] that is durable, and begins above the last one.
+//! The upper 48 bits are Unix milliseconds, and the lower 16 a counter that overflows into them. A node never issues a
+//! timestamp twice, even across restarts: it issues none above a durable [`Horizon`], and restarts above the last one.
 
 use rondel_proto::id::Hlc;
 
-/// The counter's bits below the milliseconds.
+/// The width of the logical counter.
 const COUNTER_BITS: u32 = 16;
 
-/// The first time that is later than `last` and all of `seen`, and not before the calendar.
+/// Returns the first timestamp that is later than `last` and all of `seen`, and not before the wall clock time
+/// `now_ms`.
 ///
-/// Times end in the year 10889; of the last one there is none later, and it is given again.
+/// Timestamps saturate in the year 10889.
+#[doc(alias = "hybrid logical clock")]
 #[must_use]
 pub fn later_than(last: Hlc, now_ms: u64, seen: impl IntoIterator<Item = Hlc>) -> Hlc {
     let latest = seen.into_iter().fold(last, Hlc::max);
@@ -22,37 +23,40 @@ fn calendar(now_ms: u64) -> Hlc {
     Hlc(now_ms.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS)
 }
 
-/// The bound below which a node gives times: each is durable before a time below it leaves the node.
+/// The durable upper bound of a node's timestamps. A timestamp may leave the node only once the bound covers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Horizon {
     durable: Hlc,
 }
 
 impl Horizon {
-    /// How far ahead of the calendar it is set, in milliseconds: at a restart the clock may lead by this much.
+    /// How far the horizon is set ahead of the wall clock, in milliseconds. After a restart the clock may lead by this
+    /// much.
     pub const LEAD_MS: u64 = 2_000;
 
-    /// The horizon that was read at start: times go on above it.
+    /// Resumes from the horizon that was read at startup. New timestamps continue above it.
     #[must_use]
     pub fn resume(durable: Hlc) -> Self {
         Self { durable }
     }
 
-    /// The last horizon that is known to be durable; a clock that begins anew begins after it.
+    /// Returns the last horizon known to be durable. A restarted clock begins after it.
     #[must_use]
     pub fn durable(&self) -> Hlc {
         self.durable
     }
 
-    /// Whether a time may leave the node.
+    /// Returns whether `time` may leave the node.
     #[must_use]
     pub fn allows(&self, time: Hlc) -> bool {
         time <= self.durable
     }
 
-    /// The horizon to make durable next, if less than half of the lead is left over the calendar, or `last`, the last time
-    /// given, is too near. It leads over the calendar alone: over `last` the times of many restarts would add up. A clock that
-    /// is ahead of the calendar only counts on, and a millisecond has room for 65,536 times.
+    /// Returns the next horizon to persist, if less than half of the lead remains or the last issued timestamp, `last`,
+    /// is too close to the current one.
+    ///
+    /// The lead is added to the wall clock, because leads added to `last` would accumulate over restarts. A clock that
+    /// is ahead of the wall clock only advances its counter, which has 65,536 values per millisecond.
     #[must_use]
     pub fn due(&self, last: Hlc, now_ms: u64) -> Option<Hlc> {
         let counts_on = last.0.saturating_add(1 << COUNTER_BITS);
@@ -62,7 +66,7 @@ impl Horizon {
             .filter(|next| *next > self.durable)
     }
 
-    /// A horizon has become durable.
+    /// Records that `horizon` is durable.
     pub fn made_durable(&mut self, horizon: Hlc) {
         self.durable = self.durable.max(horizon);
     }

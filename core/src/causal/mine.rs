@@ -1,52 +1,53 @@
-//! Who issues the next dot on a key: the rule that keeps dots unique over everything a store may forget.
+//! Dot generation: choosing the actor so that dots stay unique even after a store loses data.
 //!
-//! A row carries `mine`, the actor under which this store issues dots on it. It is local: never sent, never digested,
-//! gone with its row by whatever road. So a store that has forgotten a row issues under a new birth, and a store that
-//! was opened anew under a new incarnation; in neither case does the new dot claim to cover what was lost
-//! (docs/protocols.md §1; the model beside this file loses writes with any of these rules switched off).
+//! A row carries `mine`, the actor under which this store issues dots for it. `mine` is local: it is never sent, is not
+//! part of the digest, and is deleted with its row. A store that has lost a row therefore issues under a new birth, and
+//! a reopened store under a new incarnation. In neither case does the new dot cover the lost writes (docs/protocols.md
+//! §1). The model in `model.rs` loses writes if any of these rules is disabled.
 
 use super::Entries;
 use rondel_proto::id::{Actor, Dot, Incarnation};
 
-/// What a store holds of a key, as far as dots are concerned.
+/// The state of a key's row, as far as dot generation needs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowState<V> {
     /// The store has no row for the key.
     Absent,
-    /// Something, but it is damaged: present and unknown.
+    /// A lost row: it is corrupt or missing, so its content is unknown.
     Hole,
     /// A verified row.
     Present {
-        /// Under whom this store issues dots on it, if it has.
+        /// The actor under which this store has issued dots for the row, if any.
         mine: Option<Actor>,
-        /// The row's vector.
+        /// The row's version vector.
         vector: V,
     },
 }
 
-/// The row is a hole. It must be filled by an owner's copy (or all owners say notfound) before it is coordinated on.
+/// The error for a lost row. The node coordinates no writes to it until an owner repairs it, or all owners report it
+/// absent.
+#[doc(alias = "lost row")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the row is damaged here: another replica must coordinate until it is repaired")]
 pub struct IsHole;
 
-/// A dot and what the row remembers of it.
+/// A new dot, and the actor to store in the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Issued {
     /// The dot, never issued before.
     pub dot: Dot,
-    /// What the row's `mine` becomes, in the same commit.
+    /// The row's new `mine`, to be stored in the same commit.
     pub mine: Actor,
 }
 
-/// The dot for a write that this store coordinates, by a client that has seen `context`.
+/// Issues the dot for a write that this store coordinates, with the client's causal `context`.
 ///
-/// `draw` gives the next value of the store's counter: 1, 2, 3 …, one counter for all keys of the incarnation, in
-/// memory. It is drawn from once, or twice when a birth begins. A `mine` is used again only under the same
-/// incarnation, and only if the context does not know more of it than the row: such a context proves that the row
-/// has been rolled back under us.
+/// `draw` returns the next value (1, 2, 3 …) of the store's in-memory counter, which all keys of the incarnation share.
+/// It is called once, or twice for a new actor. `mine` is reused only in the same incarnation, and only if the context
+/// is not ahead of the row for that actor, which would prove that the row was rolled back.
 ///
 /// # Errors
-/// [`IsHole`]: nothing was drawn.
+/// [`IsHole`] for a lost row. `draw` was not called.
 pub fn next_dot(
     row: &RowState<&impl Entries>,
     context: &impl Entries,
@@ -64,17 +65,18 @@ pub fn next_dot(
     Ok(Issued { dot: Dot { actor: mine, counter: draw() }, mine })
 }
 
-/// What becomes of `mine` when a row takes over another copy.
+/// The state of `mine` after merging an incoming replica into a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Absorbed {
-    /// The row's `mine` from now on. Never the sender's.
+    /// The row's new `mine`. It is never the sender's.
     pub mine: Option<Actor>,
-    /// The copy knows of dots under `mine` that the row does not: the row has been rolled back, or two stores use
-    /// one identity. To be reported; `mine` has been given up, so nothing is lost by it.
+    /// The incoming replica has dots of `mine` that the row lacks: the row was rolled back, or two stores share an
+    /// identity. The caller should report it. `mine` has been cleared, so no write is lost.
     pub alarm: bool,
 }
 
-/// `mine` after the row has taken over a copy with the vector `incoming`: kept only if the row was there.
+/// Returns `mine` after merging a replica with the vector `incoming`. It is kept only if the row was present.
+#[doc(alias = "merge")]
 #[must_use]
 pub fn mine_after_absorb(row: &RowState<&impl Entries>, incoming: &impl Entries) -> Absorbed {
     let RowState::Present { mine: Some(mine), vector } = row else {
@@ -98,7 +100,7 @@ mod tests {
         entries.iter().copied().collect()
     }
 
-    /// The dot that is issued when the counter stands at 40.
+    /// Issues a dot with the counter at 40.
     fn issue(row: RowState<&VersionVector>, context: &VersionVector) -> Result<Issued, IsHole> {
         let mut counter = 40;
         next_dot(&row, context, NOW, || {

@@ -1,11 +1,11 @@
-//! Which writes a copy contains or has superseded: dots, version vectors, siblings.
+//! Causality tracking with dotted version vectors: dots, version vectors and siblings.
 //!
-//! An entry `(actor, n)` of a [`VersionVector`] claims: "I contain or have superseded everything that this actor
-//! issued on this key up to `n`." Everything here keeps that claim true, over lost rows, crashes and rolled-back disks
-//! (docs/protocols.md §1): [`Siblings`] merges copies so that a sibling goes only when a copy has superseded it, and
-//! [`next_dot`] hands out dots that no vector covers yet, whatever the store has forgotten.
+//! An entry `(actor, n)` of a [`VersionVector`] states that the replica contains or has superseded every write of that
+//! actor to this key, up to `n`. This module keeps that true across lost rows, crashes and rolled-back disks
+//! (docs/protocols.md §1). A merge of [`Siblings`] drops a sibling only if a replica has superseded it. [`next_dot`]
+//! issues dots that no vector covers yet, even after the store has lost data.
 //!
-//! All of it is pure; the counter of a store, its incarnation and the time are arguments. \[DVV\]
+//! All functions are pure: the store's counter, its incarnation and the time are arguments. \[DVV\]
 
 mod hlc;
 mod mine;

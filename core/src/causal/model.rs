@@ -1,12 +1,12 @@
-//! A randomised model of one key's copies under everything that may befall them (docs/protocols.md §1).
+//! A randomised model of the causality rules: the replicas of one key under faults (docs/protocols.md §1).
 //!
-//! Three owners and two nodes that may stand in each have a log of rows of which a crash keeps some prefix; writes
-//! travel, are hinted, drained, moved and exchanged; rows rot, disks are wiped and rolled back. The truth is kept by
-//! value, never by clocks: what was acknowledged, and what each writer had read. With the rules of this module nothing
-//! acknowledged is lost and nothing overwritten comes back; with any one of them switched off, something is. So the
-//! model can see what it is asked to rule out.
+//! Three owners and two fallbacks each have a log of rows, of which a crash keeps a prefix. The model covers
+//! replication, hinted handoff, ownership handoff, anti-entropy, corrupt rows, and wiped or rolled-back disks. Its
+//! oracle tracks values, not clocks: what was acknowledged, and what each writer had read. With all rules on, no
+//! acknowledged value is lost and no overwritten value returns. Disabling any one rule causes a violation, which shows
+//! that the model can detect them.
 //!
-//! Whatever destroys a copy happens only while the other stores durably hold all that was acknowledged: more is
+//! A fault destroys a replica only while the other stores durably hold all acknowledged writes. Anything more is
 //! outside the fault model.
 
 use super::{
@@ -24,11 +24,11 @@ const STORES: usize = 5;
 /// The rules that can be switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
-    /// A row that is new to the store begins a birth.
+    /// A row that is new to the store gets a new actor.
     Birth,
     /// Every opening of a store has an incarnation of its own.
     Incarnation,
-    /// `mine` goes with its row.
+    /// `mine` is deleted with its row.
     MineDiesWithRow,
     /// `mine` is never taken from a sender.
     MineIsLocal,
@@ -36,11 +36,11 @@ enum Rule {
     ContextIsMerged,
     /// A replica acks what is durable.
     AckAfterSync,
-    /// A hint goes only if its row is still what was delivered.
+    /// A hint is deleted only if its row has not changed since delivery.
     DrainCompares,
 }
 
-/// What may befall the stores.
+/// The faults that the model injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     Crash,
@@ -54,12 +54,12 @@ enum Fault {
 const ALL_FAULTS: [Fault; 6] =
     [Fault::Crash, Fault::Rot, Fault::Wipe, Fault::Drain, Fault::Move, Fault::Rollback];
 
-/// What must never happen.
+/// A safety violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Violation {
-    /// An acknowledged value is gone, and so is everything whose writer had read it.
+    /// An acknowledged value is gone, and no surviving value has overwritten it.
     Lost,
-    /// A value is back beside one whose writer had read it.
+    /// An overwritten value has returned as a sibling of its successor.
     Resurrected,
     /// A dot was issued twice, or one that a vector covers already.
     Reissued,
@@ -67,7 +67,7 @@ enum Violation {
     Uncovered,
 }
 
-/// What a prefix of a store's log replays to.
+/// The state after replaying a prefix of a store's log.
 #[derive(Debug, Clone, Default)]
 struct Image {
     row: Option<Siblings<Value>>,
@@ -114,7 +114,7 @@ impl Store {
     }
 }
 
-/// A write on its way to acknowledgement.
+/// A write that is waiting for its quorum.
 #[derive(Debug)]
 struct Put {
     value: Value,
@@ -124,7 +124,7 @@ struct Put {
     acks: BTreeSet<usize>,
 }
 
-/// A row on its way to a store, perhaps as a hint for a slot.
+/// A row in flight to a store, possibly as a hint for a slot.
 #[derive(Debug, Clone)]
 struct Sent {
     to: usize,
@@ -134,14 +134,14 @@ struct Sent {
     hint: Option<usize>,
 }
 
-/// What a client has read: the context, and all that it thereby may overwrite.
+/// A client's read: the causal context, and the values that a write with it may overwrite.
 type Read = (VersionVector, BTreeSet<Value>);
 
 struct Cluster {
     broken: Option<Rule>,
     faults: Vec<Fault>,
     stores: Vec<Store>,
-    /// Who owns each slot.
+    /// The owner of each slot.
     owners: [usize; 3],
     net: Vec<Sent>,
     puts: Vec<Put>,
@@ -434,14 +434,14 @@ impl Cluster {
         }
     }
 
-    /// The row is gone, by whatever road, durably.
+    /// Durably removes the row.
     fn forget(&mut self, at: usize, hole: bool, hints: BTreeSet<usize>) {
         let mine = self.stores[at].now().mine.filter(|_| self.is_broken(Rule::MineDiesWithRow));
         self.stores[at].push(Image { row: None, mine, hole, hints });
         self.sync(at);
     }
 
-    /// A stand-in delivers its row to the owner of one slot that it has a hint for.
+    /// A fallback delivers its row to the owner of one slot that it has a hint for.
     fn drain(&mut self, at: usize, rng: &mut Rng) {
         let image = self.stores[at].now().clone();
         let (Some(slot), Some(sent)) = (rng.choice(image.hints), image.row) else { return };
@@ -451,7 +451,7 @@ impl Cluster {
         }
         self.hand_over(at, owner);
         if rng.u8(..100) < 40 {
-            // A write at the stand-in races with the delivery.
+            // A write at the fallback races with the delivery.
             self.put(at, &Read::default(), BTreeSet::from([slot]), rng);
             if rng.bool() {
                 self.sync(at);
@@ -495,7 +495,7 @@ fn merge_all<'a>(rows: impl Iterator<Item = &'a Siblings<Value>>) -> Siblings<Va
     })
 }
 
-/// What goes wrong in this many runs of 40 steps, by kind.
+/// Counts the violations by kind, over `runs` runs of up to 40 steps.
 fn violations(broken: Option<Rule>, faults: &[Fault], runs: u64) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
     for seed in 0..runs {

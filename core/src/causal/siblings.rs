@@ -1,38 +1,41 @@
-//! Siblings with explicit dots under one version vector: what a key's copies hold, and how two become one.
+//! Dotted version vectors: the siblings of a key, each with a dot, under one version vector.
 //!
-//! The invariants: the vector covers every sibling's dot; dots strictly ascend. The merge keeps a sibling that both
-//! copies have, or that one has and the other's vector does not cover: not covered means never seen, covered but
-//! absent means superseded. It is commutative, associative, idempotent, and never forgets: it is what `absorb` needs.
+//! Invariants: the vector covers every sibling's dot, and dots strictly ascend. A merge keeps a sibling if both
+//! replicas have it, or if one has it and the other's vector does not cover it. An uncovered sibling was never seen; a
+//! covered but absent one was superseded. The merge is commutative, associative and idempotent, and never loses
+//! history, as `absorb` requires.
 //!
-//! Applications with siblings of their own shape use [`kept`] on dots alone, also on archives read in place.
-//! \[DVV §5\], with a whole vector per key in place of one per sibling.
+//! Applications with their own sibling format call [`kept`] with the dots alone, which also works on archives. This
+//! follows \[DVV §5\], with one vector per key instead of one per sibling.
 
 use super::{Entries, VersionVector};
 use rondel_proto::id::Dot;
 
-/// Concurrent values of one key, and the vector of everything that they have seen.
+/// The concurrent values of one key, with their dotted version vector.
+#[doc(alias = "dotted version vector")]
+#[doc(alias = "DVV")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Siblings<T> {
     vector: VersionVector,
     values: Vec<(Dot, T)>,
 }
 
-/// Which siblings outlast a merge, by their places in the two copies.
+/// The siblings that survive a merge, as indexes into the two replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kept {
-    /// From the left copy; a sibling that both have is taken from here.
+    /// Indexes into the left replica, including the siblings that both have.
     pub left: Vec<usize>,
-    /// From the right copy.
+    /// Indexes into the right replica.
     pub right: Vec<usize>,
 }
 
-/// Whether a sibling outlasts a merge with a copy, given whether that copy has it too.
+/// Returns whether the sibling `dot` survives a merge with a replica whose version vector is `other`.
 #[must_use]
 pub fn survives(dot: Dot, other_has_it: bool, other: &impl Entries) -> bool {
     other_has_it || !other.covers(dot)
 }
 
-/// Which siblings of two copies outlast their merge. The dots of each copy must ascend.
+/// Returns the siblings of two replicas that survive their merge. The dots of each replica must ascend.
 #[must_use]
 pub fn kept(left: (&impl Entries, &[Dot]), right: (&impl Entries, &[Dot])) -> Kept {
     let ((left_vector, left_dots), (right_vector, right_dots)) = (left, right);
@@ -46,13 +49,13 @@ pub fn kept(left: (&impl Entries, &[Dot]), right: (&impl Entries, &[Dot])) -> Ke
 }
 
 impl<T> Siblings<T> {
-    /// Of a key that nobody has written.
+    /// Creates the state of a key that was never written.
     #[must_use]
     pub fn new() -> Self {
         Self { vector: VersionVector::new(), values: Vec::new() }
     }
 
-    /// From parts that were stored or received; `None` if they break an invariant.
+    /// Builds siblings from stored or received parts. Returns `None` if they break an invariant.
     #[must_use]
     pub fn from_parts(vector: VersionVector, values: Vec<(Dot, T)>) -> Option<Self> {
         let ascends = values.windows(2).all(|pair| pair[0].0 < pair[1].0);
@@ -60,33 +63,34 @@ impl<T> Siblings<T> {
         (vector.is_well_formed() && ascends && covered).then_some(Self { vector, values })
     }
 
-    /// The vector and the values, by dot.
+    /// Returns the version vector and the values, sorted by dot.
     #[must_use]
     pub fn into_parts(self) -> (VersionVector, Vec<(Dot, T)>) {
         (self.vector, self.values)
     }
 
-    /// What a reader has seen who has seen this: the context of its next write.
+    /// Returns the causal context for a write that replaces these siblings.
+    #[doc(alias = "causal context")]
     #[must_use]
     pub fn context(&self) -> &VersionVector {
         &self.vector
     }
 
-    /// The values, by dot.
+    /// Returns the values, sorted by dot.
     #[must_use]
     pub fn values(&self) -> &[(Dot, T)] {
         &self.values
     }
 
-    /// Whether nobody has written the key: no value and nothing superseded.
+    /// Returns whether the key was never written: it has no values and no history.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.values.is_empty() && self.vector.is_empty()
     }
 
-    /// Writes a value for somebody who has seen `context`: what that covers goes, what it does not stays beside it.
+    /// Writes `value`, replacing the siblings that `context` covers and keeping the others.
     ///
-    /// The dot must be new: covered neither here nor by the context.
+    /// The dot must be new: neither this vector nor `context` may cover it.
     pub fn write(&mut self, context: &impl Entries, dot: Dot, value: T) {
         debug_assert!(!self.vector.covers(dot) && !context.covers(dot), "dot {dot:?} was issued before");
         self.supersede(context);
@@ -95,13 +99,13 @@ impl<T> Siblings<T> {
         self.values.insert(place, (dot, value));
     }
 
-    /// Removes what somebody who has seen `context` has seen, and puts nothing in its place.
+    /// Removes the siblings that `context` covers, without adding a value.
     pub fn supersede(&mut self, context: &impl Entries) {
         self.values.retain(|(dot, _)| !context.covers(*dot));
         self.vector.merge(context);
     }
 
-    /// Takes over another copy. Gives whether that changed anything.
+    /// Merges another replica into this one, and returns whether anything changed.
     pub fn merge(&mut self, other: Self) -> bool {
         let dots = |values: &[(Dot, T)]| values.iter().map(|(dot, _)| *dot).collect::<Vec<_>>();
         let (ours, theirs) = (dots(&self.values), dots(&other.values));
@@ -127,7 +131,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
 
-    /// A copy and what it must equal: every event that it has seen, and those of them that nothing has superseded.
+    /// The reference model of a replica: every event that it has seen, and those not superseded.
     #[derive(Debug, Clone, PartialEq, Default)]
     struct Reference {
         seen: BTreeSet<Dot>,
@@ -140,7 +144,7 @@ mod tests {
         }
     }
 
-    /// Replicas that write, with the context of what they or others have read, and take over each other's copies.
+    /// A step of a history: a write with an earlier read's context, or a merge.
     #[derive(Debug, Clone)]
     enum Event {
         Write { replica: usize, context: Option<usize> },
@@ -164,7 +168,7 @@ mod tests {
 
     type Copy = (Siblings<u64>, Reference);
 
-    /// Every copy that existed at some moment of a history, with its reference.
+    /// Returns every replica state that occurs in a history, with its reference model.
     fn copies_of(history: &[Event]) -> Vec<Copy> {
         let mut replicas = vec![(Siblings::new(), Reference::default()); 3];
         let mut reads: Vec<Copy> = Vec::new();
@@ -212,7 +216,7 @@ mod tests {
         left
     }
 
-    /// A history, and three of the copies that it made.
+    /// Generates three replica states from one history.
     fn any_copies() -> impl Strategy<Value = [Siblings<u64>; 3]> {
         (any_history(), any::<[prop::sample::Index; 3]>()).prop_map(|(history, places)| {
             let copies = copies_of(&history);

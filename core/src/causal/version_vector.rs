@@ -1,8 +1,8 @@
-//! Version vectors, owned and read in place.
+//! Version vectors, both owned and archived (read in place).
 //!
-//! The invariant: actors strictly ascend and no counter is 0. Vectors built here keep it; one that came from outside
-//! is asked for it once, at the door ([`Entries::is_well_formed`]). Of one that breaks it, lookups give some answer
-//! but never panic.
+//! Invariant: actors strictly ascend and no counter is 0. Vectors built here keep it. A vector from outside is
+//! validated once, on receipt ([`Entries::is_well_formed`]). Lookups in a malformed vector return arbitrary results but
+//! never panic.
 
 use rondel_proto::{
     id::{Actor, Dot},
@@ -11,24 +11,27 @@ use rondel_proto::{
 };
 use std::cmp::Ordering;
 
-/// For each actor the number of its last dot that is contained or superseded.
+/// A version vector: for each actor, the highest counter that a replica contains or has superseded.
+#[doc(alias = "vclock")]
+#[doc(alias = "vector clock")]
 #[wire(crate = rondel_proto)]
 #[derive(PartialEq, Eq, Hash, Default)]
 pub struct VersionVector {
     entries: Vec<(Actor, u64)>,
 }
 
-/// What can be asked of a vector, whether it is owned or an archive read in place.
+/// Read access to a version vector, whether owned or archived.
 ///
-/// **Must**: `entry` answers for every index below `count`, in order of the actors.
+/// **Must**: `entry` is defined for every index below `count`, in actor order.
+#[doc(alias = "version vector")]
 pub trait Entries {
-    /// How many actors it has.
+    /// Returns the number of actors.
     fn count(&self) -> usize;
 
-    /// The actor and counter at an index below [`Entries::count`].
+    /// Returns the actor and counter at an index below [`Entries::count`].
     fn entry(&self, index: usize) -> (Actor, u64);
 
-    /// The number of an actor's last dot, or 0. Logarithmic.
+    /// Returns the counter of `actor`, or 0 if it is absent. Takes logarithmic time.
     fn get(&self, actor: Actor) -> u64 {
         let (mut low, mut high) = (0, self.count());
         while low < high {
@@ -43,12 +46,12 @@ pub trait Entries {
         0
     }
 
-    /// Whether the event of a dot is contained or superseded.
+    /// Returns whether the write named by `dot` is contained or superseded.
     fn covers(&self, dot: Dot) -> bool {
         self.get(dot.actor) >= dot.counter
     }
 
-    /// Whether everything that `other` covers is covered here too. Linear.
+    /// Returns whether this vector covers everything that `other` covers. Takes linear time.
     fn descends(&self, other: &impl Entries) -> bool
     where
         Self: Sized,
@@ -56,7 +59,7 @@ pub trait Entries {
         matches!(self.compare(other), Some(Ordering::Equal | Ordering::Greater))
     }
 
-    /// How the two relate; `None` if they are concurrent. One pass over both.
+    /// Returns the causal order of the two vectors, or `None` if they are concurrent. Takes linear time.
     fn compare(&self, other: &impl Entries) -> Option<Ordering>
     where
         Self: Sized,
@@ -92,13 +95,13 @@ pub trait Entries {
         }
     }
 
-    /// Whether actors strictly ascend and no counter is 0: to be asked of every vector from outside.
+    /// Returns whether actors strictly ascend and no counter is 0. Call it on every vector from outside.
     fn is_well_formed(&self) -> bool {
         let ascends = |index: usize| index == 0 || self.entry(index - 1).0 < self.entry(index).0;
         (0..self.count()).all(|index| ascends(index) && self.entry(index).1 > 0)
     }
 
-    /// An owned copy.
+    /// Returns an owned copy.
     fn to_vector(&self) -> VersionVector {
         VersionVector { entries: (0..self.count()).map(|index| self.entry(index)).collect() }
     }
@@ -126,24 +129,24 @@ impl Entries for Archived<VersionVector> {
 }
 
 impl VersionVector {
-    /// The vector that covers nothing.
+    /// Creates an empty vector.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether it covers nothing.
+    /// Returns whether the vector has no actors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Its actors, ascending, with their counters.
+    /// Iterates over the actors and their counters, in ascending actor order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (Actor, u64)> {
         self.entries.iter().copied()
     }
 
-    /// Makes it cover a dot, and with it every earlier dot of that actor.
+    /// Extends the vector to cover `dot`, and with it every earlier dot of the same actor.
     pub fn add(&mut self, dot: Dot) {
         if dot.counter == 0 {
             return;
@@ -154,12 +157,12 @@ impl VersionVector {
         }
     }
 
-    /// Takes an actor out: only a fold may, under its licence (docs/protocols.md §1).
+    /// Removes an actor. This is safe only under the conditions for version vector pruning (docs/protocols.md §1).
     pub fn remove(&mut self, actor: Actor) {
         self.entries.retain(|entry| entry.0 != actor);
     }
 
-    /// Makes it cover everything that `other` covers: the least upper bound. Linear.
+    /// Merges `other` into this vector, giving their least upper bound. Takes linear time.
     pub fn merge(&mut self, other: &impl Entries) {
         let ours = std::mem::take(&mut self.entries);
         self.entries.reserve(ours.len().max(other.count()));
@@ -179,7 +182,7 @@ impl VersionVector {
 }
 
 impl FromIterator<(Actor, u64)> for VersionVector {
-    /// The vector that covers all of these, in whatever order they come.
+    /// Builds the vector that covers all entries, which may be in any order.
     fn from_iter<I: IntoIterator<Item = (Actor, u64)>>(entries: I) -> Self {
         let mut vector = Self::new();
         for (actor, counter) in entries {
@@ -205,7 +208,7 @@ pub(super) mod tests {
             .prop_map(|entries| entries.into_iter().map(|(who, n)| (actor(who), n)).collect())
     }
 
-    /// What a vector stands for: all the events that it covers.
+    /// Expands a vector to the set of events that it covers.
     fn events(vector: &VersionVector) -> BTreeSet<(Actor, u64)> {
         vector.iter().flat_map(|(actor, n)| (1..=n).map(move |counter| (actor, counter))).collect()
     }
