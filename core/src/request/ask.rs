@@ -1,4 +1,4 @@
-//! One question to one member, about more than a key.
+//! Node-to-node requests that are not about a single key.
 
 use crate::{
     dispatch::{Outgoing, Shared},

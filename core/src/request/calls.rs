@@ -1,5 +1,5 @@
-//! The requests that `#[table]` and `#[vnode]` make of methods. They do not name their message, which is private to the
-//! attribute: what a caller sees is the key, the arguments and the reply.
+//! Requests generated from the methods of `#[table]` and `#[vnode]`. Their types hide the message, which is private to
+//! the macro: a caller sees only the key, the arguments and the reply.
 
 use super::{Request, Service, checked, decode, many};
 use crate::{
@@ -12,19 +12,19 @@ use bytes::Bytes;
 use rondel_proto::{Message, Wire};
 use std::{fmt, future::IntoFuture, marker::PhantomData};
 
-/// A message that is ready to go, and what answers it.
+/// The request kind of a generated method: an encoded message with a reply of type `R`.
 pub struct Sent<R> {
     message: u16,
     body: Bytes,
-    /// Whether one replica coordinates it; else it is only asked.
+    /// Whether it is a coordinated update, rather than a message to one replica.
     updates: bool,
     of: PhantomData<fn() -> R>,
 }
 
-/// A question to the entry that a quorum of replicas has.
+/// The request kind of a generated `#[read]` method: a quorum read of entry `E` with a result of type `R`.
 pub struct Asked<E, R>(pub(super) Box<dyn Question<E, R>>);
 
-/// A question that can be asked again.
+/// A read that can be repeated, for watches.
 pub(super) trait Question<E, R>: Send {
     fn ask(self: Box<Self>, entry: &E) -> R;
     fn again(&self) -> Box<dyn Question<E, R>>;

@@ -1,4 +1,4 @@
-//! Who answers for a partition where something is asked of all its items.
+//! Coverage planning: choosing the owners that answer for each partition in a coverage query.
 
 use super::{
     late::{self, Lacking},
@@ -13,34 +13,33 @@ use crate::{
 use rondel_proto::id::NodeId;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// For how long it is tried again where what stands in the way will pass: a node that was lost is seen to be down, or
-/// what an owner missed is handed over to it.
+/// How long to retry during a transient condition: until a disconnected node is marked down, or hints are delivered.
 pub(super) const PASSING_MAX: Duration = Duration::from_secs(5);
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// How long a node may take for a page while others could give it. Doubled each time that it was too short.
+/// The timeout for a page while other nodes could serve it. It doubles after each expiry.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How many slots these owners answer for.
+/// Counts the slots of these owners.
 fn slots_of(owners: &[(NodeId, u16)]) -> usize {
     owners.iter().fold(0, |slots, (_, owned)| slots | owned).count_ones() as usize
 }
 
-/// Nodes that could not answer for a partition, or not soon.
+/// Pairs of node and partition for which a request failed or timed out.
 pub(super) type Unfit = BTreeSet<(NodeId, u16)>;
 
-/// Who answers for a partition, the best first.
+/// The owners that answer for a partition, best first.
 pub(super) struct Cover {
     pub(super) owners: Vec<(NodeId, u16)>,
-    /// The first of them lacks nothing. Else all of them are needed.
+    /// The first owner has every acknowledged write. Otherwise all are needed.
     pub(super) one_is_enough: bool,
 }
 
-/// What is known of the nodes, for a request that concerns many partitions.
+/// The state of the members, collected for a coverage query.
 pub(super) struct Covers<'a> {
     reach: Reach,
-    /// Whom writes have not reached, if all members are up and have said it.
+    /// The owners that lack writes, if all members are up and have reported.
     lacking: Option<Lacking>,
-    /// What members keep for each other. It is asked where no owner can answer alone.
+    /// The members' hints. Requested only if some partition has no owner that can answer alone.
     kept: Option<Result<AllKept, Failure>>,
     unfit: &'a Unfit,
     topology: &'a Topology,
@@ -48,7 +47,7 @@ pub(super) struct Covers<'a> {
 }
 
 impl<'a> Covers<'a> {
-    /// Asks the members what is known now, for items that so many slots hold.
+    /// Collects the current state from the members, for items with replication factor `n`.
     pub(super) async fn look(
         shared: &Arc<Shared>,
         topology: &'a Topology,
@@ -69,24 +68,24 @@ impl<'a> Covers<'a> {
         covers
     }
 
-    /// Who is to answer for a partition, best first.
+    /// Returns the owners that answer for a partition, best first.
     ///
-    /// One owner is enough if it has every acknowledged write. Otherwise all owners that can answer are asked, and so
-    /// many of them must lack nothing, but for what the others have, that every write quorum has one of them.
+    /// One owner is enough if it has every acknowledged write. Otherwise all available owners are asked. Enough of them
+    /// to intersect every write quorum must be complete, apart from writes that the other asked owners hold.
     ///
     /// # Errors
-    /// `NotServing` if too few owners can answer; `NotReady` if they will know more soon.
+    /// `NotServing` if too few owners can answer; `NotReady` if a retry may soon succeed.
     pub(super) fn of(&self, partition: Partition) -> Result<Cover, Failure> {
         let owners = self.owners(partition);
         if self.one_is_enough(&owners, partition) {
             return Ok(Cover { owners, one_is_enough: true });
         }
-        // As many as a write that was acknowledged by most slots can't have passed over.
+        // Enough owners to intersect every majority write quorum.
         let n = self.n - self.slots_without_the_service(partition);
         let needed = n.saturating_sub(self.n / 2).max(1);
         if slots_of(&owners) < needed {
             let why = format!("{} of the {needed} owners that it takes can answer", slots_of(&owners));
-            // One that was late, or has not gone through its index yet, may answer the next time.
+            // An owner that timed out, or is still building its index, may answer next time.
             let is_tried_again = self.unfit.iter().any(|(_, index)| *index == partition.index());
             let code = if is_tried_again { FailureCode::NotReady } else { FailureCode::NotServing };
             return Err(Failure::because(code, why));
@@ -98,7 +97,7 @@ impl<'a> Covers<'a> {
             None => return Err(not_ready(&"its owners are changing")),
         };
         let asked: Vec<NodeId> = owners.iter().map(|(node, _)| *node).collect();
-        // What an owner has missed since it was away, only all the others together are certain to tell.
+        // Only all other owners together are certain to have what an owner missed during an absence.
         let all_are_asked = !self.unfit.iter().any(|(_, index)| *index == partition.index());
         let is_whole = |node: NodeId| {
             let is_told = all_are_asked || !kept.is_uncompared(node, partition);
@@ -108,7 +107,7 @@ impl<'a> Covers<'a> {
         if slots_of(&whole.collect::<Vec<_>>()) < needed {
             return Err(not_ready(&"writes that its owners missed are still being handed over to them"));
         }
-        // What one keeps for one owner alone, another owner has: so one of them may be down.
+        // A write hinted for only one owner is also on another owner, so one of the two may be down.
         let is_shared = asked.iter().any(|node| kept.others_lack(*node, partition));
         let is_all_there = slots_of(&owners) == n;
         let is_lost = !is_all_there && (is_shared || self.are_two_away(kept, &asked, partition));
@@ -120,8 +119,8 @@ impl<'a> Covers<'a> {
         Ok(Cover { owners, one_is_enough: false })
     }
 
-    /// Whether two nodes can't answer of those that may have what one of the asked ones lacks: other owners, and who
-    /// keeps it.
+    /// Returns whether two nodes are unavailable among those that may hold writes that the asked owners lack: the other
+    /// owners and the hint holders.
     fn are_two_away(&self, kept: &AllKept, asked: &[NodeId], partition: Partition) -> bool {
         let all = self.topology.preference_list(partition).strict(self.n, Use::Read, |_| true);
         let mut away: BTreeSet<NodeId> = all.entries().iter().map(|entry| entry.node).collect();
@@ -135,14 +134,14 @@ impl<'a> Covers<'a> {
         !lacking.is_empty() && away.len() > 1
     }
 
-    /// How many slots members have that run an earlier release: no write of the service has ever gone there.
+    /// Counts the slots whose owners run an earlier release without the service, and so never received its writes.
     fn slots_without_the_service(&self, partition: Partition) -> usize {
         let all = self.topology.preference_list(partition).strict(self.n, Use::Read, |_| true);
         let without = all.entries().iter().filter(|entry| self.reach.knows_nothing_of_it(entry.node));
         slots_of(&without.map(|entry| (entry.node, entry.owned)).collect::<Vec<_>>())
     }
 
-    /// The owners that can answer: those first that lack nothing, in slot order.
+    /// Returns the available owners, up-to-date ones first, and otherwise in slot order.
     fn owners(&self, partition: Partition) -> Vec<(NodeId, u16)> {
         let Self { reach, unfit, topology, n, .. } = self;
         let list = topology.preference_list(partition).strict(*n, Use::Read, |node| reach.up(node));

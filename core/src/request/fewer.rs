@@ -1,7 +1,7 @@
-//! Fewer slots are to hold a key than it was written for: the copies of the others go (docs/protocols.md §2).
+//! Lowering a key's replication factor, and removing its surplus replicas (docs/protocols.md §2).
 //!
-//! Every row says how many slots hold it. Once all owners hold the same, each notes the smaller number, and those that have
-//! no slot of the key any more give up their copy as any stray one (docs/protocols.md §4).
+//! Every row records its N. Once all owners hold the same item, each records the smaller N. Owners that no longer have
+//! a slot for the key then remove their row like any stray replica (docs/protocols.md §4).
 
 use super::Plan;
 use crate::{
@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 use rondel_proto::frame::{Head, flags};
 use std::sync::Arc;
 
-/// Says whether it is done; if not, some owner can't say now what it has, or has something else.
+/// Lowers N to that of `plan`. Returns `false` if an owner can't report its item now, or holds a different one.
 pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> bool {
     let topology = &plan.topology;
     let slots = topology.slots(topology.partition(plan.at.position));
@@ -45,7 +45,7 @@ pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> b
     if !held.iter().all(is_same) {
         return false;
     }
-    // Those that keep it first: they would take it over anew from an owner that has a greater number.
+    // Lower the remaining owners first, or they would take the greater N back from another owner.
     for is_kept in [true, false] {
         let holders = held.iter().filter(|(_, owned, held)| held.is_some() && stays(*owned) == is_kept);
         let lowered = holders.map(async |(owner, owned, _)| {
@@ -60,7 +60,7 @@ pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> b
     true
 }
 
-/// What an owner holds, if it knows.
+/// Decodes an owner's digest. The outer `None` means that the owner can't be sure of what it holds.
 fn held_of(mut answer: Bytes) -> Option<Option<Digest>> {
     let lack = fetch::take_lack(&mut answer).ok()?;
     match answer.try_get_u8().ok()? {

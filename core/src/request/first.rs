@@ -1,9 +1,9 @@
-//! Updates by the first owner: one node runs all updates of a key, as long as the members agree on who is up
+//! First-owner coordination: one node runs all updates of a key, as long as the members agree on which nodes are up
 //! (docs/protocols.md §13).
 //!
-//! Who becomes the first owner, or was away, may lack what others have acknowledged. So before it runs the first update of a
-//! key since then, it reads the key from a quorum, and takes in what it finds. It does not wait long for that: a key takes
-//! updates as long as one node is up.
+//! A node that becomes the first owner, or was unreachable, may lack acknowledged writes. Before its next update of a
+//! key, it therefore merges the result of a quorum read. It waits only briefly for that read, so a key accepts updates
+//! as long as one node is up.
 
 use super::{
     read::{self, ReadSpec},
@@ -24,11 +24,11 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long an update may wait for that.
+/// How long an update may wait for the catch-up read.
 const READ_MAX: Duration = Duration::from_secs(1);
 
-/// The connections to the other owners; none while one of them may run updates of the key, too: it is up and this node
-/// can't reach it, or comes first and has sent the update on.
+/// Returns the connections to the other owners, or `None` if one of them may also be coordinating: it is up but
+/// unreachable from here, or it precedes this node and has forwarded the update.
 fn ties(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Option<Vec<u64>> {
     let owners = routing::coordinators(shared, topology, spec);
     if shared.mutants.has_turn(TurnMutant::TrustOldReads) {
@@ -39,10 +39,10 @@ fn ties(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Option<Vec<u6
         .then(|| others.iter().map(|owner| shared.transport.connection_to(*owner)).collect())?
 }
 
-/// Sees to it that this node runs an update on the newest of its key.
+/// Brings the local row up to date before this node runs an update on it.
 pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: &WriteSpec) {
     let (n, partition) = (spec.quorum.n, topology.partition(spec.at.position));
-    // A stand-in has what it was given, and owners that are up come before it.
+    // A fallback does not catch up: it has only its hints, and owners that are up precede it.
     let is_needless = n == 1 || spec.retry || !topology.is_mine(partition, n);
     if is_needless || shared.mutants.has_turn(TurnMutant::RunUnread) {
         return;
@@ -60,7 +60,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
     if before.is_some_and(|mark| shared.requests.fresh_keys.has(mark)) {
         return;
     }
-    // The update needs time, too.
+    // Leave half of the remaining time for the update.
     let now = shared.env.now();
     let deadline = now + READ_MAX.min(spec.deadline.saturating_duration_since(now) / 2);
     let found = read::read(
@@ -85,7 +85,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
     let note = move |shared: &Shared| mark.into_iter().for_each(|mark| shared.requests.fresh_keys.note(mark));
     let Some(item) = found.item else { return note(shared) };
     let notes = shared.clone();
-    // Jobs on one key keep their order: the update comes after it.
+    // Jobs on one key keep their order, so the update runs after this merge.
     shared.master.submit(Job {
         service: found.service,
         partition,
@@ -95,7 +95,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
         request_id: spec.request_id,
         n,
         deadline: spec.deadline,
-        // A full lane refuses it: then the next update reads once more.
+        // If a full lane rejects the job, the next update reads again.
         reply: ReplyTo::new(move |outcome: Outcome| drop(outcome.map(|_| note(&notes)))),
     });
 }

@@ -1,8 +1,8 @@
-//! Which owners lack writes that have been acknowledged: these are on their way to them, or wait as hints.
+//! Replica lag tracking: which owners lack acknowledged writes that are still in flight or stored as hints.
 //!
-//! A write is acknowledged by a quorum, so an owner may not have it yet. Whoever wants to take one owner's word for all
-//! items of a partition first asks every member which owners its writes have not reached. What was acknowledged before
-//! that question is then at the owners that nobody names.
+//! A quorum acknowledges a write before every owner has it. Before a coverage query relies on a single owner, it asks
+//! every member which owners its writes have not reached. An owner that no member names has every write that was
+//! acknowledged before the query.
 
 use super::ask;
 use crate::{
@@ -17,31 +17,31 @@ use futures_util::future::join_all;
 use rondel_proto::{Msg, Wire, id::NodeId, wire};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// How long a member may take to say what is on its way. If one takes longer, one owner is not enough.
+/// The timeout for a member's report. After a timeout, one owner is not enough.
 const ANSWER_MAX: Duration = Duration::from_millis(250);
 
-/// How long a write still counts as on its way after a hint has taken its place: a member may have been asked before it
-/// had the hint, and this one after.
+/// How long a write still counts as in flight after a hint has replaced it. The fallback may have reported before it
+/// had the hint, and the coordinator afterwards.
 pub(super) const HINT_UNKNOWN_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 
-/// The owners that lack writes, and of which parts of the ring.
+/// The owners that lack writes, with the affected ring ranges.
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct Lacking(BTreeMap<NodeId, Vec<Arc256>>);
 
 impl Lacking {
-    /// Whether an owner of a partition may lack something.
+    /// Returns whether `owner` may lack writes in the partition.
     pub(super) fn has(&self, owner: NodeId, of: Partition) -> bool {
         let arcs = arc_of(of.first())..=arc_of(of.last());
         self.0.get(&owner).is_some_and(|lacks| lacks.iter().any(|arc| arcs.contains(arc)))
     }
 }
 
-/// For so long after a start nobody knows whom the writes have not reached that were under way before it. By then the other
-/// owners know that they may lack some: see [`has_ended`](crate::vnode::Missed::has_ended).
+/// For this long after a restart, the node assumes that any owner may lack the writes that it had in flight. By then
+/// the other owners know that themselves: see [`has_ended`](crate::vnode::Missed::has_ended).
 const UNKNOWN_AFTER_START: Duration = Duration::from_secs(10);
 
-/// Who lacks writes of this node, or what it keeps hints for; and where it may lack some itself. Where it has lost rows, it
-/// may have lost hints for anybody.
+/// Returns the owners that lack this node's writes or have hints here, including this node where it may be stale. A
+/// lost range may have held hints for any owner.
 fn lacking(shared: &Shared, topology: &Topology) -> Lacking {
     let mut owners: BTreeMap<NodeId, Vec<Arc256>> = BTreeMap::new();
     for (owner, arc) in shared.requests.late_writes.all() {
@@ -63,7 +63,7 @@ fn lacking(shared: &Shared, topology: &Topology) -> Lacking {
     Lacking(owners)
 }
 
-/// Answers who knows no later members than this node: whoever has left since may have kept something.
+/// Replies unless the requester has a later epoch: a member that has left since may have held hints.
 pub(crate) fn serve(shared: &Shared, topology: &Topology, mut body: Bytes) -> Outcome {
     if body.try_get_u64_le().is_ok_and(|epoch| epoch > topology.epoch.0) {
         return Err(Failure::because(
@@ -74,7 +74,7 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, mut body: Bytes) -> Ou
     Ok(lacking(shared, topology).encode())
 }
 
-/// Asks every member. None unless all of them answer.
+/// Collects the reports of all members. Returns `None` unless all of them respond.
 pub(super) async fn ask_all(shared: &Arc<Shared>, topology: &Topology, service: usize) -> Option<Lacking> {
     let until = shared.env.now() + ANSWER_MAX;
     let others = topology.members.keys().filter(|node| **node != shared.me);

@@ -1,4 +1,4 @@
-//! Asking replicas with a message of the application: one, all, or a quorum of them.
+//! Uncoordinated requests: sending an application's message to one replica, all replicas or a quorum.
 
 use super::{Plan, RequestError};
 use crate::{
@@ -14,8 +14,8 @@ use rondel_proto::{frame::Head, id::NodeId};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Asks the replicas of a key one after the other, best first, until one answers or the application refuses. A message
-/// that writes is not asked of another once it may have been done.
+/// Tries the replicas of a key in order until one replies or the application refuses. A write is not retried once it
+/// may have run.
 pub(super) async fn one(
     shared: &Arc<Shared>,
     plan: &Plan,
@@ -25,7 +25,7 @@ pub(super) async fn one(
 ) -> Result<Bytes, RequestError> {
     let mut asking = Asking::new(shared, plan, service, message, body.clone());
     let mut last = Failure::because(FailureCode::NotServing, "no replica is up");
-    // How many have been asked, and how many of them may still answer.
+    // The number of replicas asked, and the number of pending responses.
     let (mut index, mut open) = (0, 0);
     while open > 0 || index < asking.list.entries().len() {
         if open == 0 {
@@ -40,7 +40,7 @@ pub(super) async fn one(
         match answer {
             (_, Ok(reply)) => return Ok(reply),
             (refused, Err(failure)) if newer_ver(&failure).is_some() => {
-                // It was refused before it ran: whoever has the slots now is asked from the first on.
+                // The message did not run. Start over with the new owners.
                 asking.follow(refused, &failure).await?;
                 (index, open) = (0, 0);
             }
@@ -82,7 +82,7 @@ pub(super) async fn all(
     Ok(answers)
 }
 
-/// Asks every replica that is up and gives the replies once there are enough.
+/// Asks every replica that is up, and returns the replies once a quorum has responded.
 pub(super) async fn quorum(
     shared: &Arc<Shared>,
     plan: &Plan,
@@ -127,7 +127,7 @@ pub(super) async fn quorum(
     }
 }
 
-/// Who is asked, of those that are up.
+/// Returns the active preference list of a request.
 fn list_of(shared: &Shared, topology: &Topology, plan: &Plan, service: usize) -> ActiveList {
     let reach = shared.reach(shared.master.services[service].code);
     let preferences = topology.preference_list(topology.partition(plan.at.position));
@@ -162,13 +162,13 @@ impl<'a> Asking<'a> {
         }
     }
 
-    /// Asks the next one, and says how many have been.
+    /// Asks the replica at `index`, and returns the next index.
     fn ask_next(&self, index: usize) -> usize {
         self.ask(index);
         index + 1
     }
 
-    /// The next answer; nothing if another is to be asked first, as this one takes longer than it mostly does.
+    /// Returns the next response, or `None` if `is_hedged` and the replica has exceeded its hedge delay.
     async fn next_unless_late(
         &mut self,
         asked: usize,
@@ -201,7 +201,7 @@ impl<'a> Asking<'a> {
         self.shared.send(entry.node, self.service, outgoing, reply);
     }
 
-    /// Goes on with the newer list that a replica has refused this one for. What is still under way is not heard any more.
+    /// Switches to the newer topology that a replica has reported, and discards pending responses.
     async fn follow(&mut self, index: usize, failure: &Failure) -> Result<(), RequestError> {
         let (partition, deadline) = (self.list.partition(), self.plan.deadline);
         let (ver, ahead) = (newer_ver(failure).unwrap_or_default(), self.list.entries()[index].node);

@@ -1,4 +1,5 @@
-//! Asking the members what they keep for this node, for as long as it may lack something: see [`Missed`].
+//! Hint discovery: while this node may have missed writes, it asks the members which hints they hold for it. See
+//! [`Missed`].
 
 use super::ask;
 use crate::{
@@ -21,36 +22,36 @@ use crate::vnode::Missed;
 
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Between rounds that did not end the doubt: some member does not take this node for up yet.
+/// The pause between rounds while some member still considers this node down.
 const AGAIN: Duration = Duration::from_millis(50);
-/// Between rounds while others hand over what they keep.
+/// The pause between rounds while hinted handoff is in progress.
 const HANDED_OVER: Duration = Duration::from_secs(1);
-/// Releases that can't be asked tell what they keep by gossip, which may have been on its way for this long.
+/// The maximum age of gossip about hints, which is the only source for releases that can't be asked.
 const FACTS_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// What a member keeps.
+/// A member's report of the hints that it holds and the writes that it has missed.
 #[wire(crate = rondel_proto, released = none)]
 struct KeptForOthers {
-    /// For whom it keeps hints, and in which parts of the ring.
+    /// The ring ranges of its hints, by target node.
     hints: BTreeMap<NodeId, Arcs>,
-    /// Whether it has writes under way that began while it took the asker for down.
+    /// It has writes in flight that began while it considered the requester down.
     is_writing: bool,
-    /// For how many milliseconds it has taken the asker for up, if it did not before.
+    /// Milliseconds since it saw the requester come back up, if it had considered it down.
     up_ms: Option<u64>,
-    /// In which parts one write may be kept for several owners.
+    /// The ranges in which one write may be hinted for several owners.
     shared: Arcs,
-    /// It does not know yet what it lacks itself.
+    /// It is possibly stale itself.
     is_unsure: bool,
-    /// Where it lacks something that nobody hands over now, by who keeps it and is down.
+    /// The ranges in which it lacks writes, by the hint holder that is down.
     lacks: BTreeMap<NodeId, Arcs>,
-    /// And where others may lack the same, though they may not know it.
+    /// The parts of `lacks` in which other owners may lack the same writes without knowing.
     others_lack: Arcs,
-    /// Where it has not been compared with the other owners since it was away.
+    /// The ranges that anti-entropy has not compared since its last absence.
     uncompared: Arcs,
 }
 
 impl KeptForOthers {
-    /// Nothing, and lacks nothing.
+    /// Returns a report without hints or missed writes.
     fn none() -> Self {
         Self {
             hints: BTreeMap::new(),
@@ -70,28 +71,28 @@ impl KeptForOthers {
     }
 }
 
-/// What the members that are up keep and lack, this node included.
+/// The reports of all members that are up, including this node.
 pub(crate) struct AllKept(BTreeMap<NodeId, KeptForOthers>);
 
 impl AllKept {
-    /// Those that keep hints for somebody in a partition.
+    /// Returns the members that hold hints in `partition`.
     pub(crate) fn keepers(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         let keeps =
             move |kept: &KeptForOthers| kept.hints.values().any(|arcs| arcs.overlaps(Arcs::of(partition)));
         self.0.iter().filter(move |(_, kept)| keeps(kept)).map(|(keeper, _)| *keeper)
     }
 
-    /// Whether somebody but these keeps something for an owner of a partition, or the owner lacks it for good or ill.
+    /// Returns whether `owner` may lack writes in `partition`, ignoring the hints on the nodes in `but`.
     pub(crate) fn is_owed(&self, owner: NodeId, partition: Partition, but: &[NodeId]) -> bool {
         self.lacks(owner, partition) || self.is_owed_here(owner, partition, but)
     }
 
-    /// Whether an owner may lack something there that nobody can hand over to it now, as who keeps it is down.
+    /// Returns whether `owner` may lack writes in `partition` whose hint holder is down.
     pub(crate) fn lacks(&self, owner: NodeId, partition: Partition) -> bool {
         self.0.get(&owner).is_none_or(|kept| kept.is_unsure || kept.keepers_away(partition).next().is_some())
     }
 
-    /// Who keeps it, and is down. `None` if the owner does not know yet.
+    /// Returns the hint holders of `owner` that are down, or `None` if the owner does not know them yet.
     pub(crate) fn keepers_away(
         &self,
         owner: NodeId,
@@ -101,17 +102,17 @@ impl AllKept {
         Some(kept.keepers_away(partition))
     }
 
-    /// Whether some of what it lacks so was kept for others, too.
+    /// Returns whether some of the undeliverable hints for `owner` were also for other owners.
     pub(crate) fn others_lack(&self, owner: NodeId, partition: Partition) -> bool {
         self.0.get(&owner).is_some_and(|kept| kept.others_lack.overlaps(Arcs::of(partition)))
     }
 
-    /// Whether an owner was away, and has not been compared there with the others since.
+    /// Returns whether anti-entropy has yet to compare `owner` in `partition` after an absence.
     pub(crate) fn is_uncompared(&self, owner: NodeId, partition: Partition) -> bool {
         self.0.get(&owner).is_none_or(|kept| kept.uncompared.overlaps(Arcs::of(partition)))
     }
 
-    /// Whether a member that is up, but these, keeps something for an owner there.
+    /// Returns whether a member that is up, and not in `but`, holds hints for `owner` in `partition`.
     pub(crate) fn is_owed_here(&self, owner: NodeId, partition: Partition, but: &[NodeId]) -> bool {
         let at = Arcs::of(partition);
         let owes = |kept: &KeptForOthers| kept.hints.get(&owner).is_some_and(|arcs| arcs.overlaps(at));
@@ -119,7 +120,7 @@ impl AllKept {
     }
 }
 
-/// Says what this node keeps; only to a member that it takes for up, and so writes to from now on.
+/// Reports this node's hints, but only to a member that it considers up, and therefore includes in all later writes.
 pub(crate) fn serve(shared: &Shared, topology: &Topology, from: NodeId) -> Outcome {
     let peers = shared.peers();
     let Some(peer) = peers.get(&from).filter(|peer| peer.up) else {
@@ -157,11 +158,11 @@ fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
     }
 }
 
-/// Asks for as long as the node runs.
+/// Runs hint discovery for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let Some((round, topology)) = shared.handoff.missed_writes.round().zip(shared.topology()) else {
-            // Without a topology there is nobody to ask; a doubt that comes before it stays.
+            // Without a topology there are no members to ask. The node stays possibly stale until it has one.
             let _ = shared.env.timeout(HANDED_OVER, shared.handoff.missed_writes.doubted.notified()).await;
             continue;
         };
@@ -213,12 +214,12 @@ async fn keeps(shared: &Arc<Shared>, node: NodeId, peer: &PeerStatus, round: Rou
 /// Asks all members that are up.
 ///
 /// # Errors
-/// Why one of them has not said it.
+/// The failure of a member that did not report.
 pub(crate) async fn ask_all(shared: &Arc<Shared>, topology: &Topology) -> Result<AllKept, Failure> {
     let peers = shared.peers();
     let up = topology.members.keys().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
     let asked = up.map(async |(node, peer)| match ask_for(shared, node).await {
-        // It knows no better than gossip.
+        // Fall back to gossip for this member.
         Err(failure) if is_of_another_release(&failure) => {
             let hints = peer.keeps_for().map(|owner| (owner, Arcs::ALL)).collect();
             let kept = KeptForOthers {
@@ -240,14 +241,14 @@ pub(crate) async fn ask_all(shared: &Arc<Shared>, topology: &Topology) -> Result
     Ok(AllKept(all))
 }
 
-/// Whether a member does not know the question, or answers it in another way.
+/// Returns whether a member does not support the request, or replies in another format.
 fn is_of_another_release(failure: &Failure) -> bool {
     matches!(failure.code, FailureCode::Unsupported | FailureCode::BadRequest)
 }
 
 async fn ask_for(shared: &Arc<Shared>, node: NodeId) -> Result<KeptForOthers, Failure> {
     if shared.master.services.is_empty() {
-        // Who has no service misses nothing.
+        // A node without services can't miss writes.
         return Ok(KeptForOthers::none());
     }
     let until = shared.env.now() + ANSWER_MAX;

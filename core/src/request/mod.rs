@@ -1,14 +1,14 @@
-//! Requests: what an application asks of its service, and the coordinators behind it.
+//! Requests to a service, and their coordination: quorum reads, quorum writes and coverage queries.
 //!
-//! A [`Service`] is a handle; its methods make [`Request`]s, which are futures once their options are set:
+//! The methods of a [`Service`] handle build [`Request`]s. Set a request's options, then await it:
 //!
-//! | method | asks | gives |
+//! | method | sent to | result |
 //! |---|---|---|
 //! | [`one`](Service::one) | the best replica | its reply |
 //! | [`all`](Service::all) | every replica | every reply or failure |
-//! | [`quorum`](Service::quorum) | every replica | the merge of enough replies |
-//! | [`read`](Service::read) | as few as must agree | the merged item; replicas that are behind are repaired |
-//! | [`update`](Service::update) | one replica, which sends its item to the others | its reply, once enough have it, durably unless the request says less |
+//! | [`quorum`](Service::quorum) | every replica | the merged replies of a quorum |
+//! | [`read`](Service::read) | R replicas | the merged item; read repair updates stale replicas |
+//! | [`update`](Service::update) | a coordinator, which replicates the item | its reply, once W replicas have the write, by default on disk |
 //! | [`scan`](Service::scan) | one replica of every partition | a stream of rows |
 
 mod ask;
@@ -64,18 +64,18 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The largest message or item.
+/// The maximum size of a message or item, in bytes.
 pub const ITEM_BYTES_MAX: usize = 48 << 20;
-/// Slots per key of a request that does not say.
+/// The default replication factor.
 const N_DEFAULT: u8 = 3;
 
-/// How replies of several replicas to one message make one.
+/// A message whose replies from several replicas can be merged.
 #[diagnostic::on_unimplemented(
     message = "core does not know how to merge replies to `{Self}`",
     note = "implement `Merge` for `{Self}`, or ask one replica with `.one(..)`, or take all replies with `.all(..)`"
 )]
 pub trait Merge: Message {
-    /// One reply from at least one.
+    /// Merges the replies, of which there is at least one.
     fn merge(replies: Vec<Msg<Self::Reply>>) -> Self::Reply;
 }
 
@@ -101,7 +101,7 @@ impl<V: Vnode> fmt::Debug for Service<V> {
     }
 }
 
-/// A request that can still be given options; await it to send it.
+/// A request builder. Set its options, then await it to send it.
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<V: Vnode, K> {
     service: Service<V>,
@@ -130,19 +130,19 @@ pub struct ReadItem;
 #[derive(Debug)]
 pub struct ReadEntry<R>(R);
 
-/// What one replica answered.
+/// The response of one replica.
 #[derive(Debug)]
 pub struct Replica<R: Wire> {
-    /// The node.
+    /// The replica's node.
     pub node: NodeId,
-    /// Its reply, or why there is none.
+    /// The reply or failure.
     pub reply: Result<Msg<R>, Failure>,
 }
 
-/// An item as a quorum of replicas has it.
+/// The result of a quorum read.
 #[derive(Debug, Clone)]
 pub struct Found<I: Wire> {
-    /// The merge of what they hold; none if they hold nothing.
+    /// The merged item, or `None` if the key was not found.
     pub item: Option<Msg<I>>,
     /// The quorum that the read achieved.
     pub achieved: Achieved,
@@ -153,7 +153,7 @@ impl<V: Vnode> Service<V> {
         Self { shared, index, of: PhantomData }
     }
 
-    /// Asks the best replica of a key.
+    /// Sends a message to the best replica of a key, and returns its reply.
     pub fn one<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Request<V, One<M>>
     where
         V: Handle<M>,
@@ -161,7 +161,7 @@ impl<V: Vnode> Service<V> {
         self.request(key, One(message))
     }
 
-    /// Asks every replica of a key and gives every answer.
+    /// Sends a message to every replica of a key, and returns every response.
     pub fn all<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Request<V, All<M>>
     where
         V: Handle<M>,
@@ -169,7 +169,7 @@ impl<V: Vnode> Service<V> {
         self.request(key, All(message))
     }
 
-    /// Asks every replica of a key and merges the replies as soon as there are enough.
+    /// Sends a message to every replica of a key, and merges the replies as soon as a quorum has responded.
     pub fn quorum<M: Merge>(&self, key: impl AsRef<[u8]>, message: M) -> Request<V, OfQuorum<M>>
     where
         V: Handle<M>,
@@ -177,8 +177,9 @@ impl<V: Vnode> Service<V> {
         self.request(key, OfQuorum(message))
     }
 
-    /// Runs a message on one replica, its coordinator, which sends the resulting item to the others; answered when
-    /// enough have it, durably unless [`Request::durable`] says less.
+    /// Performs a quorum write. One replica, the coordinator, runs the message and sends the resulting item to the
+    /// others. The reply follows once W replicas have it, on disk unless [`Request::durable`] is lower.
+    #[doc(alias = "quorum write")]
     pub fn update<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Request<V, Update<M>>
     where
         V: Handle<M>,
@@ -186,38 +187,45 @@ impl<V: Vnode> Service<V> {
         self.request(key, Update(message))
     }
 
-    /// The item of a key: in full from the best replica, digests from as many others as must agree.
+    /// Performs a quorum read. It fetches the item from the best replica, and digests from enough others to reach R.
+    #[doc(alias = "quorum read")]
+    #[doc(alias = "read repair")]
     pub fn read(&self, key: impl AsRef<[u8]>) -> Request<V, ReadItem> {
         self.request(key, ReadItem)
     }
 
-    /// Lets only the first `n` slots hold a key that was written for more ([`Request::n`]): the other copies are removed,
-    /// once the owners that keep one have it durably. False if not all owners can say now that they hold the same; then it
-    /// is to be tried again. Nobody must read or write the key with a greater `n` any more, also who has not heard of it.
+    /// Lowers the replication factor of a key ([`Request::n`]) to `n`.
+    ///
+    /// The surplus replicas are removed once the first `n` owners have the item on disk. Returns `false` if the owners
+    /// can't all confirm that they hold the same item; retry later. No client may read or write the key with a greater
+    /// `n` afterwards, including clients that are unaware of the change.
     ///
     /// # Errors
     /// [`RequestError`]; nothing was changed.
+    #[doc(alias = "replication factor")]
     pub async fn hold_in_fewer(&self, key: impl AsRef<[u8]>, n: u8) -> Result<bool, RequestError> {
         let plan = self.read(key).n(n).need(Need::Count(1)).plan()?;
         Ok(fewer::keep(&self.shared, &plan, plan.service).await)
     }
 
-    /// Asks a question of every item of the service that was written as requests are that name no [`n`](Request::n), or
-    /// with a greater one. Order is that of the ring within a partition, and no order between partitions. A row that is
-    /// present throughout is met exactly once.
+    /// Runs a coverage query over every item that was written with at least the default [`n`](Request::n).
+    ///
+    /// Rows are in ring order within a partition, and partitions are unordered. A row that exists throughout the scan
+    /// is returned exactly once.
     ///
     /// # Errors
-    /// [`RequestError::NotServing`] if this node takes no requests.
+    /// [`RequestError::NotServing`] if this node is not ready.
+    #[doc(alias = "coverage query")]
     pub fn scan<Q: Scan<V>>(&self, query: &Q) -> Result<Rows<Q::Reply>, RequestError> {
         self.scan_of(N_DEFAULT.min(self.replicas()?), query)
     }
 
-    /// As [`Service::scan`], of the items that so many slots hold, or more. Of items with a smaller
-    /// [`n`](Request::n) it may meet some and not others: name the least that the service writes with.
+    /// As [`Service::scan`], for items with a replication factor of at least `n`. Items with a smaller
+    /// [`n`](Request::n) may be missed, so pass the smallest that the service writes with.
     ///
     /// # Errors
-    /// [`RequestError::NotServing`] if this node takes no requests; [`RequestError::TooFewReplicas`] if a cluster like
-    /// this one has no such items.
+    /// [`RequestError::NotServing`] if this node is not ready; [`RequestError::TooFewReplicas`] if `n` is 0 or greater
+    /// than the cluster's `replicas`.
     pub fn scan_of<Q: Scan<V>>(&self, n: u8, query: &Q) -> Result<Rows<Q::Reply>, RequestError> {
         let topology = self.topology()?;
         let replicas = topology.replicas();
@@ -228,15 +236,15 @@ impl<V: Vnode> Service<V> {
         Ok(Rows { pages, of: PhantomData })
     }
 
-    /// How many slots each partition has: the largest n.
+    /// Returns the number of slots per partition, which is the maximum replication factor.
     ///
     /// # Errors
-    /// [`RequestError::NotServing`] if this node takes no requests.
+    /// [`RequestError::NotServing`] if this node is not ready.
     pub fn replicas(&self) -> Result<u8, RequestError> {
         Ok(self.topology()?.replicas())
     }
 
-    /// An id for a request that may be sent again: see [`Request::request_id`]. No other request has it.
+    /// Returns a unique id for a request that may be retried. See [`Request::request_id`].
     #[must_use]
     pub fn new_request_id(&self) -> RequestId {
         self.shared.new_request_id()
@@ -254,7 +262,7 @@ impl<V: Vnode> Service<V> {
 }
 
 impl<E: Entry> Service<Keyed<E>> {
-    /// Asks something of the entry of a key, as a quorum of replicas has it.
+    /// Performs a quorum read of a key, and runs `read` on the merged entry.
     pub fn get<R: Read<E>>(&self, key: impl AsRef<[u8]>, read: R) -> Request<Keyed<E>, ReadEntry<R>> {
         self.request(key, ReadEntry(read))
     }
@@ -267,65 +275,77 @@ impl<V: Vnode, K> Request<V, K> {
         self
     }
 
-    /// How many slots hold the key.
+    /// Sets the replication factor N.
+    #[doc(alias = "n_val")]
+    #[doc(alias = "replication factor")]
     pub fn n(mut self, n: u8) -> Self {
         self.options.n = Some(n);
         self
     }
 
-    /// How many slots must answer.
+    /// Sets how many replicas must respond (R or W).
+    #[doc(alias = "quorum")]
+    #[doc(alias = "R")]
+    #[doc(alias = "W")]
     pub fn need(mut self, need: Need) -> Self {
         self.options.need = need;
         self
     }
 
-    /// Updates: how many slots must have it durably, if fewer than [`need`](Self::need) or more.
+    /// Sets how many replicas must have an update on disk (DW). It may be less or greater than [`need`](Self::need).
     /// See [`Options::durable`].
+    #[doc(alias = "DW")]
     pub fn durable(mut self, durable: Need) -> Self {
         self.options.durable = Some(durable);
         self
     }
 
-    /// How many slots must be answered for by their owners.
+    /// Sets how many responses must come from owners rather than fallbacks (PR or PW).
+    #[doc(alias = "PR")]
+    #[doc(alias = "PW")]
     pub fn owners(mut self, owners: Need) -> Self {
         self.options.owners = owners;
         self
     }
 
-    /// How many distinct nodes must answer.
+    /// Sets how many distinct nodes must respond (`node_confirms`).
+    #[doc(alias = "node_confirms")]
     pub fn nodes(mut self, nodes: u8) -> Self {
         self.options.nodes = nodes;
         self
     }
 
-    /// Only owners: no stand-in is asked.
+    /// Requires a strict quorum: no fallback is asked.
+    #[doc(alias = "strict quorum")]
+    #[doc(alias = "sloppy quorum")]
     pub fn strict(mut self) -> Self {
         self.options.strict = true;
         self
     }
 
-    /// When the answer is of no more use, from now; at most [`DEADLINE_MAX`].
+    /// Sets the timeout, measured from the start of the request and capped at [`DEADLINE_MAX`].
+    #[doc(alias = "timeout")]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.options.deadline = deadline;
         self
     }
 
-    /// The client's request, kept over its retries.
+    /// Sets the id that deduplicates retries. Use the same id for every retry of a request.
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.options.request_id = Some(id);
         self
     }
 
-    /// Updates: the first owner of the key that is up runs it. If all updates of a key ask for that, one node runs them, in
-    /// turn, and each sees everything that was acknowledged before it: so a queue gives out each job once.
+    /// Makes the first owner that is up coordinate this update. If all updates of a key do so, one node runs them in
+    /// order, and each sees all previously acknowledged ones. A queue, for example, then hands out each job once.
     ///
-    /// **Not promised:** for some seconds after a node has failed or was cut off, and for a moment while the key moves to
-    /// another node, two nodes may run updates of it, each without those of the other. Both count and nothing is lost, but
-    /// two clients can get the same job.
+    /// **This is not linearizable.** For some seconds after a node fails or is cut off, and briefly during ownership
+    /// handoff, two nodes may run updates concurrently. The results merge and nothing is lost, but two clients can get
+    /// the same job.
     ///
-    /// If the first owner can't be reached, the next one runs it, unless the first one may have. It costs a way to another
-    /// node and back where this one is not the first owner, and a read where nodes have come or gone since the last update
-    /// of the key.
+    /// If the first owner is unreachable, the next one runs the update, unless the first may already have. The option
+    /// costs a round trip if this node is not the first owner, and a read if nodes have come or gone since the key's
+    /// last update.
     pub fn by_first_owner(mut self) -> Self {
         self.by_first_owner = true;
         self
@@ -364,10 +384,10 @@ impl<V: Vnode, K> Request<V, K> {
     }
 }
 
-/// A request whose options have been checked.
+/// A request with validated options.
 struct Plan {
     topology: Arc<Topology>,
-    /// The service with the items that are in use.
+    /// The service for the schema version in use.
     service: usize,
     at: crate::store::RowKey,
     quorum: Quorum,
@@ -454,7 +474,7 @@ impl<V: Handle<M>, M: Message> IntoFuture for Request<V, Update<M>> {
     }
 }
 
-/// Says once that a message which writes was sent to one replica alone: that replicates nothing, and is rarely meant.
+/// Warns once about a write sent to a single replica, which is not replicated and rarely intended.
 fn warn_of_a_lone_write<M: Message>() {
     static TOLD: std::sync::Once = std::sync::Once::new();
     if M::WRITE {
@@ -468,7 +488,7 @@ fn warn_of_a_lone_write<M: Message>() {
 }
 
 impl<V: Vnode, K> Request<V, K> {
-    /// A message that `fn messages` does not name is understood by no node, this one included.
+    /// Rejects a message that `fn messages` does not register, since no node could handle it.
     fn check_is_registered<M: Message>(&self) -> Result<(), RequestError> {
         let table = &self.service.shared.master.services[self.service.index].table;
         if table.iter().any(|known| known.id == M::ID) {
@@ -480,7 +500,7 @@ impl<V: Vnode, K> Request<V, K> {
         )))
     }
 
-    /// Has one replica run a message, and the others take over what comes of it.
+    /// Runs a message on a coordinator, which replicates the result.
     async fn updated<R: Wire>(&self, message: u16, body: Bytes) -> Result<R, RequestError> {
         let plan = self.plan()?;
         let body = checked(body)?;
@@ -514,7 +534,7 @@ impl<V: Vnode, K> Request<V, K> {
         let started = shared.env.now();
         let outcome = asked.await;
         let outcome = match outcome {
-            // It may have been this node alone that was asked.
+            // This node is out of service, and may have been the only replica asked.
             Ok(_) if shared.has_withdrawn() => Err(RequestError::Unknown),
             outcome => outcome,
         };
@@ -540,7 +560,7 @@ impl<V: Vnode, K> Request<V, K> {
             deadline: plan.deadline,
         };
         let found = read::read(shared, &plan.topology, spec).await;
-        // What it has found says nothing of what the others have acknowledged since.
+        // A node that is out of service may have missed acknowledged writes.
         let found = match found {
             Ok(_) if shared.has_withdrawn() => {
                 Err(RequestError::NotServing("it has withdrawn from service".into()))
@@ -585,10 +605,10 @@ pub struct Rows<R> {
 }
 
 impl<R: Wire> Rows<R> {
-    /// The next page of keys and answers; `None` once all partitions are done.
+    /// Returns the next page of keys and replies, or `None` once all partitions are done.
     ///
     /// # Errors
-    /// [`RequestError`]: a partition could not be answered for. The other partitions go on.
+    /// [`RequestError`] if a partition could not be read. The scan continues with the other partitions.
     pub async fn next(&mut self) -> Option<Result<Vec<(Bytes, Msg<R>)>, RequestError>> {
         let page = match self.pages.recv().await? {
             Ok(page) => page,

@@ -1,4 +1,4 @@
-//! What a request asks for: how many replicas, of which kind, by when; and what it got.
+//! Request options (N, R, W, PR, PW, DW and the deadline) and request errors.
 
 use crate::{
     quorum::Unmet,
@@ -8,25 +8,26 @@ use bytes::Bytes;
 use rondel_proto::id::{NodeId, RequestId};
 use std::time::Duration;
 
-/// The deadline of a request that names none: Riak's.
+/// The default deadline of a request, the same as Riak's.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
-/// The longest deadline of a request; a coordinator remembers requests for twice as long.
+/// The maximum deadline of a request. A coordinator deduplicates requests for twice as long.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
-/// How many of n.
+/// A quorum size, relative to the replication factor N.
+#[doc(alias = "quorum")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Need {
-    /// n/2 + 1.
+    /// A majority: N/2 + 1.
     #[default]
     Quorum,
-    /// All n replicas.
+    /// All N replicas.
     All,
     /// This number of replicas.
     Count(u8),
 }
 
 impl Need {
-    /// The number, of `n`.
+    /// Returns the number of replicas for replication factor `n`.
     #[must_use]
     pub fn of(self, n: u8) -> u8 {
         match self {
@@ -37,37 +38,40 @@ impl Need {
     }
 }
 
-/// What a request asks for. The defaults are Riak's.
+/// The options of a request. The defaults are Riak's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// How many slots hold the key: at most the cluster's `replicas`. Default 3, or `replicas` if that is less.
+    /// The replication factor N, at most the cluster's `replicas`. Default: 3, or `replicas` if that is less.
     pub n: Option<u8>,
-    /// How many slots must answer (R or W).
+    /// How many replicas must respond (R or W).
     pub need: Need,
-    /// How many slots must be answered for by their owners (PR or PW).
+    /// How many of the responses must come from owners rather than fallbacks (PR or PW).
     pub owners: Need,
-    /// Updates: how many slots must have it durably (DW). Default: as many as `need`, so that every acknowledgement
-    /// that counts is durable. With less than `need`, a replica counts for the rest as soon as it has the update in
-    /// memory: what was acknowledged survives as long as fewer stores than this number are lost, and with 0 nothing is
-    /// promised if replicas crash. Owners and distinct nodes that are asked for always have it durably. Every replica
-    /// makes it durable, or is stood in for, in any case; this only says what the answer waits for.
+    /// For updates, how many replicas must have the write on disk (DW). Default: `need`, so that every counted
+    /// acknowledgement is durable.
+    ///
+    /// If it is less than `need`, the remaining replicas count once they have the write in memory. An acknowledged
+    /// write then survives the loss of fewer than DW stores; with 0, a crash can lose it. Acknowledgements that count
+    /// towards `owners` and `nodes` are always durable. The option only sets what the reply waits for: every replica or
+    /// its fallback still writes to disk.
     pub durable: Option<Need>,
-    /// How many distinct nodes must answer (`node_confirms`), beyond what `need` implies.
+    /// How many distinct nodes must respond (`node_confirms`), beyond what `need` implies.
     pub nodes: u8,
-    /// Only owners: no stand-in is asked.
+    /// Requires a strict quorum: no fallback is asked.
     pub strict: bool,
-    /// Reads: fail as soon as n − need + 1 … replicas can't give an item (Riak's `basic_quorum`).
+    /// For reads without `notfound_ok`, ends the read once a majority of the N replicas has failed or has no item
+    /// (Riak's `basic_quorum`).
     pub basic_quorum: bool,
-    /// Reads: a replica that has nothing counts as an answer.
+    /// For reads, whether "not found" from a replica counts towards R.
     pub notfound_ok: bool,
-    /// When the answer is of no more use, from now.
+    /// The timeout, measured from the start of the request.
     pub deadline: Duration,
-    /// The client's request, kept over its retries. Default: a new one.
+    /// The id that deduplicates retries of the request. Default: a new id.
     pub request_id: Option<RequestId>,
-    /// Updates: when the coordinator was lost, ask another. Only for messages that do no harm twice; for any other,
-    /// the lost coordinator alone is asked what came of it, until it answers or is known to be down.
+    /// For updates, retries on another coordinator if the first is lost. Set it only for idempotent messages. Without
+    /// it, only the lost coordinator is asked for the outcome, until it responds or is marked down.
     pub retry_elsewhere: bool,
-    /// Updates: it lets go of more than it takes, as a delete does. So it is welcome while a disk is full.
+    /// Marks an update that frees more space than it uses, such as a delete. It is accepted even when the disk is full.
     pub frees_room: bool,
 }
 
@@ -90,7 +94,7 @@ impl Default for Options {
     }
 }
 
-/// Which requirement was not met.
+/// The quorum requirement that a request did not meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requirement {
     /// R or W.
@@ -103,26 +107,26 @@ pub enum Requirement {
     Nodes,
 }
 
-/// Why a request was not answered as asked.
+/// The error of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// More was asked for than there are slots. Nothing was done.
+    /// A quorum is greater than N. Nothing was done.
     #[error("{asked} of n_val {n} can't be met: ask for at most {n}")]
     Unsatisfiable {
         /// The requested number of replicas.
         asked: u8,
-        /// The request's n_val.
+        /// The request's replication factor.
         n: u8,
     },
-    /// n is more than the cluster's `replicas`. Nothing was done.
+    /// N is 0 or greater than the cluster's `replicas`. Nothing was done.
     #[error("n_val {n} is more than the {replicas} replicas of this cluster: lower n_val")]
     TooFewReplicas {
-        /// The request's n_val.
+        /// The request's replication factor.
         n: u8,
         /// The cluster's number of replicas.
         replicas: u8,
     },
-    /// Too few replicas answered, and no more will. An update may have reached some; it was not undone.
+    /// The quorum can't be reached. An update may have reached some replicas, and is not rolled back.
     #[error("only {have} of {need} {} answered{}", of_what(*requirement), because(failures))]
     Unmet {
         /// The requirement that was not met.
@@ -131,32 +135,33 @@ pub enum RequestError {
         need: u8,
         /// The number of answers counted.
         have: u8,
-        /// What the others said.
+        /// The failures of individual replicas.
         failures: Vec<(NodeId, Failure)>,
     },
-    /// The deadline passed first. An update may have reached some replicas; it was not undone.
+    /// The deadline passed before the quorum was reached. An update may have reached some replicas, and is not rolled
+    /// back.
     #[error("the deadline passed with {have} of {need} answers")]
     Timeout {
-        /// How many answers were needed.
+        /// The number of answers required.
         need: u8,
         /// The number of answers that arrived in time.
         have: u8,
     },
-    /// The coordinator was lost: whether the update was done is unknown.
+    /// The outcome of the update is unknown, for example because the coordinator was lost.
     #[error(
         "the coordinator was lost; whether the update was done is unknown: read the key before trying again"
     )]
     Unknown,
-    /// The request had been done before, and has been made sure of again; its reply is no longer known.
+    /// The request is a duplicate. Its write has reached a quorum again, but the original reply is no longer known.
     #[error("the request had been done before; its reply is no longer known")]
     Repeated,
     /// The application refused. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// This node does not serve: it has not joined, or its store has failed.
+    /// This node is not ready: it has not joined, or its store has failed.
     #[error("this node does not serve requests: {0}")]
     NotServing(String),
-    /// A scan: what one partition holds can't be given whole. The other partitions' rows are not touched by it.
+    /// A coverage query can't read one partition completely. A scan's other partitions are not affected.
     #[error("partition {partition} can't be answered for: {failure}")]
     Uncovered {
         /// The partition's index.
@@ -164,13 +169,13 @@ pub enum RequestError {
         /// Why the partition could not be read.
         failure: Failure,
     },
-    /// The backlog of writes has reached its bound. Nothing was done.
+    /// The write backlog has reached its limit. Nothing was done.
     #[error("the node is overloaded: try again later, or with fewer requests at once")]
     Overloaded,
     /// The disk is full. Nothing was done.
     #[error("the disk of the node is full: make room, or write to another node")]
     NoRoom,
-    /// The bytes of a peer's answer do not decode.
+    /// A peer's response can't be decoded.
     #[error("a peer's answer does not decode: {0}")]
     BadAnswer(String),
     /// The key is too long. Nothing was done.
@@ -222,8 +227,8 @@ impl Requirement {
 }
 
 impl RequestError {
-    /// For an `update`: whether it is certain that nothing was done and that nothing will be, so that asking again does
-    /// no harm even where doing it twice would. Where this is false the update may have been done, in part or in full.
+    /// Returns whether a failed `update` certainly had and will have no effect, so that a retry is safe even if the
+    /// update is not idempotent. Otherwise it may have been applied on some or all replicas.
     #[must_use]
     pub fn nothing_was_done(&self) -> bool {
         match self {
@@ -254,7 +259,7 @@ impl RequestError {
         Self::Unmet { requirement, need, have, failures }
     }
 
-    /// What a failure of a node means for a request that depends on it alone.
+    /// Converts the failure of the only node that a request depends on.
     pub(crate) fn of(failure: Failure) -> Self {
         match (failure.code, failure.detail.as_ref()) {
             (FailureCode::Overloaded, _) => Self::Overloaded,
@@ -272,12 +277,12 @@ impl RequestError {
         }
     }
 
-    /// What a coordinator's failure means for an update: whether it was done may be unknown.
+    /// Converts the failure of an update's coordinator, which may leave the outcome unknown.
     pub(crate) fn of_update(failure: Failure) -> Self {
         if failure.code.leaves_unknown() { Self::Unknown } else { Self::of(failure) }
     }
 
-    /// The error as a coordinator tells it to the edge.
+    /// Encodes the error for the coordinator's response to the forwarding node.
     pub(crate) fn into_failure(self) -> Failure {
         let with = |code, detail: &[u8]| Failure { code, detail: Bytes::copy_from_slice(detail) };
         match self {

@@ -1,12 +1,12 @@
-//! Queries: the items that stand under some terms of a field, in the order of the terms, page by page.
+//! Secondary index queries: paginated range queries over the terms of a field, in term order.
 //!
-//! For each partition an owner is asked that lacks nothing; each node is asked once for all of its partitions, and gives
-//! the first entries of them together. While a member is down, or every owner may lack an acknowledged write, all owners
-//! that are up are asked, and an entry that not all of them have counts if a quorum read of its item says so. So a page is
-//! exact, or there is none: it takes so many owners that none of them can have missed a write that was acknowledged.
+//! The coordinator picks an up-to-date owner for each partition, and sends each node one request for all of its
+//! partitions. If a member is down, or every owner may lack an acknowledged write, it asks all owners that are up. A
+//! quorum read then verifies any entry that only some of them have. A page is therefore exact or fails: the owners
+//! asked must together hold every acknowledged write.
 //!
-//! A page goes on behind the last entry of the one before it, and knows nothing of nodes: any node can give the next one,
-//! whatever has happened to the ring meanwhile.
+//! The continuation is the last entry of the previous page. It names no nodes, so any node can serve the next page,
+//! even after the ring has changed.
 
 use super::{
     RequestError, Service, ask,
@@ -43,31 +43,33 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most entries of a page.
+/// The maximum number of entries in a page.
 pub const PAGE_ENTRIES_MAX: usize = 10_000;
-/// The bytes of a page after which a node gives no more.
+/// A node ends its page after this many bytes.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 /// How long a page may take.
 const PAGE_DEADLINE: Duration = Duration::from_secs(30);
 
-/// What to look for: terms of a field, from the first one that counts to the first one that does not.
+/// A secondary index query for the terms of a field in the half-open range `from..to`.
+#[doc(alias = "secondary index")]
+#[doc(alias = "2i")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexQuery {
     /// The field, as [`State::entries`](crate::vnode::State::entries) names it.
     pub field: Bytes,
-    /// Terms from this one on.
+    /// The lower bound of the terms, inclusive.
     pub from: Bytes,
-    /// Terms before this one; none for all.
+    /// The upper bound of the terms, exclusive. `None` is unbounded.
     pub to: Option<Bytes>,
-    /// Go on behind this entry: the last one of the page before.
+    /// The continuation: the last entry of the previous page.
     pub after: Option<IndexEntry>,
-    /// How many entries at most; 0 for as many as a page may have.
+    /// The maximum number of entries. 0 selects the largest page size.
     pub limit: usize,
-    /// How many slots hold each of the items; see [`Service::scan_of`]. Default as for requests.
+    /// The replication factor of the items; see [`Service::scan_of`]. The default is that of other requests.
     pub n: Option<u8>,
 }
 
-/// An item under a term.
+/// A match of a secondary index query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndexEntry {
     /// The term.
@@ -76,30 +78,32 @@ pub struct IndexEntry {
     pub key: Bytes,
 }
 
-/// A page of a query.
+/// A page of results of a secondary index query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexPage {
-    /// In the order of terms, then of keys.
+    /// The matches, sorted by term and then by key.
     pub entries: Vec<IndexEntry>,
     /// Whether there may be more.
     pub more: bool,
 }
 
 impl<V: Vnode> Service<V> {
-    /// A page of the items that stand under some terms of a field.
+    /// Returns one page of a secondary index query.
     ///
     /// # Errors
-    /// [`RequestError::Uncovered`] if a partition has no owner that can answer for it now.
+    /// [`RequestError::Uncovered`] if too few owners of a partition can answer now.
+    #[doc(alias = "secondary index")]
+    #[doc(alias = "2i")]
     pub async fn query(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
         self.query_since(query, 0).await
     }
 
-    /// The same of terms that items have only since [`State::ENTRIES`](crate::vnode::State::ENTRIES) had this number. A
-    /// member that runs an earlier program finds nothing under them, and can't know that it should: so there is no page
-    /// until all members are upgraded.
+    /// As `query`, for terms that were introduced when [`State::ENTRIES`](crate::vnode::State::ENTRIES) became
+    /// `entries`. A member with an earlier program would silently miss those terms, so the query fails until all
+    /// members are upgraded.
     ///
     /// # Errors
-    /// [`RequestError::Uncovered`], also as long as a member runs such a program.
+    /// [`RequestError::Uncovered`], also while a member runs an earlier program.
     pub async fn query_since(&self, query: &IndexQuery, entries: u32) -> Result<IndexPage, RequestError> {
         let topology = self.topology()?;
         let replicas = topology.replicas();
@@ -118,28 +122,28 @@ impl<V: Vnode> Service<V> {
     }
 }
 
-/// What a node is asked.
+/// An index query to one node.
 #[wire(crate = rondel_proto, released = none)]
 struct Ask {
-    /// Behind this place of the entries.
+    /// The exclusive lower bound of the index keys.
     after: Vec<u8>,
-    /// Before this one.
+    /// The exclusive upper bound of the index keys.
     before: Vec<u8>,
     limit: u32,
     n: u8,
-    /// What is over by this time does not count.
+    /// Entries that have expired by this time are left out.
     now_ms: u64,
     partitions: Vec<Part>,
 }
 
-/// The same of a node whose items have entries of this number, or a later one.
+/// An index query that requires index version `entries` or later.
 #[wire(crate = rondel_proto, released = none)]
 struct AskSince {
     entries: u32,
     ask: Ask,
 }
 
-/// As whom a node is asked for a partition.
+/// A partition to query, with the version and the slots that the node must have.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, PartialEq, Eq)]
 struct Part {
@@ -155,12 +159,12 @@ enum Answer {
         entries: Vec<Entry>,
         end: bool,
     },
-    /// The slots of a partition have changed since.
+    /// The partition has a newer version.
     Overtaken {
         partition: u16,
         ver: Ver,
     },
-    /// Something is missing here, or not yet gone through.
+    /// The node lacks rows of the partition, or has not indexed them yet.
     Lacking {
         partition: u16,
     },
@@ -178,16 +182,16 @@ struct Asking<'a> {
     shared: &'a Arc<Shared>,
     service: usize,
     query: &'a IndexQuery,
-    /// Since which number of theirs items have the terms.
+    /// The index version that introduced the terms.
     entries: u32,
-    /// Where the page begins, if not with the first of the terms.
+    /// The continuation, or `None` for the first page.
     after: Option<IndexEntry>,
     n: u8,
     limit: usize,
     until: Instant,
 }
 
-/// Who is asked for what; and of which partitions several nodes are asked.
+/// The coverage plan: the partitions for each node, and the number of nodes for partitions that need several.
 #[derive(Default)]
 struct Asked {
     parts: BTreeMap<NodeId, Vec<Part>>,
@@ -195,11 +199,11 @@ struct Asked {
 }
 
 impl Asking<'_> {
-    /// The next page that has entries, or the last one.
+    /// Returns the next non-empty page, or the last page.
     async fn next_page(mut self, topology: Arc<Topology>) -> Result<IndexPage, RequestError> {
         loop {
             let (page, reached) = self.page(topology.clone()).await?;
-            // None of them stood, as a quorum had it.
+            // A page is empty if quorum reads rejected all of its entries.
             let Some(reached) = reached.filter(|_| page.more && page.entries.is_empty()) else {
                 return Ok(page);
             };
@@ -207,7 +211,7 @@ impl Asking<'_> {
         }
     }
 
-    /// A page, and the entry up to which it goes, unless it is the last one.
+    /// Returns a page and, unless it is the last one, the entry at which it ends.
     async fn page(
         &self,
         mut topology: Arc<Topology>,
@@ -261,7 +265,7 @@ impl Asking<'_> {
                         tracing::debug!(%node, %failure, "a node does not answer a query");
                         again = true;
                         if failure.code == FailureCode::Expired {
-                            // It may be the only one that has everything: then it gets more time.
+                            // It may be the only complete owner, so allow more time.
                             patience = PAGE_DEADLINE.min(patience * 2);
                             passes_by = passes_by.max(env.now() + PASSING_MAX);
                         }
@@ -307,7 +311,7 @@ impl Asking<'_> {
         Ok(answer.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned())
     }
 
-    /// One page of those of all nodes, as far as all of them reach.
+    /// Merges the nodes' pages, up to the last entry that all of them cover.
     async fn merge(
         &self,
         topology: &Arc<Topology>,
@@ -321,7 +325,7 @@ impl Asking<'_> {
         let stuck = pages.iter().any(|(entries, end)| !end && entries.is_empty());
         let mut more = pages.iter().any(|(_, end)| !end);
         let mut found: Vec<_> = pages.into_iter().flat_map(|(entries, _)| entries).collect();
-        // Those of a node are in order already, and this sort merges what is.
+        // Each node's entries are already sorted, and the stable sort merges such runs.
         found.sort_by(|a, b| (&a.term, &a.key).cmp(&(&b.term, &b.key)));
         let mut entries = Vec::new();
         let mut found = found.into_iter().peekable();
@@ -348,7 +352,7 @@ impl Asking<'_> {
         Ok((IndexPage { entries, more }, reached))
     }
 
-    /// Whether the item of a key stands under a term, as a quorum has it.
+    /// Checks with a quorum read whether the item of `key` is indexed under `term`.
     async fn stands(
         &self,
         topology: &Arc<Topology>,
@@ -372,20 +376,20 @@ impl Asking<'_> {
     }
 }
 
-/// Whether a node has not understood what it was asked: one of an earlier release says the one or the other.
+/// Returns whether a node did not understand the query. Earlier releases reply with either code.
 fn is_of_earlier_program(failure: &Failure) -> bool {
     matches!(failure.code, FailureCode::Unsupported | FailureCode::BadRequest)
 }
 
-/// A partition that nobody can answer for.
+/// A partition that too few owners can answer for.
 struct Uncovered {
     partition: u16,
     failure: Failure,
-    /// It may be otherwise in a moment.
+    /// A retry may soon succeed.
     may_pass: bool,
 }
 
-/// Who is asked.
+/// Builds the coverage plan.
 fn asked(covers: &Covers<'_>, topology: &Topology) -> Result<Asked, Uncovered> {
     let mut asked = Asked::default();
     for (partition, _) in topology.placement().iter() {
@@ -408,19 +412,19 @@ fn asked(covers: &Covers<'_>, topology: &Topology) -> Result<Asked, Uncovered> {
     Ok(asked)
 }
 
-/// How many entries a node is asked for: as many as its partitions should have in a page, and some more, since chance spreads
-/// them. Where something else does, the page is shorter than it may be.
+/// Returns how many entries to request from a node: its expected share of the page, plus a margin for random variation.
+/// A skewed distribution only makes the page shorter.
 fn share(limit: usize, parts: usize, partitions: usize) -> usize {
     let expected = (limit * parts).div_ceil(partitions.max(1));
     limit.min(with_chance(expected))
 }
 
-/// At least as many as chance makes of an expected number, nearly always.
+/// Adds a margin of about three standard deviations to an expected count.
 fn with_chance(expected: usize) -> usize {
     expected + 3 * expected.isqrt() + 4
 }
 
-/// Behind everything of a field.
+/// Returns an index key that sorts after all entries of `field`.
 fn end_of(field: &[u8]) -> Bytes {
     let mut end = bound(field, &[]).to_vec();
     // The field ends with 0 1, and nothing else of it begins with 0 2.
@@ -430,13 +434,13 @@ fn end_of(field: &[u8]) -> Bytes {
     end.into()
 }
 
-/// Answers a page from this node's entries.
+/// Serves a page from this node's index.
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let ask = Msg::<Ask>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
     answer(shared, service, &ask.to_owned()).await
 }
 
-/// The same, if its items have the entries that are asked for.
+/// Serves a page if this node has the requested index version.
 pub(crate) async fn serve_since(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let asked = Msg::<AskSince>::from_bytes(body);
     let asked = asked.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
@@ -459,17 +463,17 @@ struct Serving<'a> {
     parts: BTreeMap<u16, Part>,
 }
 
-/// The entries of one shard on their way into a page.
+/// A cursor over the index entries of one shard.
 struct Stream {
     table: TableId,
     position: Position,
     rows: VecDeque<(Bytes, EntryRow)>,
-    /// Where to go on; none at the end.
+    /// The continuation, or `None` at the end.
     after: Option<Bytes>,
 }
 
 impl Stream {
-    /// Where the next row stands, and in which stream.
+    /// Returns the heap key of the next row: its index key and the stream's number.
     fn head(&mut self, index: usize) -> Option<Reverse<(Bytes, usize)>> {
         self.rows.front_mut().map(|(at, _)| Reverse((mem::take(at), index)))
     }
@@ -481,7 +485,7 @@ impl<'a> Serving<'a> {
         Self { shared, service, ask, parts }
     }
 
-    /// Whether this node can answer for all partitions as it is asked.
+    /// Returns a refusal unless this node can answer for all requested partitions.
     fn check(&self, topology: &Topology) -> Option<Answer> {
         let (store, shards) = (self.store(), self.shared.maintenance.indexed.shards(self.service));
         let gaps = store.gaps();
@@ -540,7 +544,7 @@ impl<'a> Serving<'a> {
                 entries.push(Entry { term, key, partition: partition.index() });
             }
         }
-        // What was lost or has changed hands while this was read may be missing.
+        // Check again: rows may have been lost or handed off during the read.
         let now = self.shared.topology().unwrap_or(topology);
         Ok(self.check(&now).unwrap_or(Answer::Page { entries, end: heads.is_empty() }))
     }
@@ -561,7 +565,7 @@ impl<'a> Serving<'a> {
         wanted.into_iter().map(stream).collect()
     }
 
-    /// Those entries of a shard that their items have: where that is in doubt, the items are looked at.
+    /// Drops stale entries by checking them against their items, if the shard's index is suspect.
     async fn standing(
         &self,
         shard: Position,

@@ -1,9 +1,8 @@
-//! Reading an item: the full item from the best replica, digests from as many others as must agree; more replicas
-//! only when one fails, is slow, or disagrees (docs/protocols.md §2). What disagrees is repaired after the client has
-//! its answer.
+//! Quorum reads: fetch the item from the best replica, and digests from enough others to reach R. More replicas are
+//! asked only if one fails, is slow or disagrees (docs/protocols.md §2). Read repair follows the reply to the client.
 //!
-//! An owner says with its answer what it may lack ([`consult`]). Stand-ins can't say of a key that it is not
-//! there: while an owner is up, it is waited for until it answers or is seen to be down.
+//! An owner's response reports which writes it may lack ([`consult`]). A fallback can't prove that a key is absent, so
+//! the read waits for an owner until it responds or is marked down.
 
 mod consult;
 mod repair;
@@ -33,7 +32,7 @@ use tokio::sync::mpsc;
 
 const OWNER_LOST: Unmet = Unmet::Owners { need: 1, have: 0 };
 
-/// A read, before anybody has been asked.
+/// The parameters of a quorum read.
 #[derive(Clone)]
 pub(crate) struct ReadSpec {
     pub(crate) service: usize,
@@ -43,26 +42,26 @@ pub(crate) struct ReadSpec {
     pub(crate) deadline: Instant,
 }
 
-/// What a read found.
+/// The undecoded result of a read.
 #[derive(Debug, Clone)]
 pub(crate) struct RawFound {
-    /// The archive of the merged item; none if no replica that counts has one.
+    /// The encoded merged item, or `None` if no counted replica has one.
     pub(crate) item: Option<Bytes>,
     /// The digest of the merged item.
     pub(crate) digest: Option<Digest>,
-    /// The service whose item it is: the cluster may have decided for another layout since the read began.
+    /// The service of the item. The cluster may have switched schema versions since the read began.
     pub(crate) service: usize,
     /// The quorum that the read achieved.
     pub(crate) achieved: Achieved,
 }
 
 impl RawFound {
-    /// Whether it may show something else later without having been written.
+    /// Returns whether the visible item can change without a write, as by expiry.
     pub(crate) fn may_end(&self, shared: &Shared) -> bool {
         self.item.is_some() && shared.master.services[self.service].view.is_some()
     }
 
-    /// What a reader is shown of it now, in today's layout.
+    /// Returns the item as a reader sees it now, in the current schema version.
     pub(crate) fn shown(self, shared: &Shared) -> Option<Bytes> {
         shared.master.services[self.service].shown(self.item?, shared.env.unix_ms())
     }
@@ -98,7 +97,7 @@ async fn read_then(
     let (mut found, mut lost_until) = (reading.run().await, None);
     while let Err(RequestError::Unmet { .. }) = found {
         if let Some((ver, ahead)) = reading.overtaken {
-            // Slots have changed hands: others answer for them now.
+            // Ownership has changed: retry with the new owners.
             let Some(newer) = shared.newer(partition, ver, ahead, reading.spec.deadline).await else { break };
             topology = newer;
             let before = reading.spec.service;
@@ -107,7 +106,7 @@ async fn read_then(
             let Reading { merged, known, .. } = reading;
             reading = match service == before {
                 true => Reading { merged, known, ..again },
-                // What was found has another layout; it is found again.
+                // The item found so far has another schema version, so fetch it again.
                 false => again,
             };
             found = reading.run().await;
@@ -137,41 +136,41 @@ struct Reading {
     known: Vec<Digest>,
     failures: Vec<(NodeId, Failure)>,
     consulted: Consulted,
-    /// Somebody knows the partition at a newer `ver` than that of the list.
+    /// A newer partition version than that of `list`, and the node that reported it.
     overtaken: Option<(Ver, NodeId)>,
     sender: mpsc::UnboundedSender<Incoming>,
     answers: mpsc::UnboundedReceiver<Incoming>,
 }
 
 struct Asked {
-    /// Its number in the tally; none if it was asked only to complete the picture.
+    /// The id in the tally, or `None` if the request does not count towards the quorum.
     ask: Option<AskId>,
     node: NodeId,
     owned: u16,
     at: Instant,
-    /// An answer with the item is on its way.
+    /// A response with the full item is pending.
     item_due: bool,
     state: ReplicaState,
-    /// It has had its time, and another was asked as well.
+    /// The replica was slow, so another one was asked as well.
     hedged: bool,
-    /// What it holds has gone into the answer.
+    /// The replica's item is included in the merged result.
     counted: bool,
-    /// The tally knows of its answer.
+    /// The response has been reported to the tally.
     told: bool,
-    /// How much its answer says, once it has given one.
+    /// How far the response can be trusted, once it has arrived.
     trust: Option<Trust>,
-    /// Its store has lost rows there that have not all come back.
+    /// The key is in a lost range of the replica's store.
     in_gap: bool,
-    /// What else it may lack.
+    /// The writes that the replica reports it may have missed.
     lack: Lack,
-    /// Those that keep something for it and had said what before it was asked.
+    /// The hint holders that had responded before this replica was asked.
     heard_after: BTreeSet<NodeId>,
 }
 
-/// What an answer says.
+/// A decoded response.
 struct Said {
     state: ReplicaState,
-    /// It is the one with the item.
+    /// The response completes the request for the full item.
     was_due: bool,
     in_gap: bool,
     lack: Lack,
@@ -183,14 +182,14 @@ enum ReplicaState {
     Absent,
     Holds(Digest),
     Failed,
-    /// Its connection was lost, or it does not serve: it may be down, though nobody has seen it yet.
+    /// The replica is disconnected or not ready. It may be down, though the failure detector has not said so yet.
     Lost,
 }
 
 enum Incoming {
-    /// Of one that was asked as the list says.
+    /// From a replica on the preference list.
     Answer(usize, Outcome),
-    /// Of a member that keeps hints for an owner.
+    /// From a member that holds hints for an owner.
     Consulted(NodeId, Outcome),
 }
 
@@ -235,7 +234,7 @@ impl Reading {
             }
             self.ask_disagreeing_holders();
             match self.tally.verdict() {
-                // Whoever may have a later one is up, and can be asked in a moment.
+                // A node that may have a newer item is up, and can be retried shortly.
                 ReadVerdict::Found(_) if self.tally.is_settled_for() && self.has_lost_one_that_is_up() => {
                     return Err(self.unmet(OWNER_LOST));
                 }
@@ -245,7 +244,7 @@ impl Reading {
                 ReadVerdict::Found(achieved) if !self.awaits_item() => {
                     return Ok(self.found(achieved));
                 }
-                // Somebody holds something: "nothing" would be a lie as long as it may still come.
+                // "Not found" would be wrong while a replica's item may still arrive.
                 ReadVerdict::NotFound if self.uncounted().next().is_none() => {
                     return Ok(self.found(self.tally.tally().achieved()));
                 }
@@ -260,15 +259,15 @@ impl Reading {
                     let (need, have) = (self.spec.quorum.need, self.tally.tally().achieved().copies());
                     return Err(RequestError::Timeout { need, have });
                 }
-                // Whoever reads goes on with another list.
+                // The caller retries with a new preference list.
                 Err(_) if self.is_down(Asked::is_due) => return Err(self.unmet(OWNER_LOST)),
                 Err(_) => self.hedge_late(),
             }
         }
     }
 
-    /// Whether the merged item is deleted or expired, and only members that are down can tell whether it was written again.
-    /// Like "nothing" from such owners, that is no answer.
+    /// Returns whether the merged item is deleted or expired, and only members that are down know whether it was
+    /// rewritten. Like "not found" from such owners, that does not satisfy the read.
     fn has_only_a_stale_tombstone(&self) -> bool {
         let trusts = || self.asked.iter().filter(|asked| asked.owned != 0).filter_map(|asked| asked.trust);
         let is_deleted = |(item, _): &(Bytes, Digest)| {
@@ -281,14 +280,14 @@ impl Reading {
             && self.merged.as_ref().is_some_and(is_deleted)
     }
 
-    /// Whether one of these owners has been seen to be down since it was asked.
+    /// Returns whether an owner that matches `of` has been marked down since it was asked.
     fn is_down(&self, of: impl Fn(&Asked) -> bool) -> bool {
         let mut asked = self.asked.iter().filter(|asked| asked.owned != 0 && of(asked)).peekable();
         let reach = asked.peek().is_some().then(|| self.shared.reach(self.reach.service()));
         reach.is_some_and(|reach| asked.any(|asked| !reach.up(asked.node)))
     }
 
-    /// Whether the connection to an owner, or to a member that keeps something for one, was lost though it is up.
+    /// Returns whether the connection to an owner or hint holder was lost although that node is up.
     fn has_lost_one_that_is_up(&self) -> bool {
         let owners = self.asked.iter().filter(|asked| asked.state == ReplicaState::Lost && asked.owned != 0);
         let mut lost = owners.map(|asked| asked.node).chain(self.consulted.lost()).peekable();
@@ -296,15 +295,14 @@ impl Reading {
         reach.is_some_and(|reach| lost.any(|node| reach.up(node)))
     }
 
-    /// Whether another try may serve. Where an owner was lost on the way, it has a stand-in once it is seen to
-    /// be down; until then it may come back. And an owner that does not know yet what it lacks soon does. Both
-    /// are waited for a moment at a time.
+    /// Returns whether a retry may succeed, after a short wait if needed. A disconnected owner either returns, or is
+    /// marked down and replaced by a fallback. A possibly stale owner soon learns what it has missed.
     async fn may_yet_know(&self, until: &mut Option<Instant>) -> bool {
         if self.is_down(|asked| asked.state == ReplicaState::Lost || asked.is_due()) {
             return true;
         }
         let is_unsure = self.asked.iter().any(|asked| asked.lack.is_unsure);
-        // Owners that were asked for by number are not stood in for.
+        // Fallbacks can't satisfy PR or `node_confirms`.
         if !is_unsure
             && matches!(self.tally.tally().shortfall(), Some(Unmet::Owners { .. } | Unmet::Nodes { .. }))
         {
@@ -321,7 +319,7 @@ impl Reading {
         true
     }
 
-    /// The error of a read that can't be answered; it names the owners if none of them is up.
+    /// Builds the error for a failed quorum. It names the owners if all of them are down.
     fn unmet(&mut self, unmet: Unmet) -> RequestError {
         let mut failures = std::mem::take(&mut self.failures);
         let mut owners: Vec<NodeId> = self.list.seats().iter().map(|seat| seat.member.node).collect();
@@ -341,7 +339,8 @@ impl Reading {
         RawFound { item, digest, service: self.spec.service, achieved }
     }
 
-    /// Asks the smallest number of replicas that can meet the quorum: owners first, none of them behind, by score.
+    /// Asks the fewest replicas that can meet the quorum. Prefers owners, then nodes that are not catching up, then by
+    /// score.
     fn ask_enough(&mut self) {
         let rank = Self::rank(&self.shared, &self.reach);
         let chosen = self.tally.choose(rank);
@@ -374,7 +373,7 @@ impl Reading {
         self.send_fetch(node, owned, if item { 0 } else { flags::DIGEST }, reply);
     }
 
-    /// `slots` are those that the node is asked as the owner of; with none, it is asked for whatever it holds.
+    /// Fetches from `node` as the owner of `slots`. With no slots, the node returns whatever it holds.
     fn send_fetch(&self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
         let flags = flags | flags::HEEDFUL;
         let head = Head {
@@ -389,7 +388,7 @@ impl Reading {
         self.shared.send(node, self.spec.service, message, reply);
     }
 
-    /// Fetches what replicas hold that has not gone into the answer and is not on its way.
+    /// Fetches the items that are neither merged nor already requested.
     fn ask_disagreeing_holders(&mut self) {
         while let Some(wanted) = self.disagreeing_holder() {
             self.ask_item(wanted);
@@ -409,7 +408,7 @@ impl Reading {
         uncounted.find(|(_, digest)| !on_its_way(*digest)).map(|(index, _)| index)
     }
 
-    /// The replicas that hold something which has not gone into the answer.
+    /// Returns the replicas whose items have not been merged.
     fn uncounted(&self) -> impl Iterator<Item = (usize, Digest)> {
         self.asked.iter().enumerate().filter_map(|(index, asked)| match asked.state {
             ReplicaState::Holds(digest) if !asked.counted => Some((index, digest)),
@@ -417,8 +416,8 @@ impl Reading {
         })
     }
 
-    /// Counts the replicas whose item, or one with the same digest, has gone into the answer. A replica that
-    /// only said that it holds something else has not answered yet: it may have to be done without.
+    /// Counts the replicas whose digest matches an item that was merged. A replica that has only sent a different
+    /// digest does not count yet, since its item may never arrive.
     fn count_holders(&mut self) {
         let blind = self.merged.is_some() && self.shared.mutants.has(Mutant::IgnoreDigests);
         for asked in &mut self.asked {
@@ -427,7 +426,7 @@ impl Reading {
         }
     }
 
-    /// Tells the tally of each answer as soon as it is known how much it says.
+    /// Reports each response to the tally as soon as its trust is known.
     fn tell(&mut self) {
         for index in 0..self.asked.len() {
             let Asked { ask: Some(ask), state, counted, told: false, in_gap, .. } = self.asked[index] else {
@@ -461,12 +460,13 @@ impl Reading {
         trust
     }
 
-    /// The item of a replica that has not said anything yet: probably what the others hold.
+    /// Returns whether the item is pending from a replica that has not responded yet. It probably matches the others'
+    /// digests.
     fn first_item_due(&self) -> bool {
         self.asked.iter().any(|asked| asked.item_due && asked.state == ReplicaState::Waiting && !asked.hedged)
     }
 
-    /// An item that disagrees is on its way, and has not had its time yet.
+    /// Returns whether a differing item is pending and has not reached its hedge delay.
     fn awaits_item(&self) -> bool {
         self.uncounted().any(|(index, _)| !self.asked[index].hedged)
     }
@@ -555,7 +555,7 @@ impl Reading {
         slow.map(|asked| asked.at + self.shared.score(asked.node).hedge_delay()).min()
     }
 
-    /// Asks one more replica for each that has had its time.
+    /// Sends a hedged request for each replica that has exceeded its hedge delay.
     fn hedge_late(&mut self) {
         let now = self.shared.env.now();
         for index in 0..self.asked.len() {
@@ -602,7 +602,7 @@ impl Asked {
         self.state == ReplicaState::Waiting || self.item_due
     }
 
-    /// Whether it holds up the answer: it has not answered, or others must be asked first.
+    /// Returns whether the read is waiting for this replica, or for nodes that must be consulted before it counts.
     fn is_awaited(&self) -> bool {
         self.is_due() || (self.ask.is_some() && !self.told && !matches!(self.state, ReplicaState::Holds(_)))
     }

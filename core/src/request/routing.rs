@@ -1,8 +1,9 @@
-//! Finding a coordinator for an update: this node if it owns a slot of the key, else an owner that is up, else, when no
-//! owner is, a stand-in. Where one node is to run all updates of a key, it is the first owner that is up. A coordinator
-//! that refused before it did anything is followed by the next, with the same request id; one that was lost is followed
-//! only where the message does no harm twice. Where it does, the lost coordinator itself is asked what came of the request
-//! as soon as it can be reached (docs/protocols.md §7): the same process knows, any other answers that it does not.
+//! Coordinator selection for updates: this node if it owns a slot of the key, else an owner that is up, else a
+//! fallback. With first-owner coordination, it is the first owner that is up.
+//!
+//! If a coordinator refuses before it runs the update, the next one gets the same request id. A lost coordinator is
+//! replaced only for idempotent messages. Otherwise it is asked for the outcome as soon as it is reachable
+//! (docs/protocols.md §7). The same process knows the outcome; a restarted one replies that it does not.
 
 use super::{
     first,
@@ -25,12 +26,12 @@ use std::{sync::Arc, time::Duration};
 
 /// How long a remote coordinator may be silent before another is asked as well.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
-/// What precedes the message's archive in a coordinated request.
+/// The size of the quorum header before the message in a forwarded request.
 const QUORUM_BYTES: usize = 6;
-/// What precedes the reply's archive in its answer.
+/// The size of the header before the reply in a coordinator's response.
 const ACHIEVED_BYTES: usize = 4;
 
-/// Has a message coordinated by the best node for it.
+/// Runs an update on the best coordinator.
 pub(crate) async fn update(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -40,14 +41,14 @@ pub(crate) async fn update(
     retry_elsewhere: bool,
 ) -> Result<Written, RequestError> {
     if !retry_elsewhere {
-        // Once it has run somewhere, no answer can say that it has failed. So what can't succeed is refused before.
+        // Once the update has run, no error can promise that it had no effect. So reject an impossible quorum first.
         refuse_if_unsatisfiable(shared, topology, &spec)?;
     }
     let nodes = coordinators(shared, topology, &spec);
     ask_each(shared, topology, spec, (message, body), nodes, retry_elsewhere).await
 }
 
-/// Has one node after the other coordinate a message, until one has.
+/// Tries `nodes` as coordinators in order, until one runs the update.
 async fn ask_each(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -65,14 +66,14 @@ async fn ask_each(
             ask(shared, topology, node, &spec, message, &body, retry_elsewhere).await
         };
         let error = match outcome {
-            // It put nothing; a lost coordinator may have.
+            // This coordinator wrote nothing, but a lost one may have.
             Ok(written) if unknown && written.achieved == Achieved::default() => RequestError::Unknown,
             Ok(written) => return Ok(written),
             Err(error) => error,
         };
-        // While it is there, the next one would run what it has not heard of.
+        // While the first owner is up, the next one would run the update without seeing its latest writes.
         let is_busy = error == RequestError::Overloaded;
-        // Who asks what came of an update runs nothing.
+        // A request for the outcome of an update runs nothing, so it is safe to pass on.
         let go_on = next_may_help(&error, retry_elsewhere || spec.retry)
             && !(spec.by_first_owner && is_busy)
             && shared.env.now() < spec.deadline;
@@ -82,8 +83,8 @@ async fn ask_each(
             break;
         }
     }
-    // What a lost coordinator may have done is not undone by the refusal of the next. And what too few replicas have got so
-    // far, the others get later: who does it again does it twice.
+    // A later refusal does not undo what a lost coordinator may have done. A write that missed its quorum still reaches
+    // the other replicas later, so a retry would apply it twice.
     let may_be_done = unknown && last.nothing_was_done();
     let will_be_done = !retry_elsewhere && matches!(last, RequestError::Unmet { .. });
     Err(if may_be_done || will_be_done { RequestError::Unknown } else { last })
@@ -98,7 +99,7 @@ async fn run_here(
     body: Bytes,
 ) -> Result<Written, RequestError> {
     if spec.by_first_owner {
-        // Catching up writes, too, and so must not begin without room.
+        // The catch-up read also writes, so check admission first.
         let admitted = shared.admits_writes(spec.service, spec.frees_room);
         admitted.map_err(|code| RequestError::of(Failure::new(code)))?;
         first::catch_up(shared, topology, &spec).await;
@@ -126,10 +127,10 @@ pub(crate) fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpe
     entries.sort_by_key(|entry| {
         let node = entry.node;
         let unwilling = reach.reluctant(node) || reach.lacking(node);
-        // Who takes its slots over may not have the row that it would go on from.
+        // A node that is still receiving its slots may not have the current row.
         let arrives = entry.owned != 0 && arrives(topology, spec, node);
         let is_worse = (unwilling, node != shared.me, reach.demoted(node));
-        // Else the order of the slots stays, on which all nodes agree.
+        // The first owner follows slot order, on which all nodes agree.
         (entry.owned == 0, arrives, (!spec.by_first_owner).then_some(is_worse))
     });
     entries.into_iter().map(|entry| entry.node).collect()
@@ -141,7 +142,7 @@ fn arrives(topology: &Topology, spec: &WriteSpec, node: NodeId) -> bool {
     of.is_some_and(|of| slots.is_arriving(of))
 }
 
-/// Whether nothing was done, so that another coordinator may be asked; or it does no harm to ask.
+/// Returns whether another coordinator may be tried: nothing was done, or the message is idempotent.
 fn next_may_help(error: &RequestError, retry_elsewhere: bool) -> bool {
     match error {
         RequestError::NotServing(_) | RequestError::Overloaded | RequestError::NoRoom => true,
@@ -194,7 +195,7 @@ async fn ask(
         let may_return = shared.reach(head.service).up(node) && shared.env.now() + RECONNECT_PAUSE < until;
         if retry_elsewhere || !lost || !may_return {
             let error = RequestError::of_update(failure);
-            // To be refused an answer about the first time says nothing about that.
+            // A refused request for the outcome says nothing about the first attempt.
             return Err(if is_retry && error.nothing_was_done() { RequestError::Unknown } else { error });
         }
         shared.env.sleep(RECONNECT_PAUSE).await;
@@ -215,7 +216,7 @@ pub(crate) fn is_by_first_owner(head: &Head) -> bool {
     head.flags & flags::COORDINATE != 0 && head.flags & flags::FIRST != 0
 }
 
-/// Coordinates a message that another node's edge has sent here.
+/// Coordinates an update that another node has forwarded.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     topology: Arc<Topology>,
@@ -244,8 +245,8 @@ pub(crate) async fn serve(
     };
     let mut nodes = coordinators(&shared, &topology, &spec);
     let outcome = match spec.by_first_owner && nodes.first() != Some(&shared.me) {
-        // Slots have changed hands since, or whoever asks can't reach the first owner. Only earlier ones are asked: the
-        // later ones would ask this one. So is who has run it, if this is about what came of it.
+        // Ownership has changed, or the sender can't reach the first owner. Forward only to earlier owners, since later
+        // ones would forward back here. A request for an outcome takes the same route to the owner that ran it.
         true => {
             let until_me = nodes.iter().position(|node| *node == shared.me).map_or(nodes.len(), |me| me + 1);
             nodes.truncate(until_me);

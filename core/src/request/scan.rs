@@ -1,11 +1,12 @@
-//! Scans: a question asked of every item of a service, partition by partition, slice by slice.
+//! Scans: coverage queries that evaluate a message on every item of a service, by partition and in pages.
 //!
-//! A scan is about the items of an n_val: the owners of a partition's first so many slots hold all of them, those of
-//! further slots may hold none. Each partition is answered by one such owner that lacks nothing. While a member is down
-//! or hints are under way, or once that owner has failed, all of them that are up answer: their rows are merged in ring
-//! order, and where they say different things of an item, it is read as a quorum has it. An owner whose store has lost rows
-//! gives what it has, beside one that gives all. Pages stream with back-pressure: a reader that stops, stops the scan. What
-//! can't be answered for, a row that nobody can read included, is an error in the stream, never a silent gap.
+//! A scan covers the items of one replication factor N, which only the owners of a partition's first N slots are sure
+//! to hold. One up-to-date owner answers for each partition. If it fails, a member is down or hints are pending, all
+//! owners that are up answer. Their rows are merged in ring order, and a quorum read resolves any disagreement. An
+//! owner with a lost range contributes its remaining rows alongside a complete owner.
+//!
+//! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
+//! silent omission.
 
 use super::{
     cover::{Cover, Covers, LOOK_AGAIN, PASSING_MAX, PATIENCE, Unfit},
@@ -39,28 +40,28 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Rows that one page looks at, and the bytes after which it ends.
+/// The limits of one page: rows examined, and bytes.
 const PAGE_ROWS_MAX: usize = 1_024;
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Partitions that are scanned at once, and pages that wait for the reader.
+/// The number of partitions scanned concurrently, and of pages buffered for the reader.
 const PARTITIONS_AT_ONCE: usize = 4;
 const PAGES_AHEAD: usize = 4;
 /// How long one page may take.
 const PAGE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Items that are read at once where owners disagree.
+/// The number of concurrent quorum reads for rows on which owners disagree.
 const READ_AT_ONCE: usize = 32;
 
-/// One answered row: its key and the archive of the reply.
+/// A result row: its key and the encoded reply.
 pub(crate) type RawRow = (Bytes, Bytes);
 
-/// Where a scan of a partition has got to: the last row that was looked at.
+/// The progress of a scan in a partition: the last row examined.
 type Cursor = Option<(Position, Bytes)>;
 
-/// What has come of asking for a partition so far.
+/// The retry state of one partition.
 struct Tried {
     unfit: Unfit,
-    /// How long one owner may take where another may do instead.
+    /// The timeout for one owner while another could answer instead.
     patience: Duration,
 }
 
@@ -70,7 +71,7 @@ enum Walked {
     ReaderGone,
 }
 
-/// A row of one owner; no reply if it can't be read there.
+/// A row from one owner. `reply` is `None` if the owner can't read it.
 struct ScannedRow {
     at: (Position, Bytes),
     reply: Option<Bytes>,
@@ -89,11 +90,11 @@ struct OwnerWalk {
     rows: VecDeque<ScannedRow>,
     reached: Cursor,
     end: bool,
-    /// It has lost rows of the partition, and gives those that it has.
+    /// The owner has a lost range in the partition, and returns only its remaining rows.
     partial: bool,
 }
 
-/// Starts a scan; its pages come through the channel, each with an error where a partition could not be answered.
+/// Starts a scan, and returns the channel of its pages. A partition that can't be read yields an error.
 pub(crate) fn start(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -126,10 +127,10 @@ pub(crate) fn start(
 struct Scan {
     shared: Arc<Shared>,
     topology: Mutex<Arc<Topology>>,
-    /// Who has refused a page last for being asked by an older list.
+    /// The last node that refused a page for a stale partition version.
     ahead: Mutex<Option<NodeId>>,
     service: usize,
-    /// How many slots hold each of the items that are looked for, at least.
+    /// The minimum replication factor of the scanned items.
     n: u8,
     message: u16,
     query: Bytes,
@@ -140,18 +141,18 @@ impl Scan {
         let (mut given, env) = (None, &self.shared.env);
         let mut tried = Tried { unfit: Unfit::new(), patience: PATIENCE };
         let (mut reached, mut passes_by) = (None, env.now() + PASSING_MAX);
-        // Whoever can goes on from behind the last row given.
+        // Each retry resumes after the last row returned.
         while let Err(failure) = self.answer(partition, &mut tried, &mut given, &sender).await {
             if reached != given {
                 (reached, passes_by) = (given.clone(), env.now() + PASSING_MAX);
             }
             if failure.code == FailureCode::Expired && tried.patience < PAGE_DEADLINE {
-                // Whoever was late may be the only one that has everything: then it gets more time.
+                // The slow owner may be the only complete one, so allow more time.
                 tried.patience = PAGE_DEADLINE.min(tried.patience * 2);
                 passes_by = passes_by.max(env.now() + PASSING_MAX);
             }
             let goes_on = match newer_ver(&failure) {
-                // Slots have changed hands.
+                // Ownership has changed.
                 Some(ver) => self.follow(partition, ver).await,
                 None => may_pass(&failure) && env.now() < passes_by,
             };
@@ -163,7 +164,7 @@ impl Scan {
         }
     }
 
-    /// Goes on with a newer list; whether there is one.
+    /// Switches to a newer topology, and returns whether one was available.
     async fn follow(&self, partition: Partition, ver: Ver) -> bool {
         let until = self.shared.env.now() + PAGE_DEADLINE;
         let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(self.shared.me);
@@ -204,8 +205,8 @@ impl Scan {
         self.topology.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Merges the rows of these owners, from behind the last row given. All of them are needed: what one that fails on
-    /// the way has alone would be missed.
+    /// Merges the rows of `owners`, starting after `given`. Fails if any owner fails, since it may hold rows that the
+    /// others lack.
     async fn walk(
         &self,
         partition: Partition,
@@ -246,7 +247,7 @@ impl Scan {
         }
     }
 
-    /// The rows that are there, as a quorum has them where owners disagree.
+    /// Resolves the rows on which owners disagree with quorum reads.
     async fn resolve(&self, rows: Vec<MergedRow>) -> Result<Vec<RawRow>, Failure> {
         let resolved = stream::iter(rows).map(async |MergedRow { at: (position, key), reply }| {
             let reply = match reply {
@@ -258,7 +259,7 @@ impl Scan {
         resolved.buffered(READ_AT_ONCE).try_filter_map(async |row| Ok(row)).try_collect().await
     }
 
-    /// What the scan says of an item as a quorum has it.
+    /// Evaluates the scan on the result of a quorum read.
     async fn read(&self, position: Position, key: &Bytes) -> Result<Option<Bytes>, Failure> {
         let of = &self.shared.master.services[self.service];
         let need = self.n / 2 + 1;
@@ -277,7 +278,7 @@ impl Scan {
         item.map_or(Ok(None), |item| scan(&self.query, &at, &item))
     }
 
-    /// Takes the next page of one owner. One whose store has lost rows gives what it has, as long as another gives all.
+    /// Fetches an owner's next page. An owner with a lost range may return partial results while another is complete.
     async fn next_page(
         &self,
         partition: Partition,
@@ -335,8 +336,8 @@ impl Scan {
     }
 }
 
-/// Whether the others have what one owner has lost with its store: all owners are asked, or enough of them lack nothing. One
-/// that was away may lack what only this one and one that is down had.
+/// Returns whether the other owners cover one owner's lost range: all owners are asked, or a majority is complete.
+/// Otherwise an owner that was absent may lack writes that only this owner and one that is down had.
 fn can_do_without(walks: &[OwnerWalk], index: usize, n: u8) -> bool {
     let slots = |of: &dyn Fn(usize, &OwnerWalk) -> bool| {
         let asked = walks.iter().enumerate().filter(|(number, walk)| of(*number, walk));
@@ -364,7 +365,7 @@ pub(crate) async fn serve(
     let scan = of.scans.get(&message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
     let partition = topology.partition(head.position);
     crate::vnode::master::fence(topology, partition, head)?;
-    // A listing must not take what is absent there for absent.
+    // A listing must not treat keys in a lost range as absent.
     let tolerant = head.flags & flags::PARTIAL != 0 || shared.mutants.has(Mutant::GapAsEmpty);
     let lacks = || !tolerant && lacks_any(&**shared.store(of.storage), partition);
     if lacks() {
@@ -393,7 +394,8 @@ pub(crate) async fn serve(
     for (at, bytes) in &slice.rows {
         let Ok(Row { body: Body::Item(item), .. }) = of.row(at, bytes, false) else {
             shared.metrics.lane.unreadable_rows.increment(1);
-            // With a damaged key it is nobody's row; whose it was is missing elsewhere, and comes back there.
+            // A row with a corrupt key can't be attributed. Its real key is missing at another position, and is
+            // repaired there.
             if (of.position)(&at.key) == at.position {
                 put_row(&mut out, at.position, &at.key, None);
             }
@@ -408,12 +410,12 @@ pub(crate) async fn serve(
     Ok(out.freeze())
 }
 
-/// Whether it may be otherwise in a moment.
+/// Returns whether a failure is transient.
 fn may_pass(failure: &Failure) -> bool {
     is_of_a_lost_node(failure) || matches!(failure.code, FailureCode::NotReady | FailureCode::Expired)
 }
 
-/// In place of a reply's length: the row can't be read.
+/// The reply length that marks an unreadable row.
 const UNREADABLE: u32 = u32::MAX;
 
 fn lacks_any(store: &dyn Store, partition: Partition) -> bool {
@@ -459,15 +461,15 @@ fn take_row(body: &mut Bytes) -> Option<ScannedRow> {
     Some(ScannedRow { at, reply: Some(reply) })
 }
 
-/// A row of which some owners say something.
+/// A row that at least one owner has returned.
 #[derive(Debug, PartialEq, Eq)]
 struct MergedRow {
     at: (Position, Bytes),
-    /// None if they say different things, or one that lacks nothing says that it is not there.
+    /// `None` if the owners disagree, or a complete owner lacks the row.
     reply: Option<Bytes>,
 }
 
-/// The next rows, as far as the pages at hand reach. Before a row that nobody can read it stops, and says so.
+/// Merges the rows that the buffered pages cover. Stops with an error before a row that no owner can read.
 fn merge(walks: &mut [OwnerWalk]) -> (Vec<MergedRow>, Result<(), Failure>) {
     let mut merged = Vec::new();
     while walks.iter().all(|walk| walk.end || !walk.rows.is_empty()) {

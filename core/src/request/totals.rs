@@ -1,7 +1,7 @@
-//! How many items there are of a family in the whole cluster, and how many bytes they take.
+//! Cluster-wide item counts and sizes by key prefix.
 //!
-//! Each member says what it has, by n_val class, and each item counts as one over the number of its copies. What
-//! members keep that are down is reckoned from what the others have: positions are spread evenly.
+//! Each member reports its totals by replication factor, and each row counts as 1/N of an item. The share of members
+//! that are down is extrapolated from the others, since keys are spread evenly.
 
 use super::{Service, ask};
 use crate::{
@@ -19,25 +19,27 @@ use std::{sync::Arc, time::Duration};
 
 /// How long a member may take to count.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Families that may be asked for at once.
+/// The maximum number of prefixes in one request.
 const FAMILIES_MAX: usize = 10_000;
 
-/// The names of families, or what they begin with.
+/// The requested key prefixes.
 #[wire(crate = rondel_proto, released = none)]
 struct Asked(Vec<Vec<u8>>);
 
-/// What a member has of each: the items and bytes of each class.
+/// A member's totals for each prefix: N, items and bytes.
 #[wire(crate = rondel_proto, released = none)]
 struct Counted(Vec<Vec<(u8, u64, u64)>>);
 
 impl<V: Vnode> Service<V> {
-    /// How many items there are in families whose names begin so ([`State::family`](crate::vnode::State::family)), and
-    /// how many bytes they take with their keys, each counted once: for each of these beginnings. Deleted and
-    /// expired items do not count. What was written in the last moments may be missing,
-    /// and while slots move, some items count twice.
+    /// Returns the number and size of the items for each of `beginnings`, summed over the key prefixes
+    /// ([`State::family`](crate::vnode::State::family)) that start with it.
+    ///
+    /// Sizes are in bytes and include keys. Replicas count once; deleted and expired items don't count. The latest
+    /// writes may be missing, and some items count twice during ownership handoff.
     ///
     /// # Errors
     /// [`RequestError::NotServing`], also if no member has counted its items yet.
+    #[doc(alias = "key prefix")]
     pub async fn totals(&self, beginnings: &[Vec<u8>]) -> Result<Vec<Total>, RequestError> {
         let topology = self.topology()?;
         let mut totals = Vec::with_capacity(beginnings.len());
@@ -91,15 +93,15 @@ impl<V: Vnode> Service<V> {
     }
 }
 
-/// An item is so many parts, which all numbers of copies up to 16 divide.
+/// The fixed-point scale of an item count. Every replication factor up to 16 divides it.
 const SHARES: i128 = 720_720;
 
-/// What is counted in one class may have been taken away in another: so a total can be below zero.
+/// A total can be negative, because an item may be added under one N and removed under another.
 fn share_of(counted: u64, copies: usize) -> i128 {
     i128::from(counted.cast_signed()) * SHARES / copies as i128
 }
 
-/// What this node has.
+/// Replies with this node's totals.
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let bad = |why: &dyn std::fmt::Display| Failure::because(FailureCode::BadRequest, why);
     let asked = Msg::<Asked>::from_bytes(body).map_err(|error| bad(&error))?.to_owned().0;

@@ -1,12 +1,11 @@
-//! Watching a key: its value as it is, and then always the last one.
+//! Watches: the current value of a key, followed by its latest value after each change.
 //!
-//! The first program on a node that watches a key starts a [`Follower`], which reads the key as the request says, and once
-//! more whenever something may have changed. It learns that from the nodes that have the key ([`listen`]): these tell that
-//! a row was written and which digest it has, and not what it is. So a watcher sees what any reader would see, and no write
-//! waits for it.
+//! The first watch of a key on a node starts a [`Follower`], which reads the key with the request's options and rereads
+//! it whenever it may have changed. The key's replicas send notifications ([`listen`]) that carry a digest but no
+//! value. A watcher therefore sees what any reader would see, and no write waits for it.
 //!
-//! Invariant: a read begins after each of these nodes has begun to tell, and after each word of theirs that names something
-//! else than was found. Whatever is written reaches all of them in the end, so the last value is read.
+//! Invariant: a read starts after each replica's subscription begins, and after each notification whose digest differs
+//! from the last result. Every write eventually reaches all replicas, so the final value is always read.
 
 mod follow;
 pub(crate) mod listen;
@@ -25,18 +24,18 @@ use rondel_proto::Msg;
 use std::{fmt, time::Duration};
 use tokio::sync::watch;
 
-/// How long a read may take whose result somebody watches. It is tried again.
+/// The timeout of a watch's read, which is retried on failure.
 const READ_MAX: Duration = Duration::from_secs(10);
 
-/// Gives the answer for an item, if it is another one than the last.
+/// Maps an item to the watch's result, or to `None` if the result is unchanged.
 type Answers<R> = Box<dyn FnMut(Option<Bytes>) -> Option<R> + Send>;
 
-/// The answer to a question about a key, whenever it changes. Nothing is left of it when it is dropped.
+/// A subscription to the result of a read, which yields a value whenever that result changes. Drop it to unsubscribe.
 #[must_use = "the answers come with `next`"]
 pub struct Watch<R> {
-    /// None if the request can't be answered.
+    /// An error if the request can never be answered.
     shown: Result<watch::Receiver<Shown>, RequestError>,
-    /// The last read that had begun before: it may not have seen what was written then.
+    /// The number of the last read that began before this watch, and so may have missed earlier writes.
     after: u64,
     answers: Answers<R>,
 }
@@ -48,11 +47,12 @@ impl<R> fmt::Debug for Watch<R> {
 }
 
 impl<R> Watch<R> {
-    /// The answer as it is, and then the next one that is not the same as the last. Answers that are replaced before
-    /// anybody takes them are left out; the last one never is. While too few replicas answer, it waits. Whoever stops
-    /// waiting and asks again later has missed nothing.
+    /// Returns the current result on the first call, and then waits for a different one.
     ///
-    /// `None` once the node has ended, or if the request can't be answered at all: see [`Watch::refusal`].
+    /// Intermediate results may be skipped, but the latest never is. The call waits while no quorum is available. It is
+    /// cancel safe: a later call misses nothing.
+    ///
+    /// Returns `None` once the node has stopped, or if the request was rejected. See [`Watch::refusal`].
     pub async fn next(&mut self) -> Option<R> {
         let shown = self.shown.as_mut().ok()?;
         loop {
@@ -64,8 +64,8 @@ impl<R> Watch<R> {
         }
     }
 
-    /// Why there is no answer and never will be, such as a key that is too long, or too many keys that are watched on this
-    /// node.
+    /// Returns the error if the watch was rejected, for example because the key is too long or this node watches too
+    /// many keys.
     #[must_use]
     pub fn refusal(&self) -> Option<&RequestError> {
         self.shown.as_ref().err()
@@ -73,7 +73,7 @@ impl<R> Watch<R> {
 }
 
 impl<E: Entry, R: PartialEq + Send + 'static> Request<Keyed<E>, Asked<E, R>> {
-    /// Asks again whenever the entry changes, until the [`Watch`] is dropped.
+    /// Watches the key: repeats the read whenever the entry changes, until the [`Watch`] is dropped.
     pub fn watch(self) -> Watch<R> {
         let Self { service, key, options, kind: Asked(question), by_first_owner } = self;
         let answers = of_entries(move |entry| question.again().ask(entry));
@@ -85,7 +85,7 @@ impl<E: Entry, Q: Read<E> + Clone> Request<Keyed<E>, ReadEntry<Q>>
 where
     Q::Reply: PartialEq,
 {
-    /// Asks again whenever the entry changes, until the [`Watch`] is dropped.
+    /// Watches the key: repeats the read whenever the entry changes, until the [`Watch`] is dropped.
     pub fn watch(self) -> Watch<Q::Reply> {
         let Self { service, key, options, kind: ReadEntry(question), by_first_owner } = self;
         let answers = of_entries(move |entry| question.clone().read(entry));
@@ -94,7 +94,7 @@ where
 }
 
 impl<V: Vnode> Request<V, ReadItem> {
-    /// The item, and each later one, until the [`Watch`] is dropped; `None` while there is none.
+    /// Watches the key's item until the [`Watch`] is dropped. The value is `None` while the key is absent.
     pub fn watch(self) -> Watch<Option<Msg<V::Item>>> {
         let Self { service, key, options, kind: ReadItem, by_first_owner } = self;
         let mut last = None;
@@ -107,7 +107,7 @@ impl<V: Vnode> Request<V, ReadItem> {
     }
 }
 
-/// The answers of a question that differ. It is asked about the last entry once more, so that no answer must be kept.
+/// Yields the result of `question` only when it changes. The previous result is recomputed, so `R` need not be stored.
 fn of_entries<E: Entry, R: PartialEq>(question: impl Fn(&E) -> R + Send + 'static) -> Answers<R> {
     let mut last: Option<Option<Bytes>> = None;
     Box::new(move |item| {
@@ -115,7 +115,7 @@ fn of_entries<E: Entry, R: PartialEq>(question: impl Fn(&E) -> R + Send + 'stati
             return None;
         }
         let ask = |item: &Option<Bytes>| match item {
-            // What is found has been checked.
+            // The read has already validated the item.
             Some(item) => Some(question(&Msg::<E>::from_bytes(item.clone()).ok()?.to_owned())),
             None => Some(question(&E::default())),
         };
@@ -131,7 +131,7 @@ impl<V: Vnode> Request<V, ()> {
         let refused = |error| Watch { shown: Err(error), after: 0, answers: Box::new(|_| None) };
         let deadline = self.options.deadline.min(READ_MAX);
         self.options = Options { deadline, request_id: None, ..self.options };
-        // A node that does not serve yet will.
+        // `NotServing` is transient, so it does not reject the watch.
         if let Some(error) = self.plan().err().filter(|error| !matches!(error, RequestError::NotServing(_))) {
             return refused(error);
         }
@@ -151,10 +151,10 @@ impl<V: Vnode> Request<V, ()> {
     }
 }
 
-/// Ready when this node has ended, or has withdrawn from service.
+/// Completes when this node has stopped or is out of service.
 async fn over(shared: &Shared) {
     use crate::dispatch::NodeState::{Failed, Stopped};
     let mut state = shared.lifecycle.state.subscribe();
-    // An error says the same.
+    // A closed channel also means that the node has stopped.
     let _ = state.wait_for(|state| matches!(state, Stopped | Failed(_))).await.map(drop);
 }

@@ -1,10 +1,10 @@
-//! Coordinating a write: one vnode runs the message, its item goes to every other replica in parallel with the
-//! coordinator's own commit, and the acknowledgements are counted: durable ones, or what the replicas have in memory as
-//! well where the request asks for fewer durable ones. A replica is then heard twice.
+//! Quorum writes: the coordinator's vnode runs the message, and the resulting item goes to all other replicas in
+//! parallel with the local commit. Only durable acknowledgements count, unless DW is less than W. Then each replica
+//! acknowledges twice: in memory, and on disk.
 //!
-//! A slot whose owner is down, refuses, disconnects or is slow gets a stand-in that keeps a hint
-//! (docs/protocols.md §2), also after the client has its answer: what was acknowledged is on its way to every slot's
-//! place. There it has arrived when it is durable, whatever the client waited for.
+//! If a slot's owner is down, refuses, disconnects or is slow, a fallback takes the write and stores a hint
+//! (docs/protocols.md §2). This continues after the reply to the client, until every slot has the write or a hint on
+//! disk, whatever durability the client asked for.
 
 use super::{
     late::HINT_UNKNOWN_MAX,
@@ -38,18 +38,18 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// A replica that has not answered for this long is stood in for, whatever the budget for hedges says: a node that
-/// hangs must not leave a write with one copy less than it will report.
+/// A fallback replaces a replica that is silent for this long, regardless of the hedge budget. A hung node must not
+/// leave a write with one replica too few.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a slot may take, at least, to get what was acknowledged, or a hint for it: longer than a replica's
-/// patience, however short the client's was.
+/// The minimum time for a slot to receive an acknowledged write or a hint. It exceeds `PATIENCE`, however short the
+/// client's deadline was.
 const REST_MIN: Duration = Duration::from_secs(5);
 
-/// How long a client's write waits while the store's backlog is near its bound.
+/// The delay of a client's write while the store's backlog is near its limit.
 const SLOW_DOWN: Duration = Duration::from_millis(5);
 
-/// A write, before anybody has seen it.
+/// The parameters of a quorum write.
 #[derive(Clone)]
 pub(crate) struct WriteSpec {
     pub(crate) service: usize,
@@ -57,33 +57,33 @@ pub(crate) struct WriteSpec {
     pub(crate) quorum: Quorum,
     pub(crate) deadline: Instant,
     pub(crate) request_id: RequestId,
-    /// The coordinator may have run it before, and says what came of that instead of running it.
+    /// The coordinator may have run the request already. It reports that outcome instead of running it.
     pub(crate) retry: bool,
-    /// It lets go of more than it takes.
+    /// The write frees more space than it uses.
     pub(crate) frees_room: bool,
-    /// The first owner that is up is to run it: see [`Request::by_first_owner`](super::Request::by_first_owner).
+    /// The first owner that is up coordinates. See [`Request::by_first_owner`](super::Request::by_first_owner).
     pub(crate) by_first_owner: bool,
 }
 
-/// What a coordinated message came to.
+/// The result of a coordinated write.
 #[derive(Debug, Clone)]
 pub(crate) struct Written {
-    /// The archive of the message's reply; empty if the request had run before and its reply is forgotten.
+    /// The encoded reply. Empty if the request is a duplicate whose reply is no longer known.
     pub(crate) reply: Bytes,
     /// The quorum that the write achieved.
     pub(crate) achieved: Achieved,
-    /// How many copies of that are durable.
+    /// How many of the achieved replicas are durable.
     pub(crate) durable: u8,
 }
 
-/// What came of running a message once.
+/// The result of one attempt.
 enum Ran {
     Written(Written),
-    /// It was refused before it ran: slots of the partition have changed hands, which is at this `ver` now.
+    /// The message did not run because ownership has changed. Holds the new partition version.
     Overtaken(Ver),
 }
 
-/// Runs a message on this node's vnode and replicates what it made of the item.
+/// Runs a message on this node's vnode and replicates the resulting item.
 pub(crate) async fn coordinate(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -160,14 +160,14 @@ async fn run(
     met.map(|(achieved, durable)| Ran::Written(Written { reply, achieved, durable }))
 }
 
-/// What this node serves itself: its own slots, those that it stands in for, and where its durable answer goes.
+/// The coordinator's own part of a write: the slots it owns, those it is a fallback for, and its responder.
 struct OwnPart {
     owned: u16,
     stand_in: u16,
     reply: ReplyTo,
 }
 
-/// One item on its way to every slot of its key.
+/// The replication of one item to every slot of its key.
 struct Replication {
     shared: Arc<Shared>,
     topology: Arc<Topology>,
@@ -179,24 +179,24 @@ struct Replication {
     item: Bytes,
     body: Bytes,
     failures: Vec<(NodeId, Failure)>,
-    /// Somebody knows the partition at a newer `ver` than that of the list.
+    /// A newer partition version than that of `list`, and the node that reported it.
     overtaken: Option<(Ver, NodeId)>,
-    /// Which of the sent were refused for that.
+    /// Indexes into `sent` of the requests that were refused for a stale partition version.
     refused: Vec<usize>,
-    /// The owners that this write goes without, as they were down when it began or went on.
+    /// The owners that this write skips because they were down when it began or was rerouted.
     without: Without,
     sender: mpsc::UnboundedSender<Answer>,
     answers: mpsc::UnboundedReceiver<Answer>,
 }
 
-/// An answered write that has not reached everybody counts among the hints after this long: who looks whether all is at
-/// rest must not look between the answer and the hint.
+/// An acknowledged write that has not reached all replicas counts as a hint after this long. Otherwise the cluster
+/// could appear settled between the reply and the hint.
 const OWED_AFTER: Duration = Duration::from_millis(50);
 
-/// The same for a write that nobody waits for: its replicas may let it rest in memory for half a second.
+/// `OWED_AFTER` for a write that waits for no disk. Replicas may keep it in memory for half a second.
 const LAZILY_OWED_AFTER: Duration = Duration::from_millis(600);
 
-/// The nodes that a write still owes its item to, as the ledger knows them.
+/// The nodes that a write has yet to reach, as recorded in the hint ledger.
 struct Owed {
     ledger: Arc<HintLedger>,
     nodes: Vec<NodeId>,
@@ -216,18 +216,18 @@ impl Drop for Owed {
     }
 }
 
-/// An ask that is on its way.
+/// A write sent to one replica.
 #[derive(Debug, Clone, Copy)]
 struct Sent {
     ask: AskId,
     at: Instant,
-    /// It has answered, well or badly.
+    /// The replica has responded, with success or failure.
     answered: bool,
-    /// Its slots have been given to stand-ins as well.
+    /// Its slots have also been sent to fallbacks.
     hedged: bool,
 }
 
-/// Which of the sent, and what it answered; nothing yet if the item is only in its memory.
+/// An index into `sent`, and the response. `None` is an in-memory acknowledgement.
 type Answer = (usize, Option<Outcome>);
 
 impl Replication {
@@ -261,7 +261,7 @@ impl Replication {
         let own = self.tally.unsent().find(|(_, ask)| ask.node == self.shared.me).map(|(id, ask)| (id, *ask));
         match own {
             Some((id, Ask { owned, stand_in, .. })) => OwnPart { owned, stand_in, reply: self.reply_to(id) },
-            // Not in the list: the row is a copy beside the quorum, and nobody counts it.
+            // This node is not on the preference list, so its row does not count towards the quorum.
             None => OwnPart { owned: 0, stand_in: 0, reply: ReplyTo::new(drop) },
         }
     }
@@ -310,8 +310,8 @@ impl Replication {
         self.shared.send(node, self.spec.service, message, reply);
     }
 
-    /// Takes answers until enough replicas have the item, as durably as was asked for, or can't any more. Of a node that has
-    /// withdrawn nobody relies on the count: it may be the only one that it counts.
+    /// Collects responses until the quorum is met or can no longer be met. A node that is out of service reports an
+    /// unknown outcome, since it may have counted only itself.
     async fn until_met(&mut self) -> Result<Achieved, RequestError> {
         let env = self.shared.env.clone();
         let mut lost_until = None;
@@ -341,8 +341,8 @@ impl Replication {
         }
     }
 
-    /// Whether others may yet serve in place of a replica that was lost. For owners, and for distinct nodes that were asked
-    /// for, nobody can.
+    /// Returns whether a fallback may still replace a disconnected replica. Fallbacks can't satisfy PW or
+    /// `node_confirms`.
     fn may_find_others(&self, unmet: Unmet, until: &mut Option<Instant>) -> bool {
         let now = self.shared.env.now();
         matches!(unmet, Unmet::Slots { .. } | Unmet::Durable { .. })
@@ -350,22 +350,22 @@ impl Replication {
             && now < *until.get_or_insert(now + LOST_MAX)
     }
 
-    /// Goes on with those that are up now, if one that was written to has been seen to be down since. Where too few are
-    /// left, a replica that was starting, and refused, may take it by now.
+    /// Recomputes the preference list if a replica has been marked down, or if too few are left: one that refused while
+    /// it was starting may accept by now.
     fn follow(&mut self) -> Result<(), RequestError> {
         let reach = self.shared.reach(self.shared.master.services[self.spec.service].code);
         let are_enough = !matches!(self.tally.verdict(), Verdict::Impossible(_));
         if are_enough && self.list.entries().iter().all(|entry| reach.up(entry.node)) {
             return Ok(());
         }
-        // The list stays as it is, for those who are still to get hints.
+        // Keep the list, so that the remaining replicas still get hints.
         if self.shared.has_withdrawn() {
             return Err(RequestError::Unknown);
         }
         self.go_on_with(reach)
     }
 
-    /// Goes on with the newer list that a replica has refused this one for. What others have acknowledged stays.
+    /// Switches to the newer topology that a replica has reported. Existing acknowledgements still count.
     async fn catch_up(&mut self) -> Result<(), RequestError> {
         let Some((ver, ahead)) = self.overtaken else { return Ok(()) };
         let newer = self.shared.newer(self.list.partition(), ver, ahead, self.spec.deadline).await;
@@ -376,7 +376,7 @@ impl Replication {
         self.go_on_with(self.shared.reach(self.shared.master.services[self.spec.service].code))
     }
 
-    /// Goes on with the item in the layout that the cluster has decided for since it was written.
+    /// Converts the item if the cluster has switched schema versions since it was written.
     fn follow_layout(&mut self) {
         let services = &self.shared.master.services;
         let now = former::in_use(services, &self.topology, self.spec.service);
@@ -393,13 +393,13 @@ impl Replication {
         (self.list, self.reach) = (list_of(&self.topology, &self.spec, &reach), reach);
         self.without.add(absent(&self.list, &self.reach));
         let followed = self.tally.follow(&self.list);
-        // Also if those are too few: whoever is to have it gets it.
+        // Send to every replica on the list, even if they are too few for the quorum.
         let unsent: Vec<AskId> = self.tally.unsent().map(|(id, _)| id).collect();
         unsent.into_iter().for_each(|ask| self.send(ask));
         followed.map_err(|unmet| RequestError::unmet(unmet, std::mem::take(&mut self.failures)))
     }
 
-    /// How many copies of what was achieved are durable.
+    /// Returns how many of the achieved replicas are durable.
     fn durable_copies(&self, achieved: Achieved) -> u8 {
         if self.spec.quorum.counts_memory() { self.tally.durable().copies() } else { achieved.copies() }
     }
@@ -412,7 +412,7 @@ impl Replication {
         }
     }
 
-    /// After the client has its answer: sees to it that every slot gets the item or a hint.
+    /// Continues after the reply to the client, until every slot has the item or a hint.
     fn finish_in_background(self) {
         if self.body.is_empty() || self.is_over() {
             return;
@@ -431,7 +431,7 @@ impl Replication {
         self.overtaken.is_none() && self.sent.iter().all(|sent| sent.answered)
     }
 
-    /// Gives the owners that have neither the item nor a hint.
+    /// Finishes replication, and returns the owners that have neither the item nor a hint.
     async fn finish(mut self, mut late: Late) -> Late {
         let env = self.shared.env.clone();
         let mut owed = Owed { ledger: self.shared.handoff.hints.clone(), nodes: Vec::new() };
@@ -440,7 +440,7 @@ impl Replication {
         self.spec.deadline = self.spec.deadline.max(env.now() + REST_MIN);
         while !self.is_over() {
             if self.catch_up().await.is_err() && self.overtaken.take().is_some() {
-                // This node does not hear who has the slots now. Stand-ins take it all the same.
+                // This node could not learn the new owners. Fallbacks accept the write regardless.
                 std::mem::take(&mut self.refused).into_iter().for_each(|index| self.stand_in_for(index));
             }
             let is_late = env.now() >= owed_from;
@@ -456,7 +456,7 @@ impl Replication {
                     late.retain(|owner| not_there.contains(&owner));
                 }
                 Ok(None) => break,
-                // Late, where this node stood still: what is still lacking gets its hint now.
+                // This node may have stalled past the deadline. Write hints for the outstanding replicas now.
                 Err(_) if env.now() >= self.spec.deadline => {
                     if self.outstanding().is_empty() {
                         break;
@@ -470,7 +470,7 @@ impl Replication {
         late
     }
 
-    /// The owners that have not acknowledged the item, be it in memory.
+    /// Returns the owners that have not acknowledged the item, even in memory.
     fn not_there(&self) -> Vec<NodeId> {
         let has = |seat: &Seat| {
             let mut asks = self.tally.asks().map(|(_, ask)| ask);
@@ -483,8 +483,8 @@ impl Replication {
         self.list.seats().iter().filter(|seat| !has(seat)).map(|seat| seat.member.node).collect()
     }
 
-    /// The nodes that will lack the write if those that have not answered yet never do, and were not given up for
-    /// others: owners that were asked, and those that somebody stands in for.
+    /// Returns the owners that will lack the write if the pending, unhedged requests never complete: those asked
+    /// directly, and those whose fallback was asked.
     fn outstanding(&self) -> Vec<NodeId> {
         let waiting = self.sent.iter().filter(|sent| !sent.answered && !sent.hedged);
         let asks: Vec<Ask> = waiting.map(|sent| *self.tally.ask(sent.ask)).collect();
@@ -504,7 +504,7 @@ impl Replication {
         match outcome {
             None => self.tally.accepted(ask),
             Some(Ok(_)) => self.tally.acked(ask),
-            // No failure: it goes to whoever has the slots now.
+            // Not a failure: the write goes to the new owners.
             Some(Err(failure)) if newer_ver(&failure).is_some() => {
                 let (ver, node) = (newer_ver(&failure).unwrap_or_default(), self.tally.ask(ask).node);
                 self.overtaken = self.overtaken.max(Some((ver, node)));
@@ -522,7 +522,7 @@ impl Replication {
         }
     }
 
-    /// When the next unanswered replica has had its time.
+    /// Returns when the next pending request is due for a hedge.
     fn next_hedge(&self, needed: bool) -> Option<Instant> {
         if self.spec.quorum.strict {
             return None;
@@ -531,11 +531,11 @@ impl Replication {
         waiting.map(|sent| sent.at + self.patience(sent.ask, needed)).min()
     }
 
-    /// How long an ask may stay unanswered before it is hedged: the peer's own measure while the client waits for it and
-    /// the budget lasts.
+    /// Returns the hedge delay of a request: the peer's measured delay while the client is waiting and the hedge budget
+    /// lasts, and `PATIENCE` otherwise.
     fn patience(&self, ask: AskId, needed: bool) -> Duration {
         let Ask { node, state, .. } = *self.tally.ask(ask);
-        // What it has in memory counts already, where that is what the client waits for.
+        // No hedge is needed if the in-memory acknowledgement is all that the client waits for.
         let counts = || matches!(self.tally.shortfall(), Some(Unmet::Slots { .. }));
         let needed = needed && !(state == AskState::Accepted && counts());
         if needed && node != self.shared.me && self.shared.requests.hedge_budget.left() {
@@ -576,7 +576,7 @@ impl Replication {
     }
 }
 
-/// Who is written to, of those that are up.
+/// Returns the active preference list of a write.
 pub(super) fn list_of(topology: &Topology, spec: &WriteSpec, reach: &Reach) -> ActiveList {
     let preferences = topology.preference_list(topology.partition(spec.at.position));
     let (n, up) = (usize::from(spec.quorum.n), |node| reach.up(node));
@@ -586,12 +586,12 @@ pub(super) fn list_of(topology: &Topology, spec: &WriteSpec, reach: &Reach) -> A
     }
 }
 
-/// The owners that others stand in for.
+/// Returns the owners that are down.
 fn absent(list: &ActiveList, reach: &Reach) -> Vec<NodeId> {
     list.seats().iter().map(|seat| seat.member.node).filter(|owner| !reach.up(*owner)).collect()
 }
 
-/// What the replicas are told of what is waited for.
+/// Returns the flags that tell replicas which acknowledgements the coordinator needs.
 fn flags_of(spec: &WriteSpec) -> u8 {
     let quorum = spec.quorum;
     let frees = if spec.frees_room { flags::FREES_ROOM } else { 0 };

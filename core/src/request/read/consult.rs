@@ -1,8 +1,8 @@
-//! What an owner's answer is worth, and whom to ask where it may lack something (docs/protocols.md §2).
+//! Reading from owners that may have missed writes: consulting their hint holders (docs/protocols.md §2).
 //!
-//! An owner names the members that keep hints for it where the key stands. Other owners among them are asked as owners; what
-//! they keep for others, they have. Any other member hands a copy over and deletes it, so it is asked before the owner: what
-//! is delivered between the two answers is in the second one.
+//! An owner's response names the members that hold hints for it in the key's range. Those that are also owners are read
+//! as owners, since they keep their rows. Any other holder deletes its row after delivery, so it must be read before
+//! the owner. A hint delivered between the two reads then appears in the second.
 
 use super::{Incoming, Reading, ReplicaState, is_of_a_lost_node};
 use crate::{
@@ -13,34 +13,34 @@ use crate::{
 use rondel_proto::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How much an owner's answer says.
+/// How far an owner's response can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// All that it could.
+    /// The response is complete.
     Full,
-    /// It may have missed writes, and does not know which.
+    /// The owner is possibly stale: it does not know which writes it has missed.
     Unsure,
-    /// It was away, and has not been compared with the other owners since.
+    /// Anti-entropy has not compared the owner since its last absence.
     Uncompared,
-    /// Somebody keeps writes for it, and can't be asked.
+    /// A node that holds hints for the owner is unavailable.
     Lacking,
-    /// The same, but for it alone: other owners have them.
+    /// As `Lacking`, but the hints are only for this owner, so the other owners have the writes.
     LackingAlone,
-    /// Others must answer first.
+    /// Other nodes must respond first.
     NotYet,
 }
 
-/// The members without a slot of the key that keep hints for its owners, and what has come of asking them.
+/// The hint holders that own no slot of the key, and the outcome of reading from each.
 #[derive(Debug, Default)]
 pub(super) struct Consulted(BTreeMap<NodeId, Option<Result<(), Failure>>>);
 
 impl Consulted {
-    /// A member has said what it holds of the key, which has gone into the answer; or it has failed.
+    /// Records that a holder's item has been merged, or that the holder has failed.
     pub(super) fn said(&mut self, keeper: NodeId, said: Result<(), Failure>) {
         self.0.insert(keeper, Some(said));
     }
 
-    /// Those whose connection was lost.
+    /// Returns the holders whose connection was lost.
     pub(super) fn lost(&self) -> impl Iterator<Item = NodeId> {
         let is_lost = |said: &Option<Result<(), Failure>>| matches!(said, Some(Err(failure)) if is_of_a_lost_node(failure));
         self.0.iter().filter(move |(_, said)| is_lost(said)).map(|(keeper, _)| *keeper)
@@ -52,14 +52,14 @@ impl Consulted {
 }
 
 impl Reading {
-    /// How much the answer of one that was asked says by now. Asks whoever must be heard first.
+    /// Returns the current trust in a replica's response, and asks any hint holder that must respond first.
     pub(super) fn trust(&mut self, index: usize) -> Trust {
         let (node, owned) = (self.asked[index].node, self.asked[index].owned);
         if owned == 0 {
             return Trust::Full;
         }
         let Lack { is_unsure, is_uncompared, mut keepers, is_alone } = self.asked[index].lack.clone();
-        // The owner may not know that this node took it for down.
+        // The owner may not know that this node considered it down.
         if self.shared.handoff.hints.has_for(self.list.partition().index(), owned)
             && !keepers.contains(&self.shared.me)
         {
@@ -76,7 +76,7 @@ impl Reading {
         for (at, keeper) in keepers.into_iter().enumerate().filter(|(_, keeper)| *keeper != node) {
             match self.hear(keeper) {
                 Heard::NotYet => wait = true,
-                // The owner knows better than what is said about it.
+                // Only gossip named this holder, and the owner's own report takes precedence.
                 Heard::Failed if at >= named => {}
                 Heard::Failed => {
                     gone.insert(keeper);
@@ -93,8 +93,8 @@ impl Reading {
             return Trust::NotYet;
         }
         if !gone.is_empty() {
-            // An acknowledged write is on two nodes: if one is gone, the other can still tell. If more are, it may have
-            // been on just these, and on its way to the other owners.
+            // An acknowledged write is on two nodes, so it survives the absence of one. If more are absent, it may have
+            // reached only those.
             let seats = self.list.seats().iter().map(|seat| seat.member.node);
             gone.extend(seats.filter(|owner| !self.reach.up(*owner)));
             trust =
@@ -103,10 +103,10 @@ impl Reading {
         trust
     }
 
-    /// Who is up and may keep hints for an owner, but for those that are `known`. An owner that can't reach it yet does not
-    /// name it. Whoever was asked counts on, though it may say by now that it keeps nothing.
+    /// Returns the members, apart from `known`, that are up and may hold hints for `owner`. An owner does not name a
+    /// holder that it can't reach yet. A holder that was already asked stays included, even if it now reports no hints.
     ///
-    /// Where the owner has the key, only those count that are just back: any other one it would know of.
+    /// If the owner has the key, only members that have just returned count: it would know of any other.
     fn heard_of(&self, owner: NodeId, known: &[NodeId], is_absent: bool) -> Vec<NodeId> {
         let (peers, now) = (self.shared.peers(), self.shared.env.now());
         let keeps = |peer: &PeerStatus| peer.may_keep_for(owner) && (is_absent || peer.is_just_back(now));
@@ -116,14 +116,14 @@ impl Reading {
         keepers.map(|(node, _)| *node).filter(|node| !known.contains(node)).collect()
     }
 
-    /// Whether a member has said what it keeps of the key. It is asked if it was not yet.
+    /// Returns the state of the read from a hint holder, and starts that read if needed.
     fn hear(&mut self, keeper: NodeId) -> Heard {
         let entry =
             self.list.entries().iter().find(|entry| entry.node == keeper && entry.owned != 0).copied();
         if let Some(entry) = entry {
             let asked = self.asked.iter().find(|asked| asked.node == keeper);
             return match asked.map(|asked| (asked.state, asked.counted)) {
-                // It has said that it holds something else, and not yet what.
+                // A holder that has sent only a differing digest still owes its item.
                 Some((ReplicaState::Waiting, _) | (ReplicaState::Holds(_), false)) => Heard::NotYet,
                 Some((ReplicaState::Absent | ReplicaState::Holds(_), _)) => Heard::AsOwner,
                 Some((ReplicaState::Failed | ReplicaState::Lost, _)) => Heard::Failed,
@@ -153,7 +153,7 @@ impl Reading {
         }
     }
 
-    /// Asks an owner once more, now that those who keep something for it have said what.
+    /// Rereads an owner after its hint holders have responded.
     fn ask_again(&mut self, index: usize) {
         let heard = self.consulted.0.iter().filter(|(_, said)| matches!(said, Some(Ok(()))));
         let heard_after = heard.map(|(keeper, _)| *keeper).collect();
@@ -165,7 +165,7 @@ impl Reading {
 }
 
 enum Heard {
-    /// It has a slot of the key, and has answered like any owner.
+    /// The holder owns a slot of the key, and has responded as an owner.
     AsOwner,
     AsKeeper,
     Failed,

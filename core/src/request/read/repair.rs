@@ -16,13 +16,13 @@ use rondel_proto::{
 };
 use std::time::Duration;
 
-/// One read in so many completes the picture with digests of the owners that it did not need.
+/// One read in this many also checks the digests of the owners that its quorum did not need.
 const COMPLETE_ONE_IN: u64 = 32;
-/// How long the rest of a read may take after the client has its answer.
+/// How long read repair may take after the reply to the client.
 const REPAIR_WAIT: Duration = Duration::from_secs(5);
 
 impl Reading {
-    /// Brings the owners that are behind what was found up to it, once the client has its answer.
+    /// Sends the merged item to stale owners, in a background task.
     pub(super) fn repair_in_background(mut self) {
         let complete = self.shared.random_below(COMPLETE_ONE_IN) == 0;
         let waiting = self.asked.iter().any(|asked| asked.state == ReplicaState::Waiting);

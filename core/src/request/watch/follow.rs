@@ -1,4 +1,4 @@
-//! Following one key: who tells of it, and reading it whenever it may have changed.
+//! The watch loop of one key: subscribes to its replicas, and rereads it whenever it may have changed.
 
 use super::{super::Request, listen, over};
 use crate::{
@@ -17,15 +17,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often a key is read if not all nodes that have it tell of it: they may run an earlier release, or not be reached. And
-/// how often it is looked whether something has ended.
+/// The polling interval while some replica sends no notifications, because it is unreachable or runs an earlier
+/// release. Also the interval of expiry checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The least time from one read to the next.
+/// The minimum interval between reads.
 const READ_PAUSE: Duration = Duration::from_millis(10);
-/// After so long a read takes nobody's turn any more: it may wait for a node that is down.
+/// After this long a read releases its concurrency permit, since it may be waiting for a node that is down.
 const TURN_MAX: Duration = Duration::from_millis(100);
 
-/// Reads a key for all who watch it alike.
+/// Reads a key on behalf of all watches with the same options.
 pub(super) struct Follower<V: Vnode> {
     request: Request<V, ()>,
     what: What,
@@ -38,7 +38,7 @@ impl<V: Vnode> Follower<V> {
         Self { request, what, followed, tellers: BTreeSet::new() }
     }
 
-    /// Runs until nobody watches any more, or the node ends.
+    /// Runs until the last watch is dropped or the node stops.
     pub(super) async fn run(mut self) {
         let shared = self.shared().clone();
         let (env, followed) = (shared.env.clone(), self.followed.clone());
@@ -89,7 +89,7 @@ impl<V: Vnode> Follower<V> {
         }
     }
 
-    /// Reads the key and shows what is found; none if too few have answered: then it is still to be read.
+    /// Reads the key and publishes the result. Returns `None` if the quorum fails; the read then remains due.
     async fn read(&self, not_before: &mut Instant) -> Option<RawFound> {
         let (shared, followed) = (self.shared(), &self.followed);
         let env = &shared.env;
@@ -111,17 +111,17 @@ impl<V: Vnode> Follower<V> {
             followed.fail_read();
             return None;
         };
-        // It is a part of all that the connection received at once, and kept for as long as somebody watches.
+        // Copy the item, or it would pin the connection's whole receive buffer for as long as it is watched.
         found.item = found.item.map(|item| Bytes::copy_from_slice(&item));
         followed.end_read(found.digest);
         followed.shown.send_replace(Shown { read: number, item: found.clone().shown(shared) });
         Some(found)
     }
 
-    /// Goes to those that have the key now, or stand in for one of them.
+    /// Subscribes to the key's current owners and fallbacks.
     fn find_tellers(&mut self) {
         let shared = self.shared().clone();
-        // While it does not serve, those of before are as good as any.
+        // Keep the previous subscriptions while this node is not ready.
         let Ok(plan) = self.request.plan() else { return };
         if shared.mutants.has_watch(WatchMutant::StayWithOwners) && !self.tellers.is_empty() {
             return;

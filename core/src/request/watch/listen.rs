@@ -1,8 +1,8 @@
-//! Hearing from a node which of its rows are written.
+//! Change notifications for watched keys, by long polling.
 //!
-//! One request waits at the node, however many keys are watched there; another one tells it of keys that are new or don't
-//! count any more. So a watched key takes no place of other requests. An answer that fails to come says that neither side
-//! knows what the other one knows: then all keys are read, and told anew.
+//! One request waits at each node, however many keys are watched there, so watches don't crowd out other requests. A
+//! second request adds and removes keys. After a missing response the two sides may disagree, so the subscriber rereads
+//! all keys and subscribes again.
 
 use super::over;
 use crate::{
@@ -19,22 +19,22 @@ use bytes::Bytes;
 use rondel_proto::{Msg, Wire, id::NodeId, wire};
 use std::{pin::pin, sync::Arc, time::Duration};
 
-/// How long a request waits for news.
+/// The duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How much longer its answer may take.
+/// The additional time allowed for a response.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// After what time a node is tried again that did not answer.
+/// The delay before retrying a node that did not respond.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a node wants to hear of another one's rows. See [`Wishes`].
+/// A change to a node's subscription. See [`Wishes`].
 #[wire(crate = rondel_proto, released = none)]
 struct Listen {
     session: u64,
     begins: bool,
-    /// Keys, each with the number by which it is told of.
+    /// Keys to add, each with the id that notifications use for it.
     more: Vec<(u64, Vec<u8>)>,
     less: Vec<u64>,
-    /// Whether the answer may wait until there are news.
+    /// Whether the response may wait for a change.
     waits: bool,
 }
 
@@ -42,7 +42,7 @@ struct Listen {
 #[wire(crate = rondel_proto, released = none)]
 struct News(Vec<(u64, u64)>);
 
-/// Hears from a node as long as somebody follows a key there.
+/// Polls a node for as long as any key is watched there.
 pub(super) async fn run(shared: Arc<Shared>, teller: Teller) {
     let mut over = pin!(over(&shared));
     let (mut session, mut begins) = (shared.env.random_u64(), true);
@@ -93,7 +93,8 @@ async fn ask(shared: Arc<Shared>, (node, service): Teller, listen: Listen) -> Re
     let outcome = if node == shared.me {
         serve(&shared, service, node, body).await
     } else {
-        // The other connections are not closed before their last answer. And how long this takes says nothing of the node.
+        // Use the bulk connection: the others stay open until their last response, and this latency says nothing about
+        // the node.
         let head = shared.head(service, core_message::LISTEN);
         let (reply, answer) = ReplyTo::channel();
         let message = Outgoing { head, key: Bytes::new(), body, deadline: until };
@@ -104,7 +105,7 @@ async fn ask(shared: Arc<Shared>, (node, service): Teller, listen: Listen) -> Re
     Ok(news.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned().0)
 }
 
-/// Tells a node which rows have been written here, of those that it wants to hear of.
+/// Replies with the subscribed rows that have been written on this node.
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, from: NodeId, body: Bytes) -> Outcome {
     if shared.mutants.has_watch(WatchMutant::TellNothing) {
         return Err(Failure::new(FailureCode::Unsupported));

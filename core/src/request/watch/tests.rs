@@ -27,7 +27,7 @@ fn what_nobody_watches_any_more_is_forgotten_here_and_where_it_was_told_of() {
         let seven = Some(Some(Msg::new(&Highest(7))));
         assert_eq!((first.next().await, second.next().await), (seven.clone(), seven));
         sim.sleep(Duration::from_secs(1)).await;
-        // One for whoever counts them, and one for the write.
+        // One read for the watch that `reads` creates, and one for the write.
         assert_eq!(reads() - before, 2);
         assert_eq!(nodes[0].shared().requests.watches.count(), 1, "both share what is read");
         drop(first);
