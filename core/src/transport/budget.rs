@@ -1,11 +1,11 @@
-//! Budgets of bytes: what may be queued to one peer, and to all of them together.
+//! Memory budgets: limits on the bytes queued to one peer, and to all peers together.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
-/// Bytes that may be held at once, here and in the budget that this one is part of.
+/// A limit on the bytes held at once. It may be nested in a larger budget.
 pub(super) struct Budget {
     used: AtomicUsize,
     bytes_max: usize,
@@ -21,8 +21,8 @@ impl Budget {
         Arc::new(Self { used: AtomicUsize::new(0), bytes_max, whole: Some(whole.clone()) })
     }
 
-    /// Holds `bytes` until the guard goes; `None` if they don't fit. An empty budget takes anything: what may be
-    /// sent at all must not be refused for ever.
+    /// Reserves `bytes` until the guard is dropped; `None` if they don't fit. An empty budget admits any size, so that
+    /// a valid message is never refused forever.
     pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<Held> {
         if !self.reserve(bytes) {
             return None;
@@ -46,7 +46,7 @@ impl Budget {
     }
 }
 
-/// A part of a budget, given back when dropped.
+/// A reservation, released on drop.
 pub(super) struct Held {
     budget: Arc<Budget>,
     bytes: usize,

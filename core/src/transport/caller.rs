@@ -1,8 +1,8 @@
-//! A caller: a connection that a peer has dialled to this node.
+//! Inbound connections (callers): connections that a peer has dialled to this node.
 //!
-//! Every request on it is judged at the door: a member of the cluster is passed on, a stranger only with the few
-//! messages that strangers may send (the join), and a message that both sides know differently is refused. Bytes
-//! that keep no protocol end the connection, and nothing else.
+//! Every request is authorized on arrival. Members may send any message. Non-members (strangers) may send only a few,
+//! such as the join request. A message whose schema differs between the two sides is refused. A protocol violation
+//! closes the connection and affects nothing else.
 
 use super::{
     Clash, PeerInfo, Standing,
@@ -40,24 +40,24 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// What requests of one caller may hold until they are answered. At least one frame of any length fits.
+/// Maximum bytes that one caller's unanswered requests may hold. At least one frame of any length fits.
 const CREDIT_BYTES: usize = FRAME_BYTES_MAX + (1 << 20);
-/// The same for the control stream, so that requests never hold up control.
+/// A separate limit for the control stream, so that requests never block control messages.
 const CONTROL_CREDIT_BYTES: usize = 4 << 20;
-/// What a request costs besides its bytes.
+/// Overhead charged for each request, in addition to its bytes.
 const REQUEST_COST_BYTES: usize = 512;
 /// Bytes of replies that may be queued to one caller.
 const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
-/// Streams with many requests that one caller may open.
+/// Maximum shared streams that one caller may open.
 const LANES_MAX: usize = 16;
-/// The longest detail of a failure that is sent.
+/// Maximum length of the detail in a failure reply.
 const DETAIL_BYTES_MAX: usize = 4 << 10;
-/// How long a stranger that asked for what it may not have is kept, so that the refusal reaches it.
+/// How long a non-member's connection stays open after a forbidden request, so that the refusal is delivered.
 const STRANGER_LINGER: Duration = Duration::from_secs(1);
-/// How long a stranger may stay.
+/// Maximum lifetime of a non-member's connection.
 const STRANGER_STAY: Duration = Duration::from_secs(120);
 
-/// Something in a queue for the caller.
+/// A queued reply.
 struct Answer {
     correlation: u64,
     said: Said,
@@ -65,11 +65,11 @@ struct Answer {
     _credit: Option<Credit>,
 }
 
-/// What is said of a request.
+/// The content of a reply.
 enum Said {
-    /// The write is in memory. Its answer, which holds the request's credit, follows.
+    /// The write is in memory. The final reply follows, and holds the request's credit.
     Accepted,
-    /// The answer.
+    /// The final reply.
     Outcome(Outcome),
 }
 
@@ -85,14 +85,14 @@ pub(super) struct Caller {
     credit: Semaphore,
     control_credit: Semaphore,
     budget: Arc<Budget>,
-    /// That a member has made the connection.
+    /// Set once the caller is known to be a member. It counts this connection for that peer.
     called: OnceLock<Called>,
     traffic: Arc<Traffic>,
     lanes: Mutex<Vec<Arc<Lane<Answer>>>>,
     writing: AtomicUsize,
 }
 
-/// Why an incoming connection was not taken.
+/// Why an incoming connection was rejected.
 #[derive(Debug, thiserror::Error)]
 enum AcceptError {
     #[error("{0}")]
@@ -123,7 +123,7 @@ impl From<quinn::ConnectionError> for AcceptError {
 }
 
 impl AcceptError {
-    /// Whether the caller belongs to somebody else.
+    /// Whether the error is an identity mismatch.
     fn is_distrust(&self) -> bool {
         matches!(self, Self::Certificate | Self::Refused(Refusal::Imposter { .. }))
     }
@@ -131,7 +131,7 @@ impl AcceptError {
 
 type Stream = (SendStream, RecvStream);
 
-/// Takes an incoming connection and serves it until it ends.
+/// Accepts an incoming connection and serves it until it closes.
 pub(super) async fn accept(shared: Arc<Shared>, incoming: Incoming) {
     let addr = incoming.remote_address();
     let class = shared.config.class;
@@ -237,7 +237,7 @@ impl Caller {
         self.member.load(Ordering::Relaxed)
     }
 
-    /// A stranger has been admitted to the cluster.
+    /// Promotes the caller to a member, after it has joined the cluster.
     pub(super) fn admit(&self) {
         self.member.store(true, Ordering::Relaxed);
         if let Some(remote) = self.shared.peers.get(self.info.node) {
@@ -250,13 +250,13 @@ impl Caller {
         self.connection.close(code.into(), why.as_bytes());
     }
 
-    /// Whether every request has been answered and the answers are with QUIC.
+    /// Whether every request has been answered and QUIC has taken all replies.
     pub(super) fn quiet(&self) -> bool {
         self.credit.available_permits() == CREDIT_BYTES
             && self.control_credit.available_permits() == CONTROL_CREDIT_BYTES
     }
 
-    /// Whether every stream of answers has ended and been acknowledged.
+    /// Whether every reply stream has ended and been acknowledged.
     pub(super) fn flushed(&self) -> bool {
         self.writing.load(Ordering::Relaxed) == 0
     }
@@ -268,7 +268,7 @@ impl Caller {
         }
     }
 
-    /// Drops all answers, those that are queued and those to come.
+    /// Drops all queued and future replies.
     pub(super) fn abandon(&self) {
         for lane in lock(&self.lanes).iter() {
             lane.abandon();
@@ -315,7 +315,7 @@ impl Caller {
         }
     }
 
-    /// Serves a stream with many requests until it ends.
+    /// Serves a shared stream until it ends.
     async fn serve_lane(self: Arc<Self>, sender: SendStream, receiver: RecvStream, control: bool) {
         let lane = Arc::new(Lane::new());
         lock(&self.lanes).push(lane.clone());
@@ -353,7 +353,7 @@ impl Caller {
             }
         };
         let Ok(arrived) = env.timeout(LARGE_FRAME_TIMEOUT, arrive).await else {
-            return Ok(()); // Dropping the stream tells the peer; its deadline has passed long ago.
+            return Ok(()); // Dropping the stream tells the peer, whose deadline has long passed.
         };
         let (frame, received, credit) = arrived?;
         let lane = Arc::new(Lane::new());
@@ -369,7 +369,7 @@ impl Caller {
                 |answer: &Answer, _, out: &mut Outgoing| put_answer(out, answer.correlation, &answer.said);
             let written = write_lane(&caller.shared.env, &lane, &mut sender, &caller.traffic, encode).await;
             if written.is_ok() && sender.finish().is_ok() {
-                // Until the peer has it all, or the connection ends: both are an end.
+                // Wait until the peer has received everything or the connection closes.
                 let _ = sender.stopped().await;
             }
             lane.abandon();
@@ -377,7 +377,7 @@ impl Caller {
         });
     }
 
-    /// Waits until `bytes` more may be held for this caller, and for all of them together.
+    /// Waits for `bytes` of credit from this caller's limit and, except for control messages, from the node's.
     async fn take_credit(self: &Arc<Self>, bytes: usize, control: bool) -> Credit {
         let cost = u32::try_from(bytes + REQUEST_COST_BYTES).unwrap_or(u32::MAX);
         let own = if control { &self.control_credit } else { &self.credit };
@@ -422,7 +422,7 @@ impl Caller {
         }
         if !self.member() && !self.shared.config.strangers_may.contains(&(head.service, head.message)) {
             self.dismiss();
-            // One that takes itself for a member learns by this that it was one.
+            // A removed node that still considers itself a member learns of its removal from this.
             let hello = self.shared.hello();
             let mut detail = BytesMut::with_capacity(24);
             detail.put_u128_le(hello.lineage.0);
@@ -486,14 +486,15 @@ impl Caller {
         let Ok(mut sender) = self.connection.open_uni().await else { return };
         let mut out = Outgoing::default();
         put_answer(&mut out, answer.correlation, &answer.said);
-        // An error means that the connection has ended: nobody waits any more.
+        // An error means that the connection has closed, so the requester is no longer waiting.
         if out.write(&mut sender, &self.traffic).await.is_ok() && sender.finish().is_ok() {
             let _ = sender.stopped().await;
         }
     }
 }
 
-/// Says on a stream that a write is in memory. At most one of these is queued for each request that holds credit.
+/// Returns a callback that reports on this stream that a write is in memory. It queues at most one frame per request
+/// that holds credit.
 fn accepted_on(lane: &Arc<Lane<Answer>>, correlation: u64) -> Accepted {
     let lane = lane.clone();
     Box::new(move || lane.push(Answer { correlation, said: Said::Accepted, _held: None, _credit: None }))
@@ -508,7 +509,8 @@ fn frame_bytes(frame: &Frame) -> usize {
     }
 }
 
-/// What is answered where the true answer can't be sent. The request may have been done: no code that says otherwise.
+/// Returns the failure that replaces a reply which can't be sent. The request may have been executed, so the code must
+/// not imply otherwise.
 fn unsent(why: &str) -> Outcome {
     Err(Failure::because(FailureCode::Dropped, why))
 }
@@ -536,7 +538,7 @@ fn put_answer(out: &mut Outgoing, correlation: u64, said: &Said) {
     }
 }
 
-/// Bytes held for a request until its answer is with QUIC.
+/// Flow control credit that a request holds until QUIC has taken its reply.
 struct Credit {
     caller: Arc<Caller>,
     cost: u32,

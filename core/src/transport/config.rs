@@ -1,44 +1,44 @@
-//! What a transport is told when it starts.
+//! Transport configuration and node identity.
 
 use rondel_proto::id::{NodeId, StoreId};
 use std::{fmt, net::SocketAddr, time::Duration};
 
-/// How a transport behaves. `new` gives the defaults.
+/// The settings of a transport. `new` returns the defaults, which the fields give in parentheses.
 #[derive(Debug, Clone)]
 pub struct TransportConfig {
-    /// What it is for, in logs: `requests` or `bulk`.
+    /// The transport's name in logs: `requests` or `bulk`.
     pub class: &'static str,
-    /// Where to listen; port 0 takes any.
+    /// The address to listen on. Port 0 selects a free port.
     pub bind: SocketAddr,
-    /// Shared streams per connection, 1 to 8 (1): more lose less to a lost datagram, fewer write more at once.
+    /// Shared streams per connection, 1 to 8 (1). More streams reduce head-of-line blocking; fewer give larger writes.
     pub request_streams: usize,
-    /// How long a connection may take until the hellos are exchanged (2 s).
+    /// Timeout for connecting, including the exchange of hellos (2 s).
     pub connect_timeout: Duration,
-    /// Silence after which a connection is lost (5 s).
+    /// Silence after which a connection counts as lost (5 s).
     pub idle_timeout: Duration,
-    /// How often an idle connection is made use of (1.5 s).
+    /// Keep-alive interval of an idle connection (1.5 s).
     pub keep_alive: Duration,
-    /// The first wait after a lost connection (50 ms); it doubles, with jitter.
+    /// Initial reconnect backoff (50 ms). It doubles, with jitter.
     pub backoff_min: Duration,
-    /// The longest wait (2 s).
+    /// Maximum reconnect backoff (2 s).
     pub backoff_max: Duration,
-    /// Requests in flight to one peer (16,384).
+    /// Maximum requests in flight to one peer (16,384).
     pub in_flight_max: usize,
-    /// Bytes of requests queued to one peer (64 MiB).
+    /// Maximum bytes of requests queued to one peer (64 MiB).
     pub queue_bytes_max: usize,
-    /// Bytes that requests to all peers, their large replies, requests of all peers, and replies to them may each
-    /// hold at a time (256 MiB).
+    /// Node-wide limit in bytes for each of: outbound requests, their large replies, inbound requests, and their
+    /// replies (256 MiB).
     pub node_bytes_max: usize,
-    /// Connections that may be open, dialled ones included, for a new one to be accepted (1,024).
+    /// Number of open connections, including outbound ones, at which new inbound connections are refused (1,024).
     pub connections_max: usize,
-    /// The (service, message) pairs that somebody outside of the membership may send: the join.
+    /// The (service, message) pairs that a non-member may send, such as the join request.
     pub strangers_may: Vec<(u32, u16)>,
-    /// The largest datagram to look for, up to 6,500 bytes (6,500).
+    /// Upper bound of path MTU discovery, at most 6,500 bytes (6,500).
     pub mtu_max: u16,
 }
 
 impl TransportConfig {
-    /// The defaults.
+    /// Returns the default settings for listening on `bind`.
     #[must_use]
     pub fn new(bind: SocketAddr) -> Self {
         Self {
@@ -60,16 +60,16 @@ impl TransportConfig {
     }
 }
 
-/// Who this node is.
+/// This node's identity and credentials.
 #[derive(Clone)]
 pub struct Identity {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
     /// The id of the node's store.
     pub store: StoreId,
     /// How often the store has been opened.
     pub boot: u64,
-    /// Drawn anew at this start.
+    /// A random number that identifies this process.
     pub nonce: u64,
     /// The node's certificate, in DER.
     pub certificate_der: Vec<u8>,

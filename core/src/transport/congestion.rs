@@ -1,16 +1,16 @@
-//! How much may be on its way to a peer.
+//! Congestion control: CUBIC with a minimum window.
 //!
-//! CUBIC, as everywhere, but never below a floor. CUBIC is made for long ways: a few datagrams lost by chance, or overtaken
-//! by others, leave a window of two, which takes seconds to grow again however short the way is; meanwhile requests that
-//! the network would carry at once wait for acknowledgements. The floor is a window of fixed size, as eRPC's session
-//! credits are (Kalia, Kaminsky, Andersen: Datacenter RPCs can be general and fast, NSDI 2019). What is in flight is
-//! bounded all the same, and where nothing is acknowledged at all nothing but probes is sent, ever more seldom.
+//! CUBIC is designed for long paths. A few randomly lost or reordered datagrams shrink its window to two, and recovery
+//! takes seconds however short the path is. Meanwhile requests that the network could carry at once wait for
+//! acknowledgements. The minimum is a fixed window, like eRPC's session credits (Kalia, Kaminsky, Andersen: Datacenter
+//! RPCs can be general and fast, NSDI 2019). Data in flight stays bounded, and if nothing is acknowledged, only probes
+//! are sent, with backoff.
 
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 use std::{any::Any, sync::Arc, time::Instant};
 
-/// Makes CUBIC with a floor, in bytes.
+/// A factory for CUBIC controllers with a minimum window in bytes.
 pub(super) struct FlooredCubic {
     pub(super) floor_bytes: u64,
     pub(super) cubic: Arc<CubicConfig>,

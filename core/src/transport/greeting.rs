@@ -1,16 +1,16 @@
-//! The exchange of hellos, and what follows from it: which messages both sides know alike.
+//! Connection handshake: the exchange of hellos, which determines the messages that both sides support.
 
 use bytes::BytesMut;
 use quinn::{RecvStream, SendStream};
 use rondel_proto::hello::{Hello, HelloError, PREFIX_BYTES};
 
-/// Why no hello came.
+/// Why no hello was received.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GreetingError {
     /// The stream ended first.
     #[error("the connection ended before the hello: {0}")]
     Ended(String),
-    /// What came is none.
+    /// The received bytes are not a valid hello.
     #[error(transparent)]
     Hello(#[from] HelloError),
 }
@@ -33,7 +33,7 @@ pub(super) async fn receive_hello(stream: &mut RecvStream) -> Result<Hello, Gree
     Ok(Hello::decode(&body)?)
 }
 
-/// The messages that two nodes know by the same schema. rkyv would read another one as something else (measured).
+/// The messages that have the same schema on both nodes. rkyv would misread any other (measured).
 pub(super) struct CommonMessages(Vec<(u32, u16)>);
 
 impl CommonMessages {

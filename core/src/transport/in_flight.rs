@@ -1,12 +1,12 @@
-//! The requests of one connection that wait for an answer. Each gets exactly one: the peer's, `Expired`, or
-//! why there is none when the connection ends. A write may hear before that, once, that it is in the peer's memory.
+//! In-flight request table of one connection. Each request gets exactly one outcome: the peer's reply, `Expired`, or
+//! the reason why the connection closed. Before that, a write may be notified once that it is in the peer's memory.
 
 use super::lock;
 use crate::reply::{Failure, FailureCode, ReplyTo};
 use rustc_hash::FxHashMap;
 use std::{sync::Mutex, time::Instant};
 
-/// Requests by correlation.
+/// Pending requests, by correlation id.
 pub(super) struct InFlight {
     state: Mutex<InFlightState>,
     entries_max: usize,
@@ -24,13 +24,13 @@ struct Waiting {
 }
 
 impl InFlight {
-    /// Correlations count up from `first`.
+    /// Correlation ids count up from `first`.
     pub(super) fn new(first: u64, entries_max: usize) -> Self {
         let state = InFlightState { next: first, waiting: FxHashMap::default(), closed: None };
         Self { state: Mutex::new(state), entries_max }
     }
 
-    /// Takes a request in and names it; a refused one has been answered already.
+    /// Registers a request and returns its correlation id. Returns `None` after failing a request that is refused.
     pub(super) fn insert(&self, reply: ReplyTo, deadline: Instant) -> Option<u64> {
         let mut state = lock(&self.state);
         let refusal = match &state.closed {
@@ -51,12 +51,12 @@ impl InFlight {
         Some(correlation)
     }
 
-    /// Whoever waits for this answer, if the time was not up before.
+    /// Removes a request and returns its reply handle; `None` if it has expired.
     pub(super) fn take(&self, correlation: u64) -> Option<ReplyTo> {
         lock(&self.state).waiting.remove(&correlation).map(|waiting| waiting.reply)
     }
 
-    /// Tells whoever waits for this answer that its write is in memory. The answer is still to come.
+    /// Notifies the requester that its write is in the peer's memory. The request stays pending.
     pub(super) fn accepted(&self, correlation: u64) {
         let accepted =
             lock(&self.state).waiting.get_mut(&correlation).and_then(|it| it.reply.take_accepted());
@@ -65,7 +65,7 @@ impl InFlight {
         }
     }
 
-    /// Answers those whose time is up, and says when the next one's is.
+    /// Fails the expired requests, and returns the next deadline.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
         let mut state = lock(&self.state);
         let due = |(_, waiting): &(&u64, &Waiting)| waiting.deadline <= now;
@@ -81,7 +81,7 @@ impl InFlight {
         next
     }
 
-    /// Answers all with `why`, in the order they were asked, and everyone who comes later.
+    /// Fails all pending requests with `why`, in the order of sending, and all later ones too.
     pub(super) fn close(&self, why: &Failure) {
         let mut state = lock(&self.state);
         state.closed.get_or_insert_with(|| why.clone());

@@ -1,8 +1,8 @@
-//! A lane: one long-lived stream with many requests on it at once.
+//! Stream multiplexing: a lane is one long-lived QUIC stream that carries many concurrent requests.
 //!
-//! Whoever has something to send puts it into the lane's queue and goes on. One task per lane takes all that has
-//! gathered, encodes it into one buffer and hands that to QUIC in one write: the busier the node, the larger its
-//! writes, without a timer. Reading is the mirror image: one buffer, frames cut out of it without copying.
+//! Senders append to the lane's queue without waiting. One task per lane drains the queue, encodes it into one buffer,
+//! and passes that to QUIC in one write. Batches thus grow with the load, without a timer. The reader likewise fills
+//! one buffer and splits frames from it without copying.
 
 use super::{lock, peers::Traffic};
 use crate::env::Env;
@@ -16,15 +16,15 @@ use std::{
 };
 use tokio::{io::AsyncReadExt as _, sync::Notify};
 
-/// One write is not much longer than this.
+/// A batch is written once it reaches this size.
 const WRITE_BYTES: usize = 128 << 10;
-/// How often others may go first before what is queued leaves.
+/// How often the writer yields to let a batch grow.
 const YIELDS_MAX: usize = 3;
 /// Longer bodies are not copied into a write.
 const COPY_BYTES_MAX: usize = 32 << 10;
-/// What a receive buffer is allocated in. It bounds how much a small slice that somebody keeps can pin.
+/// Allocation size of a receive buffer. It bounds the memory that a small retained slice can pin.
 const READ_BYTES: usize = 32 << 10;
-/// Room below which the receive buffer is renewed before a read.
+/// The receive buffer is renewed before a read if it has less free space than this.
 const READ_ROOM_BYTES: usize = 4 << 10;
 
 /// The queue of a stream.
@@ -57,7 +57,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// No further items; those that are queued are still taken.
+    /// Closes the lane to new items. Queued items are still sent.
     pub(super) fn close(&self) {
         lock(&self.queue).open = false;
         self.bell.notify_one();
@@ -86,7 +86,7 @@ impl<T> Lane<T> {
                 }
             }
             self.bell.notified().await;
-            // Whatever else can run goes first: what it has to send goes along, and so does what that brings.
+            // Let other tasks run first, so that their messages join this batch.
             let mut before = 0;
             for _ in 0..YIELDS_MAX {
                 tokio::task::yield_now().await;
@@ -99,9 +99,9 @@ impl<T> Lane<T> {
     }
 }
 
-/// Bytes on their way to QUIC: short pieces gathered into one, long ones as they are.
+/// An outgoing batch: short pieces are copied into one buffer, and long ones are passed by reference.
 ///
-/// Gathered, because QUIC keeps a list of what it was given until it is acknowledged, and walks it for every packet.
+/// Copying pays off because QUIC keeps a list of unacknowledged chunks, and walks it for every packet.
 #[derive(Default)]
 pub(super) struct Outgoing {
     gathered: BytesMut,
@@ -110,7 +110,7 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Where to append what is short.
+    /// Returns the buffer for short pieces.
     pub(super) fn gather(&mut self) -> &mut BytesMut {
         &mut self.gathered
     }
@@ -137,7 +137,7 @@ impl Outgoing {
         }
     }
 
-    /// Hands everything to QUIC, waiting while it has too much.
+    /// Passes the batch to QUIC, waiting for flow control.
     pub(super) async fn write(
         &mut self,
         stream: &mut SendStream,
@@ -183,7 +183,7 @@ pub(super) enum ReadFailure {
     /// The stream or its connection has ended.
     #[error("the stream ended: {0}")]
     Ended(#[from] std::io::Error),
-    /// The peer sends what is no frame.
+    /// The peer sent an invalid frame.
     #[error("the peer does not keep to the protocol: {0}")]
     Frame(#[from] FrameError),
     /// The stream ended within a frame.
@@ -191,7 +191,7 @@ pub(super) enum ReadFailure {
     Cut,
 }
 
-/// Cuts frames out of a stream.
+/// Splits a stream into frames.
 pub(super) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,
@@ -205,7 +205,7 @@ impl FrameReader {
         Self { stream, buffer: BytesMut::new(), received: env.now(), bytes_max, traffic }
     }
 
-    /// When the bytes of the last frame had arrived.
+    /// Returns when the last frame's bytes arrived.
     pub(super) fn received(&self) -> Instant {
         self.received
     }
@@ -222,7 +222,7 @@ impl FrameReader {
         }
     }
 
-    /// How long the next frame says it is, before room for it is made.
+    /// Returns the announced length of the next frame, before memory is allocated for it.
     pub(super) async fn announced(&mut self, env: &Env) -> Result<usize, ReadFailure> {
         loop {
             if let Some(prefix) = self.buffer.first_chunk::<4>() {
@@ -239,7 +239,7 @@ impl FrameReader {
         }
     }
 
-    /// Reads what is there, waiting for the first byte; false at the end of the stream.
+    /// Reads the available bytes, waiting for at least one. Returns false at the end of the stream.
     async fn fill(&mut self, env: &Env) -> Result<bool, ReadFailure> {
         if self.buffer.capacity() - self.buffer.len() < READ_ROOM_BYTES {
             self.buffer.reserve(READ_BYTES);

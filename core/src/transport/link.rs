@@ -1,9 +1,9 @@
-//! A link: the connection that this node has dialled to one peer, from the first request to its loss.
+//! Outbound connections: a link is the connection that this node has dialled to one peer. It is unrelated to
+//! replication links.
 //!
-//! Each side dials for its own requests, so that two nodes never have to agree on one of two simultaneous
-//! connections, and the state of a peer is known to exactly one task. A link lives once: requests may queue from
-//! the moment it is made, are sent when the hellos have been exchanged, and are all answered `Disconnected` when it
-//! ends, for whatever reason. The next request makes a new link.
+//! Each side dials for its own requests. Two nodes thus never have to choose between simultaneous connections, and
+//! exactly one task knows a peer's state. A link is never reused: requests queue from its creation, are sent after the
+//! handshake, and all fail when it ends. The next request creates a new link.
 
 use super::{
     budget::{Budget, Held},
@@ -46,29 +46,29 @@ pub(super) const STREAM_OWN: u8 = 2;
 
 /// How long a frame on a stream of its own may take from its first byte to its last.
 pub(super) const LARGE_FRAME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Correlations of control requests have this bit, so that a reply says which table it belongs to.
+/// Set in the correlation ids of control requests, so that a reply identifies its in-flight table.
 const CONTROL_BIT: u64 = 1 << 63;
-/// Control requests in flight to one peer, and their bytes.
+/// Maximum control requests in flight to one peer, and their maximum queued bytes.
 const CONTROL_IN_FLIGHT_MAX: usize = 1024;
 const CONTROL_QUEUE_BYTES_MAX: usize = 8 << 20;
 /// QUIC sends what is ready on streams of a higher priority first.
 const CONTROL_PRIORITY: i32 = 1;
 
-/// Whom to dial.
+/// The node to dial.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target {
-    /// Who must answer; `None` if only its certificate is known.
+    /// The expected node id; `None` if only the certificate is known.
     pub(super) node: Option<NodeId>,
     pub(super) addr: SocketAddr,
     pub(super) fingerprint: Fingerprint,
 }
 
-/// How a request travels.
+/// The kind of stream on which a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     /// On one of the shared streams.
     Request,
-    /// On the control stream, behind no request.
+    /// On the control stream, which other requests can't block.
     Control,
 }
 
@@ -82,7 +82,7 @@ struct Ask {
     _held: Held,
 }
 
-/// What is known once the hellos have been exchanged.
+/// The state of a link after the handshake.
 struct Up {
     connection: Connection,
     common: CommonMessages,
@@ -126,7 +126,7 @@ impl Link {
         })
     }
 
-    /// Queues a request and gives its deadline, or answers it at once and gives none.
+    /// Queues a request and returns its deadline, or fails it at once and returns `None`.
     pub(super) fn ask(
         &self,
         class: Class,
@@ -163,7 +163,7 @@ impl Link {
         let correlation = in_flight.insert(reply, deadline)?;
         let key = Bytes::copy_from_slice(key);
         let ask = Ask { correlation, head, key, body, deadline, _held: held };
-        // If the link has ended since, its end has answered this request and the lane drops it.
+        // If the link has ended meanwhile, `end` has failed this request and the lane drops it.
         if frame_bytes > FRAME_INLINE_BYTES_MAX {
             self.large.push(ask)
         } else {
@@ -178,16 +178,17 @@ impl Link {
         &self.lanes[turn]
     }
 
-    /// Answers requests whose time is up; the next deadline.
+    /// Fails the expired requests, and returns the next deadline.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
         let (control, requests) = (self.control_in_flight.expire(now), self.in_flight.expire(now));
         control.into_iter().chain(requests).min()
     }
 
-    /// Ends the link: every request is answered `Disconnected`, or `Unreachable` if none can have left; the peer is told
-    /// why.
+    /// Closes the link and tells the peer why. Pending requests fail with `Disconnected`, or with `Unreachable` if none
+    /// can have been sent.
     pub(super) fn end(&self, code: u32, why: &str) {
-        // Before `up` is looked at: `run` sets `up` first and looks at this second, so one of the two closes.
+        // Set before `up` is read. `run` sets `up` and then reads this flag, so at least one of the two closes the
+        // connection.
         self.ended.store(true, Ordering::SeqCst);
         let lost = match self.up.get() {
             Some(up) => {
@@ -220,17 +221,17 @@ impl Link {
         self.in_flight.len() + self.control_in_flight.len()
     }
 
-    /// The process at the other end, once it is known.
+    /// Returns the nonce of the peer's process, after the handshake.
     pub(super) fn nonce(&self) -> Option<u64> {
         self.up.get().map(|up| up.nonce)
     }
 
-    /// Which run of the node that is: the start's number and its nonce.
+    /// Returns the boot count and nonce of the peer's process.
     pub(super) fn run(&self) -> Option<(u64, u64)> {
         self.up.get().map(|up| (up.boot, up.nonce))
     }
 
-    /// Whether both sides know a message alike.
+    /// Whether both sides have the same schema for a message.
     pub(super) fn knows(&self, service: u32, message: u16) -> bool {
         self.up.get().is_some_and(|up| up.common.contains(service, message))
     }
@@ -250,7 +251,7 @@ impl Link {
         if correlation & CONTROL_BIT == 0 { &self.in_flight } else { &self.control_in_flight }
     }
 
-    /// Takes what a peer has sent; says whether it was the answer to its request.
+    /// Handles a frame from the peer. Returns whether it was a final reply.
     fn answered(&self, frame: Frame) -> Result<bool, &'static str> {
         match frame {
             Frame::Accepted { correlation } => {
@@ -266,7 +267,7 @@ impl Link {
         Ok(true)
     }
 
-    /// Appends a request if it is still wanted and the peer knows it; says whether it did.
+    /// Encodes a request unless it has expired or the peer does not support it. Returns whether it did.
     fn encode(&self, ask: &Ask, now: Instant, out: &mut Outgoing) -> bool {
         let left = ask.deadline.saturating_duration_since(now).as_micros();
         if left == 0 {
@@ -323,14 +324,14 @@ impl From<quinn::ConnectionError> for DialError {
 }
 
 impl DialError {
-    /// Whether somebody answers, and is not who should.
+    /// Whether the wrong node answered at the address.
     fn is_distrust(&self) -> bool {
         matches!(self, Self::Certificate | Self::Refused(_))
     }
 }
 
-/// A link in the hands of the task that serves it. It ends with that task, also if the task is dropped with its node:
-/// whoever waits for an answer keeps the node that keeps the link.
+/// A guard that ends a link when its task ends or is dropped with the node. It breaks a cycle: a waiting requester
+/// keeps the node alive, which keeps the link alive.
 pub(super) struct Driven(pub(super) Arc<Link>);
 
 impl Drop for Driven {
@@ -342,7 +343,7 @@ impl Drop for Driven {
 /// How a link has ended.
 pub(super) struct Ended {
     pub(super) why: String,
-    /// Somebody answered who is not whom this node looks for: it will not get better by itself.
+    /// The wrong node answered, which a retry will not fix.
     pub(super) distrust: bool,
     /// The right node has answered, and follows another lineage.
     pub(super) is_other_lineage: bool,
@@ -414,7 +415,7 @@ async fn greet(
 ) -> Result<(Stream, CommonMessages, Hello), DialError> {
     let ours = shared.hello();
     let (mut sender, mut receiver) = connection.open_bi().await?;
-    // The stream is made by dialling and only its priority can fail: if it is closed already, which shows below.
+    // This fails only if the stream is already closed, which the next write reports.
     let _ = sender.set_priority(CONTROL_PRIORITY);
     send_hello(&mut sender, &ours).await?;
     let theirs: Hello = receive_hello(&mut receiver).await?;
@@ -437,7 +438,7 @@ fn spawn_lane(link: &Arc<Link>, connection: &Connection, index: usize, (mut send
         };
         let written = write_lane(&writer.env, lane, &mut sender, &writer.traffic, encode).await;
         if let Err(error) = written {
-            // Whether the connection has ended or only this stream: requests on it would never be answered.
+            // Even if only this stream has ended, its requests would never be answered.
             writer.end(close::NORMAL, &error.to_string());
         }
     });
@@ -499,11 +500,11 @@ async fn ask_alone(link: Arc<Link>, (mut sender, receiver): Stream, ask: Ask) {
     if let Ok(Err(why)) = link.env.timeout_at(ask.deadline, exchange).await {
         link.answer(ask.correlation, Err(Failure::because(FailureCode::Disconnected, why)));
     }
-    // If the time was up or the exchange failed: don't send the rest. Otherwise the stream has ended already.
+    // After a timeout or failure, stop sending. Otherwise the stream has ended already.
     let _ = sender.reset(close::NORMAL.into());
 }
 
-/// Receives large replies, each on a stream of its own, until the connection ends; says why it did.
+/// Receives large replies, each on its own stream, until the connection closes. Returns the reason.
 async fn receive_large(shared: &Arc<Shared>, link: &Arc<Link>, connection: &Connection) -> String {
     loop {
         let stream = match connection.accept_uni().await {

@@ -1,16 +1,19 @@
-//! Requests between nodes: fire one at a node, get exactly one [`Outcome`], never wait in between.
+//! Node-to-node RPC over QUIC with mutual TLS. Sending never blocks, and each request gets exactly one [`Outcome`].
 //!
-//! QUIC with mutual TLS. Each node dials the connection for its own requests and answers on those that
-//! its peers have dialled. On a connection a few long-lived streams carry many requests at once, control has a
-//! stream of its own with priority, and frames that are too long for sharing travel on streams of their own.
+//! Each node dials a connection for its own requests, and replies on the connections that its peers have dialled. A few
+//! long-lived streams multiplex the requests. Control messages have their own stream with priority, and each large
+//! frame gets a separate stream.
 //!
-//! What holds for every request: its [`ReplyTo`] is answered once, by the peer, by its deadline, or by the end of
-//! the connection; queues are bounded in entries and bytes and say `Overloaded` at once; only members of the decided
-//! membership get anything but a refusal (docs/protocols.md §3); and a message that the peer knows by another schema is
-//! never sent.
+//! Guarantees:
 //!
-//! Inside: `link` is a connection that this node has dialled, `caller` one that it has accepted, `peers` knows who may
-//! be either, `shared` holds them together.
+//! * A request's [`ReplyTo`] is completed once: by the peer, by the deadline, or when the connection closes.
+//! * Queues are bounded in entries and bytes, and a full queue fails a request at once with `Overloaded`.
+//! * Only committed members are served, apart from the few messages that are open to non-members (docs/protocols.md
+//!   §3).
+//! * A message is never sent to a peer that has another schema for it.
+//!
+//! Internally, `link` is an outbound connection, `caller` an inbound one, `peers` tracks the members, and `shared`
+//! connects them.
 
 mod budget;
 mod caller;
@@ -57,34 +60,34 @@ use tls::Tls;
 /// Whether a peer belongs to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Its certificate stands in the decided membership, and it follows the same lineage.
+    /// The peer's certificate is in the committed membership, and the peer follows the same lineage.
     Member,
-    /// It holds the key of its certificate, and nothing else is known to be true.
+    /// A non-member. It has proved only that it holds the key of its certificate.
     Stranger,
 }
 
-/// Who sends a request. Of a stranger everything but fingerprint and address is only what it says.
+/// The sender of a request. For a non-member, only the fingerprint and the address are verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The node.
+    /// The sender's node id.
     pub node: NodeId,
     /// The id of the sender's store.
     pub store: StoreId,
-    /// How often that store has been opened.
+    /// How often the sender's store has been opened.
     pub boot: u64,
     /// The start nonce, which identifies the sender's process.
     pub nonce: u64,
-    /// The lineage that it followed when it connected.
+    /// The lineage that the sender followed when it connected.
     pub lineage: Lineage,
     /// The fingerprint of the sender's certificate.
     pub fingerprint: Fingerprint,
-    /// Where the connection comes from.
+    /// The remote address of the connection.
     pub addr: SocketAddr,
-    /// Member or stranger.
+    /// Whether the sender is a member.
     pub standing: Standing,
 }
 
-/// Another process that says it is this node: one of the two runs on a copy of the other's data directory.
+/// Another process that claims this node's id. One of the two runs on a copy of the other's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clash {
     /// The address of the other process.
@@ -93,31 +96,31 @@ pub struct Clash {
     pub fingerprint: Fingerprint,
     /// The id of the other process's store.
     pub store: StoreId,
-    /// The process.
+    /// The start nonce of the other process.
     pub nonce: u64,
 }
 
-/// What takes requests in.
+/// The handler for inbound requests.
 ///
-/// **Must**: return soon and never block, for it is called by the task that reads the stream; answer through `reply`,
-/// from wherever, whenever.
+/// **Must** return quickly and never block, because the task that reads the stream calls it. The reply may be sent
+/// through `reply` later, from any task.
 pub trait Inbound: Send + Sync + 'static {
-    /// A request. Key and body are slices of a receive buffer: what is kept for long should be copied, or it keeps
-    /// up to 64 KiB beside it.
+    /// Handles a request. `key` and `body` are slices of a receive buffer. Copy them to keep them for long, or they pin
+    /// up to 64 KiB.
     fn request(&self, from: PeerInfo, head: Head, key: Bytes, body: Bytes, received: Instant, reply: ReplyTo);
 
-    /// A member that this node has called follows another lineage, as of this epoch.
+    /// Called when a dialled member turns out to follow another lineage, at `epoch`.
     fn other_lineage(&self, lineage: Lineage, epoch: Epoch) {
         tracing::warn!(%lineage, %epoch, "a member follows another lineage");
     }
 
-    /// Somebody else claims to be this node and has been refused.
+    /// Called after a process that claims this node's id has been refused.
     fn clash(&self, clash: Clash) {
         tracing::error!(addr = %clash.addr, store = %clash.store, "another process claims to be this node");
     }
 }
 
-/// Why a transport does not start. Nothing is left behind.
+/// Why a transport failed to start. No resources remain allocated.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The address can't be bound.
@@ -141,7 +144,7 @@ pub enum StartError {
     Identity(#[from] rustls::Error),
 }
 
-/// Application error codes of closed connections, for those who read packet captures.
+/// Application error codes of closed connections, as they appear in packet captures.
 mod close {
     pub(super) const NORMAL: u32 = 0;
     pub(super) const FRAME: u32 = 1;
@@ -152,7 +155,7 @@ mod close {
     pub(super) const SHUTDOWN: u32 = 6;
 }
 
-/// This node's connections. Cheap to clone; when the last clone goes, they are closed.
+/// This node's connections to its peers. Clones are cheap, and dropping the last one closes the connections.
 #[derive(Clone)]
 pub struct Transport(Arc<Running>);
 
@@ -178,11 +181,11 @@ impl Drop for Running {
 }
 
 impl Transport {
-    /// Binds, and begins to accept. The hello's node, store, boot and nonce are the identity's. There are no peers
-    /// before [`Transport::set_peers`].
+    /// Binds the socket and starts accepting connections. `identity` overrides the node, store, boot and nonce in
+    /// `hello`. There are no peers until [`Transport::set_peers`] is called.
     ///
     /// # Errors
-    /// [`StartError`].
+    /// [`StartError`] if the socket, the QUIC endpoint or the certificate can't be set up.
     ///
     /// # Panics
     /// In production, outside of the runtime that `env` was made in.
@@ -213,54 +216,58 @@ impl Transport {
         self.0.local_addr
     }
 
-    /// The decided membership. Whoever is no longer in it, or with another certificate, is cut off at once; a
-    /// stranger that is in it now is one no longer.
+    /// Sets the committed membership. Peers that were removed or changed their certificate are disconnected at once,
+    /// and connected non-members that were added become members.
     pub fn set_peers(&self, peers: &[Peer]) {
         self.0.shared.set_peers(peers);
     }
 
-    /// What to say on new connections. If it names another lineage than one before, or other messages, all
-    /// connections are closed: who is a member, or which messages both sides know, must be judged anew.
+    /// Sets the hello for new connections. If it changes an existing lineage or the supported messages, all connections
+    /// are closed, so that membership and common messages are negotiated again.
     pub fn set_hello(&self, hello: Hello) {
         self.0.shared.set_hello(hello);
     }
 
-    /// Another certificate for this node, without a restart: decide its fingerprint first, then call this. Peers end
-    /// the connections that were made with the old one when they hear of the decision.
+    /// Replaces this node's certificate without a restart. Commit the new fingerprint first. Peers close the
+    /// connections that use the old certificate when they learn of that commit.
     ///
     /// # Errors
-    /// [`StartError::Identity`]: nothing has changed.
+    /// [`StartError::Identity`] if the certificate or key is unusable. The old certificate stays in use.
     pub fn set_certificate(&self, certificate_der: &[u8], key_pkcs8_der: &[u8]) -> Result<(), StartError> {
         self.0.shared.set_certificate(certificate_der, key_pkcs8_der)
     }
 
-    /// Sends a request; the key is copied. Connects if there is no connection. A refusal is answered before this
-    /// returns: an answer that asks again at once may never come to an end.
+    /// Sends a request, and connects first if necessary. The key is copied. A local refusal completes `reply` before
+    /// this returns, so a callback that retries immediately may recurse forever.
     ///
-    /// The outcome is the peer's, or `Expired` when `head.deadline_us` have passed, `Disconnected` as soon as the
-    /// connection is known to be lost, `Unreachable` if none can be made or the node is no member, `Overloaded` at
-    /// once when too much is queued, `Unsupported` when the peer knows the message differently, `NoRoom` when it is
-    /// longer than a frame may be.
+    /// The outcome is the peer's reply, or one of these failures:
+    ///
+    /// * `Expired` when `head.deadline_us` has passed.
+    /// * `Disconnected` as soon as the connection is known to be lost.
+    /// * `Unreachable` if no connection can be made, or the node is not a member.
+    /// * `Overloaded`, at once, if too much is queued.
+    /// * `Unsupported` if the peer has another schema for the message.
+    /// * `NoRoom` if the request exceeds the maximum frame size.
     pub fn request(&self, to: NodeId, head: Head, key: &[u8], body: Bytes, reply: ReplyTo) {
         self.0.shared.ask(Class::Request, to, head, key, body, reply);
     }
 
-    /// As [`Transport::request`], on the control stream: for liveness, gossip and the decided sequence, behind no
-    /// other request.
+    /// Like [`Transport::request`], on the control stream, which other requests can't block. It is for the failure
+    /// detector, gossip and consensus.
     pub fn control(&self, to: NodeId, head: Head, key: &[u8], body: Bytes, reply: ReplyTo) {
         self.0.shared.ask(Class::Control, to, head, key, body, reply);
     }
 
-    /// Answers every request that is under way to a peer as `Disconnected`: it is seen to be down. The next request connects
-    /// anew.
+    /// Fails all pending requests to a peer that has been marked down, with `Disconnected`. The next request
+    /// reconnects.
     pub fn give_up(&self, peer: NodeId) {
         if let Some(remote) = self.0.shared.peers.get(peer) {
             remote.give_up();
         }
     }
 
-    /// Sends one request to somebody who is no peer yet, on a connection of its own: whoever proves the certificate
-    /// with this fingerprint, which a join token vouches for.
+    /// Sends one request to a node that is not a peer yet, on a separate connection. The node must present the
+    /// certificate with this `fingerprint`, which comes from a join token.
     pub async fn join_request(
         &self,
         addr: SocketAddr,
@@ -272,58 +279,59 @@ impl Transport {
         self.visit(addr, fingerprint).ask(head, key, body).await
     }
 
-    /// The same for many requests.
+    /// Opens a connection for several requests to a non-member with this certificate.
     pub(crate) fn visit(&self, addr: SocketAddr, fingerprint: Fingerprint) -> Visit {
         Visit::begin(&self.0.shared, Target { node: None, addr, fingerprint })
     }
 
-    /// Which run of a peer this node is connected to, if that one and this node know a message alike.
+    /// Returns the boot count and nonce of a connected peer, if both sides have the same schema for `message`.
     pub(crate) fn run_that_knows(&self, peer: NodeId, message: (u32, u16)) -> Option<(u64, u64)> {
         self.0.shared.peers.get(peer)?.run_that_knows(message)
     }
 
-    /// Which run of a peer this node is connected to.
+    /// Returns the boot count and nonce of a connected peer.
     pub(crate) fn run_of(&self, peer: NodeId) -> Option<(u64, u64)> {
         self.0.shared.peers.get(peer)?.run()
     }
 
-    /// Which connections there are with a peer: another number after each loss, none unless there is one each way.
+    /// Returns a number that changes with each new connection to or from a peer; `None` unless both directions are
+    /// connected.
     pub(crate) fn connection_to(&self, peer: NodeId) -> Option<u64> {
         self.0.shared.peers.get(peer)?.connection()
     }
 
-    /// How it goes with every peer, by node.
+    /// Returns the connection statistics of every peer, sorted by node id.
     #[must_use]
     pub fn peer_stats(&self) -> Vec<PeerStats> {
         self.0.shared.peers.all().iter().map(|remote| remote.stats()).collect()
     }
 
-    /// Peers to which connections fail again and again.
+    /// Returns the peers to which connections fail repeatedly.
     pub(crate) fn unreachable(&self) -> Vec<NodeId> {
         let (peers, now) = (self.0.shared.peers.all(), self.0.shared.env.now());
         peers.iter().filter(|remote| remote.is_unreachable(now)).map(|remote| remote.node).collect()
     }
 
-    /// Peers at whose address somebody else answers, or that follow another cluster.
+    /// Returns the peers at whose address another node answers, or that belong to another cluster.
     pub(crate) fn estranged(&self) -> Vec<NodeId> {
         let peers = self.0.shared.peers.all();
         peers.iter().filter(|remote| remote.is_estranged()).map(|remote| remote.node).collect()
     }
 
-    /// Peers that answer, and follow another lineage.
+    /// Returns the peers that respond but follow another lineage.
     pub(crate) fn on_other_lineage(&self) -> Vec<NodeId> {
         let peers = self.0.shared.peers.all();
         peers.iter().filter(|remote| remote.is_on_other_lineage()).map(|remote| remote.node).collect()
     }
 
-    /// Takes no new requests, waits up to `drain` for those in flight, and closes all connections once the answers
-    /// have reached the peers (which may take a quarter of a second longer).
+    /// Shuts down gracefully: refuses new requests, waits up to `drain` for those in flight, and closes all connections
+    /// once the replies are delivered. Delivery may take another 250 ms.
     pub async fn close(&self, drain: Duration) {
         self.0.shared.close(drain).await;
     }
 }
 
-/// A panic under one of these locks leaves plain data behind, so poison says nothing.
+/// Locks a mutex and ignores poisoning: a panic under these locks leaves plain, usable data.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! The peers: who they are by the decided membership, how to reach them, and how it has gone so far.
+//! Peer table: the committed members, their addresses, and the state of the connections to them.
 
 use super::{
     close,
@@ -25,43 +25,43 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A member of the cluster, as decided.
+/// A member of the cluster, as the transport needs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
     /// The peer's id.
     pub node: NodeId,
     /// The address on which the peer listens.
     pub addr: SocketAddr,
-    /// BLAKE3 of its certificate's DER.
+    /// The BLAKE3 hash of the peer's certificate in DER.
     pub fingerprint: Fingerprint,
 }
 
-/// How it goes with one peer. Bytes are those of frames, without QUIC's.
+/// Connection statistics for one peer. Byte counts cover frames, without QUIC's overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerStats {
     /// The peer's id.
     pub node: NodeId,
-    /// Whether requests can be sent this moment.
+    /// Whether the outbound connection is up.
     pub connected: bool,
-    /// Which run of the node answers there: the start's number and its nonce.
+    /// The boot count and nonce of the connected process.
     pub run: Option<(u64, u64)>,
-    /// The smoothed round-trip time of the present connection.
+    /// The smoothed round-trip time of the current connection.
     pub rtt: Option<Duration>,
     /// Requests of this node that the peer has not answered.
     pub in_flight: usize,
-    /// Bytes sent to it, ever.
+    /// Total bytes sent to the peer.
     pub sent_bytes: u64,
-    /// Bytes received from it, ever.
+    /// Total bytes received from the peer.
     pub received_bytes: u64,
-    /// Connections that could not be made or were lost, ever.
+    /// Total connections that failed or were lost.
     pub failures: u64,
 }
 
-/// So many connections have to fail in a row before a peer is called unreachable, and the last one within this time.
+/// A peer counts as unreachable after this many consecutive connection failures, the last within `LATELY`.
 const IN_A_ROW: u32 = 3;
 const LATELY: Duration = Duration::from_secs(60);
 
-/// Bytes of frames, both ways.
+/// Counters of frame bytes sent and received.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     sent: AtomicU64,
@@ -78,30 +78,30 @@ impl Traffic {
     }
 }
 
-/// Why a connection is of no use after the hellos.
+/// Why a connection is refused after the exchange of hellos.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     /// This process has dialled itself.
     #[error("a node does not connect to itself")]
     Oneself,
-    /// Another process says that it is this node.
+    /// Another process claims this node's id.
     #[error("two processes claim to be node {0}: one of them runs on a copy of the other's data directory")]
     Clash(NodeId),
     /// The certificate belongs to another node than the hello says.
     #[error("node {claimed} uses the certificate of another node")]
     Imposter {
-        /// Who it says it is.
+        /// The node id in the hello.
         claimed: NodeId,
     },
-    /// Somebody else listens at the address.
+    /// Another node listens at the address.
     #[error("node {found} listens where node {expected} should")]
     OtherNode {
-        /// Who was dialled.
+        /// The node that was dialled.
         expected: NodeId,
         /// The node that answered.
         found: NodeId,
     },
-    /// It follows states of another lineage.
+    /// The peer follows another lineage.
     #[error("the peer follows lineage {theirs}, this node {ours}")]
     OtherLineage {
         /// This node's lineage.
@@ -111,7 +111,7 @@ pub(super) enum Refusal {
     },
 }
 
-/// Whether two nodes may follow the same states. A node without a lineage has none to be wrong about.
+/// Whether two nodes' lineages are compatible. A node without a lineage is compatible with any.
 pub(super) fn same_lineage(ours: &Hello, theirs: &Hello) -> bool {
     let none = Lineage::default();
     ours.lineage == none || theirs.lineage == none || ours.lineage == theirs.lineage
@@ -134,13 +134,13 @@ impl Peers {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Whose certificate this is.
+    /// Returns the member that has this certificate.
     pub(super) fn owner_of(&self, fingerprint: &Fingerprint) -> Option<NodeId> {
         let peers = self.0.read().unwrap_or_else(PoisonError::into_inner);
         peers.values().find(|remote| remote.at().fingerprint == *fingerprint).map(|remote| remote.node)
     }
 
-    /// Replaces the membership, and ends the links to those who are no longer in it as they were.
+    /// Replaces the membership, and closes the links to peers that were removed or changed their certificate.
     pub(super) fn set(&self, members: &[Peer], mut rng: impl FnMut() -> Rng) {
         let mut peers = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let wanted: BTreeMap<NodeId, Peer> = members.iter().map(|peer| (peer.node, *peer)).collect();
@@ -174,13 +174,13 @@ pub(super) struct Remote {
     pub(super) node: NodeId,
     pub(super) traffic: Arc<Traffic>,
     failures: AtomicU64,
-    /// Connections either way that there have been, and those that the peer has made and that last.
+    /// Total connections in both directions. `callers` counts the open inbound ones.
     connections: AtomicU64,
     callers: AtomicUsize,
     state: Mutex<RemoteState>,
 }
 
-/// A connection that a peer has made, for as long as it lasts.
+/// A guard that counts an inbound connection while it is open.
 pub(super) struct Called(Arc<Remote>);
 
 impl Called {
@@ -200,13 +200,13 @@ impl Drop for Called {
 struct RemoteState {
     at: Peer,
     link: Option<Arc<Link>>,
-    /// No longer a member: whoever still holds this can't connect any more.
+    /// The peer is no longer a member, so remaining references to it can't connect.
     removed: bool,
-    /// Links in a row that could not be made or did not last.
+    /// Consecutive links that failed or were short-lived.
     attempts: u32,
     not_before: Option<Instant>,
     why: String,
-    /// That somebody else answers at its address has been told.
+    /// The wrong node answers at the peer's address, and that has been logged.
     told: bool,
     /// The last connection was refused because the peer follows another lineage.
     is_other_lineage: bool,
@@ -240,7 +240,7 @@ impl Remote {
         lock(&self.state).at
     }
 
-    /// Takes over a new address or certificate; true if the certificate is another.
+    /// Updates the address and certificate. Returns whether the certificate changed.
     fn moved_to(&self, at: Peer) -> bool {
         let mut state = lock(&self.state);
         if state.at != at {
@@ -262,7 +262,7 @@ impl Remote {
         }
     }
 
-    /// Ends what is under way to the peer: it is not heard any more.
+    /// Closes the link to a peer that has been marked down, which fails its pending requests.
     pub(super) fn give_up(&self) {
         let link = lock(&self.state).link.take();
         if let Some(link) = link {
@@ -270,10 +270,10 @@ impl Remote {
         }
     }
 
-    /// The live link, made now if there is none.
+    /// Returns the current link, and dials a new one if there is none.
     ///
     /// # Errors
-    /// `Unreachable` while the peer is given a rest after failed connections.
+    /// `Unreachable` during the backoff after a failed connection, or if the peer was removed.
     pub(super) fn link(self: &Arc<Self>, shared: &Arc<Shared>) -> Result<Arc<Link>, Failure> {
         let mut state = lock(&self.state);
         if let Some(link) = &state.link
@@ -301,7 +301,7 @@ impl Remote {
         Ok(link)
     }
 
-    /// A link has ended: the next one waits a while, the longer the more of them have failed in a row.
+    /// Handles the end of a link, and sets the exponential backoff for the next.
     fn lost(&self, shared: &Shared, link: &Arc<Link>, Ended { why, distrust, is_other_lineage }: Ended) {
         shared.remove_link(link);
         let now = shared.env.now();
@@ -333,8 +333,8 @@ impl Remote {
         state.why = why;
     }
 
-    /// The peer has just dialled us as a process with this nonce: it is alive, and a link to another process of it
-    /// is dead.
+    /// Handles an inbound connection from the peer: clears the backoff, and closes a link to a process with another
+    /// nonce.
     pub(super) fn alive(&self, nonce: u64) {
         let mut state = lock(&self.state);
         state.not_before = None;
@@ -354,7 +354,7 @@ impl Remote {
         lock(&self.state).link.as_ref().filter(|link| link.connected())?.run()
     }
 
-    /// A number that changes with each new connection; none unless both nodes can send the other requests.
+    /// Returns a number that changes with each new connection; `None` unless both directions are connected.
     pub(super) fn connection(&self) -> Option<u64> {
         let calls = self.callers.load(Ordering::Relaxed) > 0;
         (calls && self.run().is_some()).then(|| self.connections.load(Ordering::Relaxed))
@@ -374,7 +374,7 @@ impl Remote {
         }
     }
 
-    /// Whether connections to it fail again and again, the last one a moment ago.
+    /// Whether connections to the peer have failed repeatedly and recently.
     pub(super) fn is_unreachable(&self, now: Instant) -> bool {
         let state = lock(&self.state);
         let has_failed_lately = state.not_before.is_some_and(|at| now < at + LATELY);
@@ -387,7 +387,7 @@ impl Remote {
         self.is_estranged() && lock(&self.state).is_other_lineage
     }
 
-    /// Whether somebody else answers at its address, or it follows another cluster.
+    /// Whether another node answers at the peer's address, or the peer belongs to another cluster.
     pub(super) fn is_estranged(&self) -> bool {
         let state = lock(&self.state);
         state.told && !state.link.as_ref().is_some_and(|link| link.connected())

@@ -1,4 +1,4 @@
-//! How quinn is set up: sockets, windows, timeouts, MTU, and where its random numbers come from.
+//! QUIC configuration for quinn: sockets, flow control windows, timeouts, MTU and randomness.
 
 use super::{StartError, TransportConfig, congestion::FlooredCubic, tls::Tls};
 use crate::env::Env;
@@ -9,11 +9,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// What one stream may hold unread.
+/// Receive window of a stream.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// What one connection may hold unread, and what it may hold unacknowledged.
+/// Receive window and send window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// What a connection may hold unread that is not known to be a member's: anyone may dial.
+/// Receive window of a connection from a non-member. It is small because any host can connect.
 const STRANGER_WINDOW_BYTES: u32 = 256 << 10;
 /// Streams that the dialling side may have open: control, requests, and large requests.
 const BIDI_STREAMS_MAX: u32 = 64;
@@ -22,18 +22,18 @@ const UNI_STREAMS_MAX: u32 = 32;
 /// quinn sends in batches of 10 segments and the kernel takes 64 KiB at once: above 6,500 bytes whole batches are
 /// lost without an error (measured), so no discovery may go beyond.
 const MTU_MAX: u16 = 6500;
-/// This many datagrams are acknowledged together, where none is missing; fewer than [`WINDOW_MIN_BYTES`] are. QUIC's own 2
-/// make a datagram, and a system call, of acknowledgements that the next answers could take along.
+/// Datagrams per acknowledgement while none is missing; together less than [`WINDOW_MIN_BYTES`]. QUIC's default of 2
+/// spends datagrams and system calls on acknowledgements that the next replies could carry.
 const ACK_AFTER_DATAGRAMS: u32 = 8;
-/// Or after this time. It counts in how long a sender waits before it takes a last datagram for lost: QUIC's own 25 ms
-/// are for ways that take as long themselves.
+/// Maximum acknowledgement delay. It adds to the time until a sender detects the loss of its last datagram, and QUIC's
+/// default of 25 ms suits only paths with that much latency.
 const ACK_WITHIN: Duration = Duration::from_millis(2);
-/// Bytes that may always be on their way to a peer: ten datagrams of [`MTU_MAX`], or what a link of 100 Mbit/s carries in
-/// 5 ms. Four times as much fills such a link with what is lost (`a_slow_link_carries_as_much_as_it_can`).
+/// Minimum congestion window: ten datagrams of [`MTU_MAX`], or 5 ms at 100 Mbit/s. Four times as much floods such a
+/// network with retransmissions (`a_slow_link_carries_as_much_as_it_can`).
 const WINDOW_MIN_BYTES: u64 = 64 << 10;
-/// What every path of QUIC carries.
+/// The minimum MTU that QUIC requires of every path.
 const MTU_MIN: u16 = 1200;
-/// Assumed before the first measurement: three times this is waited before a lost first packet is sent again.
+/// Round-trip time assumed before the first measurement. A lost first packet is resent after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Binds and starts an endpoint that dials and accepts.
@@ -50,7 +50,7 @@ pub(super) fn endpoint(
         .map_err(|source| StartError::Endpoint { addr: config.bind, source })
 }
 
-/// How to accept whoever proves a key.
+/// Returns the server configuration, which accepts any client that proves possession of its key.
 pub(super) fn server(
     env: &Env,
     config: &TransportConfig,
@@ -64,10 +64,10 @@ pub(super) fn server(
     Ok(server)
 }
 
-/// The reset key comes from the node's private key, and connection ids carry no key of one process: so a node that
-/// was killed and started again can tell its peers at once that their connections are gone.
+/// The stateless reset key is derived from the node's private key, and connection ids use no per-process key. A
+/// restarted node can therefore reset its peers' old connections at once.
 ///
-/// What a node takes bounds what its peers may discover: quinn's default would keep them at 1,500 bytes.
+/// The maximum UDP payload limits the peers' MTU discovery, which quinn's default would cap at 1,500 bytes.
 fn endpoint_config(env: &Env, config: &TransportConfig, key_pkcs8_der: &[u8]) -> quinn::EndpointConfig {
     let secret = blake3::derive_key("rondel 2026 QUIC stateless reset", key_pkcs8_der);
     let ids = env.clone();
@@ -80,7 +80,7 @@ fn endpoint_config(env: &Env, config: &TransportConfig, key_pkcs8_der: &[u8]) ->
     settings
 }
 
-/// How to dial whoever `tls` pins.
+/// Returns the client configuration for the certificate that `tls` pins.
 pub(super) fn client(
     env: &Env,
     config: &TransportConfig,
@@ -113,7 +113,7 @@ fn accepting(config: &TransportConfig) -> quinn::TransportConfig {
     transport
 }
 
-/// Gives an accepted connection what a member may have.
+/// Raises the receive window of an inbound connection to that of a member.
 pub(super) fn widen(connection: &quinn::Connection) {
     connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
 }
@@ -166,7 +166,7 @@ impl quinn::ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// The environment's calendar, as quinn asks for it.
+/// The environment's wall clock, adapted for quinn.
 struct Calendar(Env);
 
 impl fmt::Debug for Calendar {

@@ -1,4 +1,4 @@
-//! What all tasks of a transport share, and how they find each other: peers, links and callers.
+//! Shared transport state: the peers, the outbound and inbound connections, and their admission and shutdown.
 
 use super::{
     Fingerprint, Identity, Inbound, Peer, Standing, StartError, TransportConfig,
@@ -33,18 +33,19 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// Connections of one node that may be open at a time; a new one ends the oldest. A live peer has one, and a second
-/// while it joins or after it has lost the first.
+/// Maximum inbound connections from one node; a further one closes the oldest. A live peer has one, and a second while
+/// it joins or reconnects.
 const CALLERS_PER_NODE_MAX: usize = 4;
-/// Handshakes at a time from which on a caller must first prove its address: forged ones can't crowd out members.
+/// With this many handshakes in progress, a caller must first validate its address, so that spoofed ones can't crowd
+/// out members.
 const UNPROVEN_MAX: usize = 64;
-/// Strangers that may be connected at a time, by their certificates: nodes of linked clusters are strangers, too.
+/// Maximum connected non-members, counted by certificate. Nodes of linked clusters are non-members too.
 const STRANGERS_MAX: usize = 128;
-/// How often callers who do not belong here are told of at most.
+/// Minimum interval between warnings about callers with a wrong identity.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// How often closing looks whether all is done.
+/// Polling interval during shutdown.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(2);
-/// What closing takes at least to let answers reach their peers.
+/// Minimum time that shutdown allows for delivering replies.
 const FLUSH_MIN: Duration = Duration::from_millis(250);
 
 /// What all tasks of a transport share.
@@ -65,10 +66,10 @@ pub(super) struct Shared {
     pub(super) request_credit: Semaphore,
     pub(super) reply_credit: Semaphore,
     ids: AtomicU64,
-    /// Accepted connections that have not said who they are.
+    /// Number of inbound connections that are still in the handshake.
     pub(super) greeting: AtomicUsize,
     closing: AtomicBool,
-    /// When a caller who does not belong here was last told of.
+    /// When a caller with a wrong identity was last logged.
     warned: Mutex<Option<Instant>>,
 }
 
@@ -81,7 +82,7 @@ impl Shared {
         tls: Tls,
         inbound: Arc<dyn Inbound>,
     ) -> Self {
-        // Less than one frame could never be received.
+        // A credit below one frame would block that frame forever.
         let credit_bytes = config.node_bytes_max.clamp(2 * FRAME_BYTES_MAX, Semaphore::MAX_PERMITS);
         Self {
             sweep: Sweep::new(&env),
@@ -111,7 +112,7 @@ impl Shared {
             if self.closing() || self.endpoint.open_connections() >= self.config.connections_max {
                 incoming.refuse();
             } else if self.greeting.load(Ordering::Relaxed) >= UNPROVEN_MAX && incoming.may_retry() {
-                // Refused only if an answer was made to this address already.
+                // This fails only if the address has already been sent a retry.
                 let _ = incoming.retry();
             } else {
                 let shared = self.clone();
@@ -136,7 +137,7 @@ impl Shared {
         self.tls.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// From now on, this is the certificate on new connections.
+    /// Sets the certificate for new connections.
     pub(super) fn set_certificate(
         &self,
         certificate_der: &[u8],
@@ -155,7 +156,7 @@ impl Shared {
             let mut current = self.hello.write().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *current, hello.clone())
         };
-        // Who had no lineage has said nothing wrong: the cluster that is just being formed keeps its connections.
+        // A node's first lineage contradicts nothing, so a bootstrapping cluster keeps its connections.
         if before.lineage != hello.lineage && before.lineage != Lineage::default() {
             self.disconnect(close::REMOVED, "this node follows another lineage now");
         } else if before.messages != hello.messages {
@@ -172,7 +173,7 @@ impl Shared {
         }
     }
 
-    /// Follows a change of the membership or of the lineage.
+    /// Re-evaluates a caller's membership after a change of the members or the lineage.
     fn judge_again(&self, caller: &Caller) {
         let theirs = Hello { lineage: caller.info.lineage, ..Hello::default() };
         let member = self.peers.owner_of(&caller.info.fingerprint) == Some(caller.info.node)
@@ -184,7 +185,7 @@ impl Shared {
         }
     }
 
-    /// Who a caller is.
+    /// Classifies a caller as member or non-member, or refuses it.
     pub(super) fn judge_client(
         &self,
         ours: &Hello,
@@ -200,7 +201,8 @@ impl Shared {
         }
     }
 
-    /// Whether the right one has answered. Whoever joins takes what comes: the token vouches for the certificate.
+    /// Checks that the dialled node has answered. A joining node accepts any id, because the token pins the
+    /// certificate.
     pub(super) fn judge_server(&self, ours: &Hello, theirs: &Hello, target: Target) -> Result<(), Refusal> {
         self.judge_self(theirs)?;
         let Some(expected) = target.node else { return Ok(()) };
@@ -265,7 +267,8 @@ impl Shared {
         lock(&self.links).retain(|other| !Arc::ptr_eq(other, link));
     }
 
-    /// Takes a caller in, and ends the oldest of the same node if there are too many; false for a stranger too many.
+    /// Registers a caller, and closes the same node's oldest connection if it has too many. Returns false if there are
+    /// too many non-members.
     pub(super) fn add_caller(&self, caller: &Arc<Caller>) -> bool {
         let mut callers = lock(&self.callers);
         let strangers = callers.values().filter(|other| !other.member()).map(|other| other.info.fingerprint);
@@ -284,7 +287,7 @@ impl Shared {
         }
         callers.insert(caller.id, caller.clone());
         drop(callers);
-        // The membership may have changed since it was judged first, when it could not be found here.
+        // The membership may have changed between the first check and this registration.
         self.judge_again(caller);
         true
     }
@@ -301,7 +304,7 @@ impl Shared {
         self.ids.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether a caller who does not belong here may be told of: whoever knocks must not fill the log.
+    /// Rate-limits warnings about callers with a wrong identity, so that they can't flood the log.
     pub(super) fn may_warn(&self) -> bool {
         let (mut warned, now) = (lock(&self.warned), self.env.now());
         let may = warned.is_none_or(|at| now.saturating_duration_since(at) >= WARN_EVERY);
@@ -339,7 +342,7 @@ impl Shared {
         let flushed = || self.callers().iter().all(|caller| caller.flushed());
         self.wait_for(until.max(self.env.now() + FLUSH_MIN), flushed).await;
         self.end();
-        // Peers that don't acknowledge the end find out by themselves.
+        // Peers that miss the close detect it by themselves.
         let _ = self.env.timeout(FLUSH_MIN, self.endpoint.wait_idle()).await;
     }
 
@@ -353,7 +356,7 @@ impl Shared {
     pub(super) fn end(&self) {
         self.closing.store(true, Ordering::Relaxed);
         self.disconnect(close::SHUTDOWN, "the node is shutting down");
-        // Callers and this hold each other: tasks that are aborted don't part them.
+        // Callers and this state reference each other, and aborted tasks do not break the cycle.
         let callers = std::mem::take(&mut *lock(&self.callers));
         for caller in callers.values() {
             caller.abandon();

@@ -1,7 +1,7 @@
-//! Deadlines: one task for all requests in flight, asleep until the earliest of them is due.
+//! Request timeouts: one task expires all requests in flight, and sleeps until the earliest deadline.
 //!
-//! A sweep looks at every request in flight, which is cheap because they are few; what makes it rare is that a
-//! request's deadline is usually later than the earliest one known, and then nobody is woken.
+//! A sweep scans every request in flight, which is cheap because there are few. Sweeps are rare because a new deadline
+//! is usually later than the earliest known one, and then the task is not woken.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::env::Env;
 
-/// Deadlines closer together than this are met by one sweep.
+/// Minimum interval between sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 const NEVER: u64 = u64::MAX;
 
@@ -27,7 +27,7 @@ impl Sweep {
         Self { origin: env.now(), next_us: AtomicU64::new(NEVER), bell: Notify::new() }
     }
 
-    /// Makes sure of a sweep soon after `deadline`. Call it when the request can be found by a sweep.
+    /// Schedules a sweep soon after `deadline`. Call it after the request has been registered.
     pub(super) fn note(&self, deadline: Instant) {
         let at = self.micros(deadline);
         if self.next_us.load(Ordering::SeqCst) > at && self.next_us.fetch_min(at, Ordering::SeqCst) > at {
@@ -35,7 +35,7 @@ impl Sweep {
         }
     }
 
-    /// Sweeps for ever. `expire` answers what is due at an instant and says when the next deadline is.
+    /// Runs sweeps forever. `expire` fails the requests that are due at an instant, and returns the next deadline.
     pub(super) async fn run(&self, env: &Env, expire: impl Fn(Instant) -> Option<Instant>) {
         let mut earliest = self.origin;
         loop {
@@ -46,11 +46,11 @@ impl Sweep {
             }
             let due = earliest.max(self.origin + Duration::from_micros(next));
             if env.now() < due {
-                // An earlier deadline rings the bell; either way, look again.
+                // An earlier deadline wakes the task. In either case, check again.
                 let _ = env.timeout_at(due, self.bell.notified()).await;
                 continue;
             }
-            // Forget first, then look: a request noted in between is either seen or rings.
+            // Reset before the scan: a request added in between is either scanned or wakes the task.
             self.next_us.store(NEVER, Ordering::SeqCst);
             let now = env.now();
             if let Some(next) = expire(now) {

@@ -1,10 +1,9 @@
-//! TLS 1.3, both ways, with self-signed certificates.
+//! Mutual TLS 1.3 with self-signed, pinned certificates.
 //!
-//! There is no certificate authority to steal. A certificate is trusted because its fingerprint stands in the
-//! decided membership (docs/protocols.md §3): the side that dials knows whom it dials and pins the fingerprint in the
-//! handshake; the side that accepts takes any well-formed certificate here and judges its fingerprint afterwards,
-//! because a joiner's can't be known yet. Either way the handshake proves that the peer holds the private key. Dates
-//! and names in certificates mean nothing.
+//! There is no CA key to steal. A certificate is trusted because its fingerprint is in the committed membership
+//! (docs/protocols.md §3). The dialling side pins the expected fingerprint in the handshake. The accepting side takes
+//! any well-formed certificate and checks its fingerprint afterwards, because a joining node's is not known yet. In
+//! both cases the handshake proves that the peer holds the private key. Dates and names in certificates are ignored.
 
 use crate::{env::Env, membership::fingerprint};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -22,17 +21,17 @@ use rustls::{
 };
 use std::{fmt, sync::Arc};
 
-/// BLAKE3 of a certificate's DER: what the membership pins.
+/// The BLAKE3 hash of a certificate in DER, by which the membership pins it.
 pub type Fingerprint = [u8; 32];
 
 const ALPN: &[u8] = b"rondel/1";
 
-/// How a handshake ends when the other side's certificate is not the one that is pinned.
+/// Returns the error code of a handshake in which the peer's certificate is not the pinned one.
 pub(super) fn wrong_certificate() -> TransportErrorCode {
     TransportErrorCode::crypto(AlertDescription::AccessDenied.into())
 }
 
-/// This node's end of every handshake.
+/// This node's TLS credentials.
 pub(super) struct Tls {
     provider: Arc<CryptoProvider>,
     clock: Arc<Clock>,
@@ -50,15 +49,15 @@ impl Tls {
         }
     }
 
-    /// What peers know this node by.
+    /// Returns the fingerprint of this node's certificate.
     pub(super) fn fingerprint(&self) -> Fingerprint {
         fingerprint(&self.certificate)
     }
 
-    /// The accepting side: any client that proves its key.
+    /// Returns the server configuration, which accepts any client that proves possession of its key.
     ///
     /// # Errors
-    /// If our own certificate or key is none, or they don't belong together.
+    /// If this node's certificate or key is invalid, or they do not match.
     pub(super) fn server(&self) -> Result<Arc<QuicServerConfig>, Error> {
         let mut config =
             rustls::ServerConfig::builder_with_details(self.provider.clone(), self.clock.clone())
@@ -72,7 +71,7 @@ impl Tls {
         Ok(Arc::new(QuicServerConfig::try_from(config).map_err(|error| Error::General(error.to_string()))?))
     }
 
-    /// The dialling side: only the server whose certificate has this fingerprint.
+    /// Returns a client configuration that accepts only the server certificate with this fingerprint.
     ///
     /// # Errors
     /// As [`Tls::server`].
@@ -193,7 +192,7 @@ impl ClientCertVerifier for Pin {
     }
 }
 
-/// The environment's calendar, as rustls asks for it.
+/// The environment's wall clock, adapted for rustls.
 struct Clock(Env);
 
 impl fmt::Debug for Clock {

@@ -1,4 +1,4 @@
-//! A visit: a connection to somebody who is no member of the cluster, known by a certificate that somebody vouches for.
+//! Connections to non-members (visits): the remote node is identified only by a pinned certificate.
 
 use super::{
     close,
@@ -10,14 +10,14 @@ use bytes::Bytes;
 use rondel_proto::frame::Head;
 use std::sync::Arc;
 
-/// It ends when it is dropped, or when the other side has had enough of it.
+/// An outbound connection to a non-member. It closes on drop, or when the remote node closes it.
 pub(crate) struct Visit {
     shared: Arc<Shared>,
     link: Arc<Link>,
 }
 
 impl Visit {
-    /// Begins to dial; requests may be made at once.
+    /// Starts dialling. Requests can be queued at once.
     pub(super) fn begin(shared: &Arc<Shared>, target: Target) -> Self {
         let link = Link::new(shared, Arc::default());
         shared.add_link(&link);
@@ -29,7 +29,7 @@ impl Visit {
         Self { shared: shared.clone(), link }
     }
 
-    /// Whether nobody answers here any more.
+    /// Whether the connection has closed.
     pub(crate) fn has_ended(&self) -> bool {
         self.link.ended()
     }

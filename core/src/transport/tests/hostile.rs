@@ -1,4 +1,4 @@
-//! Peers that don't keep to the protocol: they lose their connection, and nobody else notices.
+//! Protocol violations: the offending peer loses its connection, and other peers are unaffected.
 
 use super::*;
 use crate::transport::{link, quic};
@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use rondel_proto::frame::{FRAME_BYTES_MAX, FRAME_INLINE_BYTES_MAX, put_reply, put_request};
 
-/// QUIC and TLS as they should be, and beyond that whatever the test writes.
+/// A peer with correct QUIC and TLS that sends whatever bytes the test writes.
 struct Raw {
     env: Env,
     endpoint: Endpoint,
@@ -39,7 +39,7 @@ impl Raw {
         self.endpoint.connect_with(client, to.at.addr, "rondel").unwrap().await.unwrap()
     }
 
-    /// Dials and greets as a good peer does.
+    /// Dials and completes a correct handshake.
     async fn greet(&self, to: &Node) -> (Connection, SendStream, RecvStream) {
         let connection = self.dial(to).await;
         let (mut sender, mut receiver) = connection.open_bi().await.unwrap();
@@ -49,7 +49,7 @@ impl Raw {
     }
 }
 
-/// A good node, a raw member, and a good member that must not notice.
+/// Starts a correct node, a raw member, and a second correct member that must be unaffected.
 async fn company() -> (Node, Raw, Node) {
     let (good, raw, other) = (Node::start(1), Raw::start(2), Node::start(3));
     let peers = [good.at, raw.at, other.at];
@@ -172,7 +172,7 @@ async fn a_peer_that_answers_with_garbage_is_disconnected() {
             if greets {
                 greeting::send_hello(&mut sender, &greeting).await.unwrap();
             }
-            // On the control stream: it is there in any case.
+            // Use the control stream, which always exists.
             sender.write_all(&answer).await.unwrap();
             connection.closed().await;
         }
@@ -182,7 +182,7 @@ async fn a_peer_that_answers_with_garbage_is_disconnected() {
     let garbage = BytesMut::from(&[9; 40][..]);
     for (greets, answer) in [(false, garbage.clone()), (true, garbage), (true, request)] {
         say.send((greets, answer)).unwrap();
-        // A new membership each time, so that no wait stands between.
+        // Resetting the membership clears the reconnect backoff.
         good.transport.set_peers(&[]);
         good.transport.set_peers(&[raw.at]);
         let expected = if greets { FailureCode::Disconnected } else { FailureCode::Unreachable };

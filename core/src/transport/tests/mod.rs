@@ -1,4 +1,4 @@
-//! Two and more transports, on loopback in the real world and in the simulator.
+//! Transport tests with two or more nodes, on loopback and in the simulator.
 
 mod hostile;
 mod requests;
@@ -43,7 +43,7 @@ impl Inbound for TestService {
         _received: Instant,
         reply: ReplyTo,
     ) {
-        // Most tests don't look.
+        // Most tests ignore this channel.
         let _ = lock(&self.seen).send((from, head, key, body.clone()));
         match head.message {
             HOLD => drop(self.held.send(reply)),
@@ -131,7 +131,7 @@ impl Node {
     }
 }
 
-/// What has not come when a request's deadline has passed does not come.
+/// Awaits a value, and panics if it takes longer than a request's deadline.
 async fn awaited<T>(env: &Env, next: impl Future<Output = Option<T>>) -> T {
     let come = env.timeout(Duration::from_micros(LONG.into()), next).await;
     come.expect("it has come in time").unwrap()

@@ -1,4 +1,4 @@
-//! Requests and what becomes of them.
+//! Request tests: delivery, failures, deadlines and limits.
 
 use super::*;
 use rondel_proto::frame::{FRAME_BYTES_MAX, flags};
@@ -13,7 +13,7 @@ async fn a_request_arrives_whole_and_its_reply_comes_back() {
     assert!(seen.deadline_us <= LONG && seen.deadline_us > LONG / 2);
     assert_eq!(Head { deadline_us: LONG, ..seen }, head(ECHO));
     assert_eq!((&key[..], &body[..]), (&b"key"[..], &b"hello"[..]));
-    // The other way round, on a connection of its own.
+    // The reverse direction uses its own connection.
     assert_eq!(two.ask(one.at.node, head(ECHO), "back").await.unwrap(), "back");
     let stats = one.transport.peer_stats();
     assert_eq!(
@@ -114,7 +114,7 @@ async fn a_deadline_is_met_without_the_peer() {
     };
     held.send(Ok(Bytes::from_static(b"too late")));
     assert_eq!(one.ask(two.at.node, head(ECHO), "still up").await.unwrap(), "still up");
-    // A large one as well.
+    // A large request expires too.
     assert_eq!(code(one.ask(two.at.node, short, vec![0; 100_000]).await), FailureCode::Expired);
 }
 
@@ -129,7 +129,7 @@ async fn a_closed_peer_answers_what_it_has_and_its_asker_knows_at_once() {
         transport.close(Duration::from_secs(60)).await;
         done.send(()).unwrap();
     });
-    // While it drains, it takes nothing new and still answers the old.
+    // While the peer drains, it refuses new requests and still answers pending ones.
     while one.ask(two.at.node, head(ECHO), "").await.is_ok() {}
     assert_eq!(code(one.ask(two.at.node, head(ECHO), "").await), FailureCode::NotServing);
     waiting.send(Ok(Bytes::from_static(b"last words")));
@@ -149,7 +149,7 @@ fn a_restarted_peer_is_known_at_once() {
     two.transport.set_peers(&[one.at]);
     let held = one.send(two.at.node, head(HOLD), "");
     let kept = theirs.block_on(two.held());
-    // All of its tasks end at once and without a word, as a killed process does.
+    // All its tasks end at once and silently, as in a killed process.
     drop(theirs);
     let (at, identity) = (two.at, Identity { nonce: two.identity.nonce + 1, ..two.identity.clone() });
     drop((two, kept));
@@ -178,7 +178,7 @@ async fn a_full_table_and_a_full_queue_refuse_at_once() {
         two.held().await.send(Ok(Bytes::new()));
         outcome.await.unwrap();
     }
-    // What is in the queue counts until it is written; nothing can be before this task waits.
+    // A request counts until it is written, which can't happen before this task yields.
     let first = one.send(two.at.node, head(ECHO), vec![0; 700]);
     assert_eq!(code(one.ask(two.at.node, head(ECHO), vec![0; 700]).await), FailureCode::Overloaded);
     first.await.unwrap();
@@ -210,7 +210,7 @@ async fn a_node_that_learns_a_message_speaks_it_at_once() {
     two.transport.set_hello(fewer);
     assert_eq!(code(one.ask(two.at.node, head(CHANGED), "").await), FailureCode::Unsupported);
     two.transport.set_hello(hello());
-    // The connection ends, and the next one knows better.
+    // The connection closes, and the next one negotiates the new message.
     two.ask(one.at.node, head(ECHO), "").await.unwrap();
     one.ask(two.at.node, head(CHANGED), "").await.unwrap();
 }

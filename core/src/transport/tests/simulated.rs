@@ -1,4 +1,4 @@
-//! What takes time, in the simulator: loss, silence, restarts, partitions.
+//! Simulated transport tests: packet loss, timeouts, restarts and network partitions.
 
 use super::*;
 use crate::testing::{Link, Sim, ip};
@@ -26,7 +26,7 @@ fn cluster(sim: &Sim, count: u32) -> Vec<Node> {
     nodes
 }
 
-/// Three nodes ask each other for a while; one of them is cut off in the middle.
+/// Three nodes exchange requests, and one of them is isolated for the middle third of the run.
 fn storm(seed: u64) -> ([u8; 32], [usize; 2]) {
     let sim = Sim::new(seed);
     let nodes = cluster(&sim, 3);
@@ -61,7 +61,7 @@ fn storm(seed: u64) -> ([u8; 32], [usize; 2]) {
                 }
             }
         }
-        // All is well again, on every way.
+        // All paths have recovered.
         sim.sleep(Duration::from_secs(3)).await;
         for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 1), (1, 2)] {
             nodes[from].ask(nodes[to].at.node, head(ECHO), "").await.unwrap();
@@ -76,8 +76,8 @@ fn every_request_has_one_outcome_through_loss_and_partition_and_the_same_in_ever
     for seed in 0..5 {
         let (hash, [answered, failed]) = storm(seed);
         assert_eq!(answered + failed, 600);
-        // A third of the time, half of the requests go to or come from the one that is cut off; half of these are late
-        // however soon the link is used again.
+        // For a third of the run, half of the requests involve the isolated node. Half of those miss their deadline,
+        // however soon the network recovers.
         assert!(answered >= 400 && failed >= 50, "seed {seed}: {answered} answered, {failed} failed");
         assert_eq!(storm(seed).0, hash, "seed {seed}");
     }
@@ -95,7 +95,7 @@ fn a_killed_peer_is_given_up_after_the_idle_timeout_and_not_at_the_deadline() {
         let killed = sim.now();
         assert_eq!(code(held.await), FailureCode::Disconnected);
         assert!(sim.now() - killed < Duration::from_secs(7));
-        // The next one waits for a connection that can't be made; the one after that does not even wait.
+        // The next request waits for the connect timeout. The one after it fails at once, during the backoff.
         let asked = sim.now();
         assert_eq!(code(nodes[0].ask(nodes[1].at.node, head(ECHO), "").await), FailureCode::Unreachable);
         assert!(sim.now() - asked <= sim_config(0).connect_timeout + Duration::from_millis(10));
@@ -151,7 +151,7 @@ fn a_peer_that_is_away_costs_few_attempts_and_is_found_when_it_is_back() {
             sim.sleep(Duration::from_millis(10)).await;
         }
         let attempts = nodes[0].transport.peer_stats()[0].failures;
-        // Each takes the connect timeout, and most of them a second or two of rest.
+        // Each attempt takes the connect timeout, and most add a backoff of one or two seconds.
         assert!((12..=25).contains(&attempts), "{attempts} attempts");
         sim.net().heal();
         let healed = sim.now();
@@ -219,7 +219,7 @@ fn large_bodies_arrive_over_a_bad_link() {
     });
 }
 
-/// Sends 2,000 requests, one each `pause`, over a link that loses some; the slowest answer of the quicker 99 %.
+/// Sends 2,000 requests, one per `pause`, over a lossy network. Returns the p99 latency.
 fn answered_within(seed: u64, loss: f64, pause: Duration) -> Duration {
     let sim = Sim::new(seed);
     let latency_max = Link::perfect().latency_min + Duration::from_micros(20);
@@ -267,8 +267,8 @@ fn a_lost_datagram_behind_which_nothing_comes_is_soon_sent_again() {
     }
 }
 
-/// Fast Ethernet with a short queue, asked for more than it carries. A window that overflows the queue each time fills it
-/// with datagrams that are sent again.
+/// Overloads Fast Ethernet with a short queue. A window that keeps overflowing the queue fills the network with
+/// retransmissions.
 #[test]
 fn a_slow_link_carries_as_much_as_it_can() {
     const BYTES_PER_S: u64 = 12_500_000;

@@ -1,4 +1,4 @@
-//! Who may talk to whom.
+//! Authentication tests: membership, certificates and lineages.
 
 use super::*;
 
@@ -111,7 +111,7 @@ async fn two_processes_with_one_name_are_told_of_each_other() {
     let env = Env::production();
     let copy = Identity { nonce: two.identity.nonce + 1, ..two.identity.clone() };
     let copy = Node::with(env, config(), copy, hello());
-    // By the certificate's fingerprint the copy is whom it expects; by its name it is itself.
+    // The copy finds the expected certificate, but with its own node id.
     let joined = copy.transport.join_request(two.at.addr, two.at.fingerprint, head(JOIN), b"", Bytes::new());
     assert_eq!(code(joined.await), FailureCode::Unreachable);
     assert_eq!(awaited(&copy.env, two.clashes.recv()).await.nonce, copy.identity.nonce);
@@ -134,7 +134,7 @@ async fn a_node_changes_its_certificate_without_a_restart() {
     one.transport.set_certificate(&fresh.certificate_der, b"no key").unwrap_err();
     let renewed = Peer { fingerprint: fingerprint(&fresh.certificate_der), ..one.at };
     two.transport.set_peers(&[renewed, two.at]);
-    // What was made with the old certificate ends; both sides connect anew with the new one.
+    // Connections with the old certificate close, and both sides reconnect with the new one.
     assert_eq!(code(held.await), FailureCode::Disconnected);
     two.ask(one.at.node, head(ECHO), "new").await.unwrap();
     one.ask(two.at.node, head(ECHO), "new").await.unwrap();
