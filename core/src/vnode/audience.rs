@@ -1,8 +1,8 @@
-//! Who wants to hear when rows of this node are written: the nodes on which programs watch their keys.
+//! Watch subscriptions: the nodes to notify when rows of this node are written.
 //!
-//! Such a node names the rows once, each with a number, and then asks for news again and again. What it has not heard yet
-//! is the last digest of each row, however often that is written meanwhile. If either side does not know any more what the
-//! other one knows, the node begins a new session and names all rows again.
+//! A subscriber registers each row once under a numeric id, and then polls for changes. Only the latest digest of a row
+//! is kept, however often it is written between polls. If the two sides lose sync, the subscriber starts a new session
+//! and registers all rows again.
 
 use crate::{
     reply::{Failure, FailureCode},
@@ -18,30 +18,30 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What the rows may take that one node has named for one service: some 100,000 of them.
+/// The memory limit of one node's subscription to one service: about 100,000 rows.
 pub(crate) const NAMED_BYTES_MAX: usize = 16 << 20;
-/// What a row takes besides its key.
+/// The memory cost of a subscribed row, excluding its key.
 pub(crate) const NAMED_COST_BYTES: usize = 128;
-/// Who has not asked for so long is gone.
+/// A subscription expires after this long without a request.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(90);
-/// Rows that are told of at once; the others follow.
+/// The maximum number of changes in one response. The rest follow in the next.
 const NEWS_MAX: usize = 4_096;
 
-/// Told in place of a digest: there is no item any more.
+/// The digest value for a removed item.
 pub(crate) const GONE: u64 = 0;
-/// Told in place of a digest: nobody knows it.
+/// The digest value for an unknown digest.
 pub(crate) const UNKNOWN: u64 = u64::MAX;
 
-/// A row that was written, by its number, and the digest that its item has now.
+/// A change notification: the row's id and its new digest.
 pub(crate) type Written = (u64, u64);
 
-/// A node, and the service that it listens to.
+/// A subscriber: a node and a service index.
 pub(crate) type Listener = (NodeId, usize);
 
-/// What a listener changes about what it wants to hear.
+/// A change to a subscription.
 pub(crate) struct Wishes {
     pub(crate) session: u64,
-    /// It is a new session: whatever was said in others does not count.
+    /// Starts a new session, which discards the subscriber's previous one.
     pub(crate) begins: bool,
     pub(crate) more: Vec<(u64, RowKey)>,
     pub(crate) less: Vec<u64>,
@@ -60,14 +60,14 @@ struct Attention {
     session: u64,
     rows: FxHashMap<u64, RowKey>,
     bytes: usize,
-    /// What was written since it was told last.
+    /// The digests of the rows written since the last poll, by id.
     news: BTreeMap<u64, u64>,
     wakes: Arc<Notify>,
     asked_at: Instant,
 }
 
 impl Audience {
-    /// Takes in what a listener wants to hear of from now on. Gives what is woken when there are news for it.
+    /// Applies a subscription change, and returns the `Notify` that signals pending notifications.
     pub(crate) fn listen(&self, who: Listener, wishes: Wishes, now: Instant) -> Result<Arc<Notify>, Failure> {
         let mut listeners = self.lock();
         if wishes.begins && listeners.all.get(&who).is_none_or(|known| known.session != wishes.session) {
@@ -98,7 +98,7 @@ impl Audience {
         Ok(known.wakes.clone())
     }
 
-    /// The rows that have been written since a listener was told last.
+    /// Takes a subscriber's pending notifications.
     pub(crate) fn news(&self, who: Listener, session: u64, now: Instant) -> Result<Vec<Written>, Failure> {
         let mut listeners = self.lock();
         let known = in_session(&mut listeners.all, who, session)?;
@@ -107,9 +107,9 @@ impl Audience {
         Ok(told.take(NEWS_MAX).collect())
     }
 
-    /// Tells of rows that have been written. They can be read already: who hears of it finds them so.
+    /// Queues notifications for written rows. The writes are already readable, so a notified subscriber sees them.
     pub(super) fn tell<'a>(&self, written: impl Iterator<Item = (&'a RowKey, &'a Option<Bytes>)>) {
-        // Taken even if nobody listens: who begins to after this finds the rows as they are.
+        // Lock even without subscribers, so that a later subscriber is sure to see these writes.
         let mut listeners = self.lock();
         let Listeners { all, rows } = &mut *listeners;
         if rows.is_empty() {
@@ -126,7 +126,7 @@ impl Audience {
         }
     }
 
-    /// Forgets a listener that has not asked for long. Says whether its session is over.
+    /// Expires an idle subscription, and returns whether the session has ended.
     pub(crate) fn is_over(&self, who: Listener, session: u64, now: Instant) -> bool {
         let mut listeners = self.lock();
         let Some(known) = listeners.all.get(&who).filter(|known| known.session == session) else {
@@ -139,7 +139,7 @@ impl Audience {
         is_silent
     }
 
-    /// How many rows somebody listens to.
+    /// Returns the number of subscribed rows.
     #[cfg(test)]
     pub(crate) fn rows(&self) -> usize {
         self.lock().rows.len()
@@ -156,7 +156,7 @@ impl Listeners {
         for (number, at) in known.rows {
             strike_off(&mut self.rows, &at, who, number);
         }
-        // Whoever still waits for news learns that there will be none.
+        // Wake a pending poll so that it sees the end of the session.
         known.wakes.notify_one();
     }
 }
@@ -239,7 +239,7 @@ mod tests {
     fn a_new_session_and_a_long_silence_free_what_was_named() {
         let (audience, now) = (Audience::default(), now());
         audience.listen(ANN, wishes(7, true, &[(1, "a"), (2, "b")], &[]), now).unwrap();
-        // The same message once more changes nothing.
+        // A duplicate request changes nothing.
         audience.listen(ANN, wishes(7, true, &[(1, "a"), (2, "b")], &[]), now).unwrap();
         assert_eq!(audience.rows(), 2);
         audience.listen(ANN, wishes(9, true, &[(3, "c")], &[]), now).unwrap();

@@ -1,8 +1,8 @@
-//! Marks of items that came long after they were written: over a link from another cluster, or from what had been set
-//! aside. Who asks for what was written since a time misses them, unless he is told how far back to go.
+//! Late write markers, for items that arrive long after they were written: by cross-cluster replication, or from
+//! quarantine. An incremental backup would miss such items unless it knew how far back to look.
 //!
-//! A mark says when something came, and about how old it was. It is written together with the item, and stands in the same
-//! file, so one is not lost without the other. After a week its place is used again: there are never many.
+//! A marker records the arrival time and the approximate age of an item. It is committed with the item and in the same
+//! file, so neither is lost alone. Marker keys are reused after a week, which bounds their number.
 
 use super::service::belated_table;
 use crate::store::RowKey;
@@ -10,17 +10,17 @@ use bytes::Bytes;
 use rondel_proto::id::Position;
 
 const MINUTE_MS: u64 = 60_000;
-/// Marks tell apart when things came by this.
+/// The resolution of arrival times.
 const PERIOD_MS: u64 = 5 * MINUTE_MS;
-/// How many periods are remembered: a week.
+/// The number of periods retained: about a week.
 const PERIODS: u64 = 2_048;
-/// Items of a 64th of the ring share marks, as they share a file.
+/// Items in the same 64th of the ring share markers, as they share a data file.
 const SHARD: u64 = 63 << 58;
 
-/// The mark of an item that has come now; none if it was written within the last minute.
+/// Returns the marker for an item that arrives now, or `None` if it was written within the last minute.
 pub(super) fn mark(at: &RowKey, written_ms: u64, now_ms: u64) -> Option<(RowKey, Option<Bytes>)> {
     let minutes = now_ms.saturating_sub(written_ms) / MINUTE_MS;
-    // It is younger than 2 to the power of this, in minutes.
+    // The item is less than 2^age minutes old.
     let age = u8::try_from(u64::BITS - minutes.leading_zeros()).ok().filter(|age| *age > 0)?;
     let period = now_ms / PERIOD_MS;
     let mut key = (period % PERIODS).to_be_bytes().to_vec();
@@ -30,7 +30,8 @@ pub(super) fn mark(at: &RowKey, written_ms: u64, now_ms: u64) -> Option<(RowKey,
     Some((at, Some(Bytes::copy_from_slice(&period.to_le_bytes()))))
 }
 
-/// When the item of a mark was written at the earliest, if it came after `since_ms`: all in milliseconds since 1970.
+/// Returns the earliest possible write time of a marker's item, if it arrived after `since_ms`. Times are Unix
+/// milliseconds.
 pub(crate) fn written_ms(key: &[u8], value: &[u8], since_ms: u64) -> Option<u64> {
     let period = u64::from_le_bytes(*value.first_chunk()?);
     let came_ms = period.checked_mul(PERIOD_MS)?;
@@ -60,7 +61,7 @@ mod tests {
             prop_assert!(told <= written);
             prop_assert!(written - told <= now_ms - written + PERIOD_MS + MINUTE_MS);
             prop_assert_eq!(written_ms(&place.key, &value, now_ms + PERIOD_MS), None);
-            // Until then no other mark takes its place.
+            // No other marker overwrites it before then.
             let (later, _) = mark(&at, written, now_ms + passed_ms).unwrap();
             prop_assert!(later != place || (now_ms + passed_ms) / PERIOD_MS == now_ms / PERIOD_MS);
         }

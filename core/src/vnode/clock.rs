@@ -1,5 +1,5 @@
-//! This node's hybrid logical clock: the calendar, but later than everything that was given or seen before
-//! (\[HLC\], docs/protocols.md §6).
+//! The node's hybrid logical clock: wall clock time, but later than every timestamp issued or seen (\[HLC\],
+//! docs/protocols.md §6).
 
 use crate::causal::{Horizon, later_than};
 use rondel_proto::id::Hlc;
@@ -9,19 +9,19 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(crate) struct NodeClock {
     last: AtomicU64,
-    /// From this time on the horizon is to be moved on.
+    /// The timestamp at which the horizon must be advanced.
     near: AtomicU64,
-    /// Woken when such a time was given.
+    /// Notified when a timestamp reaches `near`.
     comes_near: Notify,
 }
 
 impl NodeClock {
-    /// A clock that gives nothing up to `floor`, which the process before this one may have given.
+    /// Creates a clock that starts above `floor`, the bound of the previous process's timestamps.
     pub(crate) fn new(floor: Hlc) -> Self {
         Self { last: AtomicU64::new(floor.0), near: AtomicU64::new(0), comes_near: Notify::new() }
     }
 
-    /// A time later than `seen`, than everything given before, and not earlier than the calendar.
+    /// Issues a timestamp that is later than `seen` and all earlier ones, and not before the wall clock.
     pub(crate) fn next(&self, unix_ms: u64, seen: Hlc) -> Hlc {
         let after = |last: u64| later_than(Hlc(last), unix_ms, [seen]);
         // The closure is total, so the update always succeeds.
@@ -34,17 +34,17 @@ impl NodeClock {
         given
     }
 
-    /// The last time that was given.
+    /// Returns the last timestamp issued.
     pub(crate) fn last(&self) -> Hlc {
         Hlc(self.last.load(Relaxed))
     }
 
-    /// Takes the horizon that is durable now.
+    /// Records the new durable horizon.
     pub(crate) fn set_horizon(&self, horizon: Horizon) {
         self.near.store(horizon.durable().0.saturating_sub((Horizon::LEAD_MS / 2) << 16), Relaxed);
     }
 
-    /// Ready when a time has come near to the horizon since this was asked last.
+    /// Completes once a timestamp has approached the horizon since the last call.
     pub(crate) async fn is_near(&self) {
         self.comes_near.notified().await;
     }

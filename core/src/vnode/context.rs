@@ -1,4 +1,4 @@
-//! What all lanes of a node share.
+//! The shared context of a node's lanes.
 
 use super::{
     audience::Audience,
@@ -42,13 +42,13 @@ pub(crate) struct LaneContext {
 }
 
 impl LaneContext {
-    /// Whether the store may lack rows there. What is written to a row passes its lane, so there it is enough to ask
-    /// after the row was looked up.
+    /// Returns whether `at` is in a lost range. All writes to a row go through its lane, so the lane can check after
+    /// the lookup.
     pub(super) fn is_gap(&self, service: &ErasedService, at: &RowKey) -> bool {
         self.store(service.storage).lacks(at.position) && !self.mutants.has(Mutant::GapAsEmpty)
     }
 
-    /// An owner's answer to a fetch, with what the owner may lack thereabouts.
+    /// Attaches an owner's staleness report to its response to a fetch.
     pub(crate) fn with_lack(&self, wanted: Wanted, at: &RowKey, answer: Outcome) -> Outcome {
         let is_told = wanted.heedful && wanted.as_owner && !self.mutants.has(Mutant::TrustReturned);
         let lack = is_told.then(|| self.missed.lacks(Arcs::at(at.position), self.env.now())).flatten();

@@ -1,4 +1,4 @@
-//! What a handler is given: the key, its row, and, when it coordinates, dots.
+//! The handler context: the key, its row and, on a coordinator, a source of dots.
 
 use super::{
     clock::NodeClock,
@@ -28,7 +28,7 @@ use std::{
     },
 };
 
-/// The counter of a store's incarnation: births and dots are drawn from it, in memory only (docs/protocols.md §1).
+/// The in-memory counter of a store's incarnation, which supplies births and dots (docs/protocols.md §1).
 #[derive(Debug)]
 pub(crate) struct DotSource {
     incarnation: Incarnation,
@@ -46,13 +46,13 @@ impl DotSource {
         self.counter.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Whether this incarnation bore the actor. Of an earlier one, others may rightly know more than its rows do: what was
-    /// sent and not yet durable when the power went.
+    /// Returns whether this incarnation created `actor`. For earlier actors, other replicas may legitimately be ahead:
+    /// a write can be sent, and then lost here in a power failure.
     pub(super) fn bore(&self, actor: Actor) -> bool {
         actor.incarnation == self.incarnation
     }
 
-    /// The row's own actor if this incarnation bore it; else a new birth.
+    /// Returns the row's actor if this incarnation created it, and otherwise a new one.
     fn actor(&self, mine: Option<Actor>) -> Actor {
         if self.mutants.has(Mutant::NoBirth) {
             return Actor { incarnation: self.incarnation, birth: 0 };
@@ -62,11 +62,11 @@ impl DotSource {
     }
 }
 
-/// The row of a request's key, as the lane sees it: decoded, and with what the request makes of it.
+/// The decoded row of a request's key, and the handler's changes to it.
 #[derive(Debug)]
 pub(crate) struct RowCell {
     pub(crate) content: Content,
-    /// What the handler put; becomes the row if it answers `Ok`.
+    /// The handler's new item, which is stored if it returns `Ok`.
     pub(crate) put: Option<Bytes>,
     pub(crate) actor: Option<Actor>,
 }
@@ -77,12 +77,12 @@ pub(crate) enum Content {
     Absent,
     Row(Row),
     Unreadable,
-    /// A sound row that only a newer release can read: nobody may write over it.
+    /// A valid row that only a newer release can read. It must not be overwritten.
     Newer,
 }
 
 impl Content {
-    /// What the bytes of a row hold: see [`ErasedService::row`].
+    /// Decodes a row. See [`ErasedService::row`].
     pub(crate) fn of(service: &ErasedService, at: &RowKey, bytes: Option<&Bytes>, trusted: bool) -> Self {
         let Some(bytes) = bytes else { return Self::Absent };
         match service.row(at, bytes, trusted) {
@@ -92,7 +92,7 @@ impl Content {
         }
     }
 
-    /// The item, if it can be read, and how many slots hold it.
+    /// Returns the item and its N, if it is readable.
     pub(crate) fn item(&self) -> Option<(&Bytes, u8)> {
         match self {
             Self::Row(Row { body: Body::Item(item), n_val, .. }) => Some((item, *n_val)),
@@ -108,12 +108,12 @@ impl Content {
         }
     }
 
-    /// Whether there is a row that may lack what it held.
+    /// Returns whether the row may lack writes that it once held.
     pub(crate) fn is_partial(&self) -> bool {
         matches!(self, Self::Row(row) if row.tag.is_partial())
     }
 
-    /// What it is where the store may lack rows: an absent one is unknown, and a hole until a copy arrives.
+    /// Interprets the row for a lost range, where an absent row is a lost row until it is repaired.
     pub(crate) fn where_rows_are_lacking(self) -> Self {
         match self {
             Self::Absent => Self::Row(Row { tag: RowTag::ITEM, n_val: 0, mine: None, body: Body::Hole }),
@@ -122,7 +122,7 @@ impl Content {
     }
 }
 
-/// What a request says of itself, to the handler.
+/// The request metadata that a handler sees.
 #[derive(Debug, Clone)]
 pub(crate) struct Call<'a> {
     pub(crate) key: &'a Bytes,
@@ -131,14 +131,14 @@ pub(crate) struct Call<'a> {
     pub(crate) node: NodeId,
     pub(crate) request_id: RequestId,
     pub(crate) unix_ms: u64,
-    /// How many slots hold the key.
+    /// The key's replication factor.
     pub(crate) n: u8,
     pub(crate) write: bool,
-    /// Items are kept in today's layout.
+    /// Items are stored in the current schema version.
     pub(crate) all_upgraded: bool,
 }
 
-/// What a handler is given. All of it concerns one key. `I` is what the service keeps for it: nothing, if not said.
+/// The context of a handler, for one key. `I` is the service's item type, or `()` if it is stateless.
 #[derive(Debug)]
 pub struct Ctx<'a, I: Wire = ()> {
     pub(crate) call: &'a Call<'a>,
@@ -149,19 +149,19 @@ pub struct Ctx<'a, I: Wire = ()> {
 }
 
 impl<I: Wire> Ctx<'_, I> {
-    /// The key within the service.
+    /// Returns the key within the service.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         self.call.key
     }
 
-    /// Where it stands on the ring.
+    /// Returns the key's position on the ring.
     #[must_use]
     pub fn position(&self) -> Position {
         self.call.position
     }
 
-    /// The partition that holds it.
+    /// Returns the key's partition.
     #[must_use]
     pub fn partition(&self) -> Partition {
         self.call.partition
@@ -173,33 +173,38 @@ impl<I: Wire> Ctx<'_, I> {
         self.call.node
     }
 
-    /// The client's request, the same over its retries.
+    /// Returns the request's id, which is the same for all retries.
     #[must_use]
     pub fn request_id(&self) -> RequestId {
         self.call.request_id
     }
 
-    /// Milliseconds since 1970 by this node's clock. For expiry and display; never for order between nodes.
+    /// Returns this node's wall clock time in Unix milliseconds. Use it for expiry and display, never to order events
+    /// across nodes.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         self.call.unix_ms
     }
 
-    /// How many slots hold the key.
+    /// Returns the key's replication factor.
+    #[doc(alias = "n_val")]
+    #[doc(alias = "replication factor")]
     #[must_use]
     pub fn n(&self) -> u8 {
         self.call.n
     }
 
-    /// Whether the cluster keeps items in today's layout. False only where that has a way back, before the cluster has
-    /// decided for it: what the way back drops is gone then, once the handler has ended. See
+    /// Returns whether the cluster stores items in the current schema version.
+    ///
+    /// It is `false` only during a rolling upgrade, until the cluster commits that version. Data that the downgrade
+    /// drops is then lost when the handler returns. See
     /// [`Layouts::until_all_upgraded`](super::Layouts::until_all_upgraded).
     #[must_use]
     pub fn all_upgraded(&self) -> bool {
         self.call.all_upgraded
     }
 
-    /// What this replica holds for the key, including what this handler has put.
+    /// Returns this replica's item for the key, including what this handler has put.
     #[must_use]
     pub fn held(&self) -> Held<I> {
         if let Some(put) = &self.cell.put {
@@ -213,20 +218,20 @@ impl<I: Wire> Ctx<'_, I> {
         }
     }
 
-    /// Makes this the item of the key.
+    /// Replaces the key's item.
     ///
     /// # Panics
-    /// If the message is not declared `write`: a mistake in the application, shown by its first test.
+    /// If the message is not declared `write`.
     pub fn put(&mut self, item: &I) {
         assert!(self.call.write, "only a message declared `write` may put");
         self.cell.put = Some(item.encode());
     }
 
-    /// Who this replica is in version vectors of this key. Only for messages sent with `update`.
+    /// Returns this replica's actor in the key's version vectors. Only messages sent with `update` have one.
     ///
     /// # Errors
-    /// [`Refusal::NotCoordinating`] otherwise; [`Refusal::Unreadable`] if the row can't be read: a replica that does
-    /// not know what it has issued on a key may not issue more.
+    /// [`Refusal::NotCoordinating`] for other messages. [`Refusal::Unreadable`] if the row can't be read: a replica
+    /// that does not know which dots it has issued for a key must not issue more.
     pub fn actor(&mut self) -> Result<Actor, Refusal> {
         if !self.coordinating {
             return Err(Refusal::NotCoordinating);
@@ -245,7 +250,7 @@ impl<I: Wire> Ctx<'_, I> {
         Ok(actor)
     }
 
-    /// The next dot of this replica for this key. Never issued twice.
+    /// Issues a new, unique dot for this key.
     ///
     /// # Errors
     /// As [`Ctx::actor`].
@@ -254,7 +259,8 @@ impl<I: Wire> Ctx<'_, I> {
         Ok(Dot { actor, counter: self.dots.next() })
     }
 
-    /// A time of the hybrid logical clock, later than `seen` and than every time this node gave before.
+    /// Issues a hybrid logical clock timestamp that is later than `seen` and all that this node has issued.
+    #[doc(alias = "hybrid logical clock")]
     #[must_use]
     pub fn hlc(&self, seen: Hlc) -> Hlc {
         self.dots.clock.next(self.call.unix_ms, seen)
@@ -265,8 +271,7 @@ fn read_item<I: Wire>(bytes: Bytes) -> Held<I> {
     Msg::from_bytes(bytes).map_or(Held::Unreadable, Held::Item)
 }
 
-/// Merges an arriving item into the one that is held: the one end of every transfer between replicas. A held item
-/// that does not decode gives way.
+/// Merges an incoming item into the local one. A local item that does not decode is replaced.
 pub(crate) fn merge<V: State>(held: &Bytes, incoming: &Bytes) -> Result<Absorbed, BadArchive> {
     if held == incoming {
         return Ok(Absorbed::Unchanged);
@@ -282,11 +287,11 @@ pub(crate) fn merge<V: State>(held: &Bytes, incoming: &Bytes) -> Result<Absorbed
     })
 }
 
-/// What an arriving item made of the one that was held.
+/// The result of merging an incoming item.
 #[derive(Debug)]
 pub(crate) enum Absorbed {
-    /// It was known.
+    /// The local item already contained it.
     Unchanged,
-    /// This is the item now.
+    /// The new item.
     Changed(Bytes),
 }

@@ -1,22 +1,24 @@
-//! The requests that a lane has coordinated lately: a retry of one of them runs nothing (docs/protocols.md §7).
+//! Request deduplication: a lane remembers the requests that it has coordinated, so a retry does not run twice
+//! (docs/protocols.md §7).
 //!
-//! Bounded in time, number and bytes. A request that was forgotten is still known from the row, if what it wrote is
-//! the row's newest; only its reply is gone then.
+//! The cache is bounded by age, count and bytes. An evicted request is still recognized from the row if it made the
+//! latest write, but its reply is lost.
 
 use super::lately::Lately;
 use bytes::Bytes;
 use rondel_proto::id::{Actor, RequestId};
 use std::time::Instant;
 
-/// A longer reply is not remembered, only that the request has run.
+/// For a longer reply, the cache records only that the request has run.
 const REPLY_BYTES_MAX: usize = 512;
 
-/// Requests, and as whom the lane coordinated them.
+/// The actor and reply of each recently coordinated request.
 #[derive(Default)]
 pub(crate) struct DedupCache(Lately<RequestId, (Actor, Bytes)>);
 
 impl DedupCache {
-    /// The reply of a request, if the row is still of the birth that ran it; empty if it was too long to be kept.
+    /// Returns a request's reply, if the row still has the actor that ran it. The reply is empty if it was too long to
+    /// cache.
     pub(crate) fn find(&self, id: RequestId, mine: Option<Actor>) -> Option<Bytes> {
         let (actor, reply) = self.0.get(&id)?;
         (mine == Some(*actor)).then(|| reply.clone())

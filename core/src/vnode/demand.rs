@@ -1,4 +1,4 @@
-//! Whether clients wait for this node: what it does of its own accord leaves them room then.
+//! Client load detection, so that background work can yield to client requests.
 
 use std::{
     sync::{
@@ -9,7 +9,7 @@ use std::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// With fewer requests in a second, hardly one is there at the same time as something else.
+/// Below this rate, requests rarely overlap with background work.
 const REQUESTS_PER_S_MIN: f64 = 50.0;
 
 #[derive(Debug, Default)]
@@ -26,12 +26,12 @@ struct Look {
 }
 
 impl Demand {
-    /// A request has come for which a client waits.
+    /// Counts a request that a client is waiting for.
     pub(super) fn note(&self) {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    /// Whether there have been many lately. The first time it says yes.
+    /// Returns whether the recent request rate is high. The first call returns `true`.
     pub(crate) fn is_high(&self, now: Instant) -> bool {
         let requests = self.requests.load(Relaxed);
         let mut looked = self.looked.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,11 +1,11 @@
-//! Index: by what else than its key an item is found.
+//! Secondary index storage: the entries that find an item by fields other than its key.
 //!
-//! A service says for each item under which fields and terms it stands ([`State::entries`](super::State::entries)). The lane
-//! writes them in the commit of the item itself, whatever brings the item, so an index is never behind its items and never
-//! rebuilt. Only this node reads its entries; they are never sent.
+//! A service lists each item's fields and terms ([`State::entries`](super::State::entries)). The lane writes the
+//! entries in the same commit as the item, whatever its source, so the index never lags behind the items. Entries are
+//! local to the node and never replicated.
 //!
-//! Entries do not stand at the position of their item: those of a 64th of the ring stand together, in the order of field,
-//! term and key. So a page of an index is one short read for each 64th. A 64th lies in one file of rows, with its items.
+//! Entries are grouped into shards of a 64th of the ring, and sorted by field, term and key. A page of a query
+//! therefore takes one short read per shard. A shard is in the same data file as its items.
 
 use super::service::entries_table;
 use crate::store::{RangeQuery, RowKey, Store, TableId};
@@ -13,32 +13,34 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rondel_proto::id::Position;
 use twox_hash::xxhash3_64;
 
-/// Shards of the ring, if the store has no more files than that.
+/// The number of shards, unless the store has more data files.
 const SHARDS_MIN: usize = 64;
-/// Bytes of entries that are read at once.
+/// The bytes of index entries read at once.
 const PAGE_BYTES: usize = 1 << 20;
-/// n_val, position, end, checksum.
+/// The size of an entry's value: n_val, position, expiry time and checksum.
 const VALUE_BYTES: usize = 1 + 8 + 8 + 8;
 
-/// Entries of a service that follow a place in their shard.
+/// Returns the range query for the index entries after `place` in its shard.
 pub(crate) fn behind(service: u32, place: (Position, Bytes), rows_max: usize) -> RangeQuery {
     let table = entries_table(service);
     RangeQuery { table, first: place.0, last: place.0, after: Some(place), rows_max, bytes_max: PAGE_BYTES }
 }
 
-/// Takes the entries of one item.
+/// Collects the secondary index entries of one item.
+#[doc(alias = "secondary index")]
+#[doc(alias = "2i")]
 #[derive(Debug, Default)]
 pub struct Index {
     made: Vec<(Vec<u8>, u64)>,
 }
 
 impl Index {
-    /// The item is found under this term of this field.
+    /// Indexes the item under `term` of `field`.
     pub fn add(&mut self, field: &[u8], term: &[u8]) {
         self.add_until(field, term, None);
     }
 
-    /// The same until a time, in milliseconds since 1970.
+    /// Indexes the item under `term` of `field`. The entry expires at `until`, in Unix milliseconds.
     pub fn add_until(&mut self, field: &[u8], term: &[u8], until: Option<u64>) {
         let mut at = Vec::with_capacity(field.len() + term.len() + 8);
         put_part(&mut at, field);
@@ -46,33 +48,34 @@ impl Index {
         self.made.push((at, until.unwrap_or(u64::MAX)));
     }
 
-    /// Takes over what was made for a part of the item, until that ends.
+    /// Adds the entries of a part of the item that expires at `until`.
     pub(crate) fn take(&mut self, part: Self, until: Option<u64>) {
         let until = until.unwrap_or(u64::MAX);
         self.made.extend(part.made.into_iter().map(|(at, ends)| (at, ends.min(until))));
     }
 
-    /// The item can become less, or go, after this time (milliseconds since 1970), once every owner has held exactly this
-    /// for long: see [`State::settled`](super::State::settled).
+    /// Makes the item eligible for garbage collection after `ms`, in Unix milliseconds, once all owners have held it
+    /// unchanged for long enough. See [`State::settled`](super::State::settled).
+    #[doc(alias = "tombstone garbage collection")]
     pub fn settles_after(&mut self, ms: u64) {
         self.made.push(([&DUE[..], &ms.to_be_bytes()].concat(), u64::MAX));
     }
 
-    /// The key is to be woken at this time (milliseconds since 1970).
+    /// Sets the key's timer to `ms`, in Unix milliseconds.
     pub(crate) fn wakes_at(&mut self, ms: u64) {
         self.made.push(([&WAKE[..], &ms.to_be_bytes()].concat(), u64::MAX));
     }
 
-    /// Whether these are the same entries as others.
+    /// Returns whether both hold the same entries, in any order.
     #[cfg(feature = "testing")]
     pub(crate) fn equals(mut self, mut other: Self) -> bool {
         [&mut self, &mut other].into_iter().for_each(|index| index.made.sort_unstable());
         self.made == other.made
     }
 
-    /// As rows: where they stand, and what they say.
+    /// Encodes the entries as keys and values, sorted by key.
     pub(crate) fn into_rows(mut self, item: &RowKey, n: u8) -> Vec<(Bytes, Bytes)> {
-        // Of two entries that stand alike, the one that lasts longer counts.
+        // Of duplicate entries, keep the one that expires last.
         self.made.sort_unstable_by(|(a, a_until), (b, b_until)| a.cmp(b).then(b_until.cmp(a_until)));
         self.made.dedup_by(|(later, _), (first, _)| later == first);
         let row = |(mut at, until): (Vec<u8>, u64)| {
@@ -87,7 +90,7 @@ impl Index {
         self.made.into_iter().map(row).collect()
     }
 
-    /// Whether the item stands under this term now.
+    /// Returns whether the item has an unexpired entry for this term.
     pub(crate) fn has(&self, field: &[u8], term: &[u8], now_ms: u64) -> bool {
         let mut at = Vec::with_capacity(field.len() + term.len() + 8);
         put_part(&mut at, field);
@@ -96,29 +99,29 @@ impl Index {
     }
 }
 
-/// Before the entries of items that can become less, in the order of the time from which on they can. No field begins like
-/// this: see [`put_part`].
+/// The key prefix of garbage collection entries, which sort by due time. No encoded field starts with it: see
+/// [`put_part`].
 const DUE: [u8; 2] = [0, 2];
 
-/// Before the entries of keys that are to be woken, in the order of the time. No field begins like this either.
+/// The key prefix of timer entries, which sort by due time. No encoded field starts with it.
 const WAKE: [u8; 2] = [0, 3];
 
-/// Whether this is the place of an entry of an item that can become less.
+/// Returns whether an index key is that of a garbage collection entry.
 pub(crate) fn is_due_entry(at: &[u8]) -> bool {
     at.starts_with(&DUE)
 }
 
-/// When the key of an entry is to be woken, if that is what it says.
+/// Returns the due time of a timer entry, or `None` for any other index key.
 pub(crate) fn wakes_ms(at: &[u8]) -> Option<u64> {
     at.strip_prefix(&WAKE)?.first_chunk().map(|ms| u64::from_be_bytes(*ms))
 }
 
-/// Where the entries of items begin that can become less, and where those end that are due at a time.
+/// Returns the key range of the garbage collection entries that are due at `ms`.
 pub(crate) fn due_until(ms: u64) -> (Bytes, Bytes) {
     timed_until(&DUE, ms)
 }
 
-/// The same of keys that are to be woken.
+/// Returns the key range of the timer entries that are due at `ms`.
 pub(crate) fn wakes_until(ms: u64) -> (Bytes, Bytes) {
     timed_until(&WAKE, ms)
 }
@@ -127,22 +130,22 @@ fn timed_until(of: &'static [u8; 2], ms: u64) -> (Bytes, Bytes) {
     (Bytes::from_static(of), [&of[..], &ms.saturating_add(1).to_be_bytes()].concat().into())
 }
 
-/// An entry of an item that can become less, or whose key is to be woken.
+/// A decoded garbage collection or timer entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DueRow {
     /// The key of the item.
     pub(crate) key: Bytes,
     pub(crate) position: Position,
-    /// How many slots hold the item.
+    /// The item's replication factor.
     pub(crate) n: u8,
-    /// From when on: milliseconds since 1970.
+    /// The due time in Unix milliseconds.
     pub(crate) after_ms: u64,
-    /// From when on the entry counts no more.
+    /// The entry's expiry time in Unix milliseconds.
     pub(crate) until: u64,
 }
 
 impl DueRow {
-    /// None if the row is damaged.
+    /// Decodes an entry. Returns `None` if it is corrupt.
     pub(crate) fn read(at: &Bytes, value: &[u8]) -> Option<Self> {
         let (said, sum) = value.split_last_chunk::<8>()?;
         if said.len() + 8 != VALUE_BYTES || checksum(at, said) != u64::from_le_bytes(*sum) {
@@ -157,21 +160,21 @@ impl DueRow {
     }
 }
 
-/// An entry as it was read.
+/// A decoded secondary index entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EntryRow {
     pub(crate) term: Bytes,
     /// The key of the item.
     pub(crate) key: Bytes,
     pub(crate) position: Position,
-    /// How many slots hold the item.
+    /// The item's replication factor.
     pub(crate) n: u8,
-    /// From when on it counts no more: milliseconds since 1970.
+    /// The entry's expiry time in Unix milliseconds.
     pub(crate) until: u64,
 }
 
 impl EntryRow {
-    /// None if the row is damaged.
+    /// Decodes an entry. Returns `None` if it is corrupt.
     pub(crate) fn read(at: &Bytes, value: &[u8]) -> Option<Self> {
         let (said, sum) = value.split_last_chunk::<8>()?;
         if said.len() + 8 != VALUE_BYTES || checksum(at, said) != u64::from_le_bytes(*sum) {
@@ -185,7 +188,7 @@ impl EntryRow {
     }
 }
 
-/// The item that an entry names: its position and its key. None if the entry is damaged.
+/// Returns the position and key of an entry's item, or `None` if the entry is corrupt.
 pub(crate) fn item_of(at: &Bytes, value: &[u8]) -> Option<(Position, Bytes)> {
     if is_due_entry(at) || wakes_ms(at).is_some() {
         DueRow::read(at, value).map(|due| (due.position, due.key))
@@ -194,7 +197,7 @@ pub(crate) fn item_of(at: &Bytes, value: &[u8]) -> Option<(Position, Bytes)> {
     }
 }
 
-/// The shards of a store, in order: where the entries of each 64th of the ring stand.
+/// The division of the ring into index shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shards {
     bits: u32,
@@ -225,12 +228,12 @@ impl Shards {
     }
 }
 
-/// Where the entry of an item stands.
+/// Returns the row key of an index entry.
 pub(crate) fn row_key(table: TableId, shards: Shards, item: Position, at: Bytes) -> RowKey {
     RowKey { table, position: shards.first_of(item), key: at }
 }
 
-/// Before every entry of a field whose term is at least this one, and behind all whose term is less.
+/// Returns an index key that sorts before the entries of `field` from `term` on, and after those with smaller terms.
 pub(crate) fn bound(field: &[u8], term: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(field.len() + term.len() + 4);
     put_part(&mut out, field);
@@ -238,7 +241,7 @@ pub(crate) fn bound(field: &[u8], term: &[u8]) -> Bytes {
     out.into()
 }
 
-/// The place of an entry itself.
+/// Returns the index key of an entry.
 pub(crate) fn place(field: &[u8], term: &[u8], key: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(field.len() + term.len() + key.len() + 4);
     put_part(&mut out, field);
@@ -247,7 +250,7 @@ pub(crate) fn place(field: &[u8], term: &[u8], key: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Bytes so that their order is that of what they stand for, whatever follows: a zero becomes 0 255, and 0 1 ends them.
+/// Appends `part` in an order-preserving encoding: a zero byte becomes 0 255, and 0 1 terminates it.
 fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     put_escaped(out, part);
     out.extend_from_slice(&[0, 1]);

@@ -1,7 +1,8 @@
-//! The fence of owners: they act only at the partition's `ver`, on slots that are theirs (docs/protocols.md §4).
+//! Ownership fencing: an owner acts only at the current partition version, and only on its own slots (docs/protocols.md
+//! §4).
 //!
-//! A request passes it twice: at the door, and on its lane just before it runs. What waited in between while a slot
-//! changed hands is refused like what came late.
+//! A request is checked twice: on arrival, and on its lane just before it runs. A request that was queued during an
+//! ownership change is therefore refused like one that arrived after it.
 
 use crate::{
     reply::{Failure, FailureCode},
@@ -11,8 +12,8 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{frame::Head, id::Ver};
 
-/// As whom a node is asked: for these slots of a partition, one bit each, as of this `ver`. A stand-in has no slots, and
-/// takes any `ver`.
+/// The role in which a node is addressed: a bit mask of slots at partition version `ver`. A fallback has no slots, and
+/// accepts any version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Fence {
     pub(crate) ver: Ver,
@@ -43,7 +44,7 @@ impl Fence {
     }
 }
 
-/// The `ver` that a failure tells, if the request was refused for being older.
+/// Returns the partition version in a `Stale` or `NotOwner` failure.
 pub(crate) fn newer_ver(failure: &Failure) -> Option<Ver> {
     let says = matches!(failure.code, FailureCode::Stale | FailureCode::NotOwner);
     failure.detail.first_chunk().filter(|_| says).map(|ver| Ver(u32::from_le_bytes(*ver)))
@@ -59,12 +60,12 @@ mod tests {
     };
     use std::sync::Arc;
 
-    /// When a write of an older `ver` is at its owner.
+    /// When a write with an old partition version reaches its owner.
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Late {
-        /// It is let in, and waits for its lane while slots of its partition change hands.
+        /// It is admitted, and is queued during the ownership change.
         OnItsLane,
-        /// It comes after that.
+        /// It arrives after the ownership change.
         AtTheDoor,
     }
 

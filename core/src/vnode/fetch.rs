@@ -1,7 +1,7 @@
-//! Answering a fetch: the item of a key, or its digest.
+//! Replica reads: serving the item of a key, or its digest.
 //!
-//! A fetch changes nothing and enters no vnode, so a row that memory knows is answered at the door, on whatever
-//! thread the request came in; only rows that must come from the disk go through their lane.
+//! A fetch changes nothing and runs no handler, so a cached row is served on the thread that received the request. Only
+//! rows that must be loaded from disk go through their lane.
 
 use super::{Lack, ctx::Content, service::ErasedService};
 use crate::{
@@ -21,23 +21,23 @@ use rondel_proto::{
 pub(crate) const ABSENT: u8 = 0;
 pub(crate) const ITEM: u8 = 1;
 pub(crate) const DIGEST: u8 = 2;
-/// The same where the replica has lost rows that have not all come back: what it holds may be less than it acknowledged.
+/// The variants for a lost range, where the replica may hold less than it has acknowledged.
 pub(crate) const ITEM_IN_GAP: u8 = 3;
 pub(crate) const DIGEST_IN_GAP: u8 = 4;
 
 pub(crate) const ABSENT_IN_GAP: u8 = 5;
-/// What the replica may lack, and then its answer: see [`with_lack`].
+/// A staleness report precedes the response. See [`with_lack`].
 pub(crate) const LACKING: u8 = 6;
 
-/// How a replica is asked.
+/// The options of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    /// The digest will do.
+    /// Return only the digest.
     pub(crate) digest: bool,
-    /// As an owner: otherwise for whatever it holds.
+    /// The node is addressed as an owner. Otherwise it returns whatever it holds.
     pub(crate) as_owner: bool,
-    /// Whoever asks understands what an answer says of itself. Releases that do not get a failure where nothing is there
-    /// in a gap.
+    /// The requester understands staleness reports and lost ranges. Earlier releases get a failure for a key that is
+    /// absent in a lost range.
     pub(crate) heedful: bool,
 }
 
@@ -48,21 +48,21 @@ impl Wanted {
     }
 }
 
-/// What a replica knows of what it lacks.
+/// The status byte of a staleness report.
 const KNOWS: u8 = 0;
 const IS_UNSURE: u8 = 1;
-/// Taken for `IS_UNSURE` by whoever does not know the difference, like those that follow.
+/// Earlier releases read this and the following values as `IS_UNSURE`.
 const IS_UNCOMPARED: u8 = 2;
-/// What is kept for it, is kept for it alone.
+/// The hints are for this owner only.
 const IS_ALONE: u8 = 3;
 const IS_ALONE_AND_UNCOMPARED: u8 = 4;
 
-/// An answer behind what its replica may lack: whether it does not know, how many members keep hints for it, and who.
+/// Prepends a staleness report to a response: the status, the number of hint holders, and their ids.
 pub(crate) fn with_lack(lack: &Lack, answer: &[u8]) -> Bytes {
     let keepers = &lack.keepers[..lack.keepers.len().min(usize::from(u8::MAX))];
     let mut out = BytesMut::with_capacity(3 + 16 * keepers.len() + answer.len());
     out.put_u8(LACKING);
-    // Those that there is no room for are not known to whoever asks.
+    // If the list is truncated, the requester does not know all holders, so report the owner as possibly stale.
     out.put_u8(match lack {
         Lack { is_unsure: true, .. } => IS_UNSURE,
         _ if keepers.len() < lack.keepers.len() => IS_UNSURE,
@@ -77,7 +77,7 @@ pub(crate) fn with_lack(lack: &Lack, answer: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Takes off an answer what it says of its replica.
+/// Removes the staleness report from the front of a response, and returns it.
 pub(crate) fn take_lack(answer: &mut Bytes) -> Result<Lack, Failure> {
     if answer.first() != Some(&LACKING) {
         return Ok(Lack::default());
@@ -93,7 +93,8 @@ pub(crate) fn take_lack(answer: &mut Bytes) -> Result<Lack, Failure> {
     Ok(Lack { is_unsure, is_uncompared, keepers, is_alone })
 }
 
-/// A replica's answer: [`ABSENT`], or [`ITEM`] and the item, or [`DIGEST`] and the digest; or what these are in a gap.
+/// Encodes a response: [`ABSENT`], [`ITEM`] and the item, or [`DIGEST`] and the digest, or their variants for a lost
+/// range.
 pub(crate) fn answer(
     service: &ErasedService,
     at: &RowKey,

@@ -1,4 +1,4 @@
-//! A table of which tests know one key, and its writes as nodes send them to each other: enough to try a single rule.
+//! Test fixture: a table with one key, and its replica writes, for testing one rule at a time.
 
 use super::{
     Registry, Storage,
@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rondel_proto::{frame::Head, wire};
 use std::time::Duration;
 
-/// The highest number that anybody has seen.
+/// A max register.
 #[wire(crate = rondel_proto)]
 #[derive(Default, PartialEq)]
 pub(crate) struct Highest(pub(crate) u32);
@@ -36,7 +36,7 @@ impl Entry for Highest {
     fn messages(_: &mut Registry<Keyed<Self>>) {}
 }
 
-/// How many slots hold the key, however many there are.
+/// The key's replication factor, whatever the cluster's number of slots.
 pub(crate) const N: u8 = 3;
 
 pub(crate) fn cluster(sim: &Sim, shape: Shape, mutants: Mutants) -> TestCluster {
@@ -56,7 +56,7 @@ pub(crate) fn partition_of_key(shared: &Shared) -> Partition {
     shared.topology().expect("the cluster is formed").partition(row_of_key(shared).position)
 }
 
-/// Sends a node that knows `topology` a number for the key, as whoever the fence says and for slots that it stands in for.
+/// Sends a replica write of `number`, addressed to the fence's slots as owner and to the `stand_in` slots as fallback.
 pub(crate) fn write(
     shared: &Shared,
     topology: &Topology,
@@ -78,7 +78,7 @@ pub(crate) fn write(
     answer
 }
 
-/// As [`write`], to a node as the owner that it is.
+/// As [`write`], addressed to the slots that the node owns.
 pub(crate) fn write_to_owner(shared: &Shared) -> PendingReply {
     let topology = shared.topology().expect("the cluster is formed");
     let partition = partition_of_key(shared);

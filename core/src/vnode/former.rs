@@ -1,11 +1,10 @@
-//! A service whose items keep an earlier layout until the cluster has decided for today's
+//! Rolling schema upgrades: items keep the previous schema version until the cluster commits the current one
 //! ([`Layouts::until_all_upgraded`](super::Layouts::until_all_upgraded)).
 //!
-//! Until then no node can tell one that is upgraded from one that is not: rows, messages and digests have the earlier
-//! layout, and whatever core does with them needs no rule of its own. Only the application's functions see today's items.
-//! So such a service stands twice among those of a node, once with its items of today and once with the *former* ones, and
-//! both share its rows. [`in_use`] says which of them works at a topology; what has begun with the other one is refused, as
-//! where slots have changed hands.
+//! Until then an upgraded node looks like any other. Rows, messages and digests have the previous version, so the rest
+//! of core needs no special case, and only the application's functions see current items. Such a service is registered
+//! twice on the same rows: with current items, and with *former* ones. [`in_use`] selects one for a topology. A request
+//! that began with the other is refused, as after an ownership change.
 
 use super::{
     ctx::{Absorbed, Call, DotSource, RowCell},
@@ -25,13 +24,13 @@ use rondel_proto::message::BadArchive;
 use std::sync::Arc;
 
 impl ErasedService {
-    /// The same service with the items that have a way back; none if there are none.
+    /// Returns this service for the previous schema version, or `None` if it declares no rolling upgrade.
     pub(crate) fn into_former(self) -> Option<Self> {
         let (layouts, schema) = self.layouts.clone().into_former()?;
         let (up, WayBack { down, digest }) = layouts.ways()?;
         let today = Arc::new(self);
         let bad = |name| BadArchive { name, reason: "it is no item of the earlier layout".to_owned() };
-        // Each function of today's items, as one of former ones.
+        // Adapts a function on current items to former items.
         macro_rules! with {
             (|$of:ident, $up:ident $(, $arg:ident)*| $body:expr) => {{
                 let ($of, $up) = (today.clone(), up.clone());
@@ -93,12 +92,12 @@ impl ErasedService {
         })
     }
 
-    /// Whether its items are those of an earlier layout.
+    /// Returns whether this instance uses the previous schema version.
     pub(crate) fn is_former(&self) -> bool {
         self.up.is_some()
     }
 
-    /// Today's item of one of this service.
+    /// Converts an item of this instance to the current schema version.
     pub(crate) fn today(&self, item: &Bytes) -> Option<Bytes> {
         match &self.up {
             Some(up) => up(item),
@@ -107,7 +106,7 @@ impl ErasedService {
     }
 }
 
-/// What the earlier program would make of them.
+/// Merges two former items as the earlier program would.
 fn merge(
     of: &ErasedService,
     (up, down): (&Convert, &Convert),
@@ -125,7 +124,7 @@ fn merge(
     Ok(if merged == *held { Absorbed::Unchanged } else { Absorbed::Changed(merged) })
 }
 
-/// Shows the handlers today's item.
+/// Presents the item to handlers in the current schema version.
 struct FormerVnode {
     today: Box<dyn ErasedVnode>,
     up: Convert,
@@ -157,7 +156,7 @@ impl ErasedVnode for FormerVnode {
     }
 }
 
-/// Puts the services with former items behind the others, and ties each to its own.
+/// Appends the former instances to the services, and links each pair.
 pub(crate) fn together(
     mut services: Vec<ErasedService>,
     formers: impl IntoIterator<Item = ErasedService>,
@@ -176,10 +175,10 @@ pub(crate) fn together(
     services
 }
 
-/// Gives the messages their numbers. Before a cluster has decided for a layout they have that of the service, which nodes
-/// of earlier programs know; since then each layout has its own. So no node takes an item for one of another layout.
+/// Assigns the wire codes of services. Until the cluster first commits a schema version, messages use the service's own
+/// code, which earlier programs know. After that each version has its own, so no node mistakes an item's version.
 ///
-/// Rows are numbered alike in both layouts.
+/// Both instances of a service use the same version numbers in rows.
 pub(crate) fn number(services: &mut [ErasedService], decided: impl Fn(&str) -> Vec<u64>) {
     for home in (0..services.len()).filter(|service| !services[*service].is_former()).collect::<Vec<_>>() {
         let layouts = &services[home].layouts;
@@ -196,8 +195,8 @@ pub(crate) fn number(services: &mut [ErasedService], decided: impl Fn(&str) -> V
     }
 }
 
-/// The number that the messages of a service have in a cluster that has decided for these layouts. It stays the same while
-/// a program runs that knows each of them.
+/// Returns a service's wire code, given the committed schema versions. It does not change while the running program
+/// knows all of them.
 pub(crate) fn wire_of(service: &ErasedService, decided: &[u64]) -> u32 {
     let is_first = match service.is_former() {
         true => decided.iter().all(|shape| *shape == service.layouts.todays_shape()),
@@ -213,11 +212,11 @@ fn wire_code(name: &str, shape: u64) -> u32 {
     service_code(&format!("{name}/{shape:x}"))
 }
 
-/// Refuses what concerns items that are not in use, as where slots have changed hands.
+/// Refuses a request for a schema version that is not in use, as after an ownership change.
 ///
 /// # Errors
-/// `Stale` if the cluster has decided for another layout since: whoever asks learns of that by the `ver`. `NotReady` if
-/// this node has not heard of it.
+/// `Stale` if the cluster has since committed another version, which the sender learns through the partition version.
+/// `NotReady` if this node has not seen the commit yet.
 pub(crate) fn fence(
     services: &[ErasedService],
     topology: &Topology,
@@ -233,7 +232,7 @@ pub(crate) fn fence(
     Err(Failure { code, detail: Bytes::copy_from_slice(&ver.0.to_le_bytes()) })
 }
 
-/// The index of a service with the items that are in use.
+/// Returns the index of the service's instance for the schema version in use.
 pub(crate) fn in_use(services: &[ErasedService], topology: &Topology, service: usize) -> usize {
     let home = &services[services[service].home];
     match home.former {
@@ -301,7 +300,7 @@ mod tests {
         }
     }
 
-    /// Digests say what items mean: here, the number.
+    /// Digests cover the logical content: here, the number.
     struct Numbers;
 
     impl State for Numbers {
@@ -344,7 +343,7 @@ mod tests {
         assert_eq!(of_bytes, Digest::of(&[b"key", &item]));
     }
 
-    /// What an owner that has taken a name tells a node that has not heard of the layout with names.
+    /// Returns the response of an owner that stores names to a node that has not seen that schema version.
     fn answer_to_who_has_not_heard(mutants: Mutants) -> Result<Bytes, FailureCode> {
         let sim = Sim::new(1);
         let application = |node: crate::node::Builder| node.table::<Named>(Storage::Durable);

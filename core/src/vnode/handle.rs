@@ -1,8 +1,8 @@
-//! What a builder writes: [`Vnode`] and one [`Handle`] per message.
+//! Vnode handlers: an application implements [`Vnode`], and one [`Handle`] per message.
 //!
-//! Handlers are synchronous. Core runs them on lanes, one at a time per vnode, with the row of the key at hand; what
-//! a handler writes joins the lane's batch, and its reply leaves when the batch is durable. So group commit spans
-//! all vnodes of a node without a line of code in the vnode.
+//! Handlers are synchronous. Core runs them on lanes, one at a time per vnode, with the key's row already loaded. A
+//! handler's write joins the lane's batch, and its reply is sent once the batch is durable. Group commit therefore
+//! spans all vnodes of a node without any application code.
 
 use super::{ctx::Ctx, state::State};
 use crate::{reply::Failure, reply::FailureCode, ring::Partition, store::RowKey};
@@ -20,31 +20,32 @@ pub enum Storage {
     /// In the node's store: an acknowledged write is on disk.
     #[default]
     Durable,
-    /// In memory: an acknowledged write survives as long as one node that took it runs.
+    /// In memory: an acknowledged write survives as long as one node that accepted it keeps running.
     Memory,
 }
 
-/// The part of a service that serves one partition on one node. Made when it is first needed, never entered by two
-/// threads at once.
+/// A virtual node: the part of a service that serves one partition on one node. It is created on first use, and never
+/// called by two threads at once.
+#[doc(alias = "virtual node")]
 pub trait Vnode: State + Sized {
-    /// The service's name, on the wire for ever: `[a-z0-9-]`, at most 32 characters.
+    /// The service's name: `[a-z0-9-]`, at most 32 characters. It is used on the wire, so it must never change.
     const NAME: &'static str;
-    /// Where its rows are kept.
+    /// Where the service stores its rows.
     const STORAGE: Storage = Storage::Durable;
-    /// What every vnode of the service is given when it is made.
+    /// The configuration passed to every vnode of the service.
     type Config: Clone + Send + Sync + 'static;
 
-    /// Makes the vnode of a partition. It is made anew after a handler panicked.
+    /// Creates the vnode of a partition. Core calls it again after a handler panics.
     ///
     /// # Errors
-    /// Whatever the application reports; requests for the partition are answered with it, and the next one tries again.
+    /// Any application error. The request fails with it, and the next request for the partition tries again.
     fn open(config: &Self::Config, partition: Partition) -> Result<Self, BoxError>;
 
-    /// Names every message that the service handles.
+    /// Registers every message that the service handles.
     fn messages(on: &mut Registry<Self>);
 
-    /// Where a key stands on the ring. The default hashes the whole key; an application that wants some keys together
-    /// hashes less of it. Never changed once data is stored.
+    /// Returns a key's position on the ring. The default hashes the whole key; hash only a part to co-locate related
+    /// keys. It must not change once data is stored.
     #[must_use]
     fn position(key: &[u8]) -> Position {
         crate::ring::position_of(&[key])
@@ -57,17 +58,17 @@ pub trait Vnode: State + Sized {
     note = "implement `Handle<{M}>` for `{Self}` and add `.on::<{M}>()` to `fn messages`"
 )]
 pub trait Handle<M: Message>: Vnode {
-    /// The reply. What it put into the row of the key is kept only if it answers `Ok`.
+    /// Handles the message and returns the reply. An item that it puts is stored only if it returns `Ok`.
     ///
-    /// **Must** not wait, read clocks or draw random numbers other than the context's: a lane serves many vnodes, and
-    /// a simulation must run the same way twice. Only a message declared `write` may put.
+    /// **Must** not block, and must not use clocks or randomness other than the context's: a lane serves many vnodes,
+    /// and simulations must be deterministic. Only a message declared `write` may put.
     ///
     /// # Errors
-    /// [`Refusal`], which reaches the caller as it is; nothing was changed.
+    /// A [`Refusal`] is passed on to the caller. Nothing was changed.
     fn handle(&mut self, message: &Msg<M>, ctx: &mut Ctx<'_, Self::Item>) -> Result<M::Reply, Refusal>;
 }
 
-/// Why a handler does not do what it was asked.
+/// A handler's rejection of a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The application's reason, for the caller.
@@ -91,33 +92,34 @@ impl From<Refusal> for Failure {
     }
 }
 
-/// A question asked of every item of a service, answered replica by replica on slices of rows.
+/// A coverage query: a function that replicas evaluate on every item of a service, page by page.
+#[doc(alias = "coverage query")]
 pub trait Scan<V: Vnode>: Message {
-    /// The answer for one item; `None` leaves it out. Pure.
+    /// Returns the result for one item, or `None` to skip it. It must be pure.
     fn row(query: &Msg<Self>, key: &[u8], item: &Msg<V::Item>) -> Option<Self::Reply>;
 }
 
 pub(crate) type HandleFn<V> = fn(&mut V, Bytes, &mut Ctx<'_, <V as State>::Item>) -> Result<Bytes, Failure>;
 pub(crate) type ScanFn = fn(&Bytes, &RowKey, &Bytes) -> Result<Option<Bytes>, Failure>;
 
-/// The messages of a service.
+/// The registry of a service's messages.
 pub struct Registry<V: State> {
     pub(crate) handlers: FxHashMap<u16, Handler<V>>,
     pub(crate) scans: FxHashMap<u16, ScanFn>,
     /// In the order of their ids once sorted.
     pub(crate) table: Vec<Listed>,
-    /// What a key is sent when its time has come: see [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
+    /// The message that a key's timer sends. See [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
     pub(crate) wake: Option<(u16, Bytes)>,
 }
 
-/// A message of a service as other nodes are told of it.
+/// A message of a service, as advertised to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Listed {
     pub(crate) id: u16,
     pub(crate) name: &'static str,
-    /// The shape of message and reply.
+    /// The shape hash of the message and reply.
     pub(crate) shape: u64,
-    /// Their released hash.
+    /// The released hash of the message and reply.
     pub(crate) released: u64,
 }
 
@@ -136,7 +138,7 @@ impl Listed {
         }
     }
 
-    /// What the hello says of it.
+    /// Returns the message's entries in the connection handshake.
     pub(crate) fn known(self, service: u32) -> [Known; 2] {
         [self.shape, self.released].map(|schema| Known { service, message: self.id, schema })
     }
@@ -157,10 +159,10 @@ impl<V: Vnode> Registry<V> {
         registry
     }
 
-    /// Adds a message.
+    /// Registers a message.
     ///
     /// # Panics
-    /// If another message of the service has the same number: a mistake that the first start shows.
+    /// At startup, if another message of the service has the same id.
     pub fn on<M: Message>(&mut self) -> &mut Self
     where
         V: Handle<M>,
@@ -171,7 +173,7 @@ impl<V: Vnode> Registry<V> {
         self
     }
 
-    /// Adds a scan.
+    /// Registers a scan.
     ///
     /// # Panics
     /// As [`Registry::on`].
@@ -215,10 +217,11 @@ fn run_scan<V: Vnode, Q: Scan<V>>(
     Ok(Q::row(&query, &at.key, &item).map(|reply| reply.encode()))
 }
 
-/// The service of the messages by which nodes keep their cluster together.
+/// The name of the control-plane service, whose messages maintain the cluster.
 pub(crate) const CONTROL: &str = "rondel-control";
 
-/// The number of a service on the wire and in the store: FNV of its name, with room below for its tables.
+/// Returns a service's code on the wire and in the store: the FNV hash of its name, with the low 4 bits free for its
+/// tables.
 pub(crate) fn service_code(name: &str) -> u32 {
     let hash = schema::hash_str(name);
     let folded = u32::try_from((hash >> 32) ^ (hash & 0xFFFF_FFFF)).expect("folded to 32 bits");

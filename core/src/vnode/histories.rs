@@ -1,7 +1,7 @@
-//! Items that remember many writes of which nothing is left, and what they have been let forget of these.
+//! Version vector pruning state: the items with long histories, and the dots recently pruned from them.
 //!
-//! All owners forget within moments of each other. For a while after that, neither a copy nor a client's context that
-//! still has it brings it back.
+//! All owners prune within moments of each other. For a while afterwards, the pruned dots are also removed from
+//! incoming replicas and causal contexts, so that they don't return.
 
 use super::service::ErasedService;
 use crate::store::RowKey;
@@ -17,9 +17,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Items that are noted at once. The next write notes what has found no room.
+/// The maximum number of candidates. An item that does not fit is added by its next write.
 const LONG_MAX: usize = 4_096;
-/// Longer than any copy is on its way, and most clients hold a context.
+/// How long pruned dots are filtered: longer than any replica is in flight, and than most clients hold a context.
 const FORGOTTEN_FOR: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
-    /// Notes an item that has just been written, if it remembers much.
+    /// Adds a newly written item to the candidates if its history is long.
     pub(super) fn note(&self, service: &ErasedService, at: &RowKey, item: &Bytes) {
         if (service.history)(item).is_empty() {
             return;
@@ -41,7 +41,7 @@ impl Histories {
         }
     }
 
-    /// What has been noted since the last time. What was forgotten long ago is let go of.
+    /// Takes the candidates added since the last call, and expires old pruning records.
     pub(crate) fn take_noted(&self, now: Instant) -> BTreeSet<RowKey> {
         let mut forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
         forgotten.retain(|_, (then, _)| *then + FORGOTTEN_FOR > now);
@@ -56,7 +56,7 @@ impl Histories {
         self.is_any_forgotten.store(true, Relaxed);
     }
 
-    /// An item without what its row was let forget a moment ago.
+    /// Removes the dots that were recently pruned from this row from `item`.
     pub(super) fn without_forgotten(
         &self,
         service: &ErasedService,

@@ -1,4 +1,4 @@
-//! What the host puts into a lane's mailbox.
+//! Jobs: the operations that the vnode master queues in a lane's mailbox.
 
 use super::{fence::Fence, fetch::Wanted, service::ErasedService, state::Digest};
 use crate::{
@@ -10,78 +10,77 @@ use bytes::Bytes;
 use rondel_proto::id::{Actor, Dot, RequestId};
 use std::time::{Duration, Instant};
 
-/// One thing to do on one row.
+/// One operation on one row.
 pub(crate) struct Job {
     /// Index of the service on this node.
     pub(crate) service: usize,
     pub(crate) partition: Partition,
     pub(crate) at: RowKey,
     pub(crate) op: Op,
-    /// As whom this node is asked.
+    /// The slots and partition version that the request addresses.
     pub(crate) fence: Fence,
     pub(crate) request_id: RequestId,
-    /// The n_val class of the key.
+    /// The key's replication factor.
     pub(crate) n: u8,
-    /// Not done once this has passed.
+    /// The job fails instead of running after this time.
     pub(crate) deadline: Instant,
-    /// Answers when what it was told is durable.
+    /// Receives the reply once the job's writes are durable.
     pub(crate) reply: ReplyTo,
 }
 
-/// What a coordinator's vnode made of a message, before it is durable.
+/// The result of a coordinated message, before it is durable.
 #[derive(Debug, Clone)]
 pub(crate) struct Executed {
-    /// The archive of the message's reply.
+    /// The encoded reply.
     pub(crate) reply: Bytes,
     /// The item that the other replicas must get; `None` if nothing was put.
     pub(crate) item: Option<Bytes>,
-    /// Who this replica is for the row; never sent, but by a mutant.
+    /// This replica's actor for the row. Only a mutant sends it.
     pub(crate) mine: Option<Actor>,
     /// The request had run before: `reply` is empty unless this coordinator remembers it.
     pub(crate) again: bool,
 }
 
-/// Takes what a coordinator's vnode made of a message.
+/// Callback for the result of a coordinated message, before it is durable.
 pub(crate) type Early = Box<dyn FnOnce(Result<Executed, Failure>) + Send>;
 
 pub(crate) enum Op {
     /// Run a handler.
     Message { message: u16, body: Bytes },
-    /// Run a handler as the coordinator; the item goes out through `early`, at once. A retry runs nothing: it only
-    /// takes up again what is known to have run. If lazy, nobody waits for the disk.
+    /// Run a handler as the coordinator, and pass the item to `early` at once. A `retry` runs nothing, and only resumes
+    /// a request that is known to have run. `lazy` requests no immediate sync.
     Coordinate { message: u16, body: Bytes, stand_in: u16, retry: bool, early: Early, lazy: bool },
-    /// Merge an item in, and keep hints for the slots stood in for. Answers the row's digest. If lazy, nobody waits for
-    /// the disk. One that may be belated is marked if it was written long ago.
+    /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
+    /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
     Absorb { item: Bytes, stand_in: u16, mine: Option<Actor>, lazy: bool, may_be_belated: bool },
-    /// The item, or its digest.
+    /// Return the item or its digest.
     Fetch(Wanted),
-    /// Write a row that memory holds anew: what the disk has of it is damaged. A partial one is left, unless all other
-    /// owners have been asked: then it is whole. Answers whether it was written.
+    /// Rewrite a row from memory because it is corrupt on disk, and reply whether it was written. A partial row is
+    /// skipped unless all other owners have been asked, which completes it.
     Rewrite { asked_all: bool },
-    /// Write a row anew with its digest, and whatever else is noted of it. Answers when that is durable.
+    /// Rewrite a row with its digest and other metadata, and reply once that is durable.
     Sum,
-    /// Note that fewer slots hold an item, if it has this digest. Answers whether it has.
+    /// Lower the item's N if it has this digest, and reply whether the digest matched.
     Lower { digest: Digest },
-    /// Let go of what nobody needs of an item any more, or of all of it, if the row has had this digest for so long and no
-    /// hint names its key. Answers whether it did.
+    /// Garbage-collect the item if the row has had this digest for `age` and the key has no hint. Reply whether it
+    /// changed.
     Settle { digest: Digest, age: Duration, hints: Vec<RowKey> },
-    /// Let an item forget what it remembers up to these dots. Answers whether it did.
+    /// Prune the item's version vector up to these dots, and reply whether it changed.
     Forget { history: Vec<Dot> },
-    /// Remove an item; keep it beside the others, if that is wanted.
+    /// Remove an item, and quarantine it if `keep` is set.
     SetAside { keep: bool },
-    /// Write the entries of a row anew, and remove the one that stands at this place, unless it is among them. Answers when
-    /// that is durable.
+    /// Rewrite a row's index entries, and remove the entry `stray` unless the item has it. Reply once that is durable.
     Index { stray: Option<Bytes> },
-    /// Remove a hint row if it still has this value. Answers whether it had.
+    /// Remove a hint row if it still has this value, and reply whether it was removed.
     RemoveHint { expected: Bytes },
-    /// Nothing: answers when everything that came before it in the mailbox is durable, or refused.
+    /// A barrier: reply once all earlier jobs in the mailbox are durable or refused.
     Pass,
-    /// Remove an item row if it still has this digest and no hint names its key. Answers whether it was removed.
+    /// Remove a stray replica if it still has this digest and the key has no hint. Reply whether it was removed.
     RemoveStray { digest: Digest, hints: Vec<RowKey> },
 }
 
 impl Job {
-    /// The rows that must be known before it can run: its own first.
+    /// Returns the rows that must be loaded before the job can run, its own first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = &RowKey> {
         let more: &[RowKey] = match &self.op {
             Op::RemoveStray { hints, .. } | Op::Settle { hints, .. } => hints,
@@ -99,7 +98,7 @@ impl Job {
     }
 }
 
-/// The hint rows that could name the key of an item row.
+/// Returns the keys of all possible hint rows for an item.
 pub(crate) fn hint_rows(service: &ErasedService, at: &RowKey, replicas: u8) -> Vec<RowKey> {
     (0..replicas).map(|slot| super::side::hint_key(service.code, at, slot)).collect()
 }

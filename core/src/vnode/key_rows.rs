@@ -1,8 +1,7 @@
-//! The rows of one key, as a job finds them and as it leaves them.
+//! The write set of a job: the rows of one key, before and after it runs.
 //!
-//! A job writes nothing itself. It says what is to become of the key's item, and [`KeyRows::commit`] writes that with
-//! all that follows from it: the entries by which the item is found, its share of the sums, its hints, and whether it
-//! is still partial.
+//! A job does not write. It states the item's new value, and [`KeyRows::commit`] writes that with all derived state:
+//! index entries, hash tree sums, hints and the partial flag.
 
 use super::{
     context::LaneContext,
@@ -21,14 +20,14 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::id::Actor;
 
-/// What a job is about.
+/// The key that a job operates on.
 pub(super) struct Target<'a> {
     pub(super) service: &'a ErasedService,
-    /// The service's number on this node.
+    /// The service's index on this node.
     pub(super) index: usize,
     pub(super) partition: Partition,
     pub(super) at: &'a RowKey,
-    /// How many slots hold the key.
+    /// The key's replication factor.
     pub(super) n: u8,
     pub(super) topology: Option<&'a Topology>,
 }
@@ -40,7 +39,8 @@ impl Target<'_> {
             .map_err(|bad| Failure::because(FailureCode::BadRequest, bad))
     }
 
-    /// The mark of a copy that no hint tells of, if this node has slots of the partition: otherwise it looks there anyway.
+    /// Returns the marker for a stray replica without a hint. It is needed only if this node owns slots of the
+    /// partition, since other partitions are searched for strays anyway.
     pub(super) fn stray_mark(&self) -> Option<(RowKey, Option<Bytes>)> {
         let has_slots = self.topology.is_some_and(|topology| topology.my_slots(self.partition) != 0);
         let at = || RowKey { table: strays_table(self.service.code), ..self.at.clone() };
@@ -48,25 +48,25 @@ impl Target<'_> {
     }
 }
 
-/// What a job has found of a key, and what it makes of it.
+/// The state of a key that a job has read, and the changes that it makes.
 pub(super) struct KeyRows {
-    /// The item's row: a hole where the store may lack it, unless whoever asks is told of that.
+    /// The item's row. In a lost range an absent row is a lost row, unless the response reports the lost range.
     pub(super) held: Content,
-    /// Who this replica is in version vectors of the item; never sent.
+    /// This replica's actor for the item. It is never sent.
     pub(super) mine: Option<Actor>,
-    /// A hint names the key, where the job asked for these.
+    /// The key has a hint. Set only if the job loads hint rows.
     pub(super) is_hinted: bool,
-    /// The store may lack rows here, or the slot has not arrived as a whole: the item may have lost entries.
+    /// The key is in a lost range or in a slot that is still arriving, so index entries may be missing.
     pub(super) in_gap: bool,
-    /// What becomes of the item.
+    /// The change to the item.
     pub(super) after: After,
-    /// The slots that this node stands in for with the item of this digest, one bit each.
+    /// The hints to write: a bit mask of slots, and the item's digest.
     pub(super) hints: Option<(u16, Digest)>,
-    /// Other rows.
+    /// Other rows to write in the same batch.
     pub(super) beside: Vec<(RowKey, Option<Bytes>)>,
 }
 
-/// What becomes of an item.
+/// A job's change to an item.
 pub(super) enum After {
     /// The item is unchanged.
     Same,
@@ -74,9 +74,9 @@ pub(super) enum After {
     Gone,
     /// The item is replaced.
     Item(Put),
-    /// It stays, and its row is whole.
+    /// The item is rewritten without the partial flag.
     Whole,
-    /// It stays, and all its entries are written anew. The one that stands at this place goes, unless it is among them.
+    /// The item's index entries are rewritten. The entry at the given index key is removed unless the item has it.
     Indexed(Option<Bytes>),
 }
 
@@ -85,13 +85,13 @@ impl KeyRows {
         Self { held, mine, in_gap, is_hinted: false, after: After::Same, hints: None, beside: Vec::new() }
     }
 
-    /// The digest of the item, if there is one that can be read.
+    /// Returns the item's digest, if there is a readable item.
     pub(super) fn digest(&self, target: &Target<'_>) -> Option<Digest> {
         let (item, _) = self.held.item()?;
         (target.service.digest)(&target.at.key, item).ok()
     }
 
-    /// Puts everything into the batch at hand, which the store takes whole or not at all.
+    /// Adds all changes to the current batch, which the store applies atomically.
     pub(super) fn commit(self, target: &Target<'_>, side: &mut Side, context: &LaneContext) {
         let Target { service, at, .. } = *target;
         let before = self.held.item();
@@ -116,7 +116,7 @@ impl KeyRows {
             }
             After::Indexed(stray) => {
                 side.write_entries(service, at, None, before, true);
-                // Of an item that can't be read nobody knows what it is found by.
+                // The index terms of an unreadable item are unknown, so keep the entry.
                 if let Some(place) = stray.filter(|_| !matches!(self.held, Content::Unreadable)) {
                     side.remove_stray_entry(service, at, place, before);
                 }
@@ -129,7 +129,7 @@ impl KeyRows {
         let Some((slots, digest)) = hints.filter(|(slots, _)| *slots != 0) else { return };
         let of_slots = |slots: u16| (0..16u8).filter(move |slot| slots >> slot & 1 == 1);
         let others = u16::MAX.unbounded_shr(16_u32.saturating_sub(target.n.into())) & !slots;
-        // A hint for another slot may be of the same write: it came later, as that owner was only slow.
+        // An existing hint for another slot may belong to the same write, if that owner was slow rather than down.
         let is_hinted = |slot| side.peek(&hint_key(service.code, at, slot)) != Peek::Known(None);
         let is_shared = slots.count_ones() > 1 || of_slots(others).any(is_hinted);
         for slot in of_slots(slots) {
@@ -140,7 +140,7 @@ impl KeyRows {
     }
 }
 
-/// What a job answers, and when.
+/// A job's reply, and when to send it.
 pub(super) struct Reply {
     pub(super) body: Bytes,
     pub(super) when: When,
@@ -148,21 +148,21 @@ pub(super) struct Reply {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum When {
-    /// Nothing was written.
+    /// At once, since nothing was written.
     Now,
     /// Once the batch is durable.
     Durable,
-    /// The same, and nobody is in a hurry for that.
+    /// Once the batch is durable, without requesting an immediate sync.
     Lazy,
 }
 
 impl Reply {
-    /// Of what has written something, or may have.
+    /// Creates the reply of a job that may have written.
     pub(super) fn written(body: Bytes, lazy: bool) -> Self {
         Self { body, when: if lazy { When::Lazy } else { When::Durable } }
     }
 
-    /// Whether it was done.
+    /// Creates the one-byte reply of a conditional operation.
     pub(super) fn yes_or_no(yes: bool) -> Self {
         Self::written(Bytes::from_static(if yes { &[1] } else { &[0] }), false)
     }

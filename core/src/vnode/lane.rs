@@ -1,12 +1,12 @@
-//! Lanes: a few tasks (threads in production), each of which owns many vnodes and drains its mailbox in batches.
+//! Worker threads (lanes). Each owns many vnodes and drains its mailbox in batches. In simulation they are tasks.
 //!
-//! All writes of a batch go to the store as one unit, and the replies of a batch leave when it is durable; the lane
-//! meanwhile goes on with the next. Who asked for it is told before that, once the store has the batch in memory. A
-//! lane never waits for a disk: a job whose row only the disk knows is parked until the readers have fetched it, and
-//! jobs on other keys overtake it. Jobs on one key keep their order.
+//! A batch is written atomically, and its replies are sent once it is durable, while the lane continues with the next.
+//! Requests can also get an early acknowledgement once the batch is in memory. A lane never blocks on the disk: a job
+//! whose row is not cached is parked until it is loaded, and jobs on other keys overtake it. Jobs on one key keep their
+//! order.
 //!
-//! Invariant: exactly one lane touches the rows of a partition of a service, so a row that was read here is the row
-//! until this lane writes it.
+//! Invariant: exactly one lane accesses the rows of a partition of a service, so a row that it has read stays current
+//! until it writes that row.
 
 use super::{
     context::LaneContext,
@@ -37,9 +37,9 @@ use rustc_hash::FxHashMap;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
-/// Jobs that a lane takes up at once.
+/// The maximum number of jobs in a batch.
 const BATCH_JOBS_MAX: usize = 256;
-/// How often a lane gives back the memory of what it has forgotten.
+/// How often a lane shrinks its caches.
 const TIDY_EVERY: Duration = Duration::from_secs(30);
 
 pub(crate) struct Lane {
@@ -52,7 +52,7 @@ pub(crate) struct Lane {
     pub(super) settled: LatelySettled,
     tidy: BoxFuture,
     courtesy: Courtesy,
-    /// As it was when the jobs at hand were taken from the mailbox, or their rows had come.
+    /// The topology when the current jobs were dequeued, or their rows were loaded.
     topology: Option<Arc<Topology>>,
     /// The actors of rows that are gone, kept only by a mutant.
     pub(super) ghosts: FxHashMap<RowKey, Actor>,
@@ -148,7 +148,7 @@ impl Lane {
         self.tidy = self.context.env.sleep(TIDY_EVERY);
     }
 
-    /// What others have for this lane, if they are let by once, goes along, and has to wake nobody.
+    /// Yields once so that producers can add jobs to this batch, which saves later wakeups.
     fn gather(&mut self, batch: &mut Vec<Job>) {
         if batch.len() == BATCH_JOBS_MAX {
             return;
@@ -191,8 +191,8 @@ impl Lane {
         }
     }
 
-    /// `row` is the row of the job; `hint` is any hint row of its key, where the job asked for those. A trusted row
-    /// came from memory, where only sound rows are.
+    /// Runs a job on its row. `hint` is any hint row of the key, if the job loads them. A `trusted` row came from
+    /// memory, which holds only verified rows.
     fn run_job(&mut self, job: Job, [row, hint]: [Option<Bytes>; 2], trusted: bool) {
         let (context, topology) = (self.context.clone(), self.topology.clone());
         let service = &context.services[job.service];
@@ -205,7 +205,7 @@ impl Lane {
             if removed {
                 self.side(service.storage).stage(job.at.clone(), None);
             }
-            // Nobody waits for the disk: one that comes back is delivered again.
+            // Don't wait for a sync: a hint that reappears after a crash is just delivered again.
             return job.reply.send(Ok(Reply::yes_or_no(removed).body));
         }
         let Some(mut family) = self.family(&job, row, trusted) else {
@@ -266,7 +266,7 @@ impl Lane {
         }
     }
 
-    /// What a job finds of its key; none if only a newer release can read it.
+    /// Decodes the state of a job's key. Returns `None` if only a newer release can read the row.
     fn family(&mut self, job: &Job, row: Option<Bytes>, trusted: bool) -> Option<KeyRows> {
         let context = self.context.clone();
         let service = &context.services[job.service];
@@ -275,8 +275,7 @@ impl Lane {
         if matches!(held, Content::Newer) {
             return None;
         }
-        // What a slot that arrives does not have yet matters to those that ask for the slot. A keeper of hints has
-        // the items that they are about.
+        // An incomplete slot matters only to requests for that slot. A hint holder has the items of its hints.
         let as_owner = job.fence.slots != 0 || !matches!(job.op, Op::Fetch(_));
         let arriving =
             as_owner && self.topology.as_ref().is_some_and(|topology| topology.is_arriving(job.partition));
@@ -294,7 +293,7 @@ impl Lane {
         }
         let mine = match &held {
             Content::Row(row) if row.body != Body::Hole => row.mine,
-            // Nobody, but with a mutant.
+            // `None`, except with a mutant.
             _ => self.ghosts.get(&job.at).copied(),
         };
         Some(KeyRows::found(held, mine, in_gap))
@@ -310,7 +309,7 @@ impl Lane {
         self.context.with_lack(wanted, target.at, answer)
     }
 
-    /// Whether this node is still who the job takes it for: slots may have changed hands while it waited.
+    /// Repeats the ownership check, since slots may have moved while the job was queued.
     fn fence(&self, job: &Job) -> Result<(), Failure> {
         let mutants = self.context.mutants;
         if let Some(topology) = &self.topology {
@@ -318,7 +317,8 @@ impl Lane {
         }
         let is_open = mutants.has_move(MoveMutant::FenceAtDoorOnly) || mutants.has_move(MoveMutant::AnyVer);
         match &self.topology {
-            // Nobody may begin to rely on the copy while it is being removed.
+            // The removal requires an unchanged partition version, so that no request starts to rely on the replica
+            // meanwhile.
             Some(topology) if matches!(job.op, Op::RemoveStray { .. }) => {
                 let stands =
                     topology.ver(job.partition) == job.fence.ver && !topology.is_mine(job.partition, job.n);
@@ -330,7 +330,7 @@ impl Lane {
         }
     }
 
-    /// Goes on with the jobs that waited for these rows.
+    /// Resumes the jobs that waited for these rows.
     fn resume(&mut self, storage: Storage, loaded: Loaded) {
         let parked = &mut self.side(storage).parked;
         match loaded.values {

@@ -1,4 +1,4 @@
-//! What a lane remembers for a while, bounded in time and number.
+//! An expiring cache for a lane, bounded by age and by number of entries.
 
 use rustc_hash::FxHashMap;
 use std::{
@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long something is remembered: twice the longest deadline of a request.
+/// The retention time: twice the maximum deadline of a request.
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(120);
-/// How much is remembered at most; the oldest goes first.
+/// The maximum number of entries. The oldest is evicted first.
 pub(super) const REMEMBERED_MAX: usize = 65_536;
 
 pub(super) struct Lately<K, V> {
@@ -39,7 +39,7 @@ impl<K: Clone + Eq + Hash, V> Lately<K, V> {
         }
     }
 
-    /// Gives back the memory of what has been forgotten, too.
+    /// Evicts expired entries and releases their memory.
     pub(super) fn tidy_up(&mut self, now: Instant) {
         self.forget_old(now);
         if self.items.len() < self.items.capacity() / 4 {
@@ -48,7 +48,7 @@ impl<K: Clone + Eq + Hash, V> Lately<K, V> {
         }
     }
 
-    /// Leaves room for one more.
+    /// Evicts expired entries, and makes room for one more.
     fn forget_old(&mut self, now: Instant) {
         while self.order.front().is_some_and(|(at, _)| *at + REMEMBERED_FOR < now)
             || self.order.len() >= REMEMBERED_MAX

@@ -1,12 +1,12 @@
-//! The layouts that the items of a service have had, and how earlier ones become today's.
+//! Schema versions (layouts) of a service's items, and migration from earlier versions to the current one.
 //!
-//! An archive says nothing of its own layout: one of an earlier type would be read as something else, without an error.
-//! So a data directory remembers the shape of each service's items ([`LayoutBook`]); a program with another one starts only
-//! if it names the earlier type and a function from it. Rows carry the number of their layout in the book, and are
-//! converted whenever they are read.
+//! An archive does not record its schema, so one of an earlier type would be misread without an error. A data directory
+//! therefore records the shape hash of each service's items ([`LayoutBook`]). A program with another shape starts only
+//! if it declares the earlier type and a conversion. Each row carries its version's number in the book, and is
+//! converted on read.
 //!
-//! What is written has today's layout, unless the one before has a way back: then it stays in use until the cluster has
-//! decided for today's. See [`super::former`].
+//! Writes use the current version, unless the previous one has a downgrade function. That version then stays in use
+//! until the cluster commits the current one. See [`super::former`].
 
 use super::state::Digest;
 use crate::store::row::{Body, Row, RowError, RowTag};
@@ -14,16 +14,18 @@ use bytes::Bytes;
 use rondel_proto::{Msg, Schema, Wire, schema, wire};
 use std::{marker::PhantomData, sync::Arc};
 
-/// Makes an item of one layout of one of another; none if the bytes are no such item.
+/// Converts an item between schema versions. Returns `None` if the bytes don't decode.
 pub(crate) type Convert = Arc<dyn Fn(&Bytes) -> Option<Bytes> + Send + Sync>;
 
-/// Makes an item of which the parts have another layout, given what converts a part.
+/// Converts the parts nested in an item, given the conversion for one part.
 pub(crate) type ConvertWithin = fn(&Bytes, &dyn Fn(&Bytes) -> Option<Bytes>) -> Option<Bytes>;
 
 /// The digest of an item.
 pub(crate) type DigestOf = Arc<dyn Fn(&[u8], &Bytes) -> Option<Digest> + Send + Sync>;
 
-/// The earlier layouts of a service's items: see [`State::layouts`](super::State::layouts).
+/// The earlier schema versions of a service's items. See [`State::layouts`](super::State::layouts).
+#[doc(alias = "schema version")]
+#[doc(alias = "migration")]
 pub struct Layouts<I> {
     earlier: Vec<Earlier>,
     of: PhantomData<fn() -> I>,
@@ -33,20 +35,20 @@ pub struct Layouts<I> {
 struct Earlier {
     shape: u64,
     schema: ItemSchema,
-    /// Makes today's of it.
+    /// Converts an item to the current version.
     up: Convert,
     back: Option<WayBack>,
 }
 
-/// How items of today become those of an earlier layout, which nodes that are not upgraded yet understand.
+/// The downgrade from the current schema version to one that nodes with the previous program understand.
 #[derive(Clone)]
 pub(crate) struct WayBack {
     pub(crate) down: Convert,
-    /// That of the earlier items, if it is not a hash of their bytes.
+    /// The digest function of the earlier version, unless it is the default hash of the bytes.
     pub(crate) digest: Option<DigestOf>,
 }
 
-/// By which hashes other nodes know the items of a service.
+/// The schema hashes by which other nodes identify a service's items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ItemSchema {
     pub(crate) shape: u64,
@@ -66,28 +68,31 @@ impl<I> std::fmt::Debug for Layouts<I> {
 }
 
 impl<I: Wire> Layouts<I> {
-    /// Items were once of the type `Former`; `convert` makes today's of one. The oldest comes first.
+    /// Declares `Former` as an earlier item type, which `convert` migrates to the current one. Declare the oldest
+    /// first.
     ///
-    /// `convert` **must** be a pure function, and obey the merge: items that were equal on two replicas stay equal.
+    /// `convert` **must** be pure and consistent with the merge: items that were equal on two replicas stay equal.
     pub fn was<Former: Wire>(&mut self, convert: fn(Former) -> I) -> &mut Self {
         let schema = ItemSchema::of::<Former>();
         self.earlier.push(Earlier { shape: schema.shape, schema, up: converted(convert), back: None });
         self
     }
 
-    /// Nodes are upgraded one by one, while they serve: `down` makes an item of the type that the `was` before this names.
-    /// It stays the layout of what is stored and sent until the cluster has decided for today's, which it does when all
-    /// members know it. Until then a node can go back to the earlier program.
+    /// Enables a rolling upgrade from the type of the preceding `was`, to which `down` converts current items.
     ///
-    /// What `down` drops is gone until then, though it was acknowledged: a message that needs it refuses, or does without
-    /// it, until [`Ctx::all_upgraded`](super::Ctx::all_upgraded).
+    /// Items are stored and sent in that earlier version until the cluster commits the current one, which it does once
+    /// all members support it. Until then a node can be rolled back to the earlier program.
     ///
-    /// `down` **must** undo the function of the `was`, and both types must merge alike: `testing::check_upgrade_laws` tries
-    /// it.
+    /// Before that commit, data that `down` drops is lost even though it was acknowledged. A handler that needs such
+    /// data must refuse, or do without it, until [`Ctx::all_upgraded`](super::Ctx::all_upgraded).
+    ///
+    /// `down` **must** invert the conversion given to `was`, and both types must merge alike.
+    /// `testing::check_upgrade_laws` checks this.
     ///
     /// # Panics
-    /// If the `was` before it names another type, or another one has a way back already, as one change must be over before
-    /// the next begins: a mistake of the application, shown by its first start.
+    /// At startup, if the preceding `was` declares another type, or if this method was already called: one upgrade must
+    /// finish before the next begins.
+    #[doc(alias = "rolling upgrade")]
     pub fn until_all_upgraded<Former: Wire>(&mut self, down: fn(I) -> Former) -> &mut Self {
         let is_only = self.earlier.iter().all(|earlier| earlier.back.is_none());
         let before = self.earlier.last_mut().filter(|earlier| earlier.shape == Former::SHAPE);
@@ -100,11 +105,11 @@ impl<I: Wire> Layouts<I> {
         self
     }
 
-    /// The digest of the earlier items, where the service has one of its own ([`State::digest`](super::State::digest)).
-    /// Belongs to the [`Layouts::until_all_upgraded`] before it.
+    /// Sets the digest function for the earlier type of the preceding [`Layouts::until_all_upgraded`]. It is needed if
+    /// the service overrides [`State::digest`](super::State::digest).
     ///
     /// # Panics
-    /// If there is none: a mistake of the application, shown by its first start.
+    /// At startup, if no `until_all_upgraded` for `Former` precedes it.
     pub fn with_digest<Former: Wire>(&mut self, digest: fn(&[u8], &Msg<Former>) -> Digest) -> &mut Self {
         let before = self.earlier.last_mut().filter(|earlier| earlier.shape == Former::SHAPE);
         let Some(back) = before.and_then(|earlier| earlier.back.as_mut()) else {
@@ -120,7 +125,7 @@ fn converted<A: Wire, B: Wire>(convert: fn(A) -> B) -> Convert {
     Arc::new(move |item| Some(convert(Msg::<A>::from_bytes(item.clone()).ok()?.to_owned()).encode()))
 }
 
-/// What a data directory remembers of the layouts of its rows.
+/// A data directory's record of the schema versions of its rows.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq, Default)]
 pub(crate) struct LayoutBook {
@@ -131,24 +136,24 @@ pub(crate) struct LayoutBook {
 #[derive(PartialEq, Eq)]
 struct ServiceLayouts {
     name: String,
-    /// The shapes that its items have had, by number.
+    /// The shape hashes of its schema versions, by version number.
     shapes: Vec<u64>,
 }
 
-/// In place of a shape that no row has any more.
+/// Replaces the shape of a version that no row uses any more.
 const GONE: u64 = 0;
 
 /// See [`ItemLayouts::aside`].
 const ASIDE_LAYOUT: u8 = 0x80;
 
-/// What the book says of a service besides the layouts of its rows. It stands there as if it were another service, because
-/// earlier releases pass over services that they do not have.
+/// Additional schema state of a service. It is stored as a pseudo-service, because earlier releases ignore unknown
+/// services.
 #[derive(Clone, Copy)]
 struct Beside {
-    /// The number of the layout of what is set aside without one.
+    /// The schema version of quarantined items that carry no version number.
     aside: u64,
-    /// The number and the shape of today's layout, if the cluster had not decided for it when the node started. Rows get it
-    /// while the node runs, and only the state that the cluster has decided tells the next start whether any has.
+    /// The number and shape of the current version, if it was not yet committed when the node started. Rows can get it
+    /// while the node runs, and only the cluster state tells the next start whether that has happened.
     ahead: Option<(u64, u64)>,
 }
 
@@ -175,12 +180,12 @@ impl LayoutBook {
         }
     }
 
-    /// All rows of a service have its layout by now. Gives whether that is news.
+    /// Records that all rows of a service have been migrated to the version in use. Returns whether the book changed.
     pub(crate) fn forget_others(&mut self, service: &str, layouts: &ItemLayouts) -> bool {
         let Some(entry) = self.services.iter_mut().find(|entry| entry.name == service) else { return false };
-        // The places stay: what is decided for next gets the number that the running program has for it.
+        // Keep the positions, so that the next committed version gets the number that the running program has for it.
         let count = entry.shapes.len().max(usize::from(layouts.number) + 1);
-        // Rows may get today's at any time, also under the number of an earlier one that it is the same as.
+        // Rows may get the current version at any time, even under the number of an identical earlier one.
         let today = layouts.todays_shape();
         let stays = |shape: &u64| if *shape == today { today } else { GONE };
         let mut shapes: Vec<u64> = entry.shapes.iter().map(stays).collect();
@@ -192,34 +197,34 @@ impl LayoutBook {
     }
 }
 
-/// What a number in the book stands for.
+/// The meaning of a version number in the book.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
     Today,
-    /// Which of those declared.
+    /// An index into the declared earlier versions.
     Earlier(usize),
     Gone,
 }
 
-/// The layouts of one service as this program declares them, numbered as in the data directory.
+/// The schema versions that this program declares for one service, numbered as in the data directory.
 #[derive(Clone)]
 pub(crate) struct ItemLayouts {
-    /// Today's.
+    /// The shape of the current version.
     shape: u64,
     earlier: Vec<Earlier>,
-    /// Which of `earlier` these rows are written and given in; none for today's.
+    /// The index in `earlier` of the version that rows are written and returned in, or `None` for the current one.
     former: Option<usize>,
-    /// The number of that in the directory.
+    /// The directory's number for the version that rows are written in.
     number: u8,
-    /// By number.
+    /// The versions, indexed by their numbers.
     known: Vec<Known>,
-    /// The number of the layout of what is set aside without one.
+    /// The schema version of quarantined items that carry no version number.
     aside: u8,
-    /// There may be rows of other layouts than the one that was in use when the node started.
+    /// Some rows may have another version than the one in use at startup.
     is_mixed: bool,
 }
 
-/// The rows of a service have a layout that the program does not declare.
+/// The rows of a service have a schema version that the program does not declare.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "it holds rows of the service `{service}` in a layout that this program does not know: start the program that wrote \
@@ -245,7 +250,7 @@ impl ItemLayouts {
         }
     }
 
-    /// The same for items that have such items within. `each` gives an item whose parts have all been converted.
+    /// Lifts these versions to a container type with the given `shape`. `each` converts all parts of a container.
     pub(crate) fn within(mut self, shape: u64, each: ConvertWithin) -> Self {
         let of_parts = |part: &Convert| -> Convert {
             let part = part.clone();
@@ -279,26 +284,27 @@ impl ItemLayouts {
         self.earlier.iter().position(|earlier| earlier.back.is_some())
     }
 
-    /// The same rows in the layout that has a way back, with what other nodes know it by; none if none has.
+    /// Switches to the version that has a downgrade, and returns its schema hashes too. `None` if there is no such
+    /// version.
     pub(crate) fn into_former(self) -> Option<(Self, ItemSchema)> {
         let former = self.with_way_back()?;
         let schema = self.earlier[former].schema;
         Some((Self { former: Some(former), ..self }, schema))
     }
 
-    /// What makes today's items of those here, and the way back. None if they are of today already.
+    /// Returns the upgrade and downgrade functions, or `None` if these rows use the current version.
     pub(crate) fn ways(&self) -> Option<(Convert, WayBack)> {
         let earlier = &self.earlier[self.former?];
         Some((earlier.up.clone(), earlier.back.clone()?))
     }
 
-    /// Whether a cluster has decided last for a layout that this program does not know.
+    /// Returns whether the last committed version is unknown to this program.
     pub(crate) fn is_overtaken(&self, decided: &[u64]) -> bool {
         let knows = |shape: u64| self.shape == shape || self.earlier.iter().any(|of| of.shape == shape);
         decided.last().is_some_and(|shape| !knows(*shape))
     }
 
-    /// The layout that is in use, as far as this program speaks it. `decided` are those that the cluster has decided for.
+    /// Returns the version in use, among those that this program can write. `decided` lists the committed versions.
     pub(crate) fn in_use(&self, decided: &[u64]) -> u64 {
         let former = self.with_way_back().map(|former| self.earlier[former].shape);
         let spoken = [Some(self.shape), former];
@@ -306,12 +312,11 @@ impl ItemLayouts {
         last.or(former).unwrap_or(self.shape)
     }
 
-    /// Takes over the numbers of a directory's book, and enters there the layout that is in use. Today's has a number also
-    /// while it is not in use, which is noted beside them until it has been decided for, so that the earlier program still
-    /// finds nothing new.
+    /// Adopts the version numbers of a directory's book, and records the version in use there. Until the current
+    /// version is committed, its number is recorded in `Beside`, so that the earlier program sees nothing new.
     ///
-    /// `fresh`: the directory has no rows of the service, so that whatever the book says of them is void. A directory
-    /// without an entry is of the first release, which kept no book: its rows are of the oldest layout declared.
+    /// `fresh` means that the directory has no rows of the service, so the book's entry is ignored. A directory without
+    /// an entry is from the first release, which kept no book: its rows have the oldest declared version.
     pub(crate) fn enter(
         &mut self,
         service: &str,
@@ -333,9 +338,9 @@ impl ItemLayouts {
         if fresh {
             *shapes = vec![in_use];
         }
-        // Earlier releases wrote everything in the last one.
+        // Earlier releases quarantined all items in the latest version.
         let aside = beside.map_or(shapes.len() as u64 - 1, |beside| beside.aside);
-        // If another layout has that number, the earlier program has run since, and so nothing was decided.
+        // If another version has taken that number, the earlier program has run since, so nothing was committed.
         if let Some((number, shape)) = beside.and_then(|beside| beside.ahead)
             && decided.contains(&shape)
             && number == shapes.len() as u64
@@ -356,9 +361,9 @@ impl ItemLayouts {
         self.known = shapes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
         self.is_mixed = shapes.iter().any(|shape| ![GONE, in_use].contains(shape));
         let ahead = (!shapes.contains(&self.shape)).then_some((shapes.len() as u64, self.shape));
-        // Bounded below, as it is one of them.
+        // A version number, whose bound is checked below.
         self.aside = u8::try_from(aside).map_err(|_| unknown())?;
-        // In memory only, as no row has them yet, or any more.
+        // These get numbers in memory only, since no row uses them now.
         for spoken in [Known::Today].into_iter().chain(self.with_way_back().map(Known::Earlier)) {
             if !self.known.contains(&spoken) {
                 self.known.push(spoken);
@@ -372,7 +377,7 @@ impl ItemLayouts {
         Ok(())
     }
 
-    /// Takes over the numbers that the same service has found in another layout.
+    /// Adopts the version numbers of the same service's instance for the other version.
     pub(crate) fn number_like(&mut self, other: &Self) {
         self.aside = other.aside;
         self.number_as(other.known.clone());
@@ -381,22 +386,22 @@ impl ItemLayouts {
     fn number_as(&mut self, known: Vec<Known>) {
         let own = self.former.map_or(Known::Today, Known::Earlier);
         let number = known.iter().position(|known| *known == own).unwrap_or(0);
-        // Bounded when they are entered.
+        // `enter` has checked the bound.
         self.number = u8::try_from(number).unwrap_or(0);
         self.known = known;
     }
 
-    /// Whether there may be rows of other layouts than the one that was in use when the node started.
+    /// Returns whether some rows may have another version than the one in use at startup.
     pub(crate) fn is_mixed(&self) -> bool {
         self.is_mixed
     }
 
-    /// How rows that are written now are tagged.
+    /// Returns the tag for new rows.
     pub(crate) fn tag(&self) -> RowTag {
         RowTag::of_layout(self.number)
     }
 
-    /// The row in the layout of those that are written here.
+    /// Converts a row to the version that this instance writes.
     pub(crate) fn convert(&self, row: Row) -> Result<Row, RowError> {
         let number = row.tag.layout();
         if number == self.number {
@@ -416,8 +421,9 @@ impl ItemLayouts {
         Ok(Row { tag: self.tag().with_partial(row.tag.is_partial()), body: Body::Item(item), ..row })
     }
 
-    /// An item as it is set aside. Its first byte is how many slots hold it; the highest bit says that the number of its
-    /// layout follows. What has none is of the layout that an earlier release wrote last, so that it can still read that.
+    /// Encodes an item for quarantine. The first byte is N, and its highest bit says that a version number follows.
+    /// Without one, the item has the version that an earlier release wrote last, so that the earlier release can still
+    /// read it.
     pub(crate) fn aside(&self, n: u8, item: &[u8]) -> Bytes {
         match self.number {
             layout if layout == self.aside => Bytes::from([&[n][..], item].concat()),
@@ -425,7 +431,7 @@ impl ItemLayouts {
         }
     }
 
-    /// What was set aside: how many slots hold it, and the item. None if it can't be read.
+    /// Decodes a quarantined item and its N. Returns `None` if it is unreadable.
     pub(crate) fn taken_from_aside(&self, value: &Bytes) -> Option<(u8, Bytes)> {
         let (&first, rest) = value.split_first()?;
         let n_val = first & !ASIDE_LAYOUT;
@@ -535,7 +541,7 @@ mod tests {
         })
     }
 
-    /// Comes node by node.
+    /// A version with a rolling upgrade.
     fn fourth() -> ItemLayouts {
         ItemLayouts::new::<Fourth>(|on| {
             on.was::<First>(|first| Fourth { limit: first.limit.into(), balance: 1 })
@@ -545,7 +551,7 @@ mod tests {
         })
     }
 
-    /// A start on a directory with rows, in a cluster that has decided for these.
+    /// Simulates a start on a directory with rows, in a cluster that has committed `decided`.
     fn started(mut layouts: ItemLayouts, book: &mut LayoutBook, decided: &[u64]) -> ItemLayouts {
         layouts.enter("accounts", book, false, decided).unwrap();
         layouts
@@ -585,7 +591,7 @@ mod tests {
         assert_eq!(start(), start());
     }
 
-    /// Earlier releases note no layout of what they set aside.
+    /// Earlier releases record no schema version for quarantined items.
     #[test]
     fn what_a_release_without_numbers_has_set_aside_is_of_the_layout_that_it_wrote_last() {
         let shapes = vec![First::SHAPE, Second::SHAPE];

@@ -1,5 +1,7 @@
-//! How many hints this node keeps, by the slot that they are for: exact after each walk over the hints of a slot, and never
-//! too low in between. Others ask for it to know what they may lack (docs/protocols.md §2).
+//! Hint accounting for hinted handoff: the number of hints on this node, by target slot.
+//!
+//! A count is exact after each walk over a slot's hints, and an upper bound in between. Other nodes query it to learn
+//! which writes they may have missed (docs/protocols.md §2).
 
 use crate::{
     ring::{Arcs, Partition},
@@ -14,12 +16,12 @@ use std::{
     },
 };
 
-/// A slot of a partition, by their numbers.
+/// A partition index and a slot number.
 pub(crate) type SlotOf = (u16, u8);
 
 #[derive(Debug, Default)]
 pub(crate) struct HintLedger {
-    /// Whether any hint is kept: most of the time none is, and every read asks.
+    /// Whether any hint exists. A fast path, since every read checks and there usually is none.
     is_any: AtomicBool,
     counts: Mutex<Counts>,
 }
@@ -28,14 +30,14 @@ pub(crate) struct HintLedger {
 struct Counts {
     /// Slots without hints are absent, unless they are being walked.
     kept: BTreeMap<SlotOf, SlotHints>,
-    /// Partitions in which one write may be kept for several slots.
+    /// Partitions in which one write may be hinted for several slots.
     shared: BTreeSet<u16>,
-    /// Writes that have been answered and that these nodes have neither acknowledged nor a hint for.
+    /// By node, the acknowledged writes that have neither reached it nor become hints for it.
     owed: BTreeMap<NodeId, u64>,
 }
 
 impl Counts {
-    /// For how many slots of a partition hints are kept.
+    /// Counts the slots of a partition that have hints.
     fn slots_of(&self, partition: u16) -> usize {
         self.kept.range((partition, 0)..=(partition, u8::MAX)).filter(|(_, kept)| kept.count() > 0).count()
     }
@@ -44,11 +46,11 @@ impl Counts {
 /// The hints for one slot.
 #[derive(Debug, Default)]
 struct SlotHints {
-    /// Those that the last walk left.
+    /// Hints that remained after the last walk.
     left: u64,
-    /// Those written since that walk began.
+    /// Hints written since the last walk began.
     written: u64,
-    /// Those written since the walk that is under way began.
+    /// Hints written since the current walk began, if one is running.
     written_in_walk: Option<u64>,
 }
 
@@ -59,7 +61,7 @@ impl SlotHints {
 }
 
 impl HintLedger {
-    /// A hint was written. It is shared if the same write is, or may be, kept for another slot, too.
+    /// Records a new hint. `is_shared` means that the same write may also be hinted for another slot.
     pub(crate) fn written(&self, slot: SlotOf, is_shared: bool) {
         let mut counts = self.lock();
         if is_shared {
@@ -73,11 +75,11 @@ impl HintLedger {
         self.is_any.store(true, Ordering::Release);
     }
 
-    /// So many hints of an earlier run were found for a slot.
+    /// Records the hints for a slot that were found at startup.
     pub(crate) fn found(&self, slot: SlotOf, hints: u64) {
         let mut counts = self.lock();
         counts.kept.entry(slot).or_default().left += hints;
-        // What they were written for together, nobody remembers.
+        // It is unknown whether these hints belong to the same writes, so assume that they do.
         if counts.slots_of(slot.0) > 1 {
             counts.shared.insert(slot.0);
         }
@@ -85,7 +87,7 @@ impl HintLedger {
         self.is_any.store(true, Ordering::Release);
     }
 
-    /// A write is on its way to these nodes, which are slow to take it: a hint may follow.
+    /// Records a write that these nodes are slow to acknowledge, and that may become a hint.
     pub(crate) fn owe(&self, nodes: &[NodeId]) {
         let mut counts = self.lock();
         for node in nodes {
@@ -93,7 +95,7 @@ impl HintLedger {
         }
     }
 
-    /// What [`HintLedger::owe`] noted has arrived, or has become a hint.
+    /// Reverses [`HintLedger::owe`] once the write has arrived or become a hint.
     pub(crate) fn owe_no_more(&self, nodes: &[NodeId]) {
         let mut counts = self.lock();
         for node in nodes {
@@ -106,7 +108,7 @@ impl HintLedger {
         }
     }
 
-    /// The hints of these slots are gone through from now on.
+    /// Starts a walk over the hints of these slots.
     pub(crate) fn walk_begins(&self, slots: impl IntoIterator<Item = SlotOf>) {
         let mut counts = self.lock();
         for slot in slots {
@@ -114,7 +116,7 @@ impl HintLedger {
         }
     }
 
-    /// Takes what the walk of a slot left; what was written while it went on may or may not be among it, and counts on top.
+    /// Ends a slot's walk with `left` hints remaining. Hints written during the walk are added, and so may count twice.
     pub(crate) fn walk_ends(&self, slot: SlotOf, left: u64) {
         let mut counts = self.lock();
         let written = counts.kept.get_mut(&slot).and_then(|kept| kept.written_in_walk.take()).unwrap_or(0);
@@ -122,7 +124,7 @@ impl HintLedger {
         self.tidy_up(counts);
     }
 
-    /// The walk of a slot ended before its end: what was known stays known.
+    /// Aborts a slot's walk, and keeps the previous count.
     pub(crate) fn walk_fails(&self, slot: SlotOf) {
         let mut counts = self.lock();
         if let Some(kept) = counts.kept.get_mut(&slot) {
@@ -138,12 +140,12 @@ impl HintLedger {
         self.is_any.store(!counts.kept.is_empty(), Ordering::Release);
     }
 
-    /// Whether no hint is kept, as far as is known.
+    /// Returns whether no hints are known.
     pub(crate) fn is_empty(&self) -> bool {
         !self.is_any.load(Ordering::Acquire) || self.lock().kept.values().all(|kept| kept.count() == 0)
     }
 
-    /// Whether any hint is kept for these slots of a partition, one bit each.
+    /// Returns whether there are hints for any slot in the bit mask `slots`.
     pub(crate) fn has_for(&self, partition: u16, slots: u16) -> bool {
         if !self.is_any.load(Ordering::Acquire) {
             return false;
@@ -155,13 +157,13 @@ impl HintLedger {
         })
     }
 
-    /// The slots that hints are kept for.
+    /// Returns the slots that have hints.
     pub(crate) fn slots(&self) -> Vec<SlotOf> {
         let counts = self.lock();
         counts.kept.iter().filter(|(_, kept)| kept.count() > 0).map(|(slot, _)| *slot).collect()
     }
 
-    /// The hints by the node that they are for, at least as many as there are; and writes that may yet become hints.
+    /// Returns an upper bound of the hints for each node, including writes that may still become hints.
     pub(crate) fn by_node(&self, topology: &Topology) -> BTreeMap<NodeId, u64> {
         let counts = self.lock();
         let mut nodes = counts.owed.clone();
@@ -169,7 +171,7 @@ impl HintLedger {
         nodes
     }
 
-    /// For whom hints are kept, and in which parts of the ring.
+    /// Returns the ring ranges with hints, by target node.
     pub(crate) fn arcs_by_node(&self, topology: &Topology) -> BTreeMap<NodeId, Arcs> {
         let mut nodes: BTreeMap<NodeId, Arcs> = BTreeMap::new();
         for_whom(&self.lock(), topology, |node, partition, _| {
@@ -178,7 +180,7 @@ impl HintLedger {
         nodes
     }
 
-    /// In which parts of the ring one write may be kept for several slots.
+    /// Returns the ring ranges in which one write may be hinted for several slots.
     pub(crate) fn shared(&self, topology: &Topology) -> Arcs {
         let partitions = self.lock().shared.clone();
         let bits = topology.placement().bits;
@@ -196,7 +198,7 @@ impl HintLedger {
     }
 }
 
-/// Tells of each slot that hints are kept for who is to get them, in which partition, and how many there are.
+/// Calls `tell` with the target node, partition and hint count of each slot that has hints.
 fn for_whom(counts: &Counts, topology: &Topology, mut tell: impl FnMut(NodeId, Partition, u64)) {
     for (&(index, slot), kept) in counts.kept.iter().filter(|(_, kept)| kept.count() > 0) {
         let placement = topology.placement();

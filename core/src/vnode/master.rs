@@ -1,5 +1,5 @@
-//! The host of a node (Riak's vnode master): finds the lane of a request, checks that the request is for us, and
-//! puts it into the lane's mailbox. It never waits and holds no row.
+//! The vnode master, as in Riak: it checks that a request is for this node, and routes it to the mailbox of its lane.
+//! It never blocks and holds no rows.
 
 use super::{
     audience::Audience,
@@ -35,48 +35,48 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Jobs that wait in one lane's mailbox; more are refused as `Overloaded`.
+/// The capacity of a lane's mailbox. Further jobs are refused as `Overloaded`.
 const MAILBOX_JOBS_MAX: usize = 8_192;
 
 /// Messages of core, the same for every service. They carry items as they are stored.
 ///
 /// A message that is not for a vnode has its handler in `node/handlers.rs`.
 pub(crate) mod core_message {
-    /// Merge an item in: body = n_val class u8, then the item's archive. Reply = the row's digest, u64.
+    /// A replica write. The body is N as a u8, then the encoded item. The reply is the row's digest as a u64.
     pub(crate) const ABSORB: u16 = 0xFF00;
     /// The item of a key, or its digest (flag). Reply: 0 | 1 item | 2 digest u64.
     pub(crate) const FETCH: u16 = 0xFF01;
-    /// A slice of a scan. See `request::scan`.
+    /// A page of a scan. See `request::scan`.
     pub(crate) const SCAN: u16 = 0xFF02;
-    /// A slice of the items that an owner holds. See `handoff::refill::slice`.
+    /// A page of an owner's items, for a rebuild. See `handoff::refill::slice`.
     pub(crate) const RANGE: u16 = 0xFF03;
-    /// What two nodes hold differently. See `anti_entropy::compare`.
+    /// Anti-entropy: the differences between two nodes. See `anti_entropy::compare`.
     pub(crate) const COMPARE: u16 = 0xFF04;
 
-    /// A page of what is found under terms of a field. See `request::query`.
+    /// A page of a secondary index query. See `request::query`.
     pub(crate) const QUERY: u16 = 0xFF05;
-    /// Whether two owners hold the same. See `anti_entropy::exchange`.
+    /// Anti-entropy: whether two owners hold the same items. See `anti_entropy::exchange`.
     pub(crate) const EXCHANGE: u16 = 0xFF06;
-    /// Which items everybody has settled on. See `gc::tombstones`.
+    /// Tombstone garbage collection. See `gc::tombstones`.
     pub(crate) const SETTLE: u16 = 0xFF07;
-    /// Which owners lack what has been acknowledged. See `request::late`.
+    /// The owners that lack acknowledged writes. See `request::late`.
     pub(crate) const LATE: u16 = 0xFF08;
 
-    /// What a member keeps for others. See `request::missed`.
+    /// The hints that a member holds. See `request::missed`.
     pub(crate) const KEPT: u16 = 0xFF09;
-    /// Many items at once, for slots of the receiver. See `handoff::hinted::batch`.
+    /// A batch of items for the receiver's slots. See `handoff::hinted::batch`.
     pub(crate) const HAND_OVER: u16 = 0xFF0A;
-    /// Fewer slots hold an item than before. See `request::fewer`.
+    /// Lowers an item's replication factor. See `request::fewer`.
     pub(crate) const LOWER: u16 = 0xFF0B;
-    /// Which of some keys an owner has no row of. See `handoff::load`.
+    /// Which of the given keys an owner has no row for. See `handoff::load`.
     pub(crate) const ABSENT: u16 = 0xFF0C;
 
-    /// How many items there are of some families. See `request::totals`.
+    /// Item counts by key prefix. See `request::totals`.
     pub(crate) const TOTALS: u16 = 0xFF20;
-    /// As `QUERY`, of entries that items have only since a later release.
+    /// As `QUERY`, with a minimum index version.
     pub(crate) const QUERY_SINCE: u16 = 0xFF21;
 
-    /// Which keys are written. See `request::watch`.
+    /// Change notifications for watched keys. See `request::watch`.
     pub(crate) const LISTEN: u16 = 0xFF30;
 
     pub(crate) const ALL: [(u16, &str); 16] = [
@@ -98,7 +98,7 @@ pub(crate) mod core_message {
         (LISTEN, "listen"),
     ];
 
-    /// Whether a message carries items or digests of them, or asks for such: it means something in one layout only.
+    /// Returns whether a message carries or requests items or digests, and so depends on the schema version.
     pub(crate) fn concerns_items(message: u16) -> bool {
         matches!(message, ABSORB | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER)
     }
@@ -118,7 +118,7 @@ impl VnodeMaster {
     /// Starts the lanes.
     ///
     /// # Panics
-    /// If two services have the same name or code: a mistake in the application, shown by its first start.
+    /// If two services of the application have the same name or code.
     pub(crate) fn start(context: LaneContext, lanes: usize) -> Self {
         let numbered = |number: fn(&ErasedService) -> u32, is_meant: fn(&ErasedService) -> bool| {
             let mut numbered = FxHashMap::default();
@@ -151,7 +151,7 @@ impl VnodeMaster {
         }
     }
 
-    /// Ends the lanes, when the node has nothing to do any more. A thread that outlives the runtime panics over its timers.
+    /// Stops the lanes at shutdown. A thread that outlived the runtime would panic in its timers.
     pub(crate) async fn end(&self) {
         self.threads.iter().for_each(TaskHandle::abort);
         for lane in &self.lanes {
@@ -159,23 +159,23 @@ impl VnodeMaster {
         }
     }
 
-    /// The service of a number, whatever layout its items have.
+    /// Returns the index of the service with this code, regardless of schema version.
     pub(crate) fn service(&self, code: u32) -> Option<usize> {
         self.by_code.get(&code).copied()
     }
 
-    /// The service that a message of another node is for, with the items that it speaks of.
+    /// Returns the service that a peer's message addresses, in the message's schema version.
     pub(crate) fn service_of(&self, head: &Head) -> Option<usize> {
         self.by_wire.get(&head.service).copied()
     }
 
-    /// Each service with the items that are in use at a topology.
+    /// Returns each service in the schema version that `topology` uses.
     pub(crate) fn in_use(&self, topology: &Topology) -> Vec<usize> {
         let known = self.services.iter().enumerate().filter(|(_, service)| !service.is_former());
         known.map(|(service, _)| former::in_use(&self.services, topology, service)).collect()
     }
 
-    /// The service as it is in use at a topology, if a message means the same to it.
+    /// Returns the service in the schema version that `topology` uses, if the message is valid for that version.
     ///
     /// # Errors
     /// See [`former::fence`].
@@ -210,7 +210,7 @@ impl VnodeMaster {
         }
     }
 
-    /// Takes a request of another node for a row; scans and coordinated writes are not for here.
+    /// Handles another node's request for a row. Scans and forwarded updates are handled elsewhere.
     pub(crate) fn request(&self, topology: &Topology, service: usize, request: RowRequest) {
         let RowRequest { head, key, mut body, deadline, reply } = request;
         if head.flags & (flags::REPAIR | flags::LAZY) == 0 {
@@ -260,7 +260,7 @@ impl VnodeMaster {
             let lacked = store.lacks(at.position) || (head.slots != 0 && topology.is_arriving(partition));
             let known = match store.peek(&at) {
                 Peek::Known(row) => Some(Content::of(service, &at, row.as_ref(), true)),
-                // What is wrong with a row is for its lane to find out.
+                // Leave unreadable rows to the lane.
                 Peek::Unknown => store
                     .look(&at)
                     .map(|row| Content::of(service, &at, row.as_ref(), false))
@@ -270,7 +270,8 @@ impl VnodeMaster {
                 if content.is_partial() {
                     store.note_damaged(at.clone());
                 }
-                // Its lane may be filling the gap at this very moment, or the store be losing the file.
+                // Check both before and after the lookup: the lane may be rebuilding the range, or the store losing the
+                // file.
                 let lacks = lacked || store.lacks(at.position);
                 let in_gap = lacks && !self.context.mutants.has(Mutant::GapAsEmpty);
                 if in_gap && !wanted.heedful {
@@ -285,8 +286,8 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n, deadline, reply });
     }
 
-    /// Writes a row anew as it is, if it can be read, whatever the disk has of it; a partial one only as a whole one, once
-    /// all other owners have been asked.
+    /// Rewrites a readable row, whatever its state on disk. A partial row is rewritten, as complete, only if
+    /// `asked_all`.
     pub(crate) fn rewrite(
         &self,
         service: usize,
@@ -301,7 +302,7 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }
 
-    /// Puts its digest into a row that lacks it: see [`Op::Sum`].
+    /// Adds the digest to a row that lacks it. See [`Op::Sum`].
     pub(crate) fn sum(
         &self,
         service: usize,
@@ -314,7 +315,7 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }
 
-    /// Writes the entries of a row anew, and removes a stray one: see [`Op::Index`].
+    /// Rewrites a row's index entries, and removes a stale one. See [`Op::Index`].
     pub(crate) fn index(
         &self,
         service: usize,
@@ -328,7 +329,7 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }
 
-    /// Ends when whatever was let in for a partition before this is durable, or has been refused.
+    /// Completes once all jobs admitted earlier for `partition` are durable or refused.
     pub(crate) async fn pass(&self, partition: Partition, deadline: Instant) -> Result<(), Failure> {
         let passed: Vec<_> = (0..self.services.len())
             .filter(|service| !self.services[*service].is_former())
@@ -371,7 +372,7 @@ impl VnodeMaster {
         });
     }
 
-    /// Removes a row that this node holds without owning a slot for it, under the condition of docs/protocols.md §4.
+    /// Removes a stray replica, under the condition of docs/protocols.md §4.
     pub(crate) fn remove_stray(&self, removal: StrayRemoval) {
         let StrayRemoval { service, partition, at, digest, n, ver, replicas, deadline, reply } = removal;
         let hints = super::job::hint_rows(&self.services[service], &at, replicas);
@@ -389,7 +390,7 @@ impl VnodeMaster {
         });
     }
 
-    /// Removes an item, or sets it aside.
+    /// Removes an item, and quarantines it if `keep` is set.
     pub(crate) fn set_aside(
         &self,
         service: usize,
@@ -403,7 +404,7 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }
 
-    /// Lets go of what nobody needs of an item any more: see [`Op::Settle`].
+    /// Garbage-collects an item. See [`Op::Settle`].
     pub(crate) fn settle(&self, settling: Settling) {
         let Settling { service, partition, at, digest, age, fence, replicas, deadline, reply } = settling;
         let hints = super::job::hint_rows(&self.services[service], &at, replicas);
@@ -412,7 +413,7 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }
 
-    /// Lets an item forget up to these dots: see [`Op::Forget`].
+    /// Prunes an item's version vector up to these dots. See [`Op::Forget`].
     pub(crate) fn forget(
         &self,
         (service, partition, fence): (usize, Partition, Fence),
@@ -425,23 +426,23 @@ impl VnodeMaster {
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }
 
-    /// Items that remember much, and were written lately.
+    /// Returns the candidates for version vector pruning.
     pub(crate) fn histories(&self) -> &Histories {
         &self.context.histories
     }
 
-    /// Who wants to hear which rows are written.
+    /// Returns the watch subscriptions.
     pub(crate) fn audience(&self) -> &Audience {
         &self.context.audience
     }
 
-    /// Jobs that wait in the lanes' mailboxes.
+    /// Returns the number of jobs in the lanes' mailboxes.
     pub(crate) fn queued(&self) -> usize {
         self.lanes.iter().map(|lane| lane.max_capacity() - lane.capacity()).sum()
     }
 }
 
-/// The body of [`core_message::ABSORB`]. An actor goes in only to break the rule that says that it must not.
+/// Encodes the body of [`core_message::ABSORB`]. Only a mutant passes `mine`.
 pub(crate) fn absorb_body(n: u8, item: &[u8], mine: Option<Actor>) -> Bytes {
     let mut body = BytesMut::with_capacity(17 + item.len());
     match mine {
@@ -456,7 +457,7 @@ pub(crate) fn absorb_body(n: u8, item: &[u8], mine: Option<Actor>) -> Bytes {
     body.freeze()
 }
 
-/// The body of [`core_message::LOWER`]: how many slots are to hold the item, and its digest.
+/// Encodes the body of [`core_message::LOWER`]: the new N and the item's digest.
 pub(crate) fn lower_body(n: u8, digest: Digest) -> Bytes {
     Bytes::from([&[n][..], &digest.0.to_le_bytes()].concat())
 }
@@ -472,7 +473,7 @@ fn take_absorb_head(body: &mut Bytes, absorb_mine: bool) -> (u8, Option<Actor>) 
     (n & !WITH_MINE, Some(Actor { incarnation, birth }))
 }
 
-/// A request for one row, as it came.
+/// An incoming request for one row.
 pub(crate) struct RowRequest {
     pub(crate) head: Head,
     pub(crate) key: Bytes,
@@ -494,7 +495,7 @@ pub(crate) struct Settling {
     pub(crate) service: usize,
     pub(crate) partition: Partition,
     pub(crate) at: RowKey,
-    /// What all owners have said that they hold, for so long.
+    /// The digest that all owners have reported holding for `age`.
     pub(crate) digest: Digest,
     pub(crate) age: Duration,
     pub(crate) fence: Fence,
@@ -508,16 +509,16 @@ pub(crate) struct StrayRemoval {
     pub(crate) partition: Partition,
     pub(crate) at: RowKey,
     pub(crate) digest: Digest,
-    /// How many slots hold the item.
+    /// The item's replication factor.
     pub(crate) n: u8,
-    /// The `ver` at which all of its owners have said that they hold it.
+    /// The partition version at which all owners have confirmed that they hold the item.
     pub(crate) ver: Ver,
     pub(crate) replicas: u8,
     pub(crate) deadline: Instant,
     pub(crate) reply: ReplyTo,
 }
 
-/// Whether this node may act as whom a request takes it for.
+/// Checks that this node owns the slots that a request addresses, at the request's partition version.
 pub(crate) fn fence(topology: &Topology, partition: Partition, head: &Head) -> Result<(), Failure> {
     Fence::of(head).check(topology, partition)
 }

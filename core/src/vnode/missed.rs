@@ -1,18 +1,19 @@
-//! What this node may lack of its own slots: writes that others took without it (docs/protocols.md §2).
+//! Staleness tracking: the writes to its own slots that this node may have missed (docs/protocols.md §2).
 //!
-//! Only the node itself can know that it may have been away. It is in *doubt* when it starts, when it has stood still, when
-//! it hears that somebody took it for dead, and when it sees a member go down or come up. Then it asks all members that are
-//! up in which parts of the ring they keep hints for it. What they name it lacks until they have handed it over; a doubt
-//! ends when everybody has answered, twice.
+//! Only the node itself can know that it may have been absent. It becomes *possibly stale* (in doubt) when it starts,
+//! stalls, hears that a peer marked it down, or sees a member go down or come up. It then asks all members that are up
+//! in which ring ranges they hold hints for it, and is catching up there until they are delivered. It stops being
+//! possibly stale once all have answered twice.
 //!
-//! Who keeps hints can lose them. So a node that somebody took for down, or that hears that somebody may have lost
-//! hints, also says that it is *uncompared*, until its partitions have been compared with all other owners that are up.
+//! Hints can be lost. A node that was marked down, or hears of a possible loss of hints, is therefore also *uncompared*
+//! until anti-entropy has compared its partitions with all other owners that are up.
 //!
 //! A member that is down cannot be asked. While two or more are, a write may exist only on them. The node then *presumes*
 //! hints on each of them that it has not heard since its absence, unless gossip says that the member had none for it.
 //!
-//! And what a member had under way when it ended, only those have that acknowledged it. Reads find that, as they ask
-//! more than one owner; listings hear until the same comparison that this node may lack it.
+//! Writes that a member had in flight when it stopped exist only on the replicas that acknowledged them. Reads find
+//! them, since they ask several owners. Coverage queries treat this node as incomplete until the same comparison has
+//! run.
 
 use crate::{
     mutant::{HealMutant, Mutants, RecoveryMutant},
@@ -29,57 +30,59 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Who has not run for so long may have been taken for dead: less than that takes.
+/// After a process stall this long, peers may have marked this node down. It must stay below the failure detection
+/// time.
 const STILL_MAX: Duration = Duration::from_secs(1);
-/// A write that began while its coordinator took this node for down may leave its hint with somebody who has answered
-/// already. The coordinator answers last then, and the second time that hint is there.
+/// A write that began while its coordinator considered this node down may leave a hint on a member that has already
+/// answered. The coordinator then answers last, and the second round finds that hint.
 const ROUNDS: u8 = 2;
 /// An acknowledged write is on this many nodes, so fewer members that are down cannot hide it.
 const HIDING_MIN: usize = 2;
-/// For at most this long after an absence, hints for this node are put down to that absence.
+/// For at most this long after an absence, hints for this node are attributed to it.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct Missed {
-    /// No doubt, nothing is kept anywhere, and all is compared: most of the time, and every fetch asks.
+    /// The node is current, no hints are held for it, and all ranges are compared. A fast path, since every fetch
+    /// checks.
     is_clear: AtomicBool,
-    /// There is a doubt, or something is kept somewhere.
+    /// The node is possibly stale, or hints are held for it.
     is_behind: AtomicBool,
     started: Instant,
     is_first_run: bool,
-    /// When this node last saw that it runs, in milliseconds since it started.
+    /// The time of the last tick, in milliseconds since startup.
     ran_ms: AtomicU64,
     known: Mutex<Known>,
-    /// Whether everybody's hints are all that this node looks for.
+    /// Mutant: rely on hints alone, and never become uncompared.
     trusts_hints: bool,
-    /// Whether members that are down are taken to keep nothing.
+    /// Mutant: assume that members that are down hold no hints.
     trusts_silence: bool,
-    /// Woken when there is something to ask.
+    /// Notified when the node becomes possibly stale.
     pub(crate) doubted: Notify,
 }
 
 #[derive(Debug)]
 struct Known {
-    /// How often everybody must still say what they keep.
+    /// The remaining rounds in which all members must report their hints.
     rounds_due: u8,
-    /// Counts the doubts: what was asked before the last one does not end it.
+    /// Counts the times that the node became possibly stale. A round that began before the latest does not count.
     doubts: u64,
     since: Instant,
-    /// When the doubt before this one ended.
+    /// When the node last stopped being possibly stale.
     sure_at: Instant,
-    /// What members keep for this node. Of those that are down, what they said last.
+    /// The hints that members hold for this node. For members that are down, their last report.
     kept: BTreeMap<NodeId, Owed>,
-    /// Counts the times that this node may have missed writes for good: it was away, or somebody lost hints.
+    /// Counts the events that may have cost this node writes without a hint: its own absences, and lost hints.
     absences: u64,
-    /// Where it has not been compared with all other owners since the last time.
+    /// The ranges not compared with all other owners since the last such event.
     uncompared: Arcs,
-    /// Counts the members that were started anew.
+    /// Counts restarts of other members.
     ended: u64,
-    /// Where it has not been compared since, and they own slots.
+    /// The ranges of restarted members that have not been compared since.
     unreached: Arcs,
     /// The last absence, until it is known that no member that is down hides a write from it.
     unsettled: Option<Unsettled>,
-    /// Members that are down, and may keep hints for this node anywhere.
+    /// Members that are down and may hold hints for this node in any range.
     presumed: BTreeSet<NodeId>,
     /// When the last absence ended, until its hints have arrived.
     back_at: Option<Instant>,
@@ -88,9 +91,9 @@ struct Known {
 /// An absence during which members that are down now may have taken writes.
 #[derive(Debug, Default)]
 struct Unsettled {
-    /// The members that have said since what they keep.
+    /// The members that have reported their hints since the absence.
     answered: BTreeSet<NodeId>,
-    /// When this node went on after it had stood still. Gossip from before says nothing of that time.
+    /// When this node resumed after a stall. Earlier gossip says nothing about the stall.
     resumed_at: Option<Instant>,
 }
 
@@ -105,7 +108,7 @@ pub(crate) struct Down {
 }
 
 impl Known {
-    /// What each member keeps or is presumed to keep.
+    /// Returns the reported or presumed hints of each member.
     fn owed(&self) -> impl Iterator<Item = (NodeId, Owed)> {
         let named = self.kept.iter().filter(|(node, _)| !self.presumed.contains(node));
         let shared = |node| self.kept.get(node).map_or(Arcs::NONE, |owed| owed.shared);
@@ -119,57 +122,57 @@ impl Known {
     }
 }
 
-/// What members keep for this node.
+/// The ranges in which a member holds hints for this node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Owed {
     pub(crate) arcs: Arcs,
-    /// Where they may keep the same for others, too.
+    /// The ranges in which the same writes may also be hinted for other owners.
     pub(crate) shared: Arcs,
 }
 
-/// The last times that this node may have missed writes for good, and that others ended that had some under way.
+/// A snapshot of the counters of absences and member restarts, taken before a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Absence {
     absences: u64,
     ended: u64,
 }
 
-/// What an owner says of its own answer.
+/// The staleness report that an owner attaches to a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Lack {
-    /// It does not know yet who keeps something for it.
+    /// The owner is possibly stale: it does not yet know which nodes hold hints for it.
     pub(crate) is_unsure: bool,
-    /// It was away, and has not been compared with all other owners since.
+    /// The owner has not been compared with all other owners since its last absence.
     pub(crate) is_uncompared: bool,
-    /// These keep hints for it thereabouts.
+    /// The nodes that hold hints for the owner in the key's range.
     pub(crate) keepers: Vec<NodeId>,
-    /// They keep none of it for anybody else: the other owners have what this one lacks.
+    /// The hints are for this owner only, so the other owners have the writes.
     pub(crate) is_alone: bool,
 }
 
-/// A question to all members that are up.
+/// A round of hint discovery among the members that are up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Round {
     doubts: u64,
-    /// When the last doubt arose.
+    /// When the node last became possibly stale.
     pub(crate) since: Instant,
 }
 
-/// What a member has answered.
+/// A member's report in a round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Keeps {
-    /// Where it keeps hints for this node.
+    /// The ranges in which it holds hints for this node.
     pub(crate) arcs: Arcs,
-    /// Where it may keep one write for several owners.
+    /// The ranges in which one write may be hinted for several owners.
     pub(crate) shared: Arcs,
-    /// It has writes under way that began while it took this node for down.
+    /// It has writes in flight that began while it considered this node down.
     pub(crate) is_writing: bool,
-    /// For how long it has taken this node for up, if it did not before.
+    /// The time since it saw this node come back up, if it had considered it down.
     pub(crate) up_for: Option<Duration>,
 }
 
 impl Missed {
-    /// What is known at a start: nothing, unless there was nothing before.
+    /// Creates the state at startup: possibly stale, unless this is the node's first run.
     pub(crate) fn new(now: Instant, first_run: bool, mutants: Mutants) -> Self {
         let rounds_due = if first_run { 0 } else { ROUNDS };
         let trusts_hints = mutants.has_heal(HealMutant::TrustHints);
@@ -205,7 +208,7 @@ impl Missed {
         }
     }
 
-    /// Others may have taken writes without this node.
+    /// Marks this node possibly stale.
     pub(crate) fn doubt(&self, now: Instant) {
         let mut known = self.lock();
         known.doubts += 1;
@@ -214,21 +217,21 @@ impl Missed {
         self.doubted.notify_one();
     }
 
-    /// Somebody may have lost the hints that it kept, for this node, too.
+    /// Records that a member may have lost hints for this node.
     pub(crate) fn lost_a_keeper(&self) {
         let mut known = self.lock();
         self.be_uncompared(&mut known);
         self.publish(&mut known);
     }
 
-    /// A member that owns slots there was started anew, and has forgotten whom its writes had not reached.
+    /// Records that the owner of `owned` has restarted, and no longer knows which replicas its writes had not reached.
     pub(crate) fn has_ended(&self, owned: Arcs) {
         let mut known = self.lock();
         known.ended += 1;
         known.unreached.add(owned);
     }
 
-    /// Where this node may lack what such members had under way.
+    /// Returns the ranges in which this node may lack writes that restarted members had in flight.
     pub(crate) fn unreached(&self) -> Arcs {
         self.lock().unreached
     }
@@ -240,12 +243,12 @@ impl Missed {
         }
     }
 
-    /// Whether an earlier run ended a moment ago, and with it what that run had in mind.
+    /// Returns whether the node restarted within `within`, losing the state of its writes in flight.
     pub(crate) fn has_started_anew_within(&self, within: Duration, now: Instant) -> bool {
         !self.is_first_run && now.saturating_duration_since(self.started) < within
     }
 
-    /// This node runs: called all the time by whoever would see others go down.
+    /// Records that the process is running, and detects stalls. The failure detector calls it regularly.
     pub(crate) fn tick(&self, now: Instant) {
         if self.has_stood_still(now) {
             self.doubt(now);
@@ -267,7 +270,7 @@ impl Missed {
         u64::try_from(now.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// What this node may lack in some parts of the ring; none if it lacks nothing that it knows of.
+    /// Returns the staleness report for `at`, or `None` if no missed write is known or suspected there.
     pub(crate) fn lacks(&self, at: Arcs, now: Instant) -> Option<Lack> {
         let stood_still = self.has_stood_still(now);
         if self.is_clear.load(Ordering::Acquire) && !stood_still {
@@ -286,15 +289,15 @@ impl Missed {
         (lack != Lack::default()).then_some(lack)
     }
 
-    /// Counts the times that others may have taken writes without this node; none while they may do so, or keep some of
-    /// them.
+    /// Counts the times that this node may have missed writes. Returns `None` while it is possibly stale or hints for
+    /// `at` are pending.
     pub(crate) fn times_away(&self, at: Arcs, now: Instant) -> Option<u64> {
         let may_lack = |lack: &Lack| lack.is_unsure || !lack.keepers.is_empty();
         let known = self.lacks(at, now).is_none_or(|lack| !may_lack(&lack)).then(|| self.lock())?;
         Some(known.doubts + known.absences)
     }
 
-    /// Whether others may be bringing what this node has missed.
+    /// Returns whether this node is possibly stale or hints are held for it.
     pub(crate) fn is_behind(&self) -> bool {
         self.is_behind.load(Ordering::Acquire)
     }
@@ -304,25 +307,25 @@ impl Missed {
         self.lock().back_at.is_some_and(|back| now < back + CATCH_UP_MAX)
     }
 
-    /// Whether this node does not know yet what it lacks.
+    /// Returns whether this node is possibly stale.
     pub(crate) fn is_unsure(&self) -> bool {
         self.lock().rounds_due > 0
     }
 
-    /// What members keep for it that can't hand it over now. `None` if it does not know yet.
+    /// Returns the hints for this node on members that are unavailable, or `None` while it is possibly stale.
     pub(crate) fn lacks_of(&self, is_away: impl Fn(NodeId) -> bool) -> Option<BTreeMap<NodeId, Owed>> {
         let known = self.lock();
         let away = known.owed().filter(|(keeper, _)| is_away(*keeper));
         (known.rounds_due == 0).then(|| away.collect())
     }
 
-    /// Where it has not been compared with all other owners since it was away.
+    /// Returns the ranges not compared with all other owners since the last absence.
     pub(crate) fn uncompared(&self) -> Arcs {
         self.lock().uncompared
     }
 
-    /// The absence after which this node is to be compared, if what is compared from now on counts. In doubt it does not:
-    /// others may still take writes without this node.
+    /// Returns the absence that a comparison starting now would resolve. Returns `None` if none is due, or while the
+    /// node is possibly stale and so may still miss writes.
     pub(crate) fn to_compare(&self) -> Option<Absence> {
         let known = self.lock();
         let is_due = !known.uncompared.is_empty() || !known.unreached.is_empty();
@@ -330,7 +333,7 @@ impl Missed {
         (known.rounds_due == 0 && is_due).then_some(Absence { absences, ended })
     }
 
-    /// Since that absence this node has been compared with all other owners, except there.
+    /// Records a comparison with all other owners after `since`, in all ranges but `except`.
     pub(crate) fn compared(&self, since: Absence, except: Arcs) {
         let mut known = self.lock();
         if known.absences == since.absences {
@@ -342,13 +345,14 @@ impl Missed {
         }
     }
 
-    /// What is to be asked now, if anything.
+    /// Returns the next round of hint discovery, if one is needed.
     pub(crate) fn round(&self) -> Option<Round> {
         let known = self.lock();
         known.is_behind().then_some(Round { doubts: known.doubts, since: known.since })
     }
 
-    /// Takes what all members that are up have answered; nothing from those that did not. `down` are all others.
+    /// Applies the reports of the members that are up; `None` is a member that did not respond. `down` lists all
+    /// others.
     pub(crate) fn heard(
         &self,
         round: Round,
@@ -407,7 +411,7 @@ impl Missed {
         known.presumed = presumed;
     }
 
-    /// Forgets what was said by nodes that are no members any more.
+    /// Discards the reports of former members.
     pub(crate) fn set_members(&self, members: &[NodeId]) {
         let mut known = self.lock();
         known.kept.retain(|node, _| members.contains(node));
@@ -475,7 +479,7 @@ mod tests {
         assert!(!is_unsure() && missed.round().is_none());
     }
 
-    /// Reads go on as before: what was acknowledged is on more than one node.
+    /// Reads are unaffected, since an acknowledged write is on more than one node.
     #[test]
     fn what_an_ended_member_had_under_way_is_lacked_by_listings_until_all_is_compared() {
         let now = now();

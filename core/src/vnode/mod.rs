@@ -1,11 +1,10 @@
-//! The plug-in point: what an application writes, and what runs it.
+//! Virtual nodes (vnodes): the interface that applications implement, and the runtime behind it.
 //!
-//! An application writes a [`Vnode`]: what one partition of a service does on one node. It says how two items of a
-//! key merge ([`State`]) and handles messages ([`Handle`]). Everything else is core's: where keys live, which nodes
-//! are asked, how many must answer, hints for nodes that are down, repair, durability. The table layer
-//! ([`mod@crate::table`]) is shorter still.
+//! A [`Vnode`] serves one partition of a service on one node. It defines how two items of a key merge ([`State`]) and
+//! handles messages ([`Handle`]). Core provides placement, routing, quorums, hinted handoff, repair and durability. The
+//! table layer ([`mod@crate::table`]) needs even less code.
 //!
-//! A node's host finds the vnode of a request and hands the request to the lane that owns it.
+//! The vnode master routes each request to the lane, a worker thread, that runs its vnode.
 
 pub(crate) mod audience;
 pub(crate) mod belated;

@@ -1,8 +1,7 @@
-//! Jobs that wait for rows which only the disk knows, and the loads that fetch those rows.
+//! Asynchronous row loads, and the jobs that are parked until their rows arrive from disk.
 //!
-//! A job waits under the row that it is about, behind the jobs on that row that came before it; all rows that it needs
-//! come with one load, however many they are. While a load is on its way the lane goes on, also with these rows: what
-//! it writes meanwhile is newer than what the load will bring, and is what the job is given.
+//! Jobs queue in order under their key's row, and one load fetches all rows that a job needs. The lane keeps running
+//! during a load, and may write those rows. Such a write is newer than the load's result, so the job sees the write.
 
 use super::job::Job;
 use crate::store::RowKey;
@@ -10,29 +9,29 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// Rows that are asked for at once; a job with more of them still gets all in one load.
+/// The maximum rows per load. A single job that needs more still gets one load.
 const LOAD_ROWS_MAX: usize = 256;
 
-/// From so many on, a lane takes up nothing new: its mailbox fills, and says so to those who ask.
+/// At this many parked jobs a lane stops taking new ones, so that its mailbox fills and applies back-pressure.
 const PARKED_JOBS_MAX: usize = 4_096;
 
-/// Rows as they are once a load has come.
+/// The current values of loaded rows.
 pub(super) type Fetched = FxHashMap<RowKey, Option<Bytes>>;
 
 #[derive(Default)]
 pub(super) struct Parked {
-    /// In the order in which they came.
+    /// The parked jobs of each row, in arrival order.
     jobs: FxHashMap<RowKey, Vec<Job>>,
-    /// Rows to be fetched, those of one job together.
+    /// The rows to load, grouped by job.
     wanted: VecDeque<Vec<RowKey>>,
     loading: FxHashMap<RowKey, Loading>,
     jobs_count: usize,
 }
 
-/// A row on its way.
+/// A row that is being loaded.
 struct Loading {
     loads: usize,
-    /// What has been written since it was asked for.
+    /// The latest write to the row since the load was requested.
     written: Option<Option<Bytes>>,
 }
 
@@ -41,12 +40,12 @@ impl Parked {
         self.jobs.is_empty()
     }
 
-    /// Whether jobs on this row wait.
+    /// Returns whether any job is parked on this row.
     pub(super) fn holds(&self, at: &RowKey) -> bool {
         self.jobs.contains_key(at)
     }
 
-    /// Lets a job wait. `staged` is what is about to be written.
+    /// Parks a job. `staged` holds the writes of the current batch.
     pub(super) fn park(&mut self, job: Job, staged: &Fetched) {
         if !self.holds(&job.at) {
             let rows: Vec<RowKey> = job.rows().cloned().collect();
@@ -60,7 +59,7 @@ impl Parked {
         self.jobs_count += 1;
     }
 
-    /// Whether no further job should be taken up before some of these have their rows.
+    /// Returns whether the lane should stop taking jobs until some loads complete.
     pub(super) fn is_full(&self) -> bool {
         self.jobs_count >= PARKED_JOBS_MAX
     }
@@ -81,14 +80,14 @@ impl Parked {
         Some(rows)
     }
 
-    /// Takes what a load has brought: the rows as they are now, and the jobs that waited for them.
+    /// Completes a load, and returns the rows' current values and the jobs that waited for them.
     pub(super) fn arrived(&mut self, rows: &[RowKey], values: Vec<Option<Bytes>>) -> (Fetched, Vec<Job>) {
         let newest = |(row, value): (&RowKey, _)| (row.clone(), self.landed(row).unwrap_or(value));
         let fetched = rows.iter().zip(values).map(newest).collect();
         (fetched, self.released(rows))
     }
 
-    /// Gives up a load: the jobs that waited for it.
+    /// Abandons a load, and returns the jobs that waited for it.
     pub(super) fn failed(&mut self, rows: &[RowKey]) -> Vec<Job> {
         for row in rows {
             self.landed(row);
@@ -96,7 +95,7 @@ impl Parked {
         self.released(rows)
     }
 
-    /// Counts one load of a row out; what has been written meanwhile.
+    /// Ends one load of a row, and returns any write that happened during it.
     fn landed(&mut self, row: &RowKey) -> Option<Option<Bytes>> {
         let loading = self.loading.get_mut(row)?;
         loading.loads -= 1;

@@ -1,4 +1,4 @@
-//! A service as the host and the lanes see it: without its types.
+//! Type-erased services, as the vnode master and the lanes use them.
 
 use super::{
     ctx::{Absorbed, Call, Ctx, DotSource, RowCell, merge},
@@ -36,41 +36,41 @@ pub(crate) fn hints_table(code: u32) -> TableId {
     TableId(code | 1)
 }
 
-/// Which items a node keeps that belong to slots of others, in partitions of which it has slots itself.
+/// The markers of stray replicas in partitions where the node also owns slots.
 pub(crate) fn strays_table(code: u32) -> TableId {
     TableId(code | 2)
 }
 
-/// What a mark of such a copy holds: that it is there says everything.
+/// The value of a stray marker. Only its presence matters.
 pub(crate) const STRAY_MARK: u8 = 1;
 
-/// Where the entries of a service's items stand: see [`super::entries`].
+/// The secondary index entries of a service. See [`super::entries`].
 pub(crate) fn entries_table(code: u32) -> TableId {
     TableId(code | 3)
 }
 
-/// What core notes for each shard of a service's entries.
+/// Core's metadata for each index shard of a service.
 pub(crate) fn facts_table(code: u32) -> TableId {
     TableId(code | 4)
 }
 
-/// Items that were set aside: see [`crate::gc::stale_replica`]. A value is the n_val class, then the item.
+/// Quarantined items: see [`crate::gc::stale_replica`]. A value is N, followed by the item.
 pub(crate) fn aside_table(code: u32) -> TableId {
     TableId(code | 5)
 }
 
-/// When items came that were written long before: see [`super::belated`].
+/// Late write markers. See [`super::belated`].
 pub(crate) fn belated_table(code: u32) -> TableId {
     TableId(code | 6)
 }
 
-/// The families of all services.
+/// Returns the key prefix functions of all services.
 pub(crate) fn families(services: &[ErasedService]) -> Families {
     let services = services.iter().filter(|service| !service.is_former());
     Families::of(services.map(|service| (items_table(service.code), service.family)))
 }
 
-/// Added to the version of a service's entries if its keys are woken: they are entries, too.
+/// Set in a service's index version if it has timers, which are index entries too.
 const WITH_TIMERS: u32 = 1 << 31;
 
 type OpenFn = Box<dyn Fn(Partition) -> Result<Box<dyn ErasedVnode>, BoxError> + Send + Sync>;
@@ -86,33 +86,33 @@ type HistoryFn = dyn Fn(&Bytes) -> Vec<Dot> + Send + Sync;
 type ForgetFn = dyn Fn(&Bytes, &[Dot]) -> Option<Bytes> + Send + Sync;
 type AlikeFn = dyn Fn(&Bytes, &Bytes) -> bool + Send + Sync;
 type ViewFn = dyn Fn(&Bytes, u64) -> Option<Bytes> + Send + Sync;
-/// Gives the messages of a service whose items other nodes know by this.
+/// Lists the messages of a service, given the schema hashes of its items.
 type ListFn = Box<dyn Fn(ItemSchema) -> Vec<Listed> + Send + Sync>;
 
 /// A service of a node: what the lanes need of it, with its types erased.
 ///
-/// A service whose items have a layout with a way back has two of these, which share its rows: see [`super::former`].
+/// During a rolling schema upgrade, a service has two instances that share its rows. See [`super::former`].
 pub(crate) struct ErasedService {
     pub(crate) name: &'static str,
-    /// The number of its tables, and by which the others know that a node serves it.
+    /// The service code, which names its tables and advertises it to other nodes.
     pub(crate) code: u32,
-    /// The number of its messages: they tell by it which layout items have.
+    /// The code in its messages, which also identifies the schema version.
     pub(crate) wire: u32,
-    /// The index of the service as the application knows it: of that with today's items.
+    /// The index of the instance for the current schema version, which the application sees.
     pub(crate) home: usize,
-    /// The index of the one whose items have the layout with a way back.
+    /// The index of the instance for the previous schema version.
     pub(crate) former: Option<usize>,
-    /// The index of the one whose items all rows had when the node started; none if they had several layouts.
+    /// The index of the instance whose schema version all rows had at startup, or `None` if they had several.
     pub(crate) written: Option<usize>,
     pub(crate) storage: Storage,
-    /// Updates are run by the first owner that is up, if the request does not say otherwise.
+    /// Whether the first owner that is up coordinates updates by default.
     pub(crate) by_first_owner: bool,
     pub(crate) position: fn(&[u8]) -> Position,
     /// Core's own messages carry items, so the item's schema is theirs.
     pub(crate) table: Vec<Listed>,
     pub(crate) list: ListFn,
     pub(crate) scans: FxHashMap<u16, ScanFn>,
-    /// Merges an arriving item (second) into a held one (first).
+    /// Merges an incoming item (second) into the local one (first).
     pub(crate) merge: Arc<MergeFn>,
     /// Whether bytes are an item of the service.
     pub(crate) check: Arc<CheckFn>,
@@ -121,23 +121,23 @@ pub(crate) struct ErasedService {
     pub(crate) issued: Arc<IssuedFn>,
     pub(crate) written_ms: Arc<WrittenFn>,
     pub(crate) layouts: ItemLayouts,
-    /// What is left of an item that has settled.
+    /// Garbage-collects an item.
     pub(crate) settled: Arc<SettledFn>,
-    /// Up to which dots an item remembers much that is gone, and the item without that.
+    /// Returns the dots that `forget` can prune from an item.
     pub(crate) history: Arc<HistoryFn>,
     pub(crate) forget: Arc<ForgetFn>,
-    /// How many bytes of a key name its family.
+    /// Returns the length of a key's prefix.
     pub(crate) family: FamilyOf,
-    /// By what else than their keys items are found, and the version of that; none if by nothing.
+    /// The index function and the index version, if the service has an index.
     pub(crate) entries: Option<(Arc<IndexFn>, u32)>,
-    /// How its keys are woken, if they are.
+    /// The service's timers, if it has any.
     pub(crate) wake: Option<Arc<Wake>>,
-    /// Whether two items are known to have the same entries.
+    /// Returns whether two items are known to have the same index entries.
     pub(crate) has_same_entries: Arc<AlikeFn>,
-    /// What is shown of an item at a time (milliseconds since 1970), where parts of it end or it is of an earlier layout;
-    /// otherwise all of it is.
+    /// Returns what readers see of an item at a time in Unix milliseconds. Set only if parts of items expire, or items
+    /// have an earlier schema version.
     pub(crate) view: Option<Arc<ViewFn>>,
-    /// Makes today's item of one, if that is not what it is.
+    /// Converts an item to the current schema version. Set only in a former instance.
     pub(super) up: Option<Convert>,
     pub(super) open: OpenFn,
 }
@@ -197,7 +197,7 @@ impl ErasedService {
         .woken_by::<V>(registry.wake.map(|wake| Arc::new(Wake::new(wake))))
     }
 
-    /// The service with items of `V`, whose keys are woken like this.
+    /// Sets the timers of a service whose state is `V`.
     pub(crate) fn woken_by<V: State>(mut self, wake: Option<Arc<Wake>>) -> Self {
         if wake.is_some() {
             self.entries = Some((Arc::new(entries::<V>), V::ENTRIES | WITH_TIMERS));
@@ -205,7 +205,7 @@ impl ErasedService {
         Self { wake, ..self }
     }
 
-    /// The service with other vnodes.
+    /// Replaces the vnode constructor.
     pub(crate) fn with_vnodes(
         self,
         open: impl Fn(Partition) -> Result<Box<dyn ErasedVnode>, BoxError> + Send + Sync + 'static,
@@ -213,7 +213,7 @@ impl ErasedService {
         Self { open: Box::new(open), ..self }
     }
 
-    /// The number of the entries that its items have.
+    /// Returns the index version.
     pub(crate) fn entries_number(&self) -> u32 {
         self.entries.as_ref().map_or(0, |(_, number)| *number & !WITH_TIMERS)
     }
@@ -223,7 +223,7 @@ impl ErasedService {
         self.storage == Storage::Durable
     }
 
-    /// What a reader is shown of an item now, in today's layout.
+    /// Returns the item as a reader sees it at `now_ms`, in the current schema version.
     pub(crate) fn shown(&self, item: Bytes, now_ms: u64) -> Option<Bytes> {
         match &self.view {
             Some(view) => view(&item, now_ms),
@@ -231,8 +231,8 @@ impl ErasedService {
         }
     }
 
-    /// What the bytes of a row hold, in the layout of this service's items: every reading of a row passes here. Memory
-    /// holds sound rows only, so the checksum of a trusted row is not tried again.
+    /// Decodes a row and converts it to this instance's schema version. All row reads pass through here. A `trusted`
+    /// row came from memory, so its checksum is not verified again.
     pub(crate) fn row(&self, at: &RowKey, bytes: &Bytes, trusted: bool) -> Result<Row, RowError> {
         let row = if trusted { Row::decode_sound(bytes) } else { Row::decode(at, bytes) };
         self.layouts.convert(row?)
@@ -267,7 +267,7 @@ fn has_same_entries<V: Vnode>(held: &Bytes, new: &Bytes) -> bool {
 
 /// A vnode on its lane, with its types erased.
 pub(crate) trait ErasedVnode: Send {
-    /// Runs a message's handler. What it put is in the cell if it answers `Ok`.
+    /// Runs a message's handler. If it returns `Ok`, its write is in `cell`.
     fn run(
         &mut self,
         message: u16,

@@ -1,7 +1,7 @@
-//! What a lane has removed for good lately: a copy of it that is still on its way does not bring it back.
+//! A cache of recently garbage-collected items, so that a replica still in flight does not restore them.
 //!
-//! All owners remove an item within moments of each other. In between, one that still has it may send it to one that has
-//! not. Nothing would be lost, but it would have to grow old once more.
+//! All owners collect an item within moments of each other, and in between one may send it to another that has already
+//! collected it. No data would be lost, but the item would have to age again before the next collection.
 
 use super::{lately::Lately, state::Digest};
 use crate::store::RowKey;
@@ -15,7 +15,7 @@ impl LatelySettled {
         self.0.remember(at, digest, now);
     }
 
-    /// Most of the time nothing has been removed lately.
+    /// A fast path: the cache is usually empty.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,5 +1,5 @@
-//! One store as a lane uses it: the batch at hand, the replies that wait for it, and the jobs whose rows are
-//! being fetched.
+//! Write batching for one lane and one store: the current batch, the replies that wait for durability, and the parked
+//! jobs.
 
 use super::{
     audience::Audience,
@@ -30,30 +30,30 @@ use rustc_hash::FxHashMap;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// One store as a lane uses it.
+/// A lane's state for one store.
 pub(super) struct Side {
     pub(super) store: Arc<dyn Store>,
     shards: Shards,
     pub(super) progress: watch::Receiver<Progress>,
-    /// What the row of the job at hand adds to the sum of its cell, and what is noted of its item.
+    /// The current row's contribution to its hash tree leaf.
     share: Share,
     pub(super) notes: Notes,
-    /// What it counts for in its family, and in which class.
+    /// The current row's N, and its contribution to the totals of its key prefix.
     weight: Option<(u8, Total)>,
     families: Families,
     uptime: Arc<Uptime>,
     histories: Arc<Histories>,
     audience: Arc<Audience>,
-    /// Writes of the batch at hand, what they change of the sums, and what they make of their rows.
+    /// The writes of the current batch.
     pub(super) batch: Vec<Write>,
     sums: Vec<SumChange>,
     totals: Vec<TotalChange>,
-    /// The times at which keys of the batch at hand are to be woken.
+    /// The timers that the current batch sets.
     wakes: Vec<(Arc<Wake>, Position, u64)>,
     pub(super) staged: Fetched,
-    /// Replies of the batch at hand, and of batches that are not yet durable.
+    /// The replies of the current batch.
     pub(super) answers: Vec<(ReplyTo, Outcome)>,
-    /// Somebody waits for the batch at hand to be durable.
+    /// A request is waiting for the current batch to be synced.
     pub(super) waited: bool,
     pub(super) waiting: VecDeque<(Lsn, Vec<(ReplyTo, Outcome)>)>,
     pub(super) last: Lsn,
@@ -67,7 +67,7 @@ pub(super) struct Loaded {
     pub(super) values: Result<Vec<Option<Bytes>>, StoreError>,
 }
 
-/// Where the hint of a slot stands: beside the position, then the slot, then the key.
+/// Returns the row key of a hint: the item's position, then the slot, then the item's key.
 pub(crate) fn hint_key(service: u32, item: &RowKey, slot: u8) -> RowKey {
     let mut key = BytesMut::with_capacity(1 + item.key.len());
     key.put_u8(slot);
@@ -75,7 +75,7 @@ pub(crate) fn hint_key(service: u32, item: &RowKey, slot: u8) -> RowKey {
     RowKey { table: hints_table(service), position: item.position, key: key.freeze() }
 }
 
-/// Whether an item, given with its n_val, stands at a place among the entries.
+/// Returns whether an item, given with its N, has the index entry `place`.
 pub(crate) fn has_entry(
     service: &ErasedService,
     at: &RowKey,
@@ -86,7 +86,7 @@ pub(crate) fn has_entry(
     entries_of(&at.key, item).into_rows(at, n).iter().any(|(other, _)| other == place)
 }
 
-/// For each entry the place of the item that it names, if it can be read, and whether that item has the entry.
+/// Returns, for each index entry, the row key of its item (if the entry decodes) and whether that item has the entry.
 pub(crate) async fn items_of(
     service: &ErasedService,
     store: &Arc<dyn Store>,
@@ -100,7 +100,7 @@ pub(crate) async fn items_of(
     let mut rows = store.read(items.iter().flatten().cloned().collect()).await?.into_iter();
     let mut found = Vec::with_capacity(entries.len());
     for (item, (entry, _)) in items.into_iter().zip(entries) {
-        // What can't be read now says nothing against its entry.
+        // An unreadable entry or item does not prove that the entry is stale.
         let stands = item.as_ref().is_none_or(|at| {
             rows.next().flatten().is_some_and(|row| match service.row(at, &row, false) {
                 Ok(Row { body: Body::Item(held), n_val, .. }) => {
@@ -114,7 +114,7 @@ pub(crate) async fn items_of(
     Ok(found)
 }
 
-/// An item as it becomes a row.
+/// An item to write, with its row metadata.
 pub(super) struct Put {
     pub(super) item: Bytes,
     pub(super) n_val: u8,
@@ -149,21 +149,20 @@ impl Side {
         }
     }
 
-    /// Begins a job, which has found this row.
+    /// Starts a job on `row`.
     pub(super) fn begin(&mut self, at: &RowKey, row: Option<&Bytes>) {
         self.weight = row.and_then(|row| weigh(at.key.len(), row));
         self.share = row.map_or(Share::Nothing, |row| Share::of(row));
         self.notes = row.map(|row| Notes::of(row)).unwrap_or_default();
     }
 
-    /// For how long the item of the job at hand has been exactly what it is, as far as that is noted; only if
-    /// it has this digest.
+    /// Returns how long the current row has had `digest`, if that is recorded.
     pub(super) fn age_of(&self, digest: Digest) -> Option<Duration> {
         let since = self.since(digest.0)?;
         Some(Duration::from_millis(self.uptime.now_ms().saturating_sub(since)))
     }
 
-    /// Since when; none if that can't be.
+    /// Returns the uptime since which the current row has had `digest`, unless it is missing or implausible.
     fn since(&self, digest: u64) -> Option<u64> {
         let since = self.notes.held_since_ms().filter(|_| self.notes.digest == Some(digest));
         since.filter(|since| self.uptime.has_seen(*since))
@@ -180,8 +179,8 @@ impl Side {
         }
     }
 
-    /// The row of a job and any other row of its key that it asks for, if all of them are known; and whether
-    /// the first came from memory.
+    /// Returns a job's row and any of its hint rows, and whether the first came from memory. `None` if a load is
+    /// needed.
     pub(super) fn rows_of(&self, job: &Job, fetched: Option<&Fetched>) -> Option<([Option<Bytes>; 2], bool)> {
         let mut rows = [None, None];
         let mut trusted = true;
@@ -203,8 +202,7 @@ impl Side {
         self.parked.park(job, &self.staged);
     }
 
-    /// Writes an item, and what has changed of the entries by which it is found. `before` is what the row held:
-    /// its entries go along with it, whatever else is missing there.
+    /// Writes an item and the changes to its index entries. `before` is the previous item, whose entries are replaced.
     pub(super) fn write(
         &mut self,
         service: &ErasedService,
@@ -220,7 +218,7 @@ impl Side {
         let digest = Some(digest.0);
         let since = digest.and_then(|digest| self.since(digest));
         let since_ms = settles.then(|| {
-            // Whatever time it is: an item that ends is there until then.
+            // Evaluate at time 0, so that an expiring item does not count as deleted.
             let is_gone = matches!((service.settled)(&item, 0), Settled::Nothing);
             since.unwrap_or_else(|| self.uptime.now_ms()) | if is_gone { GONE } else { 0 }
         });
@@ -229,8 +227,8 @@ impl Side {
         self.stage(at, Some(value));
     }
 
-    /// Changes the entries of an item as it changes from `before` to `after`; writes all of the latter where
-    /// some may be lost. Says whether the latter will become less.
+    /// Updates an item's index entries from `before` to `after`, rewriting all of them if some `may_be_lost`. Returns
+    /// whether the new item has a garbage collection entry.
     pub(super) fn write_entries(
         &mut self,
         service: &ErasedService,
@@ -240,7 +238,7 @@ impl Side {
         may_be_lost: bool,
     ) -> bool {
         let Some((entries_of, _)) = &service.entries else { return false };
-        // An item that becomes less has an entry that changes with every write.
+        // This shortcut never skips a garbage collection entry, which changes with every write.
         if let (Some((held, n)), Some((new, new_n)), false) = (before, after, may_be_lost)
             && n == new_n
             && (service.has_same_entries)(held, new)
@@ -266,7 +264,7 @@ impl Side {
         after.iter().any(|(place, _)| is_due_entry(place))
     }
 
-    /// Removes an entry that names an item, unless the item stands there.
+    /// Removes the index entry `place` unless the item has it.
     pub(super) fn remove_stray_entry(
         &mut self,
         service: &ErasedService,
@@ -280,8 +278,8 @@ impl Side {
         }
     }
 
-    /// What the batch at hand makes of a damaged row may have less than that had: it is partial until all other
-    /// owners have been asked, which somebody is to do.
+    /// Marks the replacement of a corrupt row as partial, and reports it for repair. It may lack earlier writes until
+    /// all other owners have been asked.
     pub(super) fn keep_partial(&mut self, at: RowKey, was_partial: bool) {
         let written = self.staged.get(&at).cloned().flatten();
         let written = written.and_then(|row| Some((Row::decode_sound(&row).ok()?, Notes::of(&row))));
@@ -291,7 +289,7 @@ impl Side {
         }
     }
 
-    /// Every hinted write rewrites the hint, with a value of its own: a delivery removes only what it delivered.
+    /// Writes a hint with a unique value, so that a delivery does not remove the hint of a later write.
     pub(super) fn write_hint(&mut self, at: RowKey, digest: Digest) {
         let mut value = BytesMut::with_capacity(24);
         value.put_u64_le(digest.0);
@@ -317,13 +315,13 @@ impl Side {
         self.batch.push(Write { at, value });
     }
 
-    /// Answers once the batch at hand is durable.
+    /// Queues a reply until the current batch is durable.
     pub(super) fn answer(&mut self, reply: ReplyTo, outcome: Outcome, lazy: bool) {
         self.waited |= !lazy;
         self.answers.push((reply, outcome));
     }
 
-    /// Hands the batch to the store and asks for the rows that jobs wait for.
+    /// Submits the batch to the store, and starts the loads for parked jobs.
     pub(super) fn submit(&mut self, answer_early: bool) {
         if !self.batch.is_empty() || !self.answers.is_empty() {
             let mut answers = std::mem::take(&mut self.answers);
@@ -332,7 +330,7 @@ impl Side {
             let applied = self.store.apply_counted(batch, counts, !std::mem::take(&mut self.waited));
             self.sums.clear();
             self.totals.clear();
-            // Not before they can be found. If they can't be, whoever looks finds nothing.
+            // Announce timers only after their entries are readable. If the batch failed, the lookup finds nothing.
             self.wakes.drain(..).for_each(|(wake, position, ms)| wake.note(position, ms));
             match applied {
                 Ok(lsn) => {
@@ -360,7 +358,7 @@ impl Side {
         }
     }
 
-    /// Lets the replies go whose batches are durable.
+    /// Sends the replies whose batches are durable.
     pub(super) fn release(&mut self) {
         let progress = self.progress.borrow_and_update().clone();
         while self.waiting.front().is_some_and(|(lsn, _)| *lsn <= progress.durable) {

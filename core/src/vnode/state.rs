@@ -1,8 +1,8 @@
-//! What a vnode keeps: one mergeable item per key, in rows that core owns.
+//! Replicated vnode state: one mergeable item per key, stored in rows that core manages.
 //!
-//! Replica writes, hinted handoff, ownership handoff, read repair and anti-entropy all end in one place: the item
-//! that arrives is merged with the item that is there. So there is one law to obey, and one property test that
-//! shows it: [`State::merge`] is commutative, associative and idempotent.
+//! Replica writes, hinted handoff, ownership handoff, read repair and anti-entropy all end by merging the incoming item
+//! with the local one. Convergence therefore rests on one law, which one property test can check: [`State::merge`] is
+//! commutative, associative and idempotent.
 
 use super::{entries::Index, layouts::Layouts};
 use rondel_proto::{
@@ -10,12 +10,13 @@ use rondel_proto::{
     id::{Actor, Dot, RequestId},
 };
 
-/// A hash of what an item means. Equal items have equal digests; unequal ones differ but for 1 in 2^64.
+/// A 64-bit hash of an item's logical content. Equal items have equal digests; unequal ones collide with probability
+/// 2^-64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u64);
 
 impl Digest {
-    /// The digest of bytes: the first 8 bytes of BLAKE3 over the length-prefixed parts.
+    /// Returns the first 8 bytes of the BLAKE3 hash of the length-prefixed `parts`.
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -29,25 +30,26 @@ impl Digest {
     }
 }
 
-/// What merging two items gave.
+/// The result of merging two items.
 #[derive(Debug)]
 pub enum Merged<I> {
-    /// The item that was there says all that the incoming one says.
+    /// The local item already contains the incoming one.
     Held,
-    /// The incoming item says all that the one that was there says.
+    /// The incoming item contains the local one.
     Incoming,
-    /// Neither; this is both.
+    /// Neither contains the other. Holds the merged item.
     Both(I),
 }
 
-/// What is left of an item that has settled: see [`State::settled`].
+/// The result of garbage-collecting an item. See [`State::settled`].
+#[doc(alias = "tombstone garbage collection")]
 #[derive(Debug)]
 pub enum Settled<I> {
-    /// All of it.
+    /// Keep the item unchanged.
     Same,
-    /// Less than it was.
+    /// Replace the item with this smaller one.
     Less(I),
-    /// Nothing: it can be forgotten that there was one.
+    /// Remove the item without leaving a tombstone.
     Nothing,
 }
 
@@ -58,128 +60,140 @@ pub enum Held<I: Wire> {
     Absent,
     /// An item.
     Item(Msg<I>),
-    /// Something, but its checksum fails or it is a hole: a failure of this replica, never "not found".
+    /// The row is corrupt or lost. Treat this as a failure of the replica, never as "not found".
     Unreadable,
 }
 
-/// What becomes of a vnode's data. Core keeps one item per key, in rows of the node's store, and moves, repairs and
-/// compares them; the application says how two items of a key merge.
+/// The replicated state of a vnode. Core stores one item per key, and moves, compares and repairs the replicas. The
+/// application defines how two items of a key merge.
 ///
-/// A vnode that keeps nothing says so: `impl Stateless for Echo {}`.
+/// A vnode without data declares `impl Stateless for Echo {}` instead.
 #[diagnostic::on_unimplemented(
     message = "core does not know what becomes of the data of `{Self}` when a partition moves to another node",
     label = "neither `State` nor `Stateless`",
     note = "implement `State` for `{Self}`, or, if it keeps nothing worth moving, `impl Stateless for {Self} {{}}`"
 )]
 pub trait State: Send + 'static {
-    /// What is kept for one key.
+    /// The item stored for one key.
     type Item: Wire;
 
     /// Merges two items of one key.
     ///
-    /// **Must** be a pure function of the two that is
-    /// * commutative: `merge(a, b)` and `merge(b, a)` mean the same;
-    /// * associative: the order in which three or more arrive makes no difference;
-    /// * idempotent: an item that arrives again changes nothing. Handoff and repair send items again.
+    /// **Must** be a pure function that is
+    /// * commutative: `merge(a, b)` and `merge(b, a)` are equivalent;
+    /// * associative: the grouping of three or more items makes no difference;
+    /// * idempotent: merging an item again changes nothing. Handoff and repair resend items.
     ///
-    /// `testing::check_state_laws` tries all of it.
+    /// `testing::check_state_laws` checks these laws.
     fn merge(held: &Msg<Self::Item>, incoming: &Msg<Self::Item>) -> Merged<Self::Item>;
 
-    /// A hash of what the item means, which replicas compare instead of items.
+    /// Returns a hash of the item's logical content. Replicas compare digests instead of whole items.
     ///
-    /// **Must** be equal on replicas whose items mean the same, whatever their encoding. The default hashes the
-    /// archive, which is right where equal merges encode equally (ordered maps, no caches).
+    /// **Must** be equal for equivalent items, whatever their encoding. The default hashes the archive, which is
+    /// correct if equivalent items encode identically (ordered maps, no caches).
     fn digest(key: &[u8], item: &Msg<Self::Item>) -> Digest {
         Digest::of(&[key, item.bytes()])
     }
 
-    /// The number of the last dot that the item knows of this actor: its entry in the item's version vector, or
-    /// whatever else of the actor's only grows. An arriving item that knows more of this replica's own actor than the
-    /// row does tells that the row was rolled back, that two stores share an identity, or that a client has made up a
-    /// context; the replica then goes on as a new actor. The default knows nothing, and finds none of these.
+    /// Returns the item's counter for `actor`: its version vector entry, or another per-actor number that only grows.
+    ///
+    /// If an incoming item is ahead of the local row for this replica's own actor, the row was rolled back, two stores
+    /// share an identity, or a client forged a causal context. The replica then continues as a new actor. The default
+    /// returns 0 and detects none of these.
     fn issued(item: &Msg<Self::Item>, actor: Actor) -> u64 {
         let _ = (item, actor);
         0
     }
 
-    /// When the last of the writes was made that the item holds, in milliseconds since 1970, if it says so. Where a service
-    /// is asked for what was written since a time, core tells how far back to go for what has come late:
+    /// Returns the time of the item's latest write in Unix milliseconds, if the item records it. Core uses it to track
+    /// late writes, which a query for recent changes would miss. See
     /// [`Cluster::belated_since`](crate::Cluster::belated_since).
+    #[doc(alias = "late write")]
     fn written_ms(item: &Msg<Self::Item>) -> Option<u64> {
         let _ = item;
         None
     }
 
-    /// Whether this item already holds what a client's request wrote. A coordinator that is asked again then sends
-    /// the item to the replicas anew, instead of running the message twice (docs/protocols.md §7). The default knows
-    /// nothing.
+    /// Returns whether the item already contains the write of `request`. On a retry, the coordinator then replicates
+    /// the item again instead of running the message twice (docs/protocols.md §7). The default returns `false`.
     fn has_request(item: &Msg<Self::Item>, request: RequestId) -> bool {
         let _ = (item, request);
         false
     }
 
-    /// Raised whenever [`State::entries`] gives other entries than before: core then makes those of all rows anew. 0: the
-    /// service has none.
+    /// The index version. Increase it whenever [`State::entries`] changes its result for existing items, and core
+    /// reindexes all rows. 0 means that the service has no index.
+    #[doc(alias = "index version")]
     const ENTRIES: u32 = 0;
 
-    /// Under which fields and terms an item is found: see [`Service::query`](crate::request::Service::query).
+    /// Adds the item's secondary index terms to `out`. See [`Service::query`](crate::request::Service::query).
     ///
-    /// **Must** be a pure function of key and item, and give the same for items that mean the same.
+    /// **Must** be a pure function of the key and item, with the same result for equivalent items.
+    #[doc(alias = "secondary index")]
+    #[doc(alias = "2i")]
     fn entries(key: &[u8], item: &Msg<Self::Item>, out: &mut Index) {
         let _ = (key, item, out);
     }
 
-    /// How many bytes at the beginning of a key name the family of its item, as those of a bucket do: core counts the items
-    /// of each, and their bytes ([`Service::totals`](crate::request::Service::totals)). 0: it belongs to none.
+    /// Returns the length in bytes of the key's prefix, such as its bucket, or 0 if it has none. Core counts items and
+    /// bytes by prefix ([`Service::totals`](crate::request::Service::totals)).
     ///
-    /// **Must** depend on the key alone, and no name may be the beginning of another.
+    /// **Must** depend only on the key, and no prefix may start with another.
+    #[doc(alias = "key prefix")]
     fn family(key: &[u8]) -> usize {
         let _ = key;
         0
     }
 
-    /// Whether two items of a key have the same [`State::entries`], where that can be told without making them: most writes
-    /// change none. False if it can't.
+    /// Returns `true` if two items of a key are known to have the same [`State::entries`] without computing them, and
+    /// `false` if unsure. This is an optimization, since most writes change no index term.
     fn has_same_entries(held: &Msg<Self::Item>, new: &Msg<Self::Item>) -> bool {
         let _ = (held, new);
         false
     }
 
-    /// What is left of an item once every owner has held exactly this for long, and nobody has an older copy any more:
-    /// tombstones and expired items go, and so does history that only older copies needed. `now_ms` is the time in
-    /// milliseconds since 1970. Core asks for items whose [`State::entries`] say that they settle
-    /// ([`Index::settles_after`]).
+    /// Garbage-collects an item: removes tombstones, expired values and history that only older replicas needed.
     ///
-    /// **Must** be a pure function, and give items that merge with each other as they did before.
+    /// Core calls it once all owners have held this exact item for long enough and no older replica remains, and only
+    /// if the item's [`State::entries`] request it ([`Index::settles_after`]). `now_ms` is in Unix milliseconds.
+    ///
+    /// **Must** be pure, and the results must merge with each other as the original items did.
+    #[doc(alias = "tombstone garbage collection")]
+    #[doc(alias = "reap")]
     fn settled(item: &Msg<Self::Item>, now_ms: u64) -> Settled<Self::Item> {
         let _ = (item, now_ms);
         Settled::Same
     }
 
-    /// Up to which dots an item remembers writes of which nothing is left. None, unless it remembers so many that
-    /// some are to go. Core asks for them where an item is written all the time, and never settles; once no replica
-    /// has anything older, they go by [`State::forget`].
+    /// Returns the dots up to which the item's version vector can be pruned, because none of those writes survives.
+    /// Return none unless the history is long enough to need pruning.
+    ///
+    /// Core uses this for items that are written too often to be garbage-collected. It calls [`State::forget`] once no
+    /// replica has an older item.
+    #[doc(alias = "version vector pruning")]
     fn history(item: &Msg<Self::Item>) -> Vec<Dot> {
         let _ = item;
         Vec::new()
     }
 
-    /// The item without what it remembers up to these dots, or holds of them; none if that is all of it.
+    /// Returns the item without its history and writes up to these dots, or `None` if there is nothing to prune.
     ///
-    /// **Must** be a pure function, and give items that merge with each other as they did before.
+    /// **Must** be pure, and the results must merge with each other as the original items did.
+    #[doc(alias = "version vector pruning")]
     fn forget(item: &Msg<Self::Item>, history: &[Dot]) -> Option<Self::Item> {
         let _ = (item, history);
         None
     }
 
-    /// Names the types that items had in earlier releases of the application: `on.was::<ItemV1>(Item::from);`. Without
-    /// it a node does not start on rows of another layout than today's.
+    /// Declares the item types of earlier releases, as in `on.was::<ItemV1>(Item::from);`. A node refuses to start on
+    /// rows of an undeclared schema version.
+    #[doc(alias = "schema version")]
     fn layouts(on: &mut Layouts<Self::Item>) {
         let _ = on;
     }
 }
 
-/// A vnode that keeps nothing worth moving.
+/// Marks a vnode that has no state to replicate or hand off.
 pub trait Stateless: Send + 'static {}
 
 impl<T: Stateless> State for T {

@@ -1,5 +1,5 @@
-//! A clock that runs only while the node does: how long a row has been what it is, whatever the calendar says. And what may
-//! be believed of the calendar, where something goes for good.
+//! The store's uptime clock, which measures the age of rows independently of the wall clock, and a conservative wall
+//! clock for garbage collection.
 
 use crate::env::Env;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -8,39 +8,39 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Far more than lies between two times that it is kept.
+/// The most that a crash can set the clock back. It is far longer than the interval at which the clock is persisted.
 const PUT_BACK_MAX_MS: u64 = 600_000;
 
-/// Milliseconds that a store has been open in all, give or take what a crash has not kept.
+/// The total time that a store has been open, in milliseconds, less what crashes have lost.
 #[derive(Debug)]
 pub(crate) struct Uptime {
     env: Env,
     before_ms: u64,
     opened: Instant,
-    /// How long a calendar must have shown the same before it is believed.
+    /// How long the wall clock must be consistent before it is trusted.
     believed_after: Duration,
     leads: Mutex<Leads>,
 }
 
-/// How far the calendar was ahead of this clock: the least in the span that runs, and in the one before it. When the
-/// store was closed the calendar went on, and so it leads by more.
+/// The minimum lead of the wall clock over the uptime, in the current span and the previous one. The lead grows while
+/// the store is closed.
 #[derive(Debug, Clone, Copy)]
 struct Leads {
-    /// When the span began, by this clock.
+    /// The uptime at which the current span began.
     since_ms: u64,
     now_ms: u64,
     before_ms: u64,
 }
 
 impl Uptime {
-    /// Goes on where a store has left off. It may have kept this more than once, and not always the same.
+    /// Resumes from the latest of the persisted states, which may differ.
     pub(crate) fn resume<'a>(
         env: &Env,
         believed_after: Duration,
         kept: impl Iterator<Item = &'a [u8]>,
     ) -> Self {
         let (before_ms, leads) = kept.filter_map(read).max_by_key(|(ms, _)| *ms).unwrap_or_default();
-        // Earlier releases kept none, and a new store has none.
+        // New stores, and those of earlier releases, have no persisted leads.
         let leads = leads.unwrap_or(Leads { since_ms: before_ms, now_ms: u64::MAX, before_ms: u64::MAX });
         Self { env: env.clone(), before_ms, opened: env.now(), believed_after, leads: Mutex::new(leads) }
     }
@@ -50,14 +50,14 @@ impl Uptime {
         self.before_ms.saturating_add(u64::try_from(open).unwrap_or(u64::MAX))
     }
 
-    /// Whether a time can be one of this clock, which a crash puts back a little. If not, the store has lost with a
-    /// file how long it had been open.
+    /// Returns whether `ms` is a plausible past reading of this clock. If not, the store has lost its uptime with a
+    /// data file.
     pub(crate) fn has_seen(&self, ms: u64) -> bool {
         ms <= self.now_ms().saturating_add(PUT_BACK_MAX_MS)
     }
 
-    /// The calendar, or earlier if it has lately shown less: it may be far ahead for a while, on all nodes at once, and
-    /// what has expired by it must not go for good. A calendar that stays so is believed after two spans at most.
+    /// Returns the wall clock time without recent forward jumps. Clocks may be far ahead for a while, even on all
+    /// nodes, and that must not purge expired items. A lasting jump is trusted after at most two spans.
     pub(crate) fn cautious_unix_ms(&self) -> u64 {
         let uptime_ms = self.now_ms();
         let Leads { now_ms, before_ms, .. } = self.look_at_calendar(uptime_ms);
@@ -75,7 +75,7 @@ impl Uptime {
         *leads
     }
 
-    /// What a store keeps of it, now and then.
+    /// Encodes the state that the store persists periodically.
     pub(crate) fn to_bytes(&self) -> Bytes {
         let uptime_ms = self.now_ms();
         let leads = self.look_at_calendar(uptime_ms);
@@ -102,7 +102,7 @@ mod tests {
     const SPAN: Duration = Duration::from_secs(1_000);
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-    /// A calendar leads by a year for a while, also through a restart.
+    /// The wall clock is a year ahead for a while, including across a restart.
     #[test]
     fn a_calendar_is_believed_when_it_has_shown_the_same_for_long() {
         let sim = Sim::new(1);

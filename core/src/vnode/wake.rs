@@ -1,17 +1,17 @@
-//! How the keys of a service are woken, and when somebody is to look for those whose time has come.
+//! Timers of a service: the message that they send, and when each part of the ring is next due.
 
 use bytes::Bytes;
 use rondel_proto::id::Position;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Parts of the ring that are looked at each on its own: as many as an index has at least.
+/// The number of ring parts that are scheduled separately. It equals the minimum number of index shards.
 pub(crate) const PARTS: usize = 64;
 
 pub(crate) struct Wake {
-    /// What a key is sent.
+    /// The message that a timer sends.
     pub(crate) message: u16,
     pub(crate) body: Bytes,
-    /// When a key of each part is to be woken next, or earlier: milliseconds since 1970. At first nobody knows.
+    /// A lower bound of each part's next due time, in Unix milliseconds. It starts at 0, for unknown.
     next_ms: [AtomicU64; PARTS],
 }
 
@@ -20,23 +20,23 @@ impl Wake {
         Self { message, body, next_ms: [const { AtomicU64::new(0) }; PARTS] }
     }
 
-    /// A key there is to be woken at this time, which can be found by now.
+    /// Records a timer whose index entry is now readable.
     pub(crate) fn note(&self, position: Position, ms: u64) {
         self.look_at(part_of(position), ms);
     }
 
-    /// The part is to be looked at then.
+    /// Schedules a check of `part` no later than `ms`.
     pub(crate) fn look_at(&self, part: usize, ms: u64) {
         self.next_ms[part].fetch_min(ms, Ordering::AcqRel);
     }
 
-    /// Whether it is time to look at a part. Whoever asks does so now, and says when to look again.
+    /// Returns whether `part` is due. If so, the caller must check it and schedule the next check.
     pub(crate) fn take(&self, part: usize, now_ms: u64) -> bool {
         let next_ms = &self.next_ms[part];
         next_ms.load(Ordering::Acquire) <= now_ms && next_ms.swap(u64::MAX, Ordering::AcqRel) <= now_ms
     }
 
-    /// When it is time to look at any.
+    /// Returns the earliest due time of all parts.
     pub(crate) fn next_ms(&self) -> u64 {
         self.next_ms.iter().map(|next_ms| next_ms.load(Ordering::Acquire)).min().unwrap_or(u64::MAX)
     }

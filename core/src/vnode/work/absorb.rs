@@ -1,4 +1,4 @@
-//! Merging in an item that arrives: the one end of every transfer between replicas.
+//! Merging an incoming replica into the local row. Every transfer between replicas ends here.
 
 use crate::{
     reply::{Failure, FailureCode},
@@ -12,21 +12,21 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{id::Actor, message::BadArchive};
 
-/// An item that arrives.
+/// An incoming replica.
 pub(in crate::vnode) struct Incoming {
     pub(in crate::vnode) item: Bytes,
-    /// The slots that this node stands in for with it, one bit each.
+    /// Bit mask of the slots for which this node is a fallback.
     pub(in crate::vnode) stand_in: u16,
-    /// The sender's actor: always none, but for a mutant.
+    /// The sender's actor. Only a mutant sets it.
     pub(in crate::vnode) mine: Option<Actor>,
-    /// Nobody waits for the disk.
+    /// No immediate sync is requested.
     pub(in crate::vnode) lazy: bool,
-    /// The cluster may not have had it when it was written.
+    /// The item may be a late write.
     pub(in crate::vnode) may_be_belated: bool,
 }
 
 impl Lane {
-    /// Merges an item in, and keeps hints for the slots stood in for. Answers the row's digest.
+    /// Merges an item, writes hints for the `stand_in` slots, and replies with the row's digest.
     pub(in crate::vnode) fn absorb(
         &mut self,
         family: &mut KeyRows,
@@ -38,8 +38,8 @@ impl Lane {
         let item = self.context.histories.without_forgotten(service, at, item, self.context.env.now());
         let (merged, changes, n_val) = match family.held.item() {
             Some((held, n_val)) => match (service.merge)(held, &item).map_err(bad)? {
-                // In a gap it is written even if it is known: memory may have it from the file that was lost. And
-                // replicas must agree on how many slots hold it, too.
+                // In a lost range, write even an unchanged item: the cached row may come from the lost file. Also write
+                // to raise N, on which replicas must agree.
                 Absorbed::Unchanged => (held.clone(), family.in_gap || target.n > n_val, target.n.max(n_val)),
                 Absorbed::Changed(item) => (item, true, target.n),
             },
@@ -52,7 +52,7 @@ impl Lane {
         let reply = Reply::written(Bytes::copy_from_slice(&digest.0.to_le_bytes()), lazy);
         if changes && stand_in == 0 && !self.settled.is_empty() && self.settled.has(at, target.digest(&item)?)
         {
-            // It was here, and has become less or nothing. Whoever sends it will see the same.
+            // This item was just garbage-collected here, and the sender will collect it too.
             return Ok(reply);
         }
         if changes && may_be_belated {
@@ -69,7 +69,7 @@ impl Lane {
         Ok(reply)
     }
 
-    /// Whether an arriving item knows of more dots of this replica's own actor than the row from which they are issued.
+    /// Returns whether an incoming item has dots of this replica's own actor that the local row lacks.
     fn knows_more(&self, target: &Target<'_>, incoming: &Bytes, family: &KeyRows, own: Actor) -> bool {
         let (service, Some((held, _))) = (target.service, family.held.item()) else { return false };
         if !self.context.dots.bore(own) {

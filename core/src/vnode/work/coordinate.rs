@@ -1,4 +1,4 @@
-//! Running an application's handlers on a row.
+//! Handler execution: running an application's message on a row.
 
 use crate::{
     mutant::Mutant,
@@ -20,7 +20,7 @@ use std::panic::AssertUnwindSafe;
 pub(in crate::vnode) struct Run {
     pub(in crate::vnode) message: u16,
     pub(in crate::vnode) body: Bytes,
-    /// The slots that this node stands in for, one bit each.
+    /// Bit mask of the slots for which this node is a fallback.
     pub(in crate::vnode) stand_in: u16,
     pub(in crate::vnode) retry: bool,
 }
@@ -82,7 +82,7 @@ impl Lane {
         family.hints = Some((stand_in, digest));
         Ok(Executed { reply, item: Some(item), again: false, mine })
     }
-    /// Calls a handler; a panic ends the vnode, not the lane, and nothing of the call is kept.
+    /// Calls a handler. A panic discards the vnode and the call's changes, but the lane survives.
     fn call(
         &mut self,
         family: &mut KeyRows,
@@ -99,7 +99,7 @@ impl Lane {
                 .open(target.partition)
                 .map_err(|error| Failure::because(FailureCode::NotServing, error))?,
         };
-        // Only a mutant knows who it was where there is no row.
+        // Only a mutant has an actor without a row.
         let actor = family.mine.filter(|_| coordinating && family.held.item().is_none());
         let content = std::mem::replace(&mut family.held, Content::Absent);
         let mut cell = RowCell { content, put: None, actor };
@@ -122,7 +122,7 @@ impl Lane {
                     said,
                     "a handler panicked; its vnode is made anew"
                 );
-                // As certain as a refusal: what the handler had put is gone with it.
+                // Report a refusal: the handler's writes were discarded, so the outcome is certain.
                 Err(Failure::because(
                     FailureCode::Refused,
                     format!("`{name}` panicked: {said}; nothing was done"),
@@ -131,7 +131,7 @@ impl Lane {
         }
     }
 
-    /// Breaks the rule that `mine` goes with its row, where a test says so.
+    /// Mutant: keeps `mine` after its row is gone.
     fn remember_ghost(&mut self, at: &RowKey, mine: Option<Actor>) {
         if let Some(mine) = mine.filter(|_| self.context.mutants.has(Mutant::KeepMine)) {
             self.ghosts.insert(at.clone(), mine);
@@ -139,11 +139,11 @@ impl Lane {
     }
 }
 
-/// What a handler has done.
+/// The result of a handler.
 struct Ran {
     reply: Bytes,
     /// The item that it put.
     put: Option<Bytes>,
-    /// As whom it has issued dots.
+    /// The actor under which it issued dots.
     actor: Option<Actor>,
 }

@@ -1,4 +1,4 @@
-//! Work on a copy as it is: whether it stays, and what is noted of it.
+//! Replica maintenance: removing, quarantining and rewriting a row without changing its item.
 
 use crate::{
     store::{
@@ -15,8 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// Removes a copy that no slot of this node is for, if it is still this one and no hint names its key. Answers whether it
-/// did.
+/// Removes a stray replica if it still has `digest` and the key has no hint. Replies whether it did.
 pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, digest: Digest) -> Reply {
     let goes = family.digest(target) == Some(digest) && !family.is_hinted;
     if goes {
@@ -25,7 +24,7 @@ pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, 
     Reply::yes_or_no(goes)
 }
 
-/// Removes an item; keeps it beside the others, if that is wanted.
+/// Removes an item, and quarantines it if `keep` is set.
 pub(in crate::vnode) fn set_aside(family: &mut KeyRows, target: &Target<'_>, keep: bool) -> Reply {
     if let Some((item, n)) = family.held.item() {
         let aside = RowKey { table: aside_table(target.service.code), ..target.at.clone() };
@@ -35,8 +34,8 @@ pub(in crate::vnode) fn set_aside(family: &mut KeyRows, target: &Target<'_>, kee
     Reply::written(Bytes::new(), false)
 }
 
-/// Notes that only so many slots hold an item, if it has this digest. If this node has none of them, its copy is a
-/// stray one. Answers whether it has the item.
+/// Lowers the item's N if it has `digest`, and replies whether it has. The row becomes a stray replica if this node
+/// owns none of the remaining slots.
 pub(in crate::vnode) fn lower(family: &mut KeyRows, target: &Target<'_>, digest: Digest) -> Reply {
     let is_held = !family.held.is_partial() && family.digest(target) == Some(digest);
     if let Some((item, held_n)) = family.held.item().filter(|_| is_held)
@@ -51,8 +50,8 @@ pub(in crate::vnode) fn lower(family: &mut KeyRows, target: &Target<'_>, digest:
     Reply::yes_or_no(is_held)
 }
 
-/// Writes a row that memory holds anew: what the disk has of it is damaged. A partial one is left, unless all other owners
-/// have been asked: then it is whole. Answers whether it was written.
+/// Rewrites a row from memory because it is corrupt on disk, and replies whether it did. A partial row is skipped
+/// unless all other owners have been asked, which completes it.
 pub(in crate::vnode) fn rewrite(family: &mut KeyRows, asked_all: bool) -> Reply {
     let is_there = matches!(&family.held, Content::Row(Row { body: Body::Item(_), .. }));
     let is_whole = is_there && (asked_all || !family.held.is_partial());
@@ -62,19 +61,19 @@ pub(in crate::vnode) fn rewrite(family: &mut KeyRows, asked_all: bool) -> Reply 
     Reply { when: When::Lazy, ..Reply::yes_or_no(is_whole) }
 }
 
-/// Writes a row anew with its digest, its entries, and whatever else is noted of it.
+/// Rewrites a row with its digest, index entries and other metadata.
 pub(in crate::vnode) fn sum(family: &mut KeyRows, target: &Target<'_>) -> Reply {
     if let Content::Row(Row { n_val, mine, body: Body::Item(item), .. }) = &family.held
         && let Some(digest) = family.digest(target)
     {
         family.after = After::Item(Put { item: item.clone(), n_val: *n_val, mine: *mine, digest });
-        // Whatever entries there are.
+        // Forces all index entries to be rewritten.
         family.in_gap = true;
     }
     Reply::written(Bytes::new(), false)
 }
 
-/// Writes the entries of an item anew, and removes the one that stands at this place, unless it is among them.
+/// Rewrites an item's index entries, and removes the entry `stray` unless the item has it.
 pub(in crate::vnode) fn index(family: &mut KeyRows, stray: Option<Bytes>) -> Reply {
     family.after = After::Indexed(stray);
     Reply::written(Bytes::new(), true)

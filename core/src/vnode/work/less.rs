@@ -1,4 +1,4 @@
-//! Items that become less: those that have settled, and those that are let forget what nobody needs any more.
+//! Tombstone garbage collection and version vector pruning of a single item.
 
 use crate::{
     mutant::HealMutant,
@@ -15,8 +15,8 @@ use rondel_proto::id::Dot;
 use std::time::Duration;
 
 impl Lane {
-    /// Lets go of what nobody needs of an item any more, or of all of it, if the row has had this digest for so long and no
-    /// hint names its key. Answers whether it did.
+    /// Garbage-collects an item if the row has had `digest` for `age` and the key has no hint. Replies whether it
+    /// changed.
     pub(in crate::vnode) fn settle(
         &mut self,
         family: &mut KeyRows,
@@ -39,7 +39,7 @@ impl Lane {
             Settled::Less(item) => {
                 let n_val = family.held.item().map_or(target.n, |(_, n)| n);
                 let digest = target.digest(&item)?;
-                // Who it issues dots as may be among what went.
+                // This replica's actor may have been pruned.
                 After::Item(Put { item, n_val, mine: None, digest })
             }
         };
@@ -47,7 +47,7 @@ impl Lane {
         Ok(Reply::yes_or_no(true))
     }
 
-    /// Lets an item forget up to these dots, if it remembers each of them exactly. Answers whether it did.
+    /// Prunes an item up to the dots of `history`, if each matches its own history exactly. Replies whether it changed.
     pub(in crate::vnode) fn forget(
         &mut self,
         family: &mut KeyRows,
@@ -63,7 +63,7 @@ impl Lane {
         let less = whole.and_then(|(item, n_val)| Some(((service.forget)(item, &history)?, n_val)));
         let Some((item, n_val)) = less else { return Ok(Reply::yes_or_no(false)) };
         let digest = target.digest(&item)?;
-        // Whoever is forgotten issues no more dots.
+        // A pruned actor must issue no more dots.
         let mine = family.mine.filter(|mine| history.iter().all(|dot| dot.actor != *mine));
         family.after = After::Item(Put { item, n_val, mine, digest });
         self.context.histories.forget(target.at.clone(), history, self.context.env.now());

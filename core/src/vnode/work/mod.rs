@@ -1,5 +1,5 @@
-//! What jobs do: a file for each kind, a function for each operation. It is given a [`KeyRows`](super::key_rows::KeyRows), says
-//! what becomes of that, and answers. The lane commits it.
+//! Job execution: one function per operation. Each takes a [`KeyRows`](super::key_rows::KeyRows), records its changes
+//! there, and returns the reply. The lane commits the changes.
 
 mod absorb;
 mod coordinate;
