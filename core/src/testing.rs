@@ -1,8 +1,7 @@
-//! The deterministic simulator, and whole clusters on it: for core's own tests and for those of applications.
+//! Deterministic simulation testing of whole clusters, for core and for applications.
 //!
-//! [`Sim`] runs what runs in production, on virtual time and from one seed. A [`TestCluster`] has nodes of your
-//! application, a [`nemesis::Schedule`] troubles them, and [`check_state_laws`] and [`check_entry_laws`] say whether
-//! your merge obeys the laws.
+//! [`Sim`] runs the production code in virtual time, from one seed. A [`TestCluster`] runs nodes of your application, a
+//! [`nemesis::Schedule`] injects faults, and [`check_state_laws`] and [`check_entry_laws`] check your merge function.
 
 mod cluster;
 mod laws;

@@ -1,8 +1,8 @@
-//! A whole cluster in simulation: production nodes of your application, each with a machine and a disk of its own.
+//! A simulated cluster: production nodes of your application, each with its own machine and disk.
 //!
-//! A [`TestCluster`] knows how to start each node, finds its handle again after a restart, and says when a cluster has
-//! come to rest. What befalls the nodes goes through it, so that nobody is left with the handle of a dead process.
-//! It holds the handles; when the last copy of it goes, they go, and nothing of a node outlives the simulation.
+//! A [`TestCluster`] starts the nodes, tracks their handles across restarts, and waits for convergence. Inject node
+//! faults through it, so that it never returns the handle of a dead process. Dropping its last clone drops the handles,
+//! so no node outlives the simulation.
 
 use super::{Control, CrashMode, ip, rows::RowKind};
 use crate::{
@@ -29,33 +29,33 @@ pub const DATA_DIR: &str = "/data";
 
 const PORT: u16 = 7000;
 const BULK_PORT: u16 = 7001;
-/// How often a waiting test looks again.
+/// The polling interval of waits.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How often [`TestCluster::settle`] looks again.
+/// The polling interval of [`TestCluster::settle`].
 const SETTLE_EVERY: Duration = Duration::from_millis(500);
-/// For how long all must be at rest: a write that was just answered leaves its last hint within a second or two.
+/// How long the cluster must stay converged. An acknowledged write stores its last hint within a second or two.
 const QUIET: Duration = Duration::from_secs(3);
-/// How long a cluster may take to settle: several of the slowest periods with which anything is tried again.
+/// The timeout for convergence: several times the longest retry interval.
 const SETTLE_MAX: Duration = Duration::from_secs(300);
-/// How long a founding may take.
+/// The timeout for bootstrap.
 const FORM_MAX: Duration = Duration::from_secs(120);
 
-/// The shape of a cluster.
+/// The size of a test cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
-    /// How many nodes found it. They are numbered from 0, unless [said otherwise](TestCluster::numbered_from).
+    /// The number of initial members. They are numbered from 0 unless [renumbered](TestCluster::numbered_from).
     pub nodes: u32,
-    /// How many partitions its ring has.
+    /// The ring size.
     pub bits: Bits,
-    /// How many slots each partition has.
+    /// The number of slots per partition.
     pub replicas: u8,
 }
 
 impl Shape {
-    /// So many nodes, 16 partitions, three slots each.
+    /// Returns a shape with `nodes` members, 16 partitions and three slots per partition.
     ///
     /// # Panics
-    /// Never: a ring of 16 partitions is one of those that may be asked for.
+    /// Never, since 16 is a valid ring size.
     #[must_use]
     pub fn of(nodes: u32) -> Self {
         Self { nodes, bits: Bits::of_count(16).expect("16 partitions are allowed"), replicas: 3 }
@@ -73,31 +73,31 @@ struct Inner {
     configure: Configure,
     started: Mutex<BTreeMap<u32, Started>>,
     token: Mutex<Option<JoinToken>>,
-    /// The numbers of the nodes that are members, or are to be.
+    /// The numbers of current and joining members.
     members: Mutex<BTreeSet<u32>>,
-    /// Those that have started with a store that knew of lost rows.
+    /// The nodes that have started with a lost range.
     lacking: Mutex<BTreeSet<u32>>,
 }
 
 type Application = Box<dyn Fn(Builder) -> Builder + Send + Sync>;
 type Configure = Box<dyn Fn(u32, &mut NodeConfig) + Send + Sync>;
 
-/// What the last start of a node came to.
+/// The outcome of a node's last start.
 enum Started {
     Here(Cluster),
     Refused(String),
 }
 
-/// A cluster has not come to rest in time.
+/// The error of a cluster that did not converge in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster has not come to rest within {SETTLE_MAX:?}: {}", left.join("; "))]
 pub struct Unsettled {
-    /// What is left to be done, node by node.
+    /// The outstanding work, by node.
     pub left: Vec<String>,
 }
 
 impl TestCluster {
-    /// A cluster of nodes that run this application. None of them runs before [`TestCluster::form`].
+    /// Creates a cluster whose nodes run `application`. No node starts before [`TestCluster::form`].
     pub fn new(
         control: &Control,
         shape: Shape,
@@ -106,7 +106,7 @@ impl TestCluster {
         Self::with_config(control, shape, application, |_, _| ())
     }
 
-    /// As [`TestCluster::new`]; `configure` changes how a node is set up, at each start of it.
+    /// As [`TestCluster::new`], with `configure` adjusting a node's configuration at each start.
     pub fn with_config(
         control: &Control,
         shape: Shape,
@@ -125,14 +125,14 @@ impl TestCluster {
         }))
     }
 
-    /// The same with nodes that are numbered from `first` on: a second cluster in one world.
+    /// Numbers the nodes from `first`, so that one simulation can hold several clusters.
     #[must_use]
     pub fn numbered_from(self, first: u32) -> Self {
         *lock(&self.0.members) = (first..first + self.0.shape.nodes).collect();
         self
     }
 
-    /// The world that the cluster lives in.
+    /// Returns the control handle of the simulation.
     #[must_use]
     pub fn control(&self) -> &Control {
         &self.0.control
@@ -144,16 +144,17 @@ impl TestCluster {
         self.0.shape
     }
 
-    /// The numbers of its nodes.
+    /// Returns the numbers of the cluster's nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<u32> {
         lock(&self.0.members).iter().copied().collect()
     }
 
-    /// Starts all nodes and waits until all of them serve and see each other.
+    /// Bootstraps the cluster: starts all nodes, and waits until they are ready and see each other as up.
     ///
     /// # Panics
-    /// If they do not found a cluster: with what each of them says.
+    /// If a node fails to start, with its error, or if bootstrap times out.
+    #[doc(alias = "bootstrap")]
     pub async fn form(&self) {
         let until = self.0.control.elapsed() + FORM_MAX;
         let founder = self.nodes()[0];
@@ -182,7 +183,7 @@ impl TestCluster {
         assert!(self.0.control.elapsed() < until, "no cluster has been formed within {FORM_MAX:?}");
     }
 
-    /// The handle of a node, if it has started.
+    /// Returns a node's handle if it is running.
     #[must_use]
     pub fn running(&self, node: u32) -> Option<Cluster> {
         if !self.0.control.is_running(node) {
@@ -194,10 +195,10 @@ impl TestCluster {
         }
     }
 
-    /// The handle of a node, once it has started.
+    /// Waits until a node has started, and returns its handle.
     ///
     /// # Panics
-    /// If its start is refused: with the reason.
+    /// If the node fails to start, with its error.
     pub async fn node(&self, node: u32) -> Cluster {
         loop {
             if let Some(cluster) = self.running(node) {
@@ -210,13 +211,13 @@ impl TestCluster {
         }
     }
 
-    /// Which of the nodes that run own the slots of a position, in the order of the slots.
+    /// Returns the running owners of a position, in slot order.
     #[must_use]
     pub fn owners_of(&self, position: Position) -> Vec<u32> {
         self.owners_of_first(usize::MAX, position)
     }
 
-    /// As [`TestCluster::owners_of`], of the first so many slots: of those that hold an item with this n_val.
+    /// As [`TestCluster::owners_of`], for the first `n` slots: the owners of an item with that replication factor.
     #[must_use]
     pub fn owners_of_first(&self, n: usize, position: Position) -> Vec<u32> {
         let running = self.running_nodes();
@@ -226,7 +227,8 @@ impl TestCluster {
         owners.into_iter().filter_map(number_of).map(|(number, _)| *number).collect()
     }
 
-    /// Which of the nodes that run own no slot of a position: the stand-ins, should its owners be away.
+    /// Returns the running nodes that own no slot of a position, and so are its fallbacks.
+    #[doc(alias = "fallback")]
     #[must_use]
     pub fn outsiders_of(&self, position: Position) -> Vec<u32> {
         let owners = self.owners_of(position);
@@ -238,19 +240,20 @@ impl TestCluster {
         self.nodes().into_iter().filter_map(|node| Some((node, self.running(node)?))).collect()
     }
 
-    /// Whether a node runs and takes requests.
+    /// Returns whether a node is running and ready for client requests.
+    #[doc(alias = "ready")]
     #[must_use]
     pub fn is_serving(&self, node: u32) -> bool {
         self.running(node).is_some_and(|cluster| *cluster.state().borrow() == NodeState::Serving)
     }
 
-    /// Whether a node runs and answers the requests of other members: it does so a little earlier than it takes some.
+    /// Returns whether a node is running and answers other members, which it does shortly before it is ready.
     #[must_use]
     pub fn answers_members(&self, node: u32) -> bool {
         self.running(node).is_some_and(|cluster| cluster.state().borrow().answers_members())
     }
 
-    /// The nodes that a node takes for up, itself included; none if it does not run.
+    /// Returns the nodes that `node` considers up, including itself. The list is empty if it is not running.
     #[must_use]
     pub fn seen_up_by(&self, node: u32) -> Vec<u32> {
         let Some(peers) = self.running(node).map(|cluster| cluster.shared().peers()) else {
@@ -261,8 +264,7 @@ impl TestCluster {
         running.filter(|(other, cluster)| *other == node || is_up(cluster)).map(|(other, _)| other).collect()
     }
 
-    /// Why a node that was started does not take part, if it says that it will not: its start was refused, or it has
-    /// withdrawn from service.
+    /// Returns the reason if a node has failed to start or is out of service.
     #[must_use]
     pub fn refusal(&self, node: u32) -> Option<String> {
         if let Some(cluster) = self.running(node) {
@@ -277,23 +279,24 @@ impl TestCluster {
         }
     }
 
-    /// The nodes that have ever started with a store that knew of rows it had lost.
+    /// Returns the nodes that have ever started with a lost range.
+    #[doc(alias = "lost range")]
     #[must_use]
     pub fn started_lacking(&self) -> BTreeSet<u32> {
         lock(&self.0.lacking).clone()
     }
 
-    // What befalls nodes.
+    // Fault injection.
 
-    /// Starts a node that does not run.
+    /// Starts a node that is not running.
     pub fn start(&self, node: u32) {
         self.forget(node);
         self.boot(node, node);
     }
 
-    /// Starts what is on another node's machine: a copy of a node's disk, as that node.
+    /// Starts a clone of node `of` from the disk of `machine`, which holds a copy of its disk.
     ///
-    /// The machine is one of its own, with an address of its own; give it a number that is no node's.
+    /// The machine has its own address, so give it a number that no node has.
     pub fn start_copy(&self, machine: u32, of: u32) {
         self.forget(machine);
         self.boot(machine, of);
@@ -318,19 +321,19 @@ impl TestCluster {
         });
     }
 
-    /// Ends a node as SIGKILL does; what it wrote stays.
+    /// Kills a node as SIGKILL does. Its writes survive.
     pub fn kill(&self, node: u32) {
         self.0.control.kill(node);
         self.forget(node);
     }
 
-    /// Cuts the power of a node; its disk loses of the unsynced what the mode says.
+    /// Cuts a node's power. `mode` determines which unsynced writes are lost.
     pub fn crash(&self, node: u32, mode: CrashMode) {
         self.0.control.crash(node, mode);
         self.forget(node);
     }
 
-    /// Kills a node if it runs, and starts it again on the disk that it has.
+    /// Kills a node if it is running, and starts it again on the same disk.
     pub fn restart(&self, node: u32) {
         self.kill(node);
         self.boot(node, node);
@@ -341,7 +344,7 @@ impl TestCluster {
         self.0.control.pause(node);
     }
 
-    /// Lets a paused node go on.
+    /// Resumes a paused node.
     pub fn resume(&self, node: u32) {
         self.0.control.resume(node);
     }
@@ -352,7 +355,7 @@ impl TestCluster {
         self.0.control.disk(node).wipe();
     }
 
-    /// Cuts both directions between all nodes of different groups.
+    /// Partitions the network: cuts both directions between nodes of different groups.
     pub fn partition(&self, groups: &[&[u32]]) {
         self.0.control.net().partition(groups);
     }
@@ -363,18 +366,18 @@ impl TestCluster {
         self.partition(&[&[node], &others]);
     }
 
-    /// Mends every cut link.
+    /// Restores all cut network links.
     pub fn heal(&self) {
         self.0.control.net().heal();
     }
 
-    // What operators do.
+    // Operator actions.
 
-    /// Starts a further node, which joins the cluster. It serves when this returns, and owns nothing before
+    /// Starts a new node and joins it to the cluster. It is ready when this returns, but owns no slots until
     /// [`TestCluster::commit`].
     ///
     /// # Panics
-    /// If the cluster gives no token, or the node is not let in.
+    /// If the cluster issues no join token, or does not admit the node.
     pub async fn join(&self, node: u32) {
         self.admit(node).await.expect("the cluster decides");
         let joined = self.node(node).await;
@@ -384,10 +387,10 @@ impl TestCluster {
     /// As [`TestCluster::join`], without waiting for the node.
     ///
     /// # Errors
-    /// [`ChangeError`]: the cluster gives no token now.
+    /// [`ChangeError`] if the cluster can't issue a join token now.
     ///
     /// # Panics
-    /// If the token can't be read.
+    /// If the token does not parse.
     pub async fn admit(&self, node: u32) -> Result<(), ChangeError> {
         let token = self.expect_operator().new_join_token().await?;
         *lock(&self.0.token) = Some(token.parse().expect("a member gives a token that can be read"));
@@ -396,13 +399,13 @@ impl TestCluster {
         Ok(())
     }
 
-    /// What a node is called.
+    /// Returns a node's name.
     #[must_use]
     pub fn name_of(node: u32) -> String {
         format!("node-{node}")
     }
 
-    /// Plans what is staged and what has joined, and commits it.
+    /// Plans and commits the staged changes and joins.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -413,17 +416,18 @@ impl TestCluster {
         Ok(plan)
     }
 
-    /// Lets a member leave, as far as that is decided: it goes on serving until others have what it owns.
+    /// Starts to decommission a member. It keeps serving until ownership handoff is complete.
     ///
     /// # Errors
     /// [`ChangeError`].
+    #[doc(alias = "decommission")]
     pub async fn leave(&self, node: u32) -> Result<PlanView, ChangeError> {
         let leaver = self.node(node).await.node();
         self.expect_operator().stage(Wish::Leave { node: leaver, forced: false }).await?;
         self.commit().await
     }
 
-    /// Stages what an operator wants; it takes place with the next [`TestCluster::commit`].
+    /// Stages a membership change for the next [`TestCluster::commit`].
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -431,10 +435,10 @@ impl TestCluster {
         self.expect_operator().stage(wish).await
     }
 
-    /// Empties a node's disk, and starts it again under its name with a new token.
+    /// Wipes a node's disk, and restarts it under the same name with a new join token.
     ///
     /// # Panics
-    /// If the cluster gives no token.
+    /// If the cluster issues no join token.
     pub async fn rejoin(&self, node: u32) {
         self.wipe(node);
         let token = self.expect_operator().new_join_token().await.expect("the cluster decides");
@@ -442,13 +446,13 @@ impl TestCluster {
         self.start(node);
     }
 
-    /// Takes a node that will not return, or has been removed, for none of the cluster's any more.
+    /// Kills a node that was removed or will not return, and stops counting it as a member.
     pub fn give_up(&self, node: u32) {
         lock(&self.0.members).remove(&node);
         self.kill(node);
     }
 
-    /// Waits until a member that leaves has ended by itself.
+    /// Waits until a decommissioned member has shut down.
     pub async fn left(&self, node: u32) {
         let leaver = self.node(node).await;
         let mut state = leaver.state();
@@ -459,8 +463,7 @@ impl TestCluster {
         self.kill(node);
     }
 
-    /// The member that an operator would turn to: one that takes requests, does not hang, and is not cut off from more
-    /// nodes than another.
+    /// Returns a member for operator commands: one that is ready, is not paused, and has the fewest cut links.
     #[must_use]
     pub fn operator(&self) -> Option<Cluster> {
         let (control, nodes) = (&self.0.control, self.nodes());
@@ -477,23 +480,24 @@ impl TestCluster {
     }
 
     fn forget(&self, node: u32) {
-        // The handle is dropped outside of the lock: it is often the last of its node.
+        // Drop the handle outside the lock, since it is often the node's last.
         let last = lock(&self.0.started).remove(&node);
         drop(last);
     }
 
-    // Coming to rest.
+    // Convergence.
 
-    /// Waits until the cluster has come to rest: all nodes serve and see each other, every hint has been delivered,
-    /// no node keeps a row of which it owns no slot, and what was lost with files has come back.
+    /// Waits for convergence: all nodes are ready and see each other, all hints are delivered, no stray replica
+    /// remains, and all lost ranges are rebuilt.
     ///
     /// # Errors
-    /// [`Unsettled`] with what is left, after a time in which everything has been tried again several times.
+    /// [`Unsettled`] with the outstanding work, after a timeout that allows several retries of everything.
+    #[doc(alias = "converge")]
     pub async fn settle(&self) -> Result<(), Unsettled> {
         self.settle_without(&[]).await
     }
 
-    /// As [`TestCluster::settle`], in a cluster that has to do without some nodes: what is kept for them stays.
+    /// As [`TestCluster::settle`], without the `lost` nodes. Hints and rows held for them may remain.
     ///
     /// # Errors
     /// As [`TestCluster::settle`].
@@ -522,9 +526,9 @@ impl TestCluster {
         }
     }
 
-    /// What these nodes say of themselves and of each other that is not as it will be.
+    /// Describes everything in these nodes' status that has not converged.
     fn unrest(&self, nodes: &[u32]) -> Vec<String> {
-        // What a lost owner knows alone does not come back.
+        // Lost ranges can't be fully rebuilt while an owner is missing.
         let all = nodes.len() == self.nodes().len();
         let clusters: Vec<_> = nodes.iter().map(|node| (*node, self.running(*node))).collect();
         let ids: Vec<_> = clusters.iter().flat_map(|(_, cluster)| cluster).map(Cluster::node).collect();
@@ -556,7 +560,7 @@ impl TestCluster {
         left
     }
 
-    /// Rows that nodes keep for others. Where an owner is lost they stay, whatever happens.
+    /// Describes the stray replicas. They are ignored unless `all` nodes are present, since they may then remain.
     async fn strays(&self, nodes: &[u32], all: bool) -> Vec<String> {
         let mut left = Vec::new();
         for node in nodes {
@@ -577,7 +581,7 @@ impl TestCluster {
         left
     }
 
-    /// Every row of every service that a node keeps.
+    /// Returns every row of every service on a node.
     ///
     /// # Errors
     /// [`StoreError`]; `Closed` if the node does not run.
@@ -592,10 +596,10 @@ impl TestCluster {
 impl Inner {
     fn config(&self, machine: u32, node: u32) -> NodeConfig {
         let mut config = NodeConfig::new(DATA_DIR, TestCluster::name_of(node));
-        // Enough for the rows of a test, and quickly made.
+        // Large enough for a test, and quick to allocate.
         config.store.filter_bytes = 32 << 10;
         config.store.log.store_files = 2;
-        // Tests are of one mechanism each, and this one would mend what they break.
+        // Disable anti-entropy, which would repair what tests of other mechanisms break.
         config.exchange_every = Duration::MAX;
         config.listen = (ip(machine), PORT).into();
         config.bulk_listen = (ip(machine), BULK_PORT).into();
@@ -632,7 +636,7 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if thread::panicking() {
-            // The destructors of a cut-short node may panic too, which would hide what happened first.
+            // The destructors of an interrupted node may panic too, which would hide the first panic.
             let handles = std::mem::take(&mut *lock(&self.started));
             handles.into_values().for_each(std::mem::forget);
         }

@@ -1,7 +1,7 @@
-//! The laws of what merges, tried on items that you give: as many and as different ones as your test can make.
+//! Checks of the merge laws on sample items. Supply as many and as varied items as your test can generate.
 //!
-//! Every transfer between replicas ends in a merge, in any order and more than once. An item whose merge breaks a law
-//! makes replicas that differ for ever; these checks say which law, and on which items.
+//! Replicas merge in any order and more than once, so a merge that breaks a law makes them diverge permanently. These
+//! checks report the law and the items that break it.
 
 use crate::{
     table::{Entry, Keyed},
@@ -13,11 +13,11 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::Msg;
 
-/// Tries the laws of [`State`] on every one, two and three of these items: they should be such as replicas of one key
-/// can hold at once.
+/// Checks the laws of [`State`] on all single items, pairs and triples. The items should be states that replicas of one
+/// key can hold at the same time.
 ///
 /// # Panics
-/// With the law that is broken, in words, and the items that break it.
+/// If a law is broken. The message names the law and the items.
 #[track_caller]
 pub fn check_state_laws<V: State>(key: &[u8], items: &[V::Item]) {
     let laws = Laws::<V> { key, items: items.iter().map(Msg::new).collect() };
@@ -33,7 +33,7 @@ pub fn check_state_laws<V: State>(key: &[u8], items: &[V::Item]) {
     }
 }
 
-/// Tries the laws of [`Entry`] on every one, two and three of these entries of one key.
+/// Checks the laws of [`Entry`] on all single entries, pairs and triples of one key.
 ///
 /// # Panics
 /// As [`check_state_laws`].
@@ -42,11 +42,11 @@ pub fn check_entry_laws<E: Entry>(entries: &[E]) {
     check_state_laws::<Keyed<E>>(b"key", entries);
 }
 
-/// Tries on these items of today's layout that nodes of the program before understand what comes of them: `V` names the
-/// layout of `Former` with a way back ([`Layouts::until_all_upgraded`](crate::vnode::Layouts::until_all_upgraded)).
+/// Checks on these current items that a rolling upgrade from `Former` to `V` is safe: the downgrade inverts the
+/// upgrade, and both versions merge alike ([`Layouts::until_all_upgraded`](crate::vnode::Layouts::until_all_upgraded)).
 ///
 /// # Panics
-/// With the law that is broken, in words, and the items that break it; or if `V` has no way back to the items of `Former`.
+/// If a law is broken, naming the law and the items, or if `V` declares no downgrade to the items of `Former`.
 #[track_caller]
 pub fn check_state_upgrade_laws<V: State, Former: State>(items: &[V::Item]) {
     let former = ItemLayouts::new(V::layouts).into_former();
@@ -78,7 +78,7 @@ pub fn check_state_upgrade_laws<V: State, Former: State>(items: &[V::Item]) {
     }
 }
 
-/// The same for two tables: `check_upgrade_laws::<Account, AccountV1>(&accounts)`.
+/// Checks the upgrade laws for two tables, as in `check_upgrade_laws::<Account, AccountV1>(&accounts)`.
 ///
 /// # Panics
 /// As [`check_state_upgrade_laws`].
@@ -199,7 +199,7 @@ mod tests {
             SUM => vec![sum(held) + sum(other)],
             LATER => other.to_vec(),
             AVERAGE => vec![(sum(held) + sum(other)).div_ceil(2)],
-            // Rock, paper, scissors: each beats one other, so who is left depends on who met first.
+            // Rock, paper, scissors: the winner depends on the order of the merges.
             BEATS => {
                 if (sum(held) + 1) % 3 == sum(other) % 3 {
                     other.to_vec()
@@ -246,7 +246,7 @@ mod tests {
         merges: u32,
     }
 
-    /// Keeps a cache in the entry: what merging gives depends on how often it was done.
+    /// Keeps a cache in the entry, so the result depends on the number of merges.
     impl Entry for Highest {
         const NAME: &'static str = "highest";
 
@@ -281,7 +281,7 @@ mod tests {
         fn messages(_: &mut Registry<Keyed<Self>>) {}
     }
 
-    /// Its number is wider, and the way back keeps what is below a bound.
+    /// An entry with a wider number, whose downgrade keeps only values below a bound.
     macro_rules! wide {
         ($name:ident, $bound:expr) => {
             #[wire(crate = rondel_proto)]

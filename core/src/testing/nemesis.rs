@@ -1,8 +1,8 @@
-//! Faults as data: a [`Schedule`] says what befalls a cluster, when and for how long.
+//! Fault injection: a [`Schedule`] lists the faults of a cluster, each with a start time and a duration.
 //!
-//! A schedule is drawn from a seed, printed when a run fails, read back to replay it, and made shorter by leaving
-//! faults out: each begins and ends on its own, so any subset of a schedule is a schedule. [`Schedule::play`] lets it
-//! happen to a [`TestCluster`](super::TestCluster); what several faults do to one link, disk or node at once is the sum of them.
+//! A schedule is generated from a seed, printed when a run fails, and parsed to replay it. Faults are independent, so
+//! any subset is a valid schedule, which allows shrinking. [`Schedule::play`] applies it to a
+//! [`TestCluster`](super::TestCluster). Overlapping faults on one link, disk or node combine.
 //!
 //! The fault model is that of docs/protocols.md: [`Schedule::destroys`] names the nodes whose stores a schedule may
 //! destroy, so that a checker knows which writes must survive.
@@ -17,16 +17,17 @@ pub use text::BadSchedule;
 use super::{CrashMode, Spoil};
 use std::{collections::BTreeSet, time::Duration};
 
-/// What befalls a cluster, in the order of time.
+/// A list of faults, in order of start time.
+#[doc(alias = "fault injection")]
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Schedule(pub Vec<Fault>);
 
 /// A fault in a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// When it begins, from the beginning of the schedule.
+    /// The start time, relative to the start of the schedule.
     pub at: Duration,
-    /// How long until it ends: links mend, disks recover, nodes are started again.
+    /// The time until the fault ends: links heal, disks recover and nodes restart.
     pub lasts: Duration,
     /// The kind of fault.
     pub kind: FaultKind,
@@ -47,79 +48,79 @@ pub enum FaultKind {
     },
     /// One direction of one link is cut.
     OneWay {
-        /// Who is not heard any more.
+        /// The sender whose packets are dropped.
         from: u32,
-        /// Who does not hear it.
+        /// The receiver.
         to: u32,
     },
-    /// Two sides that only one node can talk to.
+    /// A network partition in which one node can reach both sides.
     Bridge {
-        /// The node between.
+        /// The node that reaches both sides.
         node: u32,
         /// The nodes on one side of the bridge.
         left: Vec<u32>,
     },
-    /// Both directions of a link are up and down by turns.
+    /// A link flaps in both directions.
     Flap {
         /// The node at one end of the link.
         from: u32,
         /// The node at the other end of the link.
         to: u32,
-        /// How long it is up.
+        /// The milliseconds for which the link is up.
         up_ms: u32,
-        /// How long it is down.
+        /// The milliseconds for which the link is down.
         down_ms: u32,
     },
-    /// Datagrams are lost, doubled, late.
+    /// Datagrams are lost, duplicated and delayed.
     Weather {
-        /// Lost, in thousandths.
+        /// The loss rate, in thousandths.
         loss: u32,
-        /// Doubled, in thousandths.
+        /// The duplication rate, in thousandths.
         doubled: u32,
-        /// Late, in thousandths.
+        /// The share of delayed datagrams, in thousandths.
         late: u32,
-        /// By how much at most.
+        /// The maximum delay in milliseconds.
         late_ms: u32,
     },
-    /// A node is killed; what it wrote stays.
+    /// A node's process is killed. Its writes survive.
     Kill {
         /// The node.
         node: u32,
     },
-    /// The power of a node goes.
+    /// A node loses power.
     Crash {
         /// The node.
         node: u32,
-        /// What is left of the unsynced.
+        /// Which unsynced writes survive.
         mode: CrashMode,
     },
-    /// The power of a node goes in the middle of its work.
+    /// A node loses power between two disk operations.
     PowerCut {
         /// The node.
         node: u32,
-        /// After so many more changes of its disk.
+        /// The number of further disk changes before the power fails.
         operations: u64,
-        /// What is left of the unsynced.
+        /// Which unsynced writes survive.
         mode: CrashMode,
     },
-    /// The power of all nodes goes at once.
+    /// All nodes lose power at once.
     Blackout {
-        /// What is left of the unsynced.
+        /// Which unsynced writes survive.
         mode: CrashMode,
     },
-    /// A node stands still, as if stopped with SIGSTOP.
+    /// A node is paused, as by SIGSTOP.
     Pause {
         /// The node.
         node: u32,
     },
-    /// The calendar clock of a node is wrong.
+    /// A node's wall clock is skewed.
     Clock {
         /// The node.
         node: u32,
-        /// By how much it is ahead, or behind.
+        /// The skew in milliseconds. Positive values are ahead.
         skew_ms: i64,
     },
-    /// The disk of a node has no room.
+    /// A node's disk is full.
     Full {
         /// The node.
         node: u32,
@@ -131,35 +132,35 @@ pub enum FaultKind {
         /// How many times slower than usual.
         factor: u32,
     },
-    /// Reads of a node's disk fail now and then.
+    /// Reads from a node's disk fail intermittently.
     ReadErrors {
         /// The node.
         node: u32,
-        /// How many, in thousandths.
+        /// The failure rate, in thousandths.
         chance: u32,
     },
-    /// Writes to a node's disk fail now and then. What it holds is in doubt from then on.
+    /// Writes to a node's disk fail intermittently, which leaves its contents unreliable.
     WriteErrors {
         /// The node.
         node: u32,
-        /// How many, in thousandths.
+        /// The failure rate, in thousandths.
         chance: u32,
     },
-    /// Bits of a node's store rot. It is started again at the end.
+    /// Bit rot in a node's store. The node is restarted when the fault ends.
     Rot {
         /// The node.
         node: u32,
-        /// How many bits.
+        /// The number of bits to flip.
         bits: u32,
     },
-    /// Items rot in the tables of a node: what was stored of them does not read any more.
+    /// Items in a node's data files become corrupt.
     RotItems {
         /// The node.
         node: u32,
-        /// How many items.
+        /// The number of items to corrupt.
         items: u32,
     },
-    /// A node is killed and loses one of the files that its rows are kept in.
+    /// A node is killed and loses one of its data files.
     LoseFile {
         /// The node.
         node: u32,
@@ -168,7 +169,7 @@ pub enum FaultKind {
         /// How the file is lost.
         how: Spoil,
     },
-    /// A node is killed, and everything in its store's log is noise.
+    /// A node is killed, and its write-ahead log is overwritten with garbage.
     LoseLog {
         /// The node.
         node: u32,
@@ -178,12 +179,12 @@ pub enum FaultKind {
         /// The node.
         node: u32,
     },
-    /// At the end a node gets back the disk that it had at the beginning.
+    /// When the fault ends, a node's disk is rolled back to its state at the start.
     RollBack {
         /// The node.
         node: u32,
     },
-    /// A copy of a node's disk is started on another machine, and stopped at the end.
+    /// A clone of a node's disk runs on another machine until the fault ends.
     Copy {
         /// The node.
         node: u32,
@@ -191,7 +192,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The node whose store may not hold any more what it has acknowledged.
+    /// Returns the node whose store may lose acknowledged writes.
     #[must_use]
     pub fn destroys(&self) -> Option<u32> {
         match self {
@@ -207,7 +208,7 @@ impl FaultKind {
         }
     }
 
-    /// The node that it befalls, if it is one.
+    /// Returns the affected node, if the fault has exactly one.
     #[must_use]
     pub fn node(&self) -> Option<u32> {
         match self {
@@ -219,7 +220,7 @@ impl FaultKind {
         }
     }
 
-    /// The node that does not run, or not as before, when it ends.
+    /// Returns the node that may need a restart when the fault ends.
     fn stops(&self) -> Option<u32> {
         match self {
             Self::Kill { node }
@@ -240,14 +241,14 @@ impl FaultKind {
 }
 
 impl Schedule {
-    /// The nodes whose stores may be destroyed.
+    /// Returns the nodes whose stores may be destroyed.
     #[must_use]
     pub fn destroys(&self) -> BTreeSet<u32> {
         self.0.iter().filter_map(|fault| fault.kind.destroys()).collect()
     }
 
-    /// The nodes whose disks are empty in the end. One that is rolled back after it was wiped has its old disk again,
-    /// unless that was empty, too.
+    /// Returns the nodes whose disks end up wiped. A rollback after a wipe restores the old disk, unless that was empty
+    /// too.
     #[must_use]
     pub fn empties(&self) -> BTreeSet<u32> {
         let (mut empty, mut images) = (BTreeSet::new(), BTreeSet::new());
@@ -263,7 +264,7 @@ impl Schedule {
         empty
     }
 
-    /// The schedule without one of its faults.
+    /// Returns the schedule without the fault at `index`.
     #[must_use]
     pub fn without(&self, index: usize) -> Self {
         let mut rest = self.clone();

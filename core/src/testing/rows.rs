@@ -1,5 +1,5 @@
-//! What a node keeps, row by row, for checkers that look behind the answers: are all owners equal, are dots unique,
-//! who still has hints.
+//! Storage inspection for invariant checkers: whether owners agree, whether dots are unique, and which nodes hold
+//! hints.
 
 use crate::{
     Cluster,
@@ -22,30 +22,30 @@ use std::{collections::BTreeMap, sync::Arc};
 const SLICE_ROWS_MAX: usize = 1024;
 const SLICE_BYTES_MAX: usize = 8 << 20;
 
-/// A row as a node keeps it.
+/// A row as stored on a node.
 #[derive(Debug, Clone)]
 pub struct StoredRow {
     /// The name of its service.
     pub service: &'static str,
     /// The key within the service.
     pub key: Bytes,
-    /// Where the key stands on the ring.
+    /// The key's position on the ring.
     pub position: Position,
     /// The kind of row.
     pub kind: RowKind,
 }
 
-/// What a row is.
+/// The kind and content of a stored row.
 #[derive(Debug, Clone)]
 pub enum RowKind {
     /// The item of the key.
     Item {
-        /// Whether the node owns a slot that holds the item: one of the first so many as its n_val says.
+        /// Whether the node owns one of the item's first N slots.
         owned: bool,
-        /// The row; or why it can't be read.
+        /// The decoded row, or the decoding error.
         row: Result<Row, RowError>,
     },
-    /// A hint: the item is to be brought to a slot.
+    /// A hint to deliver the item to a slot.
     Hint {
         /// The slot.
         slot: u8,
@@ -53,14 +53,14 @@ pub enum RowKind {
 }
 
 impl Cluster {
-    /// The nodes that own the slots of a position, in slot order, as this node knows them; none before the cluster is
-    /// formed. The first that is up is who coordinates for a node that owns none.
+    /// Returns the owners of a position in slot order, as this node knows them, or none before bootstrap. A node that
+    /// owns no slot forwards updates to the first of them that is up.
     #[must_use]
     pub fn owners_of(&self, position: Position) -> Vec<NodeId> {
         self.owners_of_first(usize::MAX, position)
     }
 
-    /// As [`Cluster::owners_of`], of the first so many slots: of those that hold an item with this n_val.
+    /// As [`Cluster::owners_of`], for the first `n` slots: the owners of an item with that replication factor.
     #[must_use]
     pub fn owners_of_first(&self, n: usize, position: Position) -> Vec<NodeId> {
         let Some(topology) = self.shared().topology() else { return Vec::new() };
@@ -74,10 +74,11 @@ impl Cluster {
         owners
     }
 
-    /// Every row of every service of this node, items before hints. Only in simulation: the answer is unbounded.
+    /// Returns every row of every service on this node, items before hints. The result is unbounded, so use it only in
+    /// simulation.
     ///
     /// # Errors
-    /// [`StoreError`]: the store does not answer.
+    /// [`StoreError`] if the store fails.
     pub async fn stored_rows(&self) -> Result<Vec<StoredRow>, StoreError> {
         let shared = self.shared();
         let mut rows = Vec::new();
@@ -100,10 +101,10 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// The keys of items that are found here by something that they do not say, or do not say any more.
+    /// Returns the item keys of this node's stale index entries: those that their item does not produce.
     ///
     /// # Errors
-    /// [`StoreError`]: the store does not answer.
+    /// [`StoreError`] if the store fails.
     pub async fn stray_entries(&self) -> Result<Vec<Bytes>, StoreError> {
         let mut strays = Vec::new();
         for service in self.shared().master.services.iter().filter(|service| !service.is_former()) {
@@ -125,10 +126,10 @@ impl Cluster {
         Ok(strays)
     }
 
-    /// Loses an item as a disk would: nobody is told, and nothing is left of it.
+    /// Silently deletes an item, as a faulty disk would, without leaving a tombstone.
     ///
     /// # Errors
-    /// [`StoreError`]: the store does not answer.
+    /// [`StoreError`] if the store fails.
     pub fn forget_row(&self, row: &StoredRow) -> Result<(), StoreError> {
         let shared = self.shared();
         for service in
@@ -138,7 +139,7 @@ impl Cluster {
                 RowKey { table: items_table(service.code), position: row.position, key: row.key.clone() };
             let store = shared.store(service.storage);
             store.apply(vec![Write { at, value: None }])?;
-            // Whoever writes says how the sums change. A disk does not.
+            // A normal write reports its change to the hash tree. This one bypasses that, so recompute the sums.
             store.settle_sums();
         }
         Ok(())

@@ -1,7 +1,7 @@
-//! What other nodes are told of messages and items, as text to be kept in a file.
+//! Schema snapshots: the hashes of messages and items as text, for wire compatibility tests.
 //!
-//! Nodes of two releases understand each other as long as these lines stay what they were. Keep them beside your
-//! application, and let a test compare: it fails when a released message or item has changed, before a node does.
+//! Nodes of two releases are compatible as long as these lines don't change. Store them with your application and
+//! compare them in a test, which then catches a change to a released message or item before a node does.
 
 use crate::{
     membership::data_dir,
@@ -13,13 +13,13 @@ use crate::{
 use rondel_proto::Schema;
 use std::fmt::Write as _;
 
-/// A line for each message of a service: service, number, name, the hash of its shape and the released hash.
+/// Returns one line per message of a service: service, id, name, shape hash and released hash.
 #[must_use]
 pub fn schemas_of<V: Vnode>(config: V::Config) -> String {
     lines(V::NAME, ErasedService::new::<V>(config, V::STORAGE).table)
 }
 
-/// The same of a table.
+/// As `schemas_of`, for a table.
 #[must_use]
 pub fn schemas_of_table<E: Entry>() -> String {
     let service = match E::ENDS {
@@ -29,7 +29,7 @@ pub fn schemas_of_table<E: Entry>() -> String {
     lines(E::NAME, service.table)
 }
 
-/// The same of core's own messages, and of what it keeps in files (these have no number).
+/// As `schemas_of`, for core's own messages and its file formats, which have no id.
 #[must_use]
 pub fn schemas_of_core() -> String {
     let mut out = lines("rondel-control", control::messages());

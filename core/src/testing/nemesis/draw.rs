@@ -1,25 +1,25 @@
-//! Schedules drawn from a seed. Each draw enables a random subset of the kinds: a swarm of different mixes finds more
-//! than one mix of everything, in which faults hide each other.
+//! Random fault schedules from a seed (swarm testing). Each schedule enables a random subset of the fault kinds. Varied
+//! mixes find more bugs than one mix of everything, in which faults mask each other.
 
 use super::{CrashMode, Fault, FaultKind, Schedule, Spoil};
 use crate::env::Rng;
 use std::time::Duration;
 
-/// What schedules are drawn from.
+/// The parameters for generating random schedules.
 #[derive(Debug, Clone, Copy)]
 pub struct Draw {
-    /// The cluster's nodes are numbered from 0 to this, exclusive.
+    /// The number of nodes, which are numbered from 0.
     pub nodes: u32,
     /// All faults begin and end within this time.
     pub window: Duration,
-    /// How many stores may be destroyed.
+    /// The maximum number of stores to destroy.
     pub destroyed_max: u32,
 }
 
-/// A family of faults that is enabled as one.
+/// A generator for a group of faults that are enabled together.
 type Family = fn(&mut Rng, u32) -> FaultKind;
 
-/// Families that leave every store what it is, each with its longest duration in milliseconds.
+/// Faults that destroy no store, with their maximum duration in milliseconds.
 const HARMLESS: [(Family, u64); 13] = [
     (isolate, 15_000),
     (halves, 15_000),
@@ -36,7 +36,7 @@ const HARMLESS: [(Family, u64); 13] = [
     (disk, 8_000),
 ];
 
-/// Families that destroy a store, with their longest duration in milliseconds.
+/// Faults that destroy a store, with their maximum duration in milliseconds.
 const DESTRUCTIVE: [(Family, u64); 6] = [
     (|rng, node| FaultKind::WriteErrors { node, chance: 5 + small(rng, 200) }, 8_000),
     (|rng, node| FaultKind::Rot { node, bits: 1 + small(rng, 12) }, 10_000),
@@ -47,7 +47,7 @@ const DESTRUCTIVE: [(Family, u64); 6] = [
 ];
 
 impl Draw {
-    /// A minute in which no store is destroyed.
+    /// Returns parameters for a one-minute schedule that destroys no store.
     #[must_use]
     pub fn new(nodes: u32) -> Self {
         Self { nodes, window: Duration::from_secs(60), destroyed_max: 0 }

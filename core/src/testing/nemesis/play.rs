@@ -1,7 +1,7 @@
-//! A schedule happens: what each fault does when it begins and when it ends.
+//! Fault schedule execution: the actions at the start and end of each fault.
 //!
-//! Links and disks are made anew from all faults that are active, whenever one begins or ends, so faults may overlap
-//! and end in any order. A node that several faults stop is started when the last of them ends.
+//! The state of links and disks is recomputed from all active faults whenever one starts or ends, so faults may overlap
+//! and end in any order. A node that several faults stop restarts when the last of them ends.
 
 use super::{Fault, FaultKind, Schedule, Spoil};
 use crate::{
@@ -14,16 +14,16 @@ use std::{
     time::Duration,
 };
 
-/// Machines of copies have the numbers of their nodes plus this.
+/// The offset from a node's number to the machine number of its clone.
 const COPIES: u32 = 1 << 16;
-/// What a machine's calendar clock is ahead of virtual time, as [`Control`](crate::testing::Control) begins.
+/// The initial offset of a machine's wall clock from virtual time, as in [`Control`](crate::testing::Control).
 const CALENDAR: Duration = Duration::from_secs(1_800_000_000);
 const ROOM: u64 = 1 << 40;
 
 impl Schedule {
-    /// Lets all of it happen to a cluster; ready when every fault has ended and every node has been started again.
+    /// Applies the schedule to a cluster. Completes when all faults have ended and all nodes have been restarted.
     ///
-    /// `link` is what the links are like when no fault changes them.
+    /// `link` describes the network links in the absence of faults.
     pub async fn play(&self, cluster: &TestCluster, link: &Link) {
         let mut play = Play {
             cluster,
@@ -45,7 +45,7 @@ impl Schedule {
     }
 }
 
-/// When which fault begins or ends, in the order of time; of several at once the ends come first.
+/// Returns the starts and ends of all faults in time order. At equal times, ends come first.
 pub(super) fn timeline(faults: &[Fault]) -> Vec<(Duration, usize, bool)> {
     let begins = faults.iter().enumerate().map(|(index, fault)| (fault.at, index, true));
     let ends = faults.iter().enumerate().map(|(index, fault)| (fault.at + fault.lasts, index, false));
@@ -83,7 +83,7 @@ impl Play<'_> {
             FaultKind::Pause { node } => cluster.pause(*node),
             FaultKind::Clock { node, skew_ms } => self.set_clock(*node, *skew_ms),
             FaultKind::Rot { node, bits } => {
-                // Nothing is stored yet: then nothing rots. What rots at once lies together, in one file.
+                // An empty store has nothing to corrupt. All bits of one fault are flipped in the same file.
                 if let Some((file, _)) = control.disk(*node).flip_bit_where(is_of_store) {
                     for _ in 1..*bits {
                         let _ = control.disk(*node).flip_bit_where(|path| path == file);
@@ -119,9 +119,9 @@ impl Play<'_> {
         self.active.remove(&index);
         self.renew_links_and_disks();
         match kind {
-            // The cut may not have come yet; it does now.
+            // Cut the power now, in case the operation count was not reached.
             FaultKind::PowerCut { node, mode, .. } => cluster.crash(*node, *mode),
-            // After a failed sync nobody knows which pages are on the platter; a power cycle makes it plain.
+            // After a failed sync it is unknown which pages are on disk. A power cycle settles that.
             FaultKind::WriteErrors { node, .. } => cluster.crash(*node, CrashMode::LoseAll),
             FaultKind::Pause { node } if !self.is_paused(*node) => cluster.resume(*node),
             FaultKind::Clock { node, .. } => self.set_clock(*node, 0),
@@ -141,10 +141,10 @@ impl Play<'_> {
         }
     }
 
-    /// Lets so many of a node's items rot, as far as they are in its tables.
+    /// Corrupts up to `items` of the items in a node's data files.
     async fn rot_items(&self, node: u32, items: u32, index: usize) {
         let control = self.cluster.control();
-        // A node that stands still or is down is not asked for what it keeps, and nothing of it rots.
+        // A node that is paused or down can't list its rows, so nothing is corrupted.
         if self.is_paused(node) {
             return;
         }
@@ -162,7 +162,7 @@ impl Play<'_> {
         }
     }
 
-    /// Starts a node that does not run or has withdrawn, unless another fault still holds it down.
+    /// Restarts a node that is stopped or out of service, unless another fault still holds it down.
     fn bring_back(&self, node: u32) {
         let held = self.active().any(|kind| {
             let stopped = match kind {
@@ -268,7 +268,7 @@ fn thousandths(number: u32) -> f64 {
     f64::from(number) / 1000.0
 }
 
-/// Whether a file is one of a node's store: the log's are in a directory of their own.
+/// Returns whether a file belongs to a node's store, including the log's subdirectory.
 fn is_of_store(path: &Path) -> bool {
     path.iter().any(|part| part.to_string_lossy().starts_with("store"))
 }

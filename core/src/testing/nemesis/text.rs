@@ -1,9 +1,10 @@
-//! Schedules as text: a line for each fault, `at` and `lasts` in milliseconds, then its kind and numbers.
+//! The text format of fault schedules: one line per fault, with `at` and `lasts` in milliseconds, its kind and its
+//! parameters.
 
 use super::{CrashMode, Fault, FaultKind, Schedule, Spoil};
 use std::{fmt, str::FromStr, time::Duration};
 
-/// A line that is no fault.
+/// The error of parsing an invalid schedule line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no fault: expected `<at ms> +<lasts ms> <kind> <numbers>`, as a failing run prints it")]
 pub struct BadSchedule(String);
@@ -68,7 +69,7 @@ impl fmt::Display for Numbers<'_> {
 impl FromStr for Schedule {
     type Err = BadSchedule;
 
-    /// Empty lines, and those that begin with `#`, say nothing.
+    /// Ignores empty lines and lines that begin with `#`.
     fn from_str(text: &str) -> Result<Self, BadSchedule> {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         lines.map(str::parse).collect::<Result<_, _>>().map(Self)
@@ -142,7 +143,7 @@ fn kind(name: &str, numbers: &[i64]) -> Option<FaultKind> {
     })
 }
 
-/// A crash mode as its place in [`CrashMode::ALL`].
+/// Returns the index of a crash mode in [`CrashMode::ALL`].
 fn number_of(mode: CrashMode) -> usize {
     CrashMode::ALL.iter().position(|one| *one == mode).unwrap_or_default()
 }
