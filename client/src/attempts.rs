@@ -1,4 +1,4 @@
-//! Which servers one request goes to, and when it is given up.
+//! Retries and failover: which server each attempt of a request goes to, and when the client gives up.
 
 use crate::{
     error::{ConnectionError, Error},
@@ -7,18 +7,18 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// The wait once every server has been tried; it doubles from attempt to attempt.
+/// The initial backoff, once every server has been tried. It doubles with each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest wait between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// How often a request is tried, and after which failures.
+/// A retry policy: how often a request is tried, and after which failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Persistence {
-    /// Attempts in all, at least 1, each at the next server.
+    /// Total number of attempts, at least 1. Each goes to the next server.
     pub attempts: u32,
-    /// Whether a server's refusal is tried again, too: it may be over in a moment, when a node has just failed. One that is
-    /// final is not.
+    /// Whether to retry after a server's error response, which may be transient just after a node has failed. Permanent
+    /// errors are never retried.
     pub despite_refusals: bool,
 }
 
@@ -26,12 +26,12 @@ pub struct Persistence {
 pub(crate) struct Attempts {
     servers: Arc<Servers>,
     persistence: Persistence,
-    /// The host of this attempt, as a number.
+    /// The index of this attempt's host.
     current: usize,
     pub(crate) number: u32,
     only_unsent: bool,
-    /// The last failure of an attempt that may have been done, and whose it was. That another server is gone takes nothing
-    /// of it back.
+    /// The host and error of the last attempt that may have taken effect. A later failure to reach another server must
+    /// not hide it.
     perhaps_done: Option<(usize, ConnectionError)>,
 }
 
@@ -47,7 +47,7 @@ impl Attempts {
         }
     }
 
-    /// The same, of which only the last may have reached a server.
+    /// Restricts retries to attempts that cannot have reached a server.
     pub(crate) fn only_unsent(self) -> Self {
         Self { only_unsent: true, ..self }
     }
@@ -56,10 +56,10 @@ impl Attempts {
         &self.servers.hosts()[self.current]
     }
 
-    /// Goes on to the next attempt, unless this error is the last word.
+    /// Moves on to the next attempt after a failure.
     ///
     /// # Errors
-    /// The one to give back.
+    /// The error for the caller, if the request is not to be retried.
     pub(crate) async fn failed(&mut self, cause: ConnectionError) -> Result<(), Error> {
         let is_refusal = matches!(cause, ConnectionError::Server(_));
         if !is_refusal && !cause.is_final() {

@@ -1,4 +1,4 @@
-//! Requests about the objects of one bucket.
+//! Key-value operations and secondary index queries on one bucket.
 
 use crate::{
     client::Client,
@@ -8,25 +8,25 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::riak::{Code, QuorumArg, messages::*};
 
-/// How many matches a query asks for at once.
+/// The page size of a query.
 const PAGE_MATCHES: u32 = 1_000;
 
-/// How many replicas must answer. What is not said is as the bucket has it.
+/// Quorum options of requests. `None` uses the bucket's property.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Quorums {
     /// Replicas that must answer a read.
     pub r: Option<QuorumArg>,
-    /// Reads: owners.
+    /// How many replicas that answer a read must be owners rather than fallbacks.
     pub pr: Option<QuorumArg>,
     /// Replicas that must acknowledge a write.
     pub w: Option<QuorumArg>,
-    /// Writes: owners.
+    /// How many replicas that acknowledge a write must be owners rather than fallbacks.
     pub pw: Option<QuorumArg>,
-    /// Writes: on disk.
+    /// Replicas that must have a write on disk.
     pub dw: Option<QuorumArg>,
 }
 
-/// A bucket of a cluster.
+/// A handle to a bucket.
 #[derive(Debug, Clone)]
 pub struct Bucket {
     pub(crate) client: Client,
@@ -40,14 +40,14 @@ impl Bucket {
         Self { client, kind, name, quorums: Quorums::default() }
     }
 
-    /// The same bucket, of which so many replicas are asked.
+    /// Sets the quorums of this handle's requests.
     #[must_use]
     pub fn with_quorums(mut self, quorums: Quorums) -> Self {
         self.quorums = quorums;
         self
     }
 
-    /// Reads an object; none if there is nothing under the key.
+    /// Reads an object. Returns `None` if the key is not found.
     ///
     /// # Errors
     /// [`Error`], also if too few replicas answer.
@@ -55,11 +55,11 @@ impl Bucket {
         Ok(Object::of(self.client.call(&self.read(key.as_ref())).await?))
     }
 
-    /// Writes a value in place of what the context has seen. What others have written since stays beside it as a sibling.
-    /// Gives back what is there afterwards, for the next write.
+    /// Writes a value that replaces the values in the causal context. Concurrent writes remain as siblings. Returns the
+    /// resulting object, whose context serves for the next write.
     ///
     /// # Errors
-    /// [`Error`]. What was refused for lack of replicas may have reached some.
+    /// [`Error`]. A write that missed its quorum may still have reached some replicas.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -86,7 +86,7 @@ impl Bucket {
         Ok(Context(answer.vclock))
     }
 
-    /// Writes a value in place of whatever is there. Only what somebody writes in the same moment stays beside it.
+    /// Overwrites a key: reads its causal context, then writes. Only concurrent writes remain as siblings.
     ///
     /// # Errors
     /// As [`Bucket::get`] and [`Bucket::put`].
@@ -95,7 +95,7 @@ impl Bucket {
         self.put(key, value, &seen).await
     }
 
-    /// Reads an object and writes what `change` makes of it. `change` sees all siblings, so this is where to merge them.
+    /// Performs a read-modify-write. `change` sees all siblings, so it can resolve them.
     ///
     /// # Errors
     /// As [`Bucket::get`] and [`Bucket::put`].
@@ -111,7 +111,7 @@ impl Bucket {
         self.put(key, value, &seen).await
     }
 
-    /// Deletes what is there now.
+    /// Deletes the key's current values.
     ///
     /// # Errors
     /// As [`Bucket::get`] and [`Bucket::put`].
@@ -131,14 +131,13 @@ impl Bucket {
         self.client.tell(&request, Code::RpbDelResp).await
     }
 
-    /// All keys, in their order.
+    /// Lists all keys in order.
     #[must_use]
     pub fn keys(&self) -> Matches {
         self.query("$bucket", Terms::Is(self.name.clone()))
     }
 
-    /// The objects with a term of a field, or with terms in a range: `city_bin`, `age_int`, or `$key` for the keys
-    /// themselves.
+    /// Queries a secondary index, such as `city_bin` or `age_int`, for a term or a range. `$key` queries the keys.
     pub fn query(&self, field: impl Into<Bytes>, terms: Terms) -> Matches {
         let (key, range) = match terms {
             Terms::Is(term) => (Some(term), None),
@@ -174,7 +173,7 @@ impl Bucket {
         }
     }
 
-    /// The context of what is there, be it deleted.
+    /// Reads a key's causal context, including that of a tombstone.
     async fn seen(&self, key: &[u8]) -> Result<Context, Error> {
         let request = RpbGetReq { head: Some(true), deletedvclock: Some(true), ..self.read(key) };
         let answer: RpbGetResp = self.client.call(&request).await?;
@@ -182,25 +181,25 @@ impl Bucket {
     }
 }
 
-/// What an index is asked for.
+/// The condition of a secondary index query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Terms {
-    /// One term.
+    /// An exact match.
     Is(Bytes),
-    /// All terms from the first to the second, both included.
+    /// An inclusive range.
     Between(Bytes, Bytes),
 }
 
-/// An object that an index has found.
+/// One result of a secondary index query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Match {
-    /// Its term.
+    /// The matching term.
     pub term: Bytes,
-    /// Its key.
+    /// The object's key.
     pub key: Bytes,
 }
 
-/// The answer to a query, page by page. Each page is asked for when it is wanted, of any server.
+/// The paginated results of a query. Each page is fetched on demand, from any server.
 #[derive(Debug)]
 pub struct Matches {
     client: Client,
@@ -208,17 +207,17 @@ pub struct Matches {
 }
 
 impl Matches {
-    /// The next page, in the order of terms, then of keys; none after the last.
+    /// Fetches the next page, ordered by term and then by key. Returns `None` after the last.
     ///
     /// # Errors
-    /// [`Error`]. The same page can be asked for again.
+    /// [`Error`]. Calling again retries the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Match>>, Error> {
         let Some(request) = &mut self.next else { return Ok(None) };
         let answer: RpbIndexResp = self.client.call(request).await?;
         let term = request.key.clone();
         let of_range =
             answer.results.into_iter().map(|RpbPair { key, value }| (key, value.unwrap_or_default()));
-        // Of a range of keys, the keys are the terms.
+        // In a `$key` range query, the keys are the terms.
         let of_others = answer.keys.into_iter().map(|key| (term.clone().unwrap_or_else(|| key.clone()), key));
         let page = of_range.chain(of_others).map(|(term, key)| Match { term, key }).collect();
         match answer.continuation {
@@ -228,7 +227,7 @@ impl Matches {
         Ok(Some(page))
     }
 
-    /// All that is left, at once.
+    /// Fetches all remaining results.
     ///
     /// # Errors
     /// As [`Matches::next_page`].

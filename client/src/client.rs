@@ -1,4 +1,4 @@
-//! A client of a cluster: it keeps connections to all servers it knows, and tries again where that is harmless.
+//! The cluster client: connection pooling, load balancing, and retries where they are safe.
 
 use crate::{
     attempts::{Attempts, Persistence},
@@ -13,17 +13,17 @@ use bytes::{Bytes, BytesMut};
 use rondel_proto::riak::{Code, Coded, pbc};
 use std::{sync::Arc, time::Duration};
 
-/// How a client goes about its requests.
+/// The options of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// How long a server may take to be connected to, and for each part of an answer. Default: 10 s.
+    /// Timeout for connecting, and for each frame of a response. Default: 10 s.
     pub timeout: Duration,
-    /// How many connections to each server there are at most, but for those of [`Client::converse`]. When all
-    /// are busy, requests share them. Default: 16.
+    /// Maximum connections per server, not counting those of [`Client::converse`]. When all are busy, requests are
+    /// pipelined on them. Default: 16.
     pub connections: usize,
-    /// Whether requests go to all servers in turn. If not, they go to the first that can be reached. Default: in turn.
+    /// Whether requests go to the servers round robin. Otherwise they go to the first reachable one. Default: true.
     pub spread: bool,
-    /// How often a request is tried, and after which failures. Default: five times, also after refusals.
+    /// The retry policy. Default: five attempts, also after transient error responses.
     pub persistence: Persistence,
 }
 
@@ -46,26 +46,26 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the servers at these addresses, as `host:port`. It connects when there is something to ask.
+    /// Creates a client for servers given as `host:port`. It connects on first use.
     ///
     /// # Panics
-    /// There are no addresses.
+    /// If `addresses` is empty.
     pub fn new(addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self::with_options(addresses, Options::default())
     }
 
-    /// As [`Client::new`].
+    /// Like [`Client::new`], with options.
     ///
     /// # Panics
-    /// There are no addresses.
+    /// If `addresses` is empty.
     pub fn with_options(addresses: impl IntoIterator<Item = impl Into<String>>, options: Options) -> Self {
         Self::with_login(addresses, options, None)
     }
 
-    /// As [`Client::with_options`], for a cluster with security.
+    /// Like [`Client::with_options`], with credentials for a cluster that has security enabled.
     ///
     /// # Panics
-    /// There are no addresses.
+    /// If `addresses` is empty.
     pub fn with_login(
         addresses: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
@@ -78,36 +78,36 @@ impl Client {
         Self { servers: Arc::new(servers), options }
     }
 
-    /// The same client, which tries as often as this.
+    /// Sets this handle's retry policy.
     #[must_use]
     pub fn persisting(mut self, persistence: Persistence) -> Self {
         self.options.persistence = persistence;
         self
     }
 
-    /// A bucket of the default type.
+    /// Returns a handle to a bucket of the default type.
     pub fn bucket(&self, name: impl Into<Bytes>) -> Bucket {
         Bucket::new(self.clone(), None, name.into())
     }
 
-    /// A bucket of a type.
+    /// Returns a handle to a bucket of the bucket type `kind`.
     pub fn typed_bucket(&self, kind: impl Into<Bytes>, name: impl Into<Bytes>) -> Bucket {
         Bucket::new(self.clone(), Some(kind.into()), name.into())
     }
 
-    /// An id for one write, for all of its tries.
+    /// Returns a new idempotency id, to be sent with every attempt of one write.
     #[must_use]
     pub fn new_request_id(&self) -> Bytes {
         Bytes::copy_from_slice(&runtime::unique().to_le_bytes())
     }
 
-    /// How long a server is waited for, as requests say it.
+    /// Returns the timeout in milliseconds, as requests carry it.
     #[must_use]
     pub fn timeout_ms(&self) -> u32 {
         u32::try_from(self.options.timeout.as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// One request with one answer, sent until a server gives one: it must do no harm twice.
+    /// Sends an idempotent request, with retries, and returns its response.
     ///
     /// # Errors
     /// [`Error`] of the last attempt.
@@ -115,15 +115,16 @@ impl Client {
         self.ask(self.attempts(), request, A::CODE, |payload| Ok(pbc::decode(payload)?)).await
     }
 
-    /// As [`Client::call`], for requests that must not be done twice: sent again only if no server can have got it.
+    /// Like [`Client::call`], for requests that are not idempotent. Retries only if no server can have received the
+    /// request.
     ///
     /// # Errors
-    /// [`Error`]; whether the request was done may be [unknown](Error::is_unknown).
+    /// [`Error`]. The request's outcome may be [unknown](Error::is_unknown).
     pub async fn call_once<A: Coded>(&self, request: &impl Coded) -> Result<A, Error> {
         self.ask(self.attempts().only_unsent(), request, A::CODE, |payload| Ok(pbc::decode(payload)?)).await
     }
 
-    /// As [`Client::call`], for requests whose answer says nothing but that it is `done`.
+    /// Like [`Client::call`], for requests whose response is an empty message with the code `done`.
     ///
     /// # Errors
     /// [`Error`] of the last attempt.
@@ -153,8 +154,8 @@ impl Client {
         }
     }
 
-    /// Several requests over one connection that nobody else uses meanwhile, or answers in many parts. `ask` is told the
-    /// attempt, from 1, and is called again at the next server if it fails.
+    /// Runs `ask` on an exclusive connection, for a sequence of requests or a streamed response. `ask` receives the
+    /// attempt number, from 1, and is retried on the next server if it fails.
     ///
     /// # Errors
     /// [`Error`] of the last attempt.
@@ -196,7 +197,7 @@ mod tests {
     use rondel_proto::riak::{messages::*, pbc::Frame};
     use std::sync::Mutex;
 
-    /// Every key holds its own name.
+    /// Answers each read with its key as the value.
     fn its_name(request: Frame) -> Option<Vec<u8>> {
         let request: RpbGetReq = pbc::decode(request.payload).unwrap();
         let content = RpbContent { value: request.key, ..RpbContent::default() };
@@ -321,7 +322,7 @@ mod tests {
             let server = TestServer::start(its_name).await;
             let client = Client::new([&server.address]);
             client.bucket("b").get("k").await.unwrap();
-            // The same bytes again and again: together they are longer than a frame can be.
+            // Repeats one buffer until the request exceeds the frame size limit.
             let part = Bytes::from(vec![0; 1 << 20]);
             let request = RpbPutReq { bucket: "b".into(), ..RpbPutReq::default() };
             let usermeta = vec![RpbPair { key: part, value: None }; 1 << 12];

@@ -1,6 +1,7 @@
-//! One connection, one request in flight; buffers are kept between requests. A request whose answer was not awaited
-//! to its end (a timeout, a dropped future or listing) leaves the connection out of step, and every later request on
-//! it fails with [`ConnectionError::OutOfStep`] rather than take another's answer for its own: connect anew.
+//! A single Protocol Buffers connection, with one request in flight and reused buffers.
+//!
+//! If a response is not read to its end (a timeout, a dropped future or listing), every later request fails with
+//! [`ConnectionError::OutOfStep`] rather than receive the wrong response. The caller must then reconnect.
 
 use crate::{
     error::ConnectionError,
@@ -16,7 +17,7 @@ use rondel_proto::riak::{
 use std::{marker::PhantomData, time::Duration};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-/// What is read at once. Larger answers make the buffer grow.
+/// The initial size of the read buffer. It grows for larger responses.
 pub(crate) const READ_BYTES: usize = 16 << 10;
 
 /// A connection to a server, for one request at a time. [`Client`](crate::Client) keeps as many as are needed.
@@ -38,10 +39,10 @@ impl Connection {
         Self::connect_as(address, timeout, None).await
     }
 
-    /// As [`Connection::connect`], to a cluster with security.
+    /// Like [`Connection::connect`], with credentials for a cluster that has security enabled.
     ///
     /// # Errors
-    /// And [`ConnectionError::Server`] if the server does not take the login, or has no security.
+    /// Also [`ConnectionError::Server`] if the server rejects the credentials, or has security disabled.
     pub async fn connect_as(
         address: &str,
         timeout: Duration,
@@ -51,12 +52,12 @@ impl Connection {
         Ok(Self { stream, received: BytesMut::new(), out: BytesMut::new(), timeout, in_flight: false })
     }
 
-    /// Whether another request can follow: nothing is under way, and the server has not hung up.
+    /// Whether the connection is reusable: no request is in flight, and the server has not closed it.
     pub(crate) fn is_in_step(&self) -> bool {
         !self.in_flight && self.stream.is_silent()
     }
 
-    /// Whether the server answers.
+    /// Pings the server.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -64,7 +65,7 @@ impl Connection {
         self.call_empty(Code::RpbPingReq, Code::RpbPingResp).await.map(drop)
     }
 
-    /// Who answers.
+    /// Returns the server's node name and version.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -73,7 +74,7 @@ impl Connection {
         Ok(pbc::decode(payload)?)
     }
 
-    /// Reads an object. Not found is an answer without content and vclock.
+    /// Reads an object. If it is not found, the response has neither content nor `vclock`.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -98,7 +99,7 @@ impl Connection {
         self.receive_last(Code::RpbDelResp).await.map(drop)
     }
 
-    /// Reads a data type. Not found is an answer without a value.
+    /// Reads a CRDT. If it is not found, the response has no value.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -106,7 +107,7 @@ impl Connection {
         self.call(request).await
     }
 
-    /// Changes a data type.
+    /// Updates a CRDT.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -147,7 +148,7 @@ impl Connection {
         Ok(Listing { client: self, of: Listed::Buckets { stream: request.stream() } })
     }
 
-    /// Queries an index.
+    /// Queries a secondary index.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -156,7 +157,7 @@ impl Connection {
         Ok(Found { client: self, has_ended: false, of: PhantomData })
     }
 
-    /// Reads the objects of a bucket, in the order of their keys.
+    /// Streams the objects of a bucket in key order.
     ///
     /// # Errors
     /// [`ConnectionError`].
@@ -210,7 +211,7 @@ impl Connection {
         Ok(payload)
     }
 
-    /// The payload of the next frame of an answer. A refusal ends the answer.
+    /// Returns the payload of the next frame. An error frame ends the response.
     async fn receive(&mut self, want: Code) -> Result<Bytes, ConnectionError> {
         let frame =
             runtime::timeout(self.timeout, next_frame(&mut self.stream, &mut self.received)).await??;
@@ -220,7 +221,7 @@ impl Connection {
     }
 }
 
-/// The payload of a frame of the kind that is due, or the server's refusal.
+/// Returns the payload of a frame with the code `want`, or the server's error.
 pub(crate) fn understand(frame: Frame, want: Code) -> Result<Bytes, ConnectionError> {
     if frame.code == want.number() {
         return Ok(frame.payload);
@@ -247,7 +248,7 @@ pub(crate) async fn next_frame(
     }
 }
 
-/// A listing that is under way. Dropped before its end, it leaves the connection out of step.
+/// A streamed listing. Dropping it early leaves the connection unusable.
 #[derive(Debug)]
 pub struct Listing<'a> {
     client: &'a mut Connection,
@@ -265,10 +266,10 @@ enum Listed {
 }
 
 impl Listing<'_> {
-    /// The next names, in no order; `None` after the last.
+    /// Returns the next batch of names, unordered, or `None` after the last.
     ///
     /// # Errors
-    /// The server's text if it gave up: the names so far are not all.
+    /// The server's error if it aborted the listing, which is then incomplete.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, ConnectionError> {
         let (names, last) = match self.of {
             Listed::Nothing => return Ok(None),
@@ -291,7 +292,7 @@ impl Listing<'_> {
         Ok(Some(names))
     }
 
-    /// All names at once.
+    /// Collects all remaining names.
     ///
     /// # Errors
     /// As [`Listing::next`].
@@ -304,7 +305,7 @@ impl Listing<'_> {
     }
 }
 
-/// The answer to a streamed query of an index, or for objects. Dropped before its end, it leaves the connection out of step.
+/// The streamed results of an index query or object scan. Dropping it early leaves the connection unusable.
 #[derive(Debug)]
 pub struct Found<'a, A = RpbIndexResp> {
     client: &'a mut Connection,
@@ -313,20 +314,20 @@ pub struct Found<'a, A = RpbIndexResp> {
 }
 
 impl Found<'_> {
-    /// The next part; `None` after the last. The last has the continuation, if there is more.
+    /// Returns the next batch, or `None` after the last. The last batch has a continuation if there are more pages.
     ///
     /// # Errors
-    /// The server's text if it gave up: what has come is not all.
+    /// The server's error if it aborted the query. The results are then incomplete.
     pub async fn next(&mut self) -> Result<Option<RpbIndexResp>, ConnectionError> {
         self.part(RpbIndexResp::done).await
     }
 }
 
 impl Found<'_, RpbCSBucketResp> {
-    /// As of a query.
+    /// Returns the next batch of objects, or `None` after the last.
     ///
     /// # Errors
-    /// As of a query.
+    /// The server's error if it aborted the scan. The results are then incomplete.
     pub async fn next(&mut self) -> Result<Option<RpbCSBucketResp>, ConnectionError> {
         self.part(RpbCSBucketResp::done).await
     }

@@ -1,4 +1,4 @@
-//! Why there is no answer.
+//! Errors of connections and requests.
 
 use crate::{refusal::meaning, runtime::Elapsed};
 use rondel_proto::riak::{
@@ -7,10 +7,10 @@ use rondel_proto::riak::{
 };
 use std::{error::Error as _, fmt, io};
 
-/// Why one connection gave no answer.
+/// The failure of one attempt on one connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
-    /// The server refused or failed; the text is the server's. The connection stays usable unless the server closes it.
+    /// The server's error response. The connection stays usable unless the server closes it.
     #[error("{0}")]
     Server(String),
     /// The server can't be reached.
@@ -24,39 +24,39 @@ pub enum ConnectionError {
     /// The connection broke before anything was sent.
     #[error("connection lost before the request was sent")]
     Unsent,
-    /// The connection broke. Whether the request was done is unknown.
+    /// The connection broke. The request's outcome is unknown.
     #[error("connection lost")]
     Io(#[from] io::Error),
-    /// The server closed the connection. Whether the request was done is unknown.
+    /// The server closed the connection. The request's outcome is unknown.
     #[error("connection closed by the server")]
     Closed,
-    /// No answer in time. Whether the request was done is unknown.
+    /// The request timed out. Its outcome is unknown.
     #[error("no answer from the server")]
     Elapsed(#[from] Elapsed),
-    /// The answer is no frame.
+    /// The response is not a valid frame.
     #[error("not Riak's protocol")]
     Frame(#[from] FrameError),
-    /// The answer does not decode.
+    /// The response cannot be decoded.
     #[error("not Riak's protocol")]
     Decode(#[from] DecodeError),
-    /// An answer to another request.
+    /// The response has an unexpected message code.
     #[error("message {got} where {want} was due")]
     Unexpected {
-        /// The code that came.
+        /// The received code.
         got: u8,
-        /// The message that was due.
+        /// The expected code.
         want: Code,
     },
-    /// The request is longer than a frame can be. Nothing was sent.
+    /// The request exceeds the frame size limit. Nothing was sent.
     #[error("the request can't be sent")]
     TooLong(#[source] FrameError),
-    /// An earlier request was given up before its answer had come. Nothing was sent.
+    /// An earlier request was abandoned before its response arrived. Nothing was sent.
     #[error("an earlier request was given up; connect anew")]
     OutOfStep,
 }
 
 impl ConnectionError {
-    /// What to do about it.
+    /// Returns a suggested remedy for the user.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
@@ -67,7 +67,8 @@ impl ConnectionError {
         }
     }
 
-    /// Whether the same request would be refused again by every server, until the data, a permission or a quota changes.
+    /// Whether the error is permanent: every server would refuse the request until the data, a permission or a quota
+    /// changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -83,7 +84,7 @@ impl ConnectionError {
         matches!(self, Self::Server(text) if meaning(text).is_throttled)
     }
 
-    /// Whether the request may have been done all the same, by some replicas at least.
+    /// Whether the request may have taken effect on some replicas despite the error.
     #[must_use]
     pub fn may_be_done(&self) -> bool {
         match self {
@@ -94,10 +95,10 @@ impl ConnectionError {
     }
 }
 
-/// Why a request got no answer, after all attempts.
+/// The failure of a request after all attempts.
 #[derive(Debug)]
 pub struct Error {
-    /// How many attempts there were.
+    /// The number of attempts.
     pub attempts: u32,
     /// The server of the last attempt.
     pub host: String,
@@ -106,13 +107,13 @@ pub struct Error {
 }
 
 impl Error {
-    /// Whether a server answered, and refused.
+    /// Whether a server sent an error response.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
         matches!(self.cause, ConnectionError::Server(_))
     }
 
-    /// Whether the request may have been done all the same.
+    /// Whether the outcome is unknown: the request may have taken effect despite the error.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.cause.may_be_done()

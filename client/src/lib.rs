@@ -1,7 +1,7 @@
-//! A client of Rondel, and of any server that speaks Riak's Protocol Buffers interface.
+//! An async client for Rondel, and for any server with Riak's Protocol Buffers API.
 //!
-//! A [`Client`] knows several servers, shares a few connections among all tasks that use it, and tries again where that is
-//! harmless. A write keeps one id over all its tries, so that a server which has done it already does not do it twice.
+//! A [`Client`] balances requests over several servers, shares a connection pool among its tasks, and retries where
+//! that is safe. All attempts of a write carry one request id, so that a server can deduplicate them.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), rondel_client::Error> {
@@ -12,7 +12,7 @@
 //! users.set("ann", Value::from("Ann").indexed("city_bin", "Bergen")).await?;
 //! let ann = users.get("ann").await?.expect("just written");
 //! assert_eq!(ann.value().text(), Some("Ann"));
-//! // Replaces what was read, and nothing that somebody else has written since.
+//! // Replaces the value that was read. Concurrent writes become siblings.
 //! users.put("ann", "Anna", &ann.context).await?;
 //! for found in users.query("city_bin", Terms::Is("Bergen".into())).collect().await? {
 //!     println!("{:?}", found.key);
@@ -20,7 +20,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Keys of types with a data type hold values that merge by themselves:
+//! Buckets whose type has a `datatype` hold CRDTs:
 //!
 //! ```no_run
 //! # async fn run(client: rondel_client::Client) -> Result<(), rondel_client::Error> {
@@ -32,9 +32,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A cluster with security wants to know who asks: [`Client::with_login`].
+//! To authenticate to a cluster with security enabled, use [`Client::with_login`].
 //!
-//! [`Client::call`] sends any other message of the interface.
+//! [`Client::call`] sends any other message of the API.
 
 mod attempts;
 mod bucket;

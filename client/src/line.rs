@@ -1,5 +1,5 @@
-//! A connection that many tasks share. Requests leave as they come, without waiting for the answers before them; the
-//! server answers in their order.
+//! Request pipelining on a connection that many tasks share. Requests are sent without waiting for earlier responses,
+//! and the server responds in order.
 
 use crate::{
     connection::{READ_BYTES, next_frame, understand},
@@ -24,7 +24,7 @@ use tokio::{
 
 /// Requests that wait to be written.
 const QUEUE_LEN: usize = 64;
-/// Requests up to this size leave together.
+/// Queued requests are coalesced into writes of up to this size.
 const TOGETHER_BYTES: usize = 64 << 10;
 
 type Answer = Result<Bytes, ConnectionError>;
@@ -40,9 +40,9 @@ type Due = (Code, oneshot::Sender<Answer>);
 #[derive(Debug)]
 pub(crate) struct Line {
     requests: mpsc::Sender<Pending>,
-    /// Requests without an answer.
+    /// Requests in flight.
     load: Arc<AtomicUsize>,
-    /// The server has kept somebody waiting for too long.
+    /// Set when a request has timed out.
     is_broken: AtomicBool,
     tasks: [JoinHandle<()>; 2],
 }
@@ -68,7 +68,7 @@ impl Line {
         self.is_broken.load(Ordering::Relaxed) || self.tasks.iter().any(JoinHandle::is_finished)
     }
 
-    /// The payload of the answer to one request.
+    /// Sends a request, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Code, limit: Duration) -> Answer {
         let _load = Load::on(&self.load);
         let (answer, answered) = oneshot::channel();
@@ -91,7 +91,7 @@ impl Drop for Line {
     }
 }
 
-/// Counts a request for as long as somebody waits for it.
+/// Counts a request as in flight while its caller waits.
 struct Load(Arc<AtomicUsize>);
 
 impl Load {
@@ -107,7 +107,7 @@ impl Drop for Load {
     }
 }
 
-/// Ends when the line is dropped, or when the server takes no more.
+/// The writer task. It ends when the line is dropped or a write fails.
 async fn write_all(
     mut stream: WriteHalf,
     mut pending: mpsc::Receiver<Pending>,
@@ -119,7 +119,7 @@ async fn write_all(
             if answer.is_closed() {
                 continue;
             }
-            // Whoever reads has ended, and drops what is due.
+            // The reader task has ended, so this request is not sent.
             if let Err(mpsc::error::SendError((_, answer))) = due.send((want, answer)) {
                 let _ = answer.send(Err(ConnectionError::Unsent));
                 return;
@@ -139,8 +139,8 @@ async fn write_all(
     }
 }
 
-/// Ends when the line is dropped, or when the server has nothing more to say: also while nothing is due, so that no request
-/// is sent after a server that has hung up.
+/// The reader task. It ends when the line is dropped or the server closes the connection. It also reads while idle, so
+/// that no request is sent on a closed connection.
 async fn read_all(mut stream: ReadHalf, mut due: mpsc::UnboundedReceiver<Due>) {
     let mut received = BytesMut::new();
     loop {
@@ -148,7 +148,7 @@ async fn read_all(mut stream: ReadHalf, mut due: mpsc::UnboundedReceiver<Due>) {
         let next = tokio::select! {
             biased;
             next = due.recv() => next,
-            // Something has come, or the end. An answer can only be there if it was due before.
+            // Data or end of stream. A valid response always has its request queued already.
             read = stream.read_buf(&mut received) => match read {
                 Ok(0) | Err(_) => None,
                 Ok(_) => due.try_recv().ok(),
@@ -160,7 +160,7 @@ async fn read_all(mut stream: ReadHalf, mut due: mpsc::UnboundedReceiver<Due>) {
             Err(error) => Err(error),
         };
         let goes_on = matches!(payload, Ok(_) | Err(ConnectionError::Server(_)));
-        // Nobody waits any more if the request was given up.
+        // The caller may have abandoned the request.
         let _ = answer.send(payload);
         if !goes_on {
             return;

@@ -1,49 +1,49 @@
-//! Objects as programs read and write them.
+//! Objects, values and causal contexts.
 
 use bytes::Bytes;
 use rondel_proto::riak::messages::{RpbContent, RpbGetResp, RpbPair};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A value with what is said about it.
+/// A value and its metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Value {
     /// The value itself.
     pub bytes: Bytes,
     /// Its media type, such as `application/json`.
     pub content_type: Bytes,
-    /// Metadata that means something to programs alone.
+    /// User metadata, which the server does not interpret.
     pub meta: Vec<(Bytes, Bytes)>,
-    /// Fields, which end in `_bin` or `_int`, and terms under which the object is to be found.
+    /// Secondary index entries: a field that ends in `_bin` or `_int`, and a term.
     pub indexes: Vec<(Bytes, Bytes)>,
-    /// Writes: after which time it reads as deleted, to the second. Default: as the bucket has it.
+    /// For writes: the time to live, with a resolution of one second. Defaults to the bucket's.
     pub ttl: Option<Duration>,
-    /// Reads: when it was written.
+    /// For reads: when the value was written.
     pub written_at: Option<SystemTime>,
-    /// Reads: when it will read as deleted.
+    /// For reads: when the value expires.
     pub expires_at: Option<SystemTime>,
 }
 
 impl Value {
-    /// A value of this media type.
+    /// Creates a value with the given media type.
     pub fn new(content_type: impl Into<Bytes>, bytes: impl Into<Bytes>) -> Self {
         Self { bytes: bytes.into(), content_type: content_type.into(), ..Self::default() }
     }
 
-    /// The same value, found under a term of a field.
+    /// Adds a secondary index entry.
     #[must_use]
     pub fn indexed(mut self, field: impl Into<Bytes>, term: impl ToString) -> Self {
         self.indexes.push((field.into(), term.to_string().into()));
         self
     }
 
-    /// The same value, which reads as deleted after this time.
+    /// Sets the time to live.
     #[must_use]
     pub fn expiring(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// The value as text, if it is.
+    /// Returns the value as text, if it is UTF-8.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(&self.bytes).ok()
@@ -101,12 +101,12 @@ impl From<Bytes> for Value {
     }
 }
 
-/// What a key holds: one value or, after writes that did not see each other, several siblings.
+/// A key's contents: one value, or several siblings after concurrent writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Object {
-    /// At least one; the newest first.
+    /// The siblings, newest first. Never empty.
     pub values: Vec<Value>,
-    /// What has been read: a write that carries it replaces these values, and no others.
+    /// The causal context. A write with this context replaces exactly these values.
     pub context: Context,
 }
 
@@ -117,7 +117,7 @@ impl Object {
         &self.values[0]
     }
 
-    /// None if there is nothing.
+    /// Returns `None` if the response has no live value.
     pub(crate) fn of(answer: RpbGetResp) -> Option<Self> {
         let live = answer.content.into_iter().filter(|content| content.deleted != Some(true));
         let values: Vec<Value> = live.map(Value::of).collect();
@@ -126,7 +126,7 @@ impl Object {
     }
 }
 
-/// What a writer has seen. The default has seen nothing.
+/// A causal context: an opaque record of what a client has read. The default is empty, and replaces nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Context(pub(crate) Option<Bytes>);
 

@@ -1,18 +1,18 @@
-//! What to make of a server's refusal: it is a text, as Riak has it, and the same request may succeed a moment later, or
-//! never.
+//! Error classification: whether a server's error response is permanent or transient. As in Riak, the error is only a
+//! text.
 
-/// What the same request would come to if it were sent again.
+/// The classification of an error response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Refusal {
-    /// Whether it would be refused again, by every server and at any time.
+    /// Whether every server would refuse a retry.
     pub(crate) is_final: bool,
     /// Whether a rate limit rejected the request before any of it ran.
     pub(crate) is_throttled: bool,
-    /// What to do.
+    /// A suggested remedy.
     pub(crate) advice: &'static str,
 }
 
-/// Beginnings of refusals that are final, and what to do about each.
+/// Prefixes of permanent errors, each with its remedy.
 const FINAL: &[(&str, &str)] = &[
     (
         "too_many_siblings",
@@ -86,7 +86,7 @@ const LIMIT: &str = "keep the request within the limit that is named";
 const OTHER_CLIENT: &str = "correct the request";
 const OTHER_SERVER: &str = "check that the address is that of a node's `listen.pb`";
 
-/// Parts of refusals that are final, wherever they stand.
+/// Substrings of permanent errors, each with its remedy.
 const FINAL_PARTS: &[(&str, &str)] = &[
     ("is not supported by this server", OTHER_SERVER),
     ("is not enabled", OTHER_SERVER),
@@ -98,13 +98,13 @@ const FINAL_PARTS: &[(&str, &str)] = &[
     ("the index entries of the object ", LIMIT),
     ("; at most ", LIMIT),
     ("the context would give the ", "give the context exactly as a read has returned it"),
-    // Riak's, as Erlang terms within others.
+    // Riak nests these in other Erlang terms.
     ("{field_parsing_failed,", INDEX),
     ("{unknown_field_type,", INDEX),
     ("{indexes_not_supported,", "ask a server whose store has indexes"),
 ];
 
-/// What this text of a server means.
+/// Classifies a server's error text.
 pub(crate) fn meaning(text: &str) -> Refusal {
     if let Some(advice) = throttling_advice(text) {
         return Refusal { is_final: false, is_throttled: true, advice };

@@ -8,7 +8,7 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// The time was up first.
+/// The error of a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("timeout")]
 pub struct Elapsed;
@@ -30,7 +30,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHand
     tokio::spawn(task)
 }
 
-/// A number that no other client has drawn.
+/// Returns 128 random bits for a unique id.
 ///
 /// # Panics
 /// The operating system has no randomness.

@@ -1,4 +1,4 @@
-//! The servers that a client knows, and its connections to them.
+//! Server selection and the per-server connection pools.
 
 use crate::{connection::Connection, error::ConnectionError, line::Line, runtime, socket::Login};
 use bytes::Bytes;
@@ -11,14 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A server that could not be reached is asked last for so long.
+/// How long an unreachable server is tried last.
 const AVOID: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Servers {
     hosts: Vec<Host>,
     next: AtomicUsize,
-    /// Whether each request goes to the next one.
+    /// Whether requests are distributed round robin.
     spread: bool,
 }
 
@@ -47,7 +47,7 @@ impl Servers {
         &self.hosts
     }
 
-    /// The host that is to be asked next: in turn, but for those that could not be reached just now.
+    /// Returns the host for the next request, avoiding those that were recently unreachable.
     pub(crate) fn choose(&self) -> usize {
         let first = if self.spread { self.next.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let mut turn = (0..self.hosts.len()).map(|step| first.wrapping_add(step) % self.hosts.len());
@@ -63,9 +63,9 @@ pub(crate) struct Host {
     timeout: Duration,
     lines_max: usize,
     lines: Mutex<Vec<Arc<Line>>>,
-    /// Held while a line is made: of many that need one, one makes it.
+    /// Held while connecting, so that concurrent requests open only one new connection.
     turn: tokio::sync::Mutex<()>,
-    /// Connections for one request at a time that nobody uses now.
+    /// Idle exclusive connections.
     idle: Mutex<Vec<Connection>>,
     failed_at: Mutex<Option<Instant>>,
 }
@@ -75,7 +75,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Host {
-    /// The payload of the answer to a request, over a connection that others may use at the same time.
+    /// Sends a request on a shared connection, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Code) -> Result<Bytes, ConnectionError> {
         let line = match self.line() {
             Some(line) => line,
@@ -94,8 +94,8 @@ impl Host {
         Ok(line)
     }
 
-    /// The least busy connection; none if there should be one more. A server does what comes over one connection in
-    /// turn, so they are shared only when there are as many as there may be.
+    /// Returns the least busy connection, or `None` if another should be opened. A server handles a connection's
+    /// requests in order, so connections are shared only when the pool is full.
     fn line(&self) -> Option<Arc<Line>> {
         let mut lines = lock(&self.lines);
         lines.retain(|line| !line.is_broken());
@@ -103,7 +103,7 @@ impl Host {
         (least.load() == 0 || lines.len() >= self.lines_max).then(|| least.clone())
     }
 
-    /// A connection that nobody else uses.
+    /// Returns an exclusive connection.
     pub(crate) async fn connection(&self) -> Result<Connection, ConnectionError> {
         let idle = {
             let mut idle = lock(&self.idle);
@@ -116,14 +116,14 @@ impl Host {
         }
     }
 
-    /// Keeps a connection for later, if it is of use.
+    /// Returns a connection to the pool, if it is reusable.
     pub(crate) fn put_back(&self, connection: Connection) {
         if connection.is_in_step() {
             lock(&self.idle).push(connection);
         }
     }
 
-    /// Others are asked first for a while, and no connection from before is used again.
+    /// Marks the host as unreachable for a while, and discards its pooled connections.
     pub(crate) fn has_failed(&self) {
         *lock(&self.failed_at) = Some(runtime::now());
         lock(&self.idle).clear();

@@ -1,4 +1,4 @@
-//! Connecting to a server, and saying who one is: Riak's `RpbStartTls`, the handshake, then `RpbAuthReq`.
+//! Connection setup and authentication: Riak's `RpbStartTls`, the TLS handshake, then `RpbAuthReq`.
 
 use crate::{
     connection::{next_frame, understand},
@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_rustls::client::TlsStream;
 
-/// Who a client is, to a cluster with security.
+/// Credentials for a cluster with security enabled.
 #[derive(Clone)]
 pub struct Login {
     user: String,
@@ -31,8 +31,8 @@ impl fmt::Debug for Login {
 }
 
 impl Login {
-    /// By a password. `authorities` are the certificates, in PEM, of those whom the client trusts to know the servers:
-    /// what `rondel security ca` prints, or the file of an authority of one's own.
+    /// Authenticates with a password. `authorities` holds the trusted CA certificates in PEM: the output of `rondel
+    /// security ca`, or an external CA's.
     ///
     /// # Errors
     /// [`BadCertificate`]: there is no certificate in `authorities`.
@@ -44,7 +44,8 @@ impl Login {
         Self::new(user.into(), password.into(), authorities, None)
     }
 
-    /// By a certificate with the user's name, and its key, both in PEM: what `rondel security certificate` prints.
+    /// Authenticates with a client certificate in the user's name and its key, both in PEM, as printed by `rondel
+    /// security certificate`.
     ///
     /// # Errors
     /// [`BadCertificate`].
@@ -78,7 +79,7 @@ pub(crate) type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 
 impl Socket {
-    /// Connects, and logs in if the client has a login.
+    /// Connects, and authenticates if the client has credentials.
     pub(crate) async fn connect(
         address: &str,
         limit: Duration,
@@ -109,7 +110,8 @@ impl Socket {
         }
     }
 
-    /// Whether the server has neither hung up nor said anything. Over TLS that shows with the next request.
+    /// Whether the server has neither closed the connection nor sent data. Over TLS, only the next request detects
+    /// that.
     pub(crate) fn is_silent(&self) -> bool {
         match self {
             Self::Plain(stream) => {

@@ -1,4 +1,4 @@
-//! A server whose answers a test makes up.
+//! A mock server with scripted responses.
 
 use crate::{connection::next_frame, runtime};
 use bytes::BytesMut;
@@ -18,7 +18,7 @@ pub(crate) struct TestServer {
 }
 
 impl TestServer {
-    /// Gives these answers to requests; for none it hangs up.
+    /// Starts a server that responds with `answer`, and closes the connection if that returns `None`.
     pub(crate) async fn start(answer: impl Fn(Frame) -> Option<Vec<u8>> + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -45,7 +45,7 @@ impl TestServer {
         self.connections.load(Ordering::Relaxed)
     }
 
-    /// An address where nobody listens.
+    /// Returns an address that refuses connections.
     pub(crate) async fn dead_address() -> String {
         TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
     }

@@ -1,4 +1,4 @@
-//! The client's end of TLS, for Protocol Buffers and for HTTP.
+//! Client-side TLS for Protocol Buffers and HTTP.
 
 use rondel_pki::{PemFile, PkiError};
 use rustls::{ClientConfig, pki_types::ServerName, sign::SingleCertAndKey};
@@ -6,7 +6,7 @@ use std::{io, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Certificates can't be used.
+/// A certificate or key is missing, corrupt or unsupported.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct BadCertificate(String);
@@ -41,10 +41,10 @@ pub fn client_config(authorities: &[u8], own: Option<&[u8]>) -> Result<Arc<Clien
     Ok(Arc::new(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
 }
 
-/// Begins TLS with the server at `host:port`.
+/// Performs the TLS handshake with the server at `host:port`.
 ///
 /// # Errors
-/// It is not one whom an authority knows by this name, or it hangs up.
+/// The server's certificate is not trusted or not valid for the host, or the connection breaks.
 pub async fn connect(
     config: Arc<ClientConfig>,
     address: &str,

@@ -8,9 +8,9 @@ use std::io::BufRead;
 
 /// The cells of one row, before the header gives them a meaning.
 pub(crate) struct RawRow {
-    /// Where it begins, from 1.
+    /// The line in which the row begins, from 1.
     pub(crate) line: u64,
-    /// How many bytes of text it is.
+    /// The size of the row's text.
     pub(crate) bytes: u64,
     pub(crate) cells: Vec<Vec<u8>>,
     /// Set if the cell boundaries are unreliable.
@@ -21,13 +21,13 @@ pub(crate) struct RawRow {
 pub(crate) struct Splitter<R> {
     text: R,
     delimiter: u8,
-    /// Whether a cell may stand in quotes; else they are text like any other.
+    /// Whether cells may be quoted. Otherwise quotes are literal.
     has_quotes: bool,
     row_bytes_max: u64,
     line: u64,
 }
 
-/// Where in a cell the next byte stands.
+/// The parser's state within a cell.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum At {
     Begin,
@@ -35,12 +35,12 @@ enum At {
     Quoted,
     /// After a quote that ends the cell, unless another one follows.
     Closed,
-    /// After that quote and blanks, which are text as those around other cells are.
+    /// After a closing quote and whitespace, which is kept, as it is around unquoted cells.
     Past,
 }
 
 impl<R: BufRead> Splitter<R> {
-    /// The rows of a text whose first byte is in this line.
+    /// Creates a splitter for a text that begins at line `line`.
     pub(crate) fn new(text: R, delimiter: u8, options: &ReadOptions, line: u64) -> Self {
         Self {
             text,
@@ -79,7 +79,7 @@ impl<R: BufRead> Splitter<R> {
                     if byte.is_none() {
                         return Ok(None);
                     }
-                    // A blank line, or the rest of the end of the one before.
+                    // A blank line, or the rest of the previous line ending.
                     (row.line, row.bytes) = (self.line, 0);
                 }
                 _ if ends => {
@@ -104,7 +104,7 @@ impl<R: BufRead> Splitter<R> {
                 }
                 Some(byte) => {
                     cell.push(byte);
-                    // A cell of several lines may be two, each with a quote that is text.
+                    // A multi-line cell may really be two cells with literal quotes.
                     let may_follow = matches!(byte, b' ' | b'\t') && opened == self.line;
                     at = match at {
                         At::Quoted => At::Quoted,
@@ -171,7 +171,7 @@ mod tests {
     }
 
     proptest! {
-        /// As another program writes and reads them.
+        /// Differential test against the `csv` crate.
         #[test]
         fn rows_are_cut_as_others_do(rows in prop::collection::vec(prop::collection::vec("[a,\"\r\n ]{0,4}", 1..4), 0..6)) {
             let mut text = csv::WriterBuilder::new().flexible(true).from_writer(Vec::new());
@@ -182,7 +182,7 @@ mod tests {
             prop_assert_eq!(found.into_iter().map(|(_, row, _)| row).collect::<Vec<_>>(), cut_by_others(&text));
         }
 
-        /// Others take everything.
+        /// The `csv` crate accepts any input, so only input that this splitter accepts is compared.
         #[test]
         fn what_is_taken_is_what_others_take(text in "([a ]{0,2}|\"[a,\n ]{0,2}\"[\" ]?|[,\r\n\"]){0,8}") {
             let found = cut(&text, true);

@@ -10,9 +10,9 @@ use std::{
     path::Path,
 };
 
-/// What is decoded at once.
+/// Bytes decoded at once.
 const CHUNK_BYTES: usize = 16 << 10;
-/// As many bytes as an encoding shows itself by.
+/// Bytes needed to detect an encoding.
 const SIGN_BYTES: usize = 4;
 /// The size limit of [`read_text`], which holds the whole file in memory.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
@@ -20,7 +20,7 @@ const TEXT_BYTES_MAX: u64 = 64 << 20;
 /// A source whose first bytes have been looked at.
 pub(crate) type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
 
-/// The first bytes of a source, at least `min` if there are so many, and all of it.
+/// Returns the first bytes of `source`, at least `min` if it has that many, and a reader of the whole source.
 ///
 /// # Errors
 /// The source can't be read.
@@ -73,7 +73,7 @@ fn text_of(source: impl Read, bytes_max: u64) -> io::Result<String> {
     String::from_utf8(bytes).map_err(wrong)
 }
 
-/// A text as UTF-8, without its byte-order mark.
+/// A reader that transcodes to UTF-8 and drops the byte-order mark.
 pub(crate) struct Utf8<R> {
     source: Peeked<R>,
     decoding: Option<Decoding>,
@@ -83,15 +83,14 @@ struct Decoding {
     decoder: Decoder,
     raw: Vec<u8>,
     text: Vec<u8>,
-    /// What of both is still to be taken.
+    /// The unconsumed ranges of the raw and the decoded buffer.
     raw_left: std::ops::Range<usize>,
     text_left: std::ops::Range<usize>,
     ended: bool,
 }
 
 impl<R: Read> Utf8<R> {
-    /// Reads a text in the encoding that its byte-order mark or its first characters show, or else in the one that is
-    /// named, or else in UTF-8.
+    /// Detects the encoding from the byte-order mark or the first characters. Falls back to `named`, and then to UTF-8.
     ///
     /// # Errors
     /// The source can't be read.
@@ -161,7 +160,7 @@ mod tests {
     use encoding_rs::WINDOWS_1252;
     use proptest::prelude::*;
 
-    /// A source that gives a few bytes at a time.
+    /// A reader that returns a few bytes at a time.
     struct Trickle(Vec<u8>, usize);
 
     impl Read for Trickle {

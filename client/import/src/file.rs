@@ -11,11 +11,11 @@ use std::{
     io::{self, BufRead, BufReader, Read},
 };
 
-/// How much is read at once. Progress counts it as done, so it is little.
+/// Bytes read at once. Small, because progress reports count them as done.
 const READ_BYTES: usize = 32 << 10;
-/// What is looked at to tell what a file is; a tar archive shows itself last.
+/// Bytes inspected to detect the format. The signature of tar comes last.
 const HEAD_BYTES: usize = 512;
-/// What most kinds of files show themselves by.
+/// Bytes needed for most signatures.
 const SIGN_BYTES: usize = 6;
 
 /// A file format that is recognised by its signature and cannot be imported.

@@ -17,7 +17,7 @@ use std::{
     rc::Rc,
 };
 
-/// How far the first line is looked at to tell what the text is.
+/// How much of the first line is inspected to detect the format.
 const FIRST_LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// The properties of a file that [`read`] cannot detect.
@@ -136,7 +136,7 @@ fn lines(mut text: impl BufRead, options: &ReadOptions, take: &mut impl Take) ->
     Ok(())
 }
 
-/// JSON texts that may be longer than a line: the elements of an array, or one after the other.
+/// Reads JSON values that may span lines: the elements of an array, or concatenated values.
 fn values(
     text: impl Read,
     options: &ReadOptions,
@@ -178,7 +178,7 @@ fn values(
     })
 }
 
-/// Gives the elements of an array away as they come, until nobody wants more.
+/// Streams the elements of an array to a callback, until it returns false.
 struct Elements<'a, F>(&'a mut F);
 
 impl<'de, F: FnMut(Box<RawValue>) -> bool> Visitor<'de> for Elements<'_, F> {
@@ -198,21 +198,21 @@ impl<'de, F: FnMut(Box<RawValue>) -> bool> Visitor<'de> for Elements<'_, F> {
     }
 }
 
-/// A source that knows where the record begins that is being read from it, and ends if that becomes too long.
+/// A reader that tracks the line and size of the current record, and stops if the record is too long.
 struct Watched<R> {
     source: R,
     place: SourcePlace,
     record_bytes_max: u64,
 }
 
-/// Where a [`Watched`] source stands.
+/// The position of a [`Watched`] reader.
 #[derive(Clone, Default)]
 struct SourcePlace(Rc<Counts>);
 
 #[derive(Default)]
 struct Counts {
     lines: Cell<u64>,
-    /// The line of the first byte of the record that is no space, bracket or comma.
+    /// The line of the record's first byte, ignoring spaces, brackets and commas.
     began: Cell<Option<u64>>,
     bytes: Cell<u64>,
 }
@@ -225,7 +225,7 @@ impl<R: Read> Watched<R> {
 }
 
 impl SourcePlace {
-    /// The line in which the record began that has just been read, and its bytes; the next one begins.
+    /// Returns the first line and the size of the record just read, and starts the next one.
     fn next(&self) -> (u64, u64) {
         (self.0.began.take().unwrap_or(self.0.lines.get() + 1), self.0.bytes.take())
     }

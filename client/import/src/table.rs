@@ -8,13 +8,13 @@ use crate::{
 };
 use std::io::BufRead;
 
-/// What may stand between two cells; of equally frequent ones the first.
+/// Candidate delimiters. Of equally frequent ones, the first wins.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
 /// Reads all rows below the header; `first` is the first line that is not blank.
 ///
 /// # Errors
-/// The header is none, or the text can't be read.
+/// The header is invalid, or the text can't be read.
 pub(crate) fn read(
     text: impl BufRead,
     first: &[u8],

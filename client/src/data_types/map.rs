@@ -1,11 +1,11 @@
-//! Maps: what they hold, and what is to become of it. Fields of different types may have one name.
+//! CRDT maps: their values and updates. A field is identified by its name and its type.
 
 use bytes::Bytes;
 use rondel_proto::riak::messages::{
     CounterOp, FlagOp, MapEntry, MapField, MapFieldType, MapOp, MapUpdate, SetOp,
 };
 
-/// What a map held when it was read.
+/// A map's value at the time it was read.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Map(Vec<MapEntry>);
 
@@ -36,13 +36,13 @@ impl Map {
         self.entry(name, MapFieldType::Register)?.register_value.as_ref()
     }
 
-    /// A flag; off if there is none.
+    /// A flag; false if there is none.
     #[must_use]
     pub fn flag(&self, name: &str) -> bool {
         self.entry(name, MapFieldType::Flag).is_some_and(|entry| entry.flag_value == Some(true))
     }
 
-    /// A map in it; an empty one if there is none.
+    /// A nested map; empty if there is none.
     #[must_use]
     pub fn map(&self, name: &str) -> Self {
         Self(self.entry(name, MapFieldType::Map).map(|entry| entry.map_value.clone()).unwrap_or_default())
@@ -55,18 +55,18 @@ impl Map {
     }
 }
 
-/// Changes of a map that take effect together.
+/// A batch of map updates that is applied atomically.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct MapChange(MapOp);
 
 impl MapChange {
-    /// No change yet.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Counts up, or down by less than nothing.
+    /// Increments a counter. A negative `amount` decrements it.
     #[must_use]
     pub fn count(self, name: &str, amount: i64) -> Self {
         let counter_op = Some(CounterOp { increment: Some(amount) });
@@ -87,27 +87,27 @@ impl MapChange {
         self.with(name, MapFieldType::Set, |update| update.set_op = set_op)
     }
 
-    /// Writes a register. Of several at the same time the last counts.
+    /// Sets a register. Of concurrent writes, the last one wins.
     #[must_use]
     pub fn assign(self, name: &str, value: impl Into<Bytes>) -> Self {
         let value = value.into();
         self.with(name, MapFieldType::Register, |update| update.register_op = Some(value))
     }
 
-    /// Sets a flag on or off. Of both at the same time, on wins.
+    /// Enables or disables a flag. If both happen concurrently, enabling wins.
     #[must_use]
     pub fn flag(self, name: &str, is_on: bool) -> Self {
         let op = if is_on { FlagOp::Enable } else { FlagOp::Disable };
         self.with(name, MapFieldType::Flag, |update| update.flag_op = Some(op.into()))
     }
 
-    /// Changes a map in it.
+    /// Updates a nested map.
     #[must_use]
     pub fn within(self, name: &str, change: Self) -> Self {
         self.with(name, MapFieldType::Map, |update| update.map_op = Some(Box::new(change.0)))
     }
 
-    /// Removes a field with all that it held when it was read.
+    /// Removes a field, with the contents that the causal context has observed.
     #[must_use]
     pub fn remove(mut self, name: &str, kind: MapFieldType) -> Self {
         self.0.removes.push(field(name, kind));

@@ -1,7 +1,6 @@
-//! Values that merge by themselves: counters, sets, maps and HyperLogLogs. The bucket's type says which of them its
-//! keys hold.
+//! CRDTs: counters, sets, maps and HyperLogLogs. The bucket type determines which of them a bucket holds.
 //!
-//! A change that may have been done is not sent again, since it would count twice: its error says
+//! An update that may have been applied is not retried, since it could count twice. Its error reports
 //! [`is_unknown`](Error::is_unknown).
 
 mod map;
@@ -12,7 +11,7 @@ use crate::{bucket::Bucket, error::Error, object::Context};
 use bytes::Bytes;
 use rondel_proto::riak::{QuorumArg, messages::*};
 
-/// Names one value; the handles are made of it.
+/// The bucket and key behind each handle.
 #[derive(Debug, Clone)]
 struct ValueName {
     bucket: Bucket,
@@ -57,44 +56,44 @@ impl ValueName {
     }
 }
 
-/// Makes the handles.
+/// Handles to CRDTs.
 impl Bucket {
     fn named(&self, key: impl AsRef<[u8]>) -> ValueName {
         ValueName { bucket: self.clone(), key: Bytes::copy_from_slice(key.as_ref()) }
     }
 
-    /// A counter.
+    /// Returns a handle to a counter.
     pub fn counter(&self, key: impl AsRef<[u8]>) -> Counter {
         Counter(self.named(key))
     }
 
-    /// A set.
+    /// Returns a handle to a set.
     pub fn set_of(&self, key: impl AsRef<[u8]>) -> Set {
         Set(self.named(key))
     }
 
-    /// A set that only grows.
+    /// Returns a handle to a grow-only set.
     pub fn growing_set(&self, key: impl AsRef<[u8]>) -> GrowingSet {
         GrowingSet(self.named(key))
     }
 
-    /// A HyperLogLog, which counts different elements without keeping them.
+    /// Returns a handle to a HyperLogLog, which estimates the number of distinct elements without storing them.
     pub fn hyper_log_log(&self, key: impl AsRef<[u8]>) -> HyperLogLog {
         HyperLogLog(self.named(key))
     }
 
-    /// A map.
+    /// Returns a handle to a map.
     pub fn map(&self, key: impl AsRef<[u8]>) -> MapHandle {
         MapHandle(self.named(key))
     }
 }
 
-/// A counter of a cluster.
+/// A handle to a counter.
 #[derive(Debug, Clone)]
 pub struct Counter(ValueName);
 
 impl Counter {
-    /// Its value; 0 if nobody has counted yet.
+    /// Returns the value, or 0 if the counter does not exist.
     ///
     /// # Errors
     /// [`Error`].
@@ -102,22 +101,22 @@ impl Counter {
         Ok(self.0.fetch().await?.and_then(|(value, _)| value.counter_value).unwrap_or(0))
     }
 
-    /// Counts up, or down by less than nothing.
+    /// Increments the counter. A negative `amount` decrements it.
     ///
     /// # Errors
-    /// [`Error`]; see [`Error::is_unknown`] before counting again.
+    /// [`Error`]. Check [`Error::is_unknown`] before retrying.
     pub async fn add(&self, amount: i64) -> Result<(), Error> {
         let counter_op = Some(CounterOp { increment: Some(amount) });
         self.0.update(DtOp { counter_op, ..DtOp::default() }, None).await.map(drop)
     }
 }
 
-/// A set of a cluster.
+/// A handle to an observed-remove set.
 #[derive(Debug, Clone)]
 pub struct Set(ValueName);
 
 impl Set {
-    /// Its elements, and the context with which they can be removed.
+    /// Returns the elements, and the causal context for removing them.
     ///
     /// # Errors
     /// [`Error`].
@@ -134,7 +133,7 @@ impl Set {
         self.change(bytes(elements), Vec::new(), None).await
     }
 
-    /// Removes elements as they were when `seen` was read. What others have added since stays.
+    /// Removes elements as observed by `seen`. Concurrent additions win.
     ///
     /// # Errors
     /// [`Error`].
@@ -157,12 +156,12 @@ impl Set {
     }
 }
 
-/// A set of a cluster that only grows.
+/// A handle to a grow-only set.
 #[derive(Debug, Clone)]
 pub struct GrowingSet(ValueName);
 
 impl GrowingSet {
-    /// Its elements.
+    /// Returns the elements.
     ///
     /// # Errors
     /// [`Error`].
@@ -180,12 +179,12 @@ impl GrowingSet {
     }
 }
 
-/// A HyperLogLog of a cluster.
+/// A handle to a HyperLogLog.
 #[derive(Debug, Clone)]
 pub struct HyperLogLog(ValueName);
 
 impl HyperLogLog {
-    /// About how many different elements have been added.
+    /// Returns the estimated number of distinct elements.
     ///
     /// # Errors
     /// [`Error`].
@@ -203,12 +202,12 @@ impl HyperLogLog {
     }
 }
 
-/// A map of a cluster.
+/// A handle to a map.
 #[derive(Debug, Clone)]
 pub struct MapHandle(ValueName);
 
 impl MapHandle {
-    /// Its fields, and the context with which something can be removed from it.
+    /// Returns the fields, and the causal context for removals.
     ///
     /// # Errors
     /// [`Error`].
@@ -217,7 +216,7 @@ impl MapHandle {
         Ok(found.map(|(value, context)| (Map::of(value.map_value), context)).unwrap_or_default())
     }
 
-    /// Makes all changes at once. Those that remove something need the context of what was read.
+    /// Applies all changes atomically. Removals need the causal context of an earlier read.
     ///
     /// # Errors
     /// [`Error`].

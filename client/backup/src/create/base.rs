@@ -163,7 +163,7 @@ mod tests {
         }
     }
 
-    /// The next one has everything, and does not fail each time.
+    /// After a corrupt backup, the next one is full instead of failing.
     #[test]
     fn nothing_builds_on_a_damaged_copy() {
         let dir = tempfile::tempdir().unwrap();
@@ -186,8 +186,8 @@ mod tests {
         load(&directory, "2").unwrap();
     }
 
-    /// What comes over a link keeps its time. Deletes that are so old may be forgotten before the next copy: then only one
-    /// that has everything shows that they were made.
+    /// Cross-cluster replication preserves timestamps. Tombstones that old may be collected before the next backup, and
+    /// only a full backup then reflects those deletes.
     #[test]
     fn a_copy_goes_back_to_what_has_come_late() {
         let now_ms = 1_000 * HOUR_MS;
@@ -200,8 +200,8 @@ mod tests {
         assert_eq!(cutoff(&on_format_1, &settings(now_ms), u64::MAX), None);
     }
 
-    /// A node that is cut off takes writes alone. When it is back, the others get them with their old times: a copy of
-    /// what was written since the one before would lack them.
+    /// A partitioned node accepts writes alone, and later delivers them with their old timestamps. A cutoff at the
+    /// previous backup would miss them.
     #[test]
     fn a_copy_goes_back_to_when_everybody_was_there_who_is_there_now() {
         let dir = tempfile::tempdir().unwrap();

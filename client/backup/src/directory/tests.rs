@@ -77,7 +77,7 @@ fn what_a_later_copy_builds_on_stays() {
     assert_eq!(directory.remove_before(99).unwrap(), 0, "the newest copy is the last that goes");
 }
 
-/// Attempts that break off leave whole files, and on a large cluster many.
+/// Aborted attempts leave complete files behind, many of them on a large cluster.
 #[test]
 fn what_belongs_to_no_copy_can_be_cleared_away() {
     let dir = tempfile::tempdir().unwrap();
@@ -95,7 +95,7 @@ fn what_belongs_to_no_copy_can_be_cleared_away() {
     assert_eq!(directory.rows(&kept.files[0]).unwrap().count(), 1);
 }
 
-/// The service that takes copies goes on in a new cluster, which is still empty.
+/// The scheduled backup job keeps running against a new, still empty cluster.
 #[test]
 fn the_last_copy_of_a_lost_cluster_outlasts_the_first_ones_of_the_next() {
     let dir = tempfile::tempdir().unwrap();

@@ -41,7 +41,7 @@ fn last_of_previous_cluster<'a>(directory: &Directory, names: &'a [String]) -> O
 mod tests {
     use super::*;
 
-    /// The first copies of a new cluster lack what is only being brought back to it.
+    /// A new cluster's first backups lack the data that is still being restored.
     #[test]
     fn which_of_two_clusters_is_to_come_back_has_to_be_said() {
         let dir = tempfile::tempdir().unwrap();

@@ -11,10 +11,10 @@ use serde::{
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
-/// A JSON text without the space between its tokens, and with its strings in their plain form.
+/// Returns JSON without whitespace between tokens, and with normalised string escapes.
 ///
 /// # Errors
-/// A string is none, such as half of a surrogate pair.
+/// A string is invalid, for example because of an unpaired surrogate.
 pub(super) fn compact(json: &str) -> serde_json::Result<String> {
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
@@ -34,7 +34,7 @@ pub(super) fn compact(json: &str) -> serde_json::Result<String> {
     Ok(out)
 }
 
-/// How long the string is that a JSON text begins with, quotes included.
+/// Returns the length of the string literal that `json` begins with, including its quotes.
 fn string_bytes(json: &str) -> usize {
     let mut escaped = false;
     let end = json.bytes().skip(1).position(|byte| {
@@ -85,13 +85,13 @@ pub(super) fn attribute<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     parse_attribute(Box::<RawValue>::deserialize(deserializer)?.get().as_bytes()).map_err(D::Error::custom)
 }
 
-/// A name: a string, or a number as it is written.
+/// Deserializes a name from a string, or from a number's literal text.
 pub(super) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     let Some(Text(bytes)) = Option::<Text>::deserialize(deserializer)? else { return Ok(None) };
     String::from_utf8(bytes.to_vec()).map(Some).map_err(D::Error::custom)
 }
 
-/// The record that a JSON object is if one of its fields is the key.
+/// Parses a JSON object into an item whose key is the field `key_field`.
 pub(super) fn row(text: &str, key_field: &str) -> Result<Item, RecordError> {
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(RecordError::from_json)?;
     let alike = || fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(key_field)).map(|(_, key)| key);

@@ -107,7 +107,7 @@ impl Record {
         Self { bucket_type: bucket_type.map(str::to_owned), ..self }
     }
 
-    /// Reads one JSON text. With `key_field`, any object is a record: it is the value, and that field of it is the key.
+    /// Parses one record. With `key_field`, the whole object is the value, and that field is the key.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -160,7 +160,7 @@ impl Item {
     /// An object to store.
     ///
     /// # Errors
-    /// [`RecordError::Empty`]: no server would take it.
+    /// [`RecordError::Empty`] for an empty name, which no server accepts.
     pub(crate) fn new(bucket: Option<Bytes>, key: Bytes, content: RpbContent) -> Result<Self, RecordError> {
         if key.is_empty() {
             return Err(RecordError::Empty("key"));
