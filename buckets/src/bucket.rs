@@ -1,7 +1,7 @@
-//! Names: bucket types, buckets and keys, and how they make the key of a row.
+//! Row key encoding of bucket types, buckets and keys.
 //!
-//! A row's key is type and bucket, each behind its length, and then the key. So all rows of a bucket, and all of a
-//! type, share a prefix. The position on the ring is that of the three parts, by the whole key.
+//! A row key is the type and the bucket, each prefixed with its length, followed by the key. All rows of a bucket or
+//! type therefore share a prefix. The ring position is a hash of all three parts.
 
 use crate::error::NameError;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -10,15 +10,15 @@ use rondel_core::{
     ring::position_of,
 };
 
-/// The type of a bucket that names none.
+/// The name of the default bucket type.
 pub const DEFAULT_TYPE: &[u8] = b"default";
-/// What is kept free in a row's key for rows beside it: hints, and index entries in time.
+/// Bytes of a row key reserved for derived rows, such as hints and index entries.
 const RESERVED_BYTES: usize = 2_048;
-/// The longest type, bucket and key together, in bytes.
+/// The limit on the combined length of type, bucket and key, in bytes.
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - RESERVED_BYTES - 2 * LENGTH_BYTES;
 const LENGTH_BYTES: usize = 2;
-/// The longest name of a type. The bits that its length then leaves free in a row's key may say one day which part of a key
-/// chooses its position.
+/// The longest type name. The unused bits of its length field are reserved for selecting which part of a key determines
+/// its position.
 const TYPE_BYTES_MAX: usize = 4_095;
 
 /// A bucket: its type and its name, neither of them empty.
@@ -29,7 +29,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A bucket of the default type.
+    /// Returns a bucket of the default type.
     ///
     /// # Errors
     /// [`NameError::EmptyBucket`] or [`NameError::TooLong`].
@@ -37,7 +37,7 @@ impl Bucket {
         Self::typed(Bytes::from_static(DEFAULT_TYPE), name)
     }
 
-    /// A bucket of a type.
+    /// Returns a bucket of the type `kind`.
     ///
     /// # Errors
     /// [`NameError::EmptyType`], [`NameError::EmptyBucket`] or [`NameError::TooLong`].
@@ -51,26 +51,26 @@ impl Bucket {
         Ok(Self { kind, name })
     }
 
-    /// The same with memory of its own: names that a client has sent are slices of its request.
+    /// Returns a deep copy. Names from a client are slices of its request, and would keep that alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         let [kind, name] = [&self.kind, &self.name].map(|part| Bytes::copy_from_slice(part));
         Self { kind, name }
     }
 
-    /// Its type.
+    /// Returns the bucket type.
     #[must_use]
     pub fn kind(&self) -> &Bytes {
         &self.kind
     }
 
-    /// Its name.
+    /// Returns the bucket's name.
     #[must_use]
     pub fn name(&self) -> &Bytes {
         &self.name
     }
 
-    /// What all its rows begin with.
+    /// Returns the prefix of all row keys in the bucket.
     #[must_use]
     pub fn prefix(&self) -> Vec<u8> {
         let mut prefix = type_prefix(&self.kind);
@@ -78,7 +78,7 @@ impl Bucket {
         prefix
     }
 
-    /// The row of a key in it.
+    /// Returns the row key for `key` in this bucket.
     ///
     /// # Errors
     /// [`NameError::EmptyKey`] or [`NameError::TooLong`].
@@ -96,7 +96,7 @@ impl Bucket {
     }
 }
 
-/// What all rows of a type begin with.
+/// Returns the prefix of all row keys of a bucket type.
 #[doc(hidden)]
 #[must_use]
 pub fn type_prefix(kind: &[u8]) -> Vec<u8> {
@@ -129,19 +129,19 @@ pub fn key_term(bucket: &[u8], key: &[u8]) -> Vec<u8> {
     term
 }
 
-/// How many bytes of a row name its bucket, with its type.
+/// Returns the length of a row key's bucket prefix, including the type.
 #[must_use]
 pub fn bucket_bytes(row: &[u8]) -> usize {
     parts(row).map_or(0, |[.., key]| row.len() - key.len())
 }
 
-/// Where the row of a key stands on the ring: what the vnode of a service answers whose keys are in buckets.
+/// Returns the ring position of a row key. Services with buckets use it as their vnode's `position`.
 #[must_use]
 pub fn position(row: &[u8]) -> Position {
     parts(row).map_or_else(|| position_of(&[row]), |parts| position_of(&parts))
 }
 
-/// Whether a type can have this name.
+/// Validates the name of a bucket type.
 pub(crate) fn check_type(kind: &[u8]) -> Result<(), NameError> {
     match kind.len() {
         0 => Err(NameError::EmptyType),
@@ -157,17 +157,17 @@ fn check_length(len: usize) -> Result<(), NameError> {
     Ok(())
 }
 
-/// Adds a part of a row behind its length.
+/// Appends a length-prefixed part of a row key.
 ///
 /// # Panics
-/// If it is longer than a name can be.
+/// If the part exceeds 65,535 bytes.
 #[doc(hidden)]
 pub fn put_part(out: &mut impl BufMut, part: &[u8]) {
     out.put_u16(u16::try_from(part.len()).expect("names are bounded where they enter"));
     out.put_slice(part);
 }
 
-/// Takes the first part off a row, or what is left of one.
+/// Splits off the first length-prefixed part, and returns it with the remainder.
 #[doc(hidden)]
 #[must_use]
 pub fn take_part(row: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -1,9 +1,9 @@
-//! Why a name or a property can't be used, in words that say what to do.
+//! Errors for invalid names and bucket properties.
 
 use crate::props::InvalidProp;
 use rondel_core::node::ChangeError;
 
-/// A name that can't be used. Nothing was done.
+/// Why a name is invalid. Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The bucket type is empty.
@@ -28,25 +28,25 @@ pub enum NameError {
     UnknownType(Vec<u8>),
 }
 
-/// Why properties are not changed. Nothing has changed, unless [`PropsError::Change`] says that this is unknown.
+/// Why a property change failed. Nothing has changed, unless [`PropsError::Change`] says that the outcome is unknown.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PropsError {
-    /// A name can't be used, or there is no such bucket type.
+    /// A name is invalid, or the bucket type does not exist.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// Some properties can't be set like this.
+    /// Some properties are invalid.
     #[error("{}", list(.0))]
     Invalid(Vec<InvalidProp>),
-    /// A type of this name always exists, or never does.
+    /// The type name is reserved.
     #[error("no bucket type can be created with the name `{0}`")]
     Reserved(String),
-    /// The type is in use.
+    /// The type is already active.
     #[error("the bucket type `{0}` is active already: it can be updated, and not be created anew")]
     Active(String),
-    /// The type is not in use yet.
+    /// The type is not active yet.
     #[error("the bucket type `{0}` has not been activated: activate it first, or create it anew")]
     Inactive(String),
-    /// The cluster did not decide it.
+    /// The change is not known to have been committed to the consensus log.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }

@@ -1,8 +1,8 @@
-//! Something that is made anew now and then, and looked at all the time.
+//! A cache of one value that is read often and replaced rarely.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The last one, shared by all clones of a client.
+/// The cached value, shared by all clones.
 #[derive(Debug)]
 pub struct Known<T>(Arc<RwLock<Option<Arc<T>>>>);
 
@@ -19,13 +19,13 @@ impl<T> Default for Known<T> {
 }
 
 impl<T> Known<T> {
-    /// The last one, if it still holds.
+    /// Returns the cached value if `holds` confirms that it is still valid.
     pub fn get(&self, holds: impl Fn(&T) -> bool) -> Option<Arc<T>> {
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
         known.as_ref().filter(|known| holds(known)).cloned()
     }
 
-    /// Replaces it.
+    /// Replaces the cached value, and returns the new one.
     pub fn set(&self, new: T) -> Arc<T> {
         let new = Arc::new(new);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(new.clone());

@@ -1,9 +1,9 @@
-//! What names mean in a cluster, for every service that keeps keys in buckets: `rondel-kv`, `rondel-dt`, and your own.
+//! Buckets, bucket types and their properties, shared by `rondel-kv`, `rondel-dt` and your own services.
 //!
-//! A key has a [`Bucket`], which has a type. [`Bucket::row`] makes the key of a row of it, and [`position`] says where that
-//! stands on the ring: the same for all services, so a bucket moves as one. [`Buckets`] knows the [properties](Props) of
-//! types and buckets, as all members have decided them. [`Reads`] and [`Writes`] are the quorums that a request names; with
-//! the properties they become the options that core's requests take.
+//! A key belongs to a [`Bucket`], which has a type. [`Bucket::row`] encodes the row key, and [`position`] hashes it
+//! onto the ring in the same way for all services, so their data for a key moves together. [`Buckets`] provides the
+//! [properties](Props) of types and buckets from the cluster state. [`Reads`] and [`Writes`] combine a request's
+//! quorums with those properties into core's request options.
 //!
 //! ```no_run
 //! # use rondel_core::{Cluster, vnode::Vnode};

@@ -1,10 +1,10 @@
-//! How many copies a request waits for: what it says itself, and else what its bucket has.
+//! Quorum resolution: a request's R, W, PR, PW and DW, with defaults from the bucket's properties.
 
 use crate::props::{Props, SyncOnWrite};
 use rondel_core::request::{Need, Options, RequestError};
 use std::time::Duration;
 
-/// The quorums of a read. What is not said is as the bucket has it.
+/// The quorums of a read. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Reads {
     /// Replicas that must answer.
@@ -13,46 +13,45 @@ pub struct Reads {
     pub pr: Option<Need>,
     /// Distinct nodes that must answer.
     pub node_confirms: Option<u8>,
-    /// Ask only the first so many slots of the key.
+    /// Read only the key's first `n_val` replicas.
     pub n_val: Option<u8>,
-    /// Fail as soon as a quorum of replicas has failed or has nothing.
+    /// Fail as soon as a majority of replicas has failed or returned not found.
     pub basic_quorum: Option<bool>,
-    /// A replica that has nothing counts as an answer.
+    /// Count a not-found response towards the quorum.
     pub notfound_ok: Option<bool>,
-    /// Ask owners only, no stand-ins.
+    /// Use a strict quorum: owners only, no fallbacks.
     pub strict: bool,
-    /// When the answer is of no more use, from now. Default and limit: 60 s.
+    /// The request timeout. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
 }
 
-/// The quorums of a write. What is not said is as the bucket has it.
+/// The quorums of a write. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Writes {
-    /// Replicas that must have it: durably, unless `dw` asks for fewer durable ones.
+    /// Replicas that must acknowledge the write. All must have it on disk, unless `dw` is lower.
     pub w: Option<Need>,
-    /// Owners that must have it durably.
+    /// Owners that must have the write on disk.
     pub pw: Option<Need>,
-    /// Replicas that must have it durably, at least one. What is said here counts even if it is less than `w`: for the
-    /// rest it is then enough that a replica has it in memory, and the write survives only as long as fewer than `dw`
-    /// stores are lost. If nothing is said, as many as `w`, and no fewer than the bucket asks for. Its [`SyncOnWrite`] may
-    /// say otherwise of both.
+    /// Replicas that must have the write on disk, at least one. If it is less than `w`, the other replicas may
+    /// acknowledge from memory, and the write survives only the loss of fewer than `dw` stores. Defaults to the greater
+    /// of `w` and the bucket's `dw`. The bucket's [`SyncOnWrite`] may override both rules.
     pub dw: Option<Need>,
-    /// Distinct nodes that must have it durably.
+    /// Distinct nodes that must have the write on disk.
     pub node_confirms: Option<u8>,
-    /// Of how many replicas `quorum` and `all` speak, at most the bucket's n_val. The write goes to all of those in
-    /// any case.
+    /// The N that `quorum` and `all` refer to, at most the bucket's `n_val`. The write still goes to all of the
+    /// bucket's replicas.
     pub n_val: Option<u8>,
-    /// Owners only, no stand-ins.
+    /// Use a strict quorum: owners only, no fallbacks.
     pub strict: bool,
-    /// When the answer is of no more use, from now. Default and limit: 60 s.
+    /// The request timeout. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
 }
 
 impl Reads {
-    /// What core is asked for by such a read of a bucket with these properties.
+    /// Returns core's request options for this read in a bucket with `props`.
     ///
     /// # Errors
-    /// [`RequestError::Unsatisfiable`]: the bucket has fewer copies than `n_val`.
+    /// [`RequestError::Unsatisfiable`]: `n_val` is 0 or exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
         Ok(Options {
             n: Some(n_val(self.n_val, props)?),
@@ -65,8 +64,8 @@ impl Reads {
         })
     }
 
-    /// What core is asked for once more where a read has found nothing: since the bucket's n_val was raised, a key
-    /// may still be in its first `least` slots alone. None if there can't be any like that.
+    /// Returns core's request options for a second read after the first found nothing. After the bucket's `n_val` was
+    /// raised, a key may still exist only in its first `least` slots. Returns `None` if no such key can exist.
     #[must_use]
     pub fn of_core_before(&self, props: &Props, least: u8) -> Option<Options> {
         let is_raised = least < self.n_val.unwrap_or(props.n_val);
@@ -75,16 +74,16 @@ impl Reads {
 }
 
 impl Writes {
-    /// What core is asked for by such a write to a bucket with these properties: what W, PW and DW come to. The symbols are
-    /// resolved against the n_val of the request, and asked of all replicas.
+    /// Returns core's request options for this write in a bucket with `props`. Symbolic quorums are resolved against
+    /// the request's `n_val`, and any replica counts towards them.
     ///
-    /// In Riak W counts replicas that have received the write and DW those whose backend has taken it, whether or not that
-    /// has synced it; both are a quorum by default. Here what counts is durable unless the request itself says less: a W
-    /// above the bucket type's DW raises the DW with it, where Riak would wait for receipts. DW is at least 1, as in Riak
-    /// (riak_kv_put_fsm). The bucket type's [`SyncOnWrite`] can say otherwise, as Riak's says which vnodes flush.
+    /// In Riak, W counts replicas that have received the write, and DW those whose backend has accepted it, synced or
+    /// not. Both default to a majority. In Rondel, an acknowledgement means on disk unless the request sets a lower DW,
+    /// so a W above the bucket's DW raises DW too. DW is at least 1, as in Riak (riak_kv_put_fsm). The bucket's
+    /// [`SyncOnWrite`] can override this, just as Riak's selects which vnodes flush.
     ///
     /// # Errors
-    /// [`RequestError::Unsatisfiable`]: the bucket has fewer copies than `n_val`.
+    /// [`RequestError::Unsatisfiable`]: `n_val` is 0 or exceeds the bucket's replication factor.
     pub fn of_core(&self, props: &Props) -> Result<Options, RequestError> {
         let of = n_val(self.n_val, props)?;
         let count = |asked: Option<Need>, default: Need| asked.unwrap_or(default).of(of);
@@ -105,13 +104,13 @@ impl Writes {
     }
 }
 
-/// Options of core for a request on a key with these properties.
+/// The request options that reads and writes share.
 fn options(props: &Props, timeout: Option<Duration>, strict: bool) -> Options {
     let defaults = Options::default();
     Options { n: Some(props.n_val), deadline: timeout.unwrap_or(defaults.deadline), strict, ..defaults }
 }
 
-/// Refuses a request's own n_val if the bucket has less.
+/// Returns the request's N, which must be between 1 and the bucket's `n_val`.
 fn n_val(asked: Option<u8>, props: &Props) -> Result<u8, RequestError> {
     match asked {
         Some(asked) if asked == 0 || asked > props.n_val => {
@@ -125,7 +124,7 @@ fn n_val(asked: Option<u8>, props: &Props) -> Result<u8, RequestError> {
 mod tests {
     use super::*;
 
-    /// W and DW of core for what a request and its bucket type say.
+    /// The W and DW that core receives for a request and its bucket properties.
     fn counts(w: Option<Need>, dw: Option<Need>, props: &Props) -> (Need, Option<Need>) {
         let asked = Writes { w, dw, ..Writes::default() };
         let options = asked.of_core(props).unwrap();

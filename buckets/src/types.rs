@@ -1,8 +1,8 @@
-//! Bucket types and the properties of single buckets, as the whole cluster has decided them.
+//! Bucket types and per-bucket properties, stored in the cluster state.
 //!
-//! Each type, and each bucket with properties of its own, is a property set of core's catalog: JSON of what differs from
-//! the defaults, so that another release may have other properties. What a request needs is made of them once, when they
-//! have changed.
+//! Each type, and each bucket with its own properties, is a property set in core's catalog. A set holds JSON of what
+//! differs from the defaults, so releases may support different properties. The sets are decoded once per change and
+//! cached.
 
 mod copies;
 mod replicas;
@@ -29,11 +29,11 @@ use std::{
     sync::Arc,
 };
 
-/// The service under whose name the cluster keeps what it has decided of buckets: that of objects.
+/// The service name under which the catalog stores bucket properties: that of the key-value service.
 #[doc(hidden)]
 pub const SERVICE: &str = "kv";
 const N_VAL: &str = "n_val";
-/// What a type keeps when it is reset: what was fixed when it was created.
+/// Properties that survive a reset, because they were fixed when the type was created.
 const FIXED: [&str; 3] = ["datatype", "hll_precision", "write_once"];
 
 /// A bucket type.
@@ -41,18 +41,18 @@ const FIXED: [&str; 3] = ["datatype", "hll_precision", "write_once"];
 pub struct BucketType {
     /// Its name.
     pub name: Bytes,
-    /// Whether it can be used: until then it can be created anew with other properties.
+    /// Whether the type can be used. An inactive type can be recreated with other properties.
     pub active: bool,
-    /// What holds for its buckets, unless they have properties of their own.
+    /// The properties that its buckets inherit.
     pub props: Props,
 }
 
-/// What names mean in this cluster: bucket types, buckets, and what holds for their requests. For whoever keeps keys in
-/// buckets. Cheap to clone.
+/// Access to a cluster's bucket types and bucket properties, for any service that stores keys in buckets. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Buckets {
     cluster: Cluster,
-    /// What the cluster has decided of types and buckets.
+    /// The committed property sets of types and buckets.
     properties: Properties,
     default_type: Arc<Props>,
     check: Arc<Check>,
@@ -61,29 +61,29 @@ pub struct Buckets {
 
 type Check = dyn Fn(&Props, &PropsChange) -> Vec<InvalidProp> + Send + Sync;
 
-/// The data type of the values in a bucket type, as its set says; none for objects.
+/// Returns the CRDT that a bucket type's property set names, or `None` for objects.
 #[doc(hidden)]
 #[must_use]
 pub fn data_type_of(set: &PropertySet) -> Option<String> {
     DecidedProps::read(set).change.to_json()["datatype"].as_str().map(str::to_owned)
 }
 
-/// Whether a set is that of a bucket type that has been activated.
+/// Whether a property set belongs to an active bucket type.
 #[doc(hidden)]
 #[must_use]
 pub fn is_active(set: &PropertySet) -> bool {
     DecidedProps::read(set).active
 }
 
-/// What is decided of a type, or of a bucket.
+/// The committed state of a type or bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct DecidedProps {
     active: bool,
-    /// The least n_val that objects may have been written with; none for the type's.
+    /// The lowest `n_val` that objects may have been written with. `None` means the type's.
     least_n_val: Option<u8>,
-    /// The greatest n_val that objects may still have the copies of; none for the type's.
+    /// The highest number of replicas that objects may still have. `None` means the type's.
     most_n_val: Option<u8>,
-    /// All objects of a bucket have been given so many copies, whatever their type says of others.
+    /// All objects of the bucket have `least_n_val` replicas, regardless of its type's other buckets.
     is_copied: bool,
     change: PropsChange,
 }
@@ -113,7 +113,7 @@ impl DecidedProps {
         PropertySet::new(n_val, json.to_string().into_bytes())
     }
 
-    /// With other properties, which come of `before` as `after`.
+    /// Returns the state after a change that turns the properties `before` into `after`.
     fn changed(&self, change: PropsChange, [before, after]: [&Props; 2]) -> Self {
         let least = self.least_n_val.unwrap_or(before.n_val).min(after.n_val);
         let most = self.most_n_val.unwrap_or(before.n_val).max(after.n_val);
@@ -164,7 +164,7 @@ impl Types {
         };
         let default = kind(&DecidedProps { active: true, ..DecidedProps::default() }, default_type);
         types.insert(Bytes::from_static(DEFAULT_TYPE), default);
-        // The names of buckets come before those of types.
+        // Buckets sort before types in the catalog but inherit from them, so types take a pass of their own.
         let decided = || source.iter().map(|(name, set)| (Name::read(name), DecidedProps::read(set)));
         for (name, decided) in decided() {
             let Some(Name::Type(name)) = name else { continue };
@@ -194,15 +194,15 @@ impl Types {
         known.ok_or_else(|| NameError::UnknownType(kind.to_vec()))
     }
 
-    /// What holds for a bucket, and with how many slots its objects may have been written.
+    /// A bucket's effective properties, and the range of replica counts that its objects may have.
     fn of_bucket(&self, bucket: &Bucket) -> Result<(&Arc<Props>, Written), NameError> {
         let of_type = self.of_type(bucket.kind())?;
-        // Most clusters have none.
+        // Most clusters have no per-bucket properties.
         let own = if self.buckets.is_empty() { None } else { self.buckets.get(bucket) };
         Ok(own.map_or((&of_type.props, of_type.written), |(props, written)| (props, *written)))
     }
 
-    /// With how few slots an object of any bucket of a type may have been written, and whether any of them keeps siblings.
+    /// The lowest replication factor across a type's buckets, and whether any of them keeps siblings.
     fn loosest_of_type(&self, kind: &[u8]) -> Result<(u8, bool), NameError> {
         let of_type = self.of_type(kind)?;
         let first = (of_type.written.least, of_type.props.keeps_siblings());
@@ -220,11 +220,11 @@ impl fmt::Debug for Buckets {
 }
 
 impl Buckets {
-    /// Those of a node's cluster.
+    /// Creates a handle on this node.
     ///
-    /// The default type has the properties `default_type` as long as the cluster has not decided otherwise: to be the
-    /// same on all nodes. Before properties are changed, `check` is given what they would become, and the change; it
-    /// says what the program can't do, such as to run hooks that it does not have.
+    /// `default_type` gives the default type's properties until the cluster changes them, and must be the same on all
+    /// nodes. Before a change is committed, `check` receives the resulting properties and the change. It returns those
+    /// that the application can't support, such as unregistered hooks.
     #[must_use]
     pub fn new(
         cluster: &Cluster,
@@ -240,7 +240,8 @@ impl Buckets {
         }
     }
 
-    /// What holds for a bucket: its own properties over those of its type, with the n_val that this cluster has room for.
+    /// Returns a bucket's effective properties: its own over its type's, with `n_val` capped at the cluster's replica
+    /// count.
     ///
     /// # Errors
     /// [`NameError::UnknownType`]: there is no such type, or it has not been activated.
@@ -248,8 +249,8 @@ impl Buckets {
         Ok(self.known_types().of_bucket(bucket)?.0.clone())
     }
 
-    /// What holds for a bucket, and with how few slots a key of it may have been written. Since an `n_val` was
-    /// raised, a read that finds nothing asks those once more:
+    /// Returns a bucket's properties, and the lowest replication factor that its keys may have been written with. After
+    /// `n_val` was raised, a read that finds nothing retries on those replicas: see
     /// [`Reads::of_core_before`](crate::Reads::of_core_before).
     ///
     /// # Errors
@@ -260,7 +261,8 @@ impl Buckets {
         Ok((props.clone(), written.least))
     }
 
-    /// With how few slots a key of a bucket may have been written: what a listing must know.
+    /// Returns the lowest replication factor that a bucket's keys may have been written with. Listings need it to cover
+    /// every key.
     ///
     /// # Errors
     /// As [`Buckets::props`].
@@ -268,8 +270,8 @@ impl Buckets {
         Ok(self.known_types().of_bucket(bucket)?.1.least)
     }
 
-    /// The same of all buckets of a type; and whether any of them keeps siblings: then an object has something to show more
-    /// often than without.
+    /// Returns the lowest replication factor across all buckets of a type, and whether any of them keeps siblings. With
+    /// siblings, an object can be live although its newest sibling is a tombstone.
     ///
     /// # Errors
     /// As [`Buckets::type_props`].
@@ -277,8 +279,8 @@ impl Buckets {
         self.known_types().loosest_of_type(kind)
     }
 
-    /// The properties of a bucket type, with the n_val that this cluster has room for. Buckets may have others:
-    /// [`Buckets::props`].
+    /// Returns a bucket type's properties, with `n_val` capped at the cluster's replica count. Buckets may override
+    /// them: see [`Buckets::props`].
     ///
     /// # Errors
     /// [`NameError::UnknownType`]: there is no such type, or it has not been activated.
@@ -286,7 +288,7 @@ impl Buckets {
         Ok(self.known_types().of_type(kind)?.props.clone())
     }
 
-    /// All bucket types by name, with those that have not been activated.
+    /// Returns all bucket types sorted by name, including inactive ones.
     #[must_use]
     pub fn types(&self) -> Vec<BucketType> {
         let types = self.known_types();
@@ -298,7 +300,8 @@ impl Buckets {
         types.types.iter().map(told).collect()
     }
 
-    /// With how few slots the rows of each bucket type may have been written: those of one number are scanned together.
+    /// Returns the lowest replication factor of each bucket type's rows. Types with the same factor are scanned
+    /// together.
     #[doc(hidden)]
     #[must_use]
     pub fn least_slots(&self) -> BTreeMap<Bytes, u8> {
@@ -325,11 +328,11 @@ impl Buckets {
         slots
     }
 
-    /// Creates a bucket type with these properties over the defaults. It can't be used before it is
-    /// [activated](Buckets::activate_type), and until then it can be created again with others.
+    /// Creates a bucket type with these properties over the defaults. Until it is [activated](Buckets::activate_type),
+    /// it can't be used and can be recreated with other properties.
     ///
     /// # Errors
-    /// [`PropsError`]; nothing has changed, unless it says that this is unknown.
+    /// [`PropsError`]. Nothing has changed, unless the error says that the outcome is unknown.
     pub async fn create_type(&self, kind: &[u8], change: &PropsChange) -> Result<(), PropsError> {
         check_type(kind)?;
         if kind == DEFAULT_TYPE || kind == b"any" {
@@ -345,7 +348,7 @@ impl Buckets {
         self.properties.change(&type_name(kind), to).await
     }
 
-    /// Lets a bucket type be used. There is no way back. On the default type it does nothing.
+    /// Activates a bucket type, which can't be undone. It does nothing for the default type.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -362,7 +365,8 @@ impl Buckets {
         self.properties.change(&type_name(kind), to).await
     }
 
-    /// Changes properties of an active bucket type. It holds at once for all its buckets that have not set them themselves.
+    /// Changes properties of an active bucket type. They take effect immediately in all its buckets that do not
+    /// override them.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -370,7 +374,7 @@ impl Buckets {
         self.change_type(kind, |held| held.and(change)).await
     }
 
-    /// Gives an active bucket type its defaults back, but for what is fixed when it is created.
+    /// Resets an active bucket type to the defaults, except for properties that were fixed at its creation.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -399,7 +403,7 @@ impl Buckets {
         self.properties.change(&type_name(kind), to).await
     }
 
-    /// Gives a bucket properties of its own, over those of its type and those that it has already.
+    /// Sets properties of one bucket. They override its type's, and are merged with those that it already has.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -419,7 +423,7 @@ impl Buckets {
         self.properties.change(&bucket_name(bucket), to).await
     }
 
-    /// Takes a bucket's own properties away: those of its type hold again.
+    /// Removes a bucket's own properties, so that its type's apply again.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -427,14 +431,14 @@ impl Buckets {
         let to = |held: Option<&PropertySet>| {
             let types = self.known_types();
             let of_type = types.of_type(bucket.kind())?;
-            // Objects that fewer slots hold are only found by a listing that knows of them.
+            // Keep a lower replication factor on record, or listings would miss the objects written with it.
             let decided = held.map(DecidedProps::read).unwrap_or_default();
             let (n_val, own) = (of_type.props.n_val, decided.change.on(&of_type.props).n_val);
             let least_n_val = decided.least_n_val.filter(|least| *least < of_type.written.least);
-            // What it has more than others goes in time.
+            // Keep a higher one on record until the surplus replicas have been removed.
             let most_n_val = Some(decided.most_n_val.unwrap_or(own).max(own)).filter(|most| *most > n_val);
             let rest = DecidedProps { least_n_val, most_n_val, ..DecidedProps::default() };
-            // A link copies every set that is missing, so an empty set must stay in place of the removed one.
+            // A replication link copies every missing set, so an empty set must stay in place of the removed one.
             let is_linked = held.is_some() && self.cluster.has_links();
             // A TTL deletes data, so it must not return through a later link either, to a restored cluster for instance.
             let had_ttl = decided.change.on(&of_type.props).ttl != of_type.props.ttl;
@@ -445,10 +449,10 @@ impl Buckets {
         self.properties.change(&bucket_name(bucket), to).await
     }
 
-    /// The types as they are now, decoded at most once for each change.
+    /// The current types, decoded at most once per change.
     fn known_types(&self) -> Arc<Types> {
         let source = self.properties.current();
-        // A node that does not serve yet says so when it is asked for more.
+        // `None` if the node is not ready. The request that follows reports that.
         let replicas = self.cluster.replicas();
         if let Some(known) = self.types.get(|known| known.is_of(&source, replicas)) {
             return known;
@@ -470,8 +474,8 @@ impl Buckets {
 }
 
 impl PropsChange {
-    /// Gives these properties to the default type of a cluster that this node is to found. A node that joins a cluster takes
-    /// what that has.
+    /// Sets these properties on the default type of a cluster that this node bootstraps. A joining node uses the
+    /// cluster's instead.
     ///
     /// # Errors
     /// [`PropsError::Invalid`].
@@ -510,7 +514,7 @@ enum Name {
     Bucket(Bucket),
 }
 
-/// Whose properties a set of the service has: those of this bucket type, or of a bucket of it.
+/// Returns the bucket type that a property set belongs to, directly or through a bucket.
 #[must_use]
 pub fn type_of_set(name: &str) -> Option<Bytes> {
     Some(match Name::read(name)? {
@@ -519,7 +523,7 @@ pub fn type_of_set(name: &str) -> Option<Bytes> {
     })
 }
 
-/// Whether a set of the service has the properties of the default type.
+/// Whether a property set belongs to the default type itself.
 #[must_use]
 pub fn is_default_type(name: &str) -> bool {
     matches!(Name::read(name), Some(Name::Type(kind)) if kind == DEFAULT_TYPE)
@@ -534,7 +538,7 @@ fn bucket_name(bucket: &Bucket) -> String {
 }
 
 impl Name {
-    /// None for what a newer release may keep here.
+    /// Parses a set's name. Returns `None` for unknown forms, which a newer release may store.
     fn read(name: &str) -> Option<Self> {
         let parts: Vec<&str> = name.split('/').collect();
         match parts[..] {
@@ -547,7 +551,7 @@ impl Name {
     }
 }
 
-/// A name of bytes as text, as the names of property sets are. [`unescaped`] reads it.
+/// Percent-encodes a name for use in the name of a property set. [`unescaped`] reverses it.
 #[must_use]
 pub fn escaped(name: &[u8]) -> String {
     let mut text = String::with_capacity(name.len());
@@ -561,7 +565,7 @@ pub fn escaped(name: &[u8]) -> String {
     text
 }
 
-/// The name that [`escaped`] has written, if it is one.
+/// Decodes the output of [`escaped`], or returns `None` if it is malformed.
 #[must_use]
 pub fn unescaped(text: &str) -> Option<Bytes> {
     let mut name = Vec::with_capacity(text.len());

@@ -1,88 +1,88 @@
-//! Frames: what travels on the long-lived streams between nodes.
+//! Framing of requests and replies on the long-lived streams between nodes.
 //!
 //! All numbers are little-endian. A frame is its length (`u32`, of what follows) and then
 //!
 //! ```text
 //! request  kind=1 u8 | flags u8 | message u16 | service u32 | correlation u64 | position u64 | request id u128
-//!          | ver u32 | deadline µs u32 | owner slots u16 | stand-in slots u16 | key length u16 | key | archive
+//!          | ver u32 | deadline µs u32 | owner slots u16 | fallback slots u16 | key length u16 | key | archive
 //! reply    kind=2 u8 | flags u8 | 0 u16       | 0 u32       | correlation u64 | archive
 //! failure  kind=3 u8 | flags u8 | code u16    | 0 u32       | correlation u64 | detail
 //! accepted kind=4 u8 | flags u8 | 0 u16       | 0 u32       | correlation u64
 //! ```
 //!
-//! Every request has one reply or failure. One that asks for it ([`flags::ACCEPT`]) may have `accepted` before that.
-//! The archive is one rkyv archive; it is validated by whoever knows its type. The deadline is the time left when
-//! the frame was written: clocks of different nodes are never compared.
+//! Every request gets one reply or failure, which `accepted` may precede if the request sets [`flags::ACCEPT`]. The
+//! body is one rkyv archive, validated by the layer that knows its type. The deadline is the time remaining when the
+//! frame was written, so clocks of different nodes are never compared.
 
 use crate::id::{Position, RequestId, Ver};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The longest frame on a shared stream. Longer bodies travel on a stream of their own.
+/// The longest frame on a shared stream. Longer ones get a stream of their own.
 pub const FRAME_INLINE_BYTES_MAX: usize = 64 << 10;
-/// The longest frame at all.
+/// The longest frame on any stream.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// A reply's or failure's bytes before its body, without the length.
+/// The header size of a reply or failure, excluding the length prefix.
 pub const COMMON_BYTES: usize = 16;
-/// A request's bytes before its key, without the length.
+/// The header size of a request up to its key, excluding the length prefix.
 pub const REQUEST_BYTES: usize = COMMON_BYTES + 38;
 
 /// Flags of a request.
 pub mod flags {
     /// The receiver coordinates the write: it runs the message and sends the result to the other replicas.
     pub const COORDINATE: u8 = 1;
-    /// Only the digest of the item is wanted.
+    /// The receiver returns only the item's digest.
     pub const DIGEST: u8 = 2;
-    /// Of an item that arrives, with the same bit as [`DIGEST`], which is of reads: the cluster has had it since it was
-    /// written, or has marked that it came late.
+    /// On a replicated item: the cluster has had it since it was written, or has already recorded it as a late write.
+    /// Shares its bit with [`DIGEST`], which applies to reads.
     pub const KNOWN: u8 = 2;
-    /// Of a write to be coordinated, with the same bit: the receiver is asked as the first owner that is up, and makes sure
-    /// that it knows the newest of the key.
+    /// On a write to coordinate: the receiver acts as first owner, and makes sure that it has the key's latest state.
+    /// Shares its bit with `DIGEST`.
     pub const FIRST: u8 = 2;
     /// The item comes from a repair, not from a client's write.
     pub const REPAIR: u8 = 4;
-    /// Besides the answer, which comes when the write is durable, the sender wants to be told when it is in memory.
+    /// The receiver acknowledges once the write is in memory, before it replies that the write is durable.
     pub const ACCEPT: u8 = 8;
-    /// The receiver may have coordinated this write already: it says what came of it, and never runs it.
+    /// The receiver may have coordinated this write already. It reports the outcome, and never executes the write.
     pub const RETRY: u8 = 16;
-    /// Nobody waits for the write to be durable: it may become so together with others.
+    /// No request waits for the write to be durable, so its sync may be batched with later ones.
     pub const LAZY: u8 = 32;
-    /// Others answer for what the receiver's store has lost: what it has is enough.
+    /// The receiver answers from the rows that it has. Other replicas cover its lost ranges.
     pub const PARTIAL: u8 = 64;
-    /// Of a write, with the same bit as [`PARTIAL`], which is of scans: it lets go of more than it takes, and is welcome on
-    /// a full disk.
+    /// On a write: it frees more space than it takes, so a full disk does not refuse it. Shares its bit with
+    /// [`PARTIAL`], which applies to scans.
     pub const FREES_ROOM: u8 = 64;
-    /// The sender understands answers that say what the receiver may lack.
+    /// The sender understands replies that report which writes the receiver may lack.
     pub const HEEDFUL: u8 = 128;
 }
 
-/// What a request says of itself; core routes by it without looking into the archive.
+/// A request header. Core routes by it without decoding the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// Which service: a hash of its name.
+    /// The hash of the service's name.
     pub service: u32,
-    /// Which message of the service.
+    /// The message id within the service.
     pub message: u16,
     /// See [`flags`].
     pub flags: u8,
-    /// The slots that the receiver is addressed for as their occupant, one bit each.
+    /// Bitmask of the slots for which the receiver is addressed as owner.
     pub slots: u16,
-    /// The slots that the receiver stands in for, one bit each: it keeps a hint for each of them.
+    /// Bitmask of the slots for which the receiver is a fallback. It stores a hint for each.
     pub stand_in: u16,
-    /// The version of the partition that the sender acts on.
+    /// The partition version that the sender knows.
     pub ver: Ver,
-    /// Where the key stands on the ring.
+    /// The key's ring position.
     pub position: Position,
-    /// The client's request, kept over retries.
+    /// The id of the client's request, constant across retries.
     pub request_id: RequestId,
-    /// Microseconds left until the answer is of no use.
+    /// Microseconds until the deadline.
     pub deadline_us: u32,
 }
 
 impl Head {
-    /// That of a message to a node as such: to no slot, about no key, and for no client.
+    /// Returns the header of a node-level message, which has no slot, key or client request.
     #[must_use]
     pub fn of(service: u32, message: u16) -> Self {
         Self {
@@ -102,41 +102,41 @@ impl Head {
 /// A frame as it was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// Somebody asks.
+    /// A request.
     Request {
-        /// Names the answer; the sender's choice.
+        /// The correlation id, chosen by the sender and repeated in the reply.
         correlation: u64,
-        /// What it says of itself.
+        /// The request header.
         head: Head,
         /// The key within the service.
         key: Bytes,
         /// The archive of the message.
         body: Bytes,
     },
-    /// The answer.
+    /// A successful reply.
     Reply {
         /// The correlation id of the request.
         correlation: u64,
         /// The archive of the reply.
         body: Bytes,
     },
-    /// Why there is no answer.
+    /// An error reply.
     Failure {
         /// The correlation id of the request.
         correlation: u64,
-        /// The kind.
+        /// The error code.
         code: u16,
-        /// More about it.
+        /// Details of the error.
         detail: Bytes,
     },
-    /// The write is in memory; the answer follows when it is durable, or has failed.
+    /// The write is in memory. A reply or failure follows when it is durable or has failed.
     Accepted {
         /// The correlation id of the request.
         correlation: u64,
     },
 }
 
-/// Bytes that are no frame. The connection they came from is of no further use.
+/// A malformed frame. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Longer than the stream allows.
@@ -165,7 +165,7 @@ pub fn put_request(out: &mut BytesMut, correlation: u64, head: &Head, key: &[u8]
     out.put_slice(body);
 }
 
-/// Appends a request but for its archive: `body_len` bytes of it must follow.
+/// Appends a request's header and key. The caller must append `body_len` bytes of body.
 ///
 /// # Panics
 /// As [`put_request`].
@@ -196,7 +196,7 @@ pub fn put_reply(out: &mut BytesMut, correlation: u64, body: &[u8]) {
     out.put_slice(body);
 }
 
-/// Appends a reply but for its archive: `body_len` bytes of it must follow.
+/// Appends a reply's header. The caller must append `body_len` bytes of body.
 ///
 /// # Panics
 /// If the frame is longer than allowed.
@@ -213,7 +213,7 @@ pub fn put_failure(out: &mut BytesMut, correlation: u64, code: u16, detail: &[u8
     out.put_slice(detail);
 }
 
-/// Appends the word that a write is in memory.
+/// Appends the acknowledgement that a write is in memory.
 pub fn put_accepted(out: &mut BytesMut, correlation: u64) {
     put_common(out, 4, 0, correlation, 0);
 }
@@ -232,10 +232,10 @@ fn put_length(out: &mut BytesMut, len: usize) {
     out.put_u32_le(u32::try_from(len).expect("bounded above"));
 }
 
-/// Takes the next whole frame out of a receive buffer; `None` until one is there.
+/// Removes and returns the next frame in a receive buffer, or returns `None` if it is incomplete.
 ///
 /// # Errors
-/// [`FrameError`]: the buffer holds no frame and never will; it is of no further use.
+/// [`FrameError`]: the frame is malformed, and the stream can't be read further.
 pub fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, FrameError> {
     let Some(prefix) = buffer.first_chunk::<4>() else { return Ok(None) };
     let len = u32::from_le_bytes(*prefix) as usize;

@@ -1,8 +1,8 @@
-//! The hello: the first bytes of a connection, in each direction, before any frame.
+//! The connection handshake: each side sends a hello before any frame.
 //!
-//! It says who speaks, in which life, what it has heard of the decided sequence, and which messages it knows with
-//! which schema. Written field by field and not as an archive: it must be readable by every release, and it is what
-//! makes archives safe to read. All numbers are little-endian.
+//! A hello identifies the node and its process, its position in the consensus log, and the messages that it knows with
+//! their schema hashes. It is encoded field by field rather than with rkyv, because every release must be able to read
+//! it, and archives are safe to read only after it. All numbers are little-endian.
 //!
 //! ```text
 //! magic "RNDL" | version u16 | 0 u16 | length u32 (of what follows)
@@ -10,7 +10,7 @@
 //! | messages u32 | messages × (service u32 | message u16 | schema u64)
 //! ```
 //!
-//! Bytes after the last message are ignored: a later release of the same version may say more there.
+//! Bytes after the last message are ignored, so later releases can add fields without a new protocol version.
 
 use crate::{
     Message,
@@ -23,14 +23,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub const PROTOCOL_VERSION: u16 = 1;
 /// The longest hello, without its prefix.
 pub const HELLO_BYTES_MAX: usize = 64 << 10;
-/// The bytes of the prefix, which says how many follow.
+/// The size of the prefix, which holds the length of the rest.
 pub const PREFIX_BYTES: usize = 12;
 
 const MAGIC: [u8; 4] = *b"RNDL";
 const FIXED_BYTES: usize = 16 + 16 + 8 + 8 + 16 + 8 + 32 + 4 + 4;
 const ENTRY_BYTES: usize = 4 + 2 + 8;
 
-/// A message that a node sends or answers, and the schema that it knows it by.
+/// A message that a node sends or handles, with its schema hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Known {
     /// The service: a hash of its name.
@@ -42,20 +42,20 @@ pub struct Known {
 }
 
 impl Known {
-    /// `M` by its released hash.
+    /// Describes `M` by its released hash.
     #[must_use]
     pub fn of<M: Message>(service: u32) -> Self {
         Self { service, message: M::ID, schema: mix(M::HASH, <M::Reply as Schema>::HASH) }
     }
 
-    /// `M` by its shape.
+    /// Describes `M` by its shape hash.
     #[must_use]
     pub fn by_shape<M: Message>(service: u32) -> Self {
         Self { service, message: M::ID, schema: mix(M::SHAPE, <M::Reply as Schema>::SHAPE) }
     }
 }
 
-/// What a node says of itself when a connection begins.
+/// The handshake message that a node sends when a connection opens.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {
     /// The node.
@@ -64,30 +64,30 @@ pub struct Hello {
     pub store: StoreId,
     /// How often this store has been opened.
     pub boot: u64,
-    /// Drawn anew at every start: tells two processes apart that run on copies of one data directory.
+    /// Random for each start. It distinguishes two processes that run on copies of one data directory.
     pub nonce: u64,
-    /// The lineage whose states it follows; 0 before it belongs to any.
+    /// The lineage of its consensus log, or 0 if it has none yet.
     pub lineage: Lineage,
-    /// The last entry that it has.
+    /// The epoch of its cluster state.
     pub epoch: Epoch,
-    /// The root hash of the state at `epoch`.
+    /// The state hash at `epoch`.
     pub root: [u8; 32],
     /// The newest disk and wire format that it can read.
     pub format: u32,
-    /// Every message that it sends or answers: by its shape, and by its released hash where that is another.
+    /// Every message that it sends or handles, by shape hash and also by released hash where that differs.
     pub messages: Vec<Known>,
 }
 
-/// Bytes that are no hello. The connection they came from is of no further use.
+/// A malformed or incompatible hello. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
-    /// It does not begin as a hello does.
+    /// The magic bytes are wrong.
     #[error("the peer does not speak this protocol")]
     Magic,
     /// A version that this release does not speak.
     #[error("the peer speaks protocol version {theirs}, this node {PROTOCOL_VERSION}: upgrade the older one")]
     Version {
-        /// The peer's.
+        /// The peer's protocol version.
         theirs: u16,
     },
     /// Longer than [`HELLO_BYTES_MAX`].
@@ -102,7 +102,7 @@ pub enum HelloError {
 }
 
 impl Hello {
-    /// The bytes that go first on a connection.
+    /// Encodes the hello with its prefix.
     ///
     /// # Panics
     /// If there are more messages than fit into [`HELLO_BYTES_MAX`] (over 4,600 entries): the table is fixed at build time.
@@ -132,10 +132,10 @@ impl Hello {
         out.freeze()
     }
 
-    /// How many bytes follow the prefix.
+    /// Returns the number of bytes that follow the prefix.
     ///
     /// # Errors
-    /// [`HelloError`] if this is no hello, or none that this release can read.
+    /// [`HelloError`] if the prefix is malformed, or this release can't read the hello.
     pub fn body_len(prefix: [u8; PREFIX_BYTES]) -> Result<usize, HelloError> {
         let mut prefix = &prefix[..];
         let mut magic = [0; 4];
@@ -155,7 +155,7 @@ impl Hello {
         Ok(len)
     }
 
-    /// Reads what follows the prefix.
+    /// Decodes the bytes that follow the prefix.
     ///
     /// # Errors
     /// [`HelloError::TooShort`] if fields are missing.

@@ -1,4 +1,4 @@
-//! The identifiers that nodes exchange. Each is a type of its own: none can stand in for another.
+//! Identifiers that nodes exchange. Each is a distinct type, so they can't be confused.
 
 use crate::wire;
 use std::fmt;
@@ -20,35 +20,35 @@ macro_rules! identifier {
 }
 
 identifier! {
-    /// A node, for life; its name, address and certificate are attributes.
+    /// A node's permanent identity, independent of its name, address and certificate.
     NodeId(u128), 32
 }
 identifier! {
-    /// A store: made when a data directory is formatted, and kept in it.
+    /// A store's identity, created with the data directory and kept in it.
     StoreId(u128), 32
 }
 identifier! {
-    /// A line of decided states; `cluster recover` starts a new one.
+    /// The random id of one consensus log. `cluster recover` starts a new one.
     Lineage(u128), 32
 }
 identifier! {
-    /// One opening of a store, drawn at every open and held in memory only.
+    /// One opening of a store, named by 64 random bits that are held only in memory.
     Incarnation(u64), 16
 }
 identifier! {
-    /// A request of a client, kept over its retries.
+    /// The id of a client's request, constant across retries.
     RequestId(u128), 32
 }
 identifier! {
-    /// A place on the ring: the first 8 bytes, big-endian, of BLAKE3 over a service's routing bytes.
+    /// A position on the ring: the first 8 bytes, big-endian, of BLAKE3 over a service's routing bytes.
     Position(u64), 16
 }
 identifier! {
-    /// How many entries of the decided sequence have been decided.
+    /// The number of committed entries in the consensus log.
     Epoch(u64), 1
 }
 identifier! {
-    /// How often the slots of one partition have changed.
+    /// A partition version: how often the partition's slots have changed.
     Ver(u32), 1
 }
 identifier! {
@@ -56,14 +56,14 @@ identifier! {
     Hlc(u64), 16
 }
 
-/// Who issues dots: a birth of a row under one incarnation of a store (docs/protocols.md §1).
+/// The issuer of dots: a store's incarnation, and a number for each row that is new to it (docs/protocols.md §1).
 #[wire(crate = crate)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct Actor {
     /// The opening of the store that issued it.
     pub incarnation: Incarnation,
-    /// Which birth of a row under that incarnation.
+    /// The number that the incarnation gave the row when it was new to it.
     pub birth: u64,
 }
 
@@ -73,14 +73,14 @@ impl fmt::Display for Actor {
     }
 }
 
-/// One event: the `counter`-th of `actor`. Never issued twice.
+/// The unique name of one write: an actor and a counter. It is never issued twice.
 #[wire(crate = crate)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[rkyv(derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct Dot {
-    /// Who issued it.
+    /// The actor that issued it.
     pub actor: Actor,
-    /// Its number, from 1, growing with every dot of the store's incarnation.
+    /// Starts at 1, and increases with every dot that the incarnation issues.
     pub counter: u64,
 }
 

@@ -1,11 +1,11 @@
-//! Everything of Rondel that crosses a wire: bytes in, bytes out.
+//! Rondel's wire formats: encoding and decoding for the protocols between nodes and with Riak clients.
 //!
-//! This crate does no I/O and knows no clock and no task. Bytes from outside are checked here, once, before anyone
-//! reads them; whatever they hold, the answer is a value or an error, never a panic.
+//! This crate has no I/O, clocks or tasks. It validates untrusted bytes once, before they are read. Any input yields a
+//! value or an error, never a panic.
 //!
 //! * [`mod@message`]: typed messages that are archived once and read in place ([`Wire`], [`Message`], [`Msg`]);
-//! * [`frame`]: what surrounds them on a stream;
-//! * [`hello`]: what goes first on a connection;
+//! * [`frame`]: the framing of messages on a stream;
+//! * [`hello`]: the connection handshake;
 //! * [`id`]: the identifiers that nodes exchange.
 
 // The attributes expand to paths in this crate.

@@ -1,4 +1,4 @@
-//! Typed messages: archived once, checked once, read in place.
+//! Zero-copy serialization of typed messages with rkyv: encoded once, validated once, read in place.
 //!
 //! All rkyv generics and all of its unsafe code are confined to this file. A [`Msg`] owns a slice of a receive
 //! buffer (or of a stored row) that has passed validation and derefs to the archived view; archives are unaligned,
@@ -16,7 +16,7 @@ use std::{fmt, marker::PhantomData, ops::Deref};
 
 use crate::schema::Schema;
 
-/// Bytes that are no valid archive of the type they were taken for.
+/// The bytes are not a valid archive of the expected type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("bytes are no valid {name}: {reason}")]
 pub struct BadArchive {
@@ -26,7 +26,7 @@ pub struct BadArchive {
     pub reason: String,
 }
 
-/// Anything that may travel between nodes or rest on disk. `#[wire]` gives it; it is never implemented by hand.
+/// A type that can be sent between nodes or stored on disk. Implement it with `#[wire]`, never by hand.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between Rondel nodes",
     label = "not a wire type",
@@ -39,13 +39,13 @@ pub trait Wire: Schema + Sized + Send + Sync + 'static {
     /// The archived form, read in place.
     type View: Portable + fmt::Debug + Send + Sync + 'static;
 
-    /// The archive of this value.
+    /// Encodes the value as an archive.
     fn encode(&self) -> Bytes;
 
-    /// Whether the bytes are a valid archive of this type.
+    /// Validates bytes as an archive of this type.
     ///
     /// # Errors
-    /// [`BadArchive`] with what the validator found. Every byte string gives an answer; none panics.
+    /// [`BadArchive`] with the validator's reason. No input causes a panic.
     fn check(bytes: &[u8]) -> Result<(), BadArchive>;
 
     /// The archived view of bytes.
@@ -54,11 +54,11 @@ pub trait Wire: Schema + Sized + Send + Sync + 'static {
     /// The bytes have passed [`Wire::check`] of the same type and have not changed since.
     unsafe fn view(bytes: &[u8]) -> &Self::View;
 
-    /// An owned value from its view.
+    /// Decodes a view into an owned value.
     fn decode(view: &Self::View) -> Self;
 }
 
-/// Room for a small archive: most messages have none but small fields, and need no second piece of memory.
+/// The initial buffer size, which holds most messages without reallocation.
 const ARCHIVE_BYTES: usize = 128;
 
 impl<T> Wire for T
@@ -106,10 +106,10 @@ impl<T: Wire> Msg<T> {
         Self { bytes: value.encode(), of: PhantomData }
     }
 
-    /// Takes bytes from outside: checks them once.
+    /// Validates untrusted bytes and wraps them.
     ///
     /// # Errors
-    /// [`BadArchive`] if they are no archive of `T`.
+    /// [`BadArchive`] if they are not a valid archive of `T`.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, BadArchive> {
         T::check(&bytes)?;
         Ok(Self { bytes, of: PhantomData })
@@ -121,7 +121,7 @@ impl<T: Wire> Msg<T> {
         &self.bytes
     }
 
-    /// An owned value.
+    /// Decodes the archive into an owned value.
     #[must_use]
     pub fn to_owned(&self) -> T {
         T::decode(self)
@@ -155,7 +155,7 @@ impl<T: Wire> PartialEq for Msg<T> {
     }
 }
 
-/// A request with a typed reply and a number that it keeps on the wire for ever.
+/// A request with a typed reply and a permanent message id.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a Rondel message",
     note = "put `#[message(id = .., reply = ..)]` on the definition of `{Self}`"
@@ -167,7 +167,7 @@ pub trait Message: Wire {
     const NAME: &'static str;
     /// Whether it may change the item of its key.
     const WRITE: bool = false;
-    /// What answers it.
+    /// The type of its reply.
     type Reply: Wire;
 }
 

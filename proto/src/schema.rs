@@ -3,13 +3,13 @@
 //! rkyv's validation is no version check: an old reader accepts a new enum as something else (measured). So nodes
 //! exchange the hashes of every message when they connect, and a data directory remembers that of each service's items.
 //!
-//! A type has two. Its *shape* comes from the structure alone: the names of fields and variants, their order, and the
-//! shapes of their types. The *released* hash is what the first release told other nodes and wrote into its files; it
-//! depends on how the source is spelt. Nodes and files of that release are understood by it.
+//! A type has two hashes. Its *shape* depends only on structure: the names of fields and variants, their order, and the
+//! shapes of their types. The *released* hash depends on the source text. The first release sent it to peers and stored
+//! it in files, so it is kept for compatibility with them.
 
 use std::collections::BTreeMap;
 
-/// A type whose archived layout has a name. `#[wire]` implements it.
+/// A type with schema hashes. `#[wire]` implements it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between Rondel nodes",
     label = "not a wire type",
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 )]
 pub trait Schema {
     /// The released hash: FNV-1a over the definition's tokens, mixed with the released hashes of its field types.
-    /// `#[wire(released = 0x…)]` keeps it as it was when the source is spelt in another way.
+    /// `#[wire(released = 0x…)]` pins it when the source text changes.
     const HASH: u64;
     /// The hash of the structure: the same however the type is named or its source is formatted.
     const SHAPE: u64 = Self::HASH;

@@ -1,4 +1,4 @@
-//! What somebody wants to be different: properties by name, each checked by itself.
+//! Property changes: a map from names to new values, each validated on its own.
 
 use super::{
     Props,
@@ -7,22 +7,22 @@ use super::{
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// A quorum of one is told as a number or as this word, as it was set.
+/// A quorum of one is reported as it was set: as a number or as this word.
 const ONE: &str = "one";
-/// Names that differ from a known one by so many letters are taken for mistakes, if they are longer than that.
+/// The largest edit distance at which an unknown name counts as a misspelling of a known name more than twice as long.
 const MISSPELT_LETTERS_MAX: usize = 2;
 
-/// A property that can't be set like this.
+/// An invalid property or value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{name} {why}")]
 pub struct InvalidProp {
-    /// Its name.
+    /// The property's name.
     pub name: String,
-    /// What is wrong, as the end of a sentence that begins with the name.
+    /// The reason, worded as the rest of a sentence that begins with the name.
     pub why: String,
 }
 
-/// Properties to be set, by name. What is not named stays as it is.
+/// Properties to set, by name. All others keep their values.
 ///
 /// ```
 /// use rondel_buckets::PropsChange;
@@ -40,10 +40,10 @@ pub struct PropsChange {
 }
 
 impl PropsChange {
-    /// Reads an object of names and values, which may stand under `props`.
+    /// Parses a JSON object of properties, optionally nested under `props`.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// One error for each invalid property.
     pub fn from_json(json: &Value) -> Result<Self, Vec<InvalidProp>> {
         let props = json.get("props").unwrap_or(json);
         let Some(props) = props.as_object() else {
@@ -68,7 +68,7 @@ impl PropsChange {
     /// Sets one property.
     ///
     /// # Errors
-    /// There is no such property, or it has no such value.
+    /// The name is a misspelling of a known property, or the value is invalid.
     pub fn set(&mut self, name: &str, value: &Value) -> Result<(), InvalidProp> {
         let invalid = |why| Err(InvalidProp { name: name.to_owned(), why });
         if let Some(property) = property(name) {
@@ -76,7 +76,7 @@ impl PropsChange {
             if let Err(why) = (property.set)(&mut scratch, value) {
                 return invalid(why);
             }
-            // As it is told again; where that says nothing of it alone, as it was given. Riak keeps the word `one`, too.
+            // Store the canonical form, or the given value if there is none. Like Riak, keep the word `one`.
             let told = (property.get)(&scratch).filter(|_| *value != ONE).unwrap_or_else(|| value.clone());
             self.values.insert(name.to_owned(), told);
             return Ok(());
@@ -97,24 +97,24 @@ impl PropsChange {
         Ok(())
     }
 
-    /// Whether nothing is to change.
+    /// Whether the change sets no property.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
 
-    /// The names of what is to change.
+    /// Returns the names of the changed properties.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.values.keys().map(String::as_str)
     }
 
-    /// The properties by name.
+    /// Returns the change as a JSON object.
     #[must_use]
     pub fn to_json(&self) -> Value {
         Value::Object(self.values.clone().into_iter().collect::<Map<_, _>>())
     }
 
-    /// These, and those of `later`, which win.
+    /// Combines two changes. `later` takes precedence.
     #[must_use]
     pub fn and(&self, later: &Self) -> Self {
         let mut values = self.values.clone();
@@ -122,13 +122,13 @@ impl PropsChange {
         Self { values }
     }
 
-    /// Only those of these names.
+    /// Keeps only the properties in `names`.
     pub(crate) fn only(&self, names: &[&str]) -> Self {
         let values = self.values.iter().filter(|(name, _)| names.contains(&name.as_str()));
         Self { values: values.map(|(name, value)| (name.clone(), value.clone())).collect() }
     }
 
-    /// What becomes of properties. What was kept by a newer release and can't be read by this one stays as it was.
+    /// Applies the change to `props`. Skips values from a newer release that this one can't parse.
     pub(crate) fn on(&self, props: &Props) -> Props {
         let mut changed = props.clone();
         for (name, value) in &self.values {
@@ -147,7 +147,7 @@ impl PropsChange {
         changed
     }
 
-    /// Reads what has been kept: nothing in it is refused.
+    /// Reads a stored change without validating it.
     pub(crate) fn kept(json: &Value) -> Self {
         let props = json.as_object().into_iter().flatten();
         Self { values: props.map(|(name, value)| (name.clone(), value.clone())).collect() }
@@ -158,7 +158,7 @@ fn property(name: &str) -> Option<&'static Property> {
     PROPERTIES.iter().find(|property| property.name == name)
 }
 
-/// Whether two values say the same; Riak's clients also send truths and functions as text.
+/// Whether two values are equivalent. Riak's clients may send booleans and functions as strings.
 fn is_like(only: &Value, value: &Value) -> bool {
     match only {
         Value::Bool(truth) => super::value::boolean(value).as_ref() == Ok(truth),
@@ -167,7 +167,7 @@ fn is_like(only: &Value, value: &Value) -> bool {
     }
 }
 
-/// The known name that somebody has probably meant.
+/// The known property that `name` probably misspells.
 fn misspelt(name: &str) -> Option<&'static str> {
     let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
     let known = PROPERTIES.iter().map(|property| property.name).chain(fixed().map(|(name, ..)| name));

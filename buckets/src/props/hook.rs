@@ -1,9 +1,9 @@
-//! How properties name commit hooks: as Riak does.
+//! Commit hook names in bucket properties, in Riak's format.
 
 use serde_json::{Value, json};
 use std::fmt;
 
-/// A commit hook, by its name. Riak has two ways of naming one.
+/// The name of a commit hook, in one of Riak's two forms.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HookName {
     /// `{"mod": …, "fun": …}`; registered as `mod:fun`.
@@ -13,7 +13,7 @@ pub enum HookName {
         /// The function in it.
         function: String,
     },
-    /// `{"name": …}`; registered as that.
+    /// `{"name": …}`; registered under that name.
     Name(String),
 }
 
@@ -43,7 +43,7 @@ impl HookName {
         }
     }
 
-    /// A list of them; one alone need not stand in a list.
+    /// Parses a list of hooks, or a single hook.
     pub(super) fn list_of_json(value: &Value) -> Result<Vec<Self>, String> {
         let one = std::slice::from_ref(value);
         let list = value.as_array().map_or(one, Vec::as_slice);

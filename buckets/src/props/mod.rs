@@ -1,7 +1,7 @@
-//! What a bucket type, or a bucket, asks of its requests: Riak's bucket properties.
+//! Bucket properties, as in Riak: the settings of a bucket or bucket type.
 //!
-//! [`Props`] is what holds for a request, [`PropsChange`] what somebody wants to be different. Both are a map of names and
-//! values outside: `table` is the one place that knows how, for all interfaces. `rules` says which change is allowed.
+//! [`Props`] holds the effective properties, and [`PropsChange`] a requested change. All interfaces exchange them as
+//! maps of names and values, which `table` converts. `rules` decides which changes are allowed.
 
 mod change;
 mod hook;
@@ -17,55 +17,55 @@ use rondel_core::request::Need;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-/// Which copies of a write must be on disk when it is acknowledged (Riak's property of that name, since 3.0.8). Every
-/// replica makes the write durable all the same, soon after.
+/// Which replicas must have a write on disk before it is acknowledged (Riak's `sync_on_write`, since 3.0.8). The other
+/// replicas sync it soon afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SyncOnWrite {
-    /// As the store does without being told: as many as W and DW ask for, and fewer only where a request's own DW says
-    /// so. This store's log syncs every write that somebody waits for.
+    /// The store's default: as many as the greater of W and DW, unless the request sets its own DW. The write-ahead log
+    /// syncs every write that a request waits for.
     #[default]
     Backend,
-    /// All that count for W, whatever DW a request has.
+    /// All replicas that count towards W, even if the request's DW is lower.
     All,
-    /// One, unless a request's own DW asks for more; the type's own does not count. The others may be in memory alone: what
-    /// is acknowledged is lost if that one's store is lost and the others lose their power before they have synced.
+    /// One replica, unless the request's DW is higher. The type's DW is ignored. An acknowledged write is lost if that
+    /// replica's store is lost and the others lose power before they sync.
     One,
 }
 
-/// How what is in a bucket travels to other clusters, over links.
+/// A bucket's cross-cluster replication mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Repl {
-    /// Writes leave at once, and what was missed is found by comparing.
+    /// Writes are sent immediately, and anti-entropy repairs any that were missed.
     #[default]
     Both,
-    /// Writes leave at once. What is missed on the way stays missing.
+    /// Writes are sent immediately. Missed writes are not repaired.
     Realtime,
-    /// Only what comparing finds, which takes some seconds.
+    /// Writes are replicated only by anti-entropy, which takes some seconds.
     Fullsync,
-    /// Not at all.
+    /// No cross-cluster replication.
     Off,
 }
 
-/// What a bucket type of replicated data types holds.
+/// The CRDT that a bucket type holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataType {
-    /// A number that is counted up and down.
+    /// A counter that can be incremented and decremented.
     Counter,
     /// A set.
     Set,
-    /// A set that only grows.
+    /// A grow-only set.
     GSet,
-    /// Named fields, each a data type of its own.
+    /// A map of named fields, each a CRDT.
     Map,
-    /// About how many different things there were.
+    /// A HyperLogLog, which estimates the number of distinct elements.
     Hll,
 }
 
 impl DataType {
-    /// All of them.
+    /// All CRDTs that a bucket type can hold.
     pub const ALL: [Self; 5] = [Self::Counter, Self::Set, Self::GSet, Self::Map, Self::Hll];
 
-    /// Riak's word for it.
+    /// Returns Riak's name for the type.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -84,13 +84,13 @@ impl fmt::Display for DataType {
     }
 }
 
-/// What a bucket type asks of its requests, where they do not say themselves.
+/// The effective properties of a bucket or bucket type. Requests can override the quorums.
 ///
-/// The default type keeps siblings, as the types do that are created in Riak; Riak's own default type instead drops
-/// all but the newest. Here nothing that was acknowledged is dropped unless somebody has asked for it.
+/// The default type keeps siblings. In Riak, created types do too, but the default type keeps only the newest value.
+/// Rondel drops acknowledged writes only if configured to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Props {
-    /// How many slots hold a key; never more than the cluster's `replicas`.
+    /// The replication factor N, at most the cluster's `replicas`.
     pub n_val: u8,
     /// Keep siblings. If not, a put replaces whatever its coordinator holds and a read shows the newest sibling by
     /// hybrid logical clock: of concurrent writes all but one are lost, though each was acknowledged.
@@ -99,44 +99,44 @@ pub struct Props {
     pub r: Need,
     /// Owners that must answer a read.
     pub pr: Need,
-    /// Replicas that must have a write: durably, unless the request or `sync_on_write` asks for fewer durable ones.
+    /// Replicas that must acknowledge a write. All must have it on disk, unless the request or `sync_on_write` asks for
+    /// fewer.
     pub w: Need,
-    /// Owners that must have a write durably.
+    /// Owners that must have a write on disk.
     pub pw: Need,
-    /// Replicas that must have a write durably, if that is more than W. For fewer there are `sync_on_write` and
+    /// Replicas that must have a write on disk. It takes effect only above W. To require fewer, use `sync_on_write` or
     /// [`Writes::dw`](crate::Writes::dw).
     pub dw: Need,
-    /// Which copies must be on disk when a write is acknowledged.
+    /// Which replicas must have a write on disk before it is acknowledged.
     pub sync_on_write: SyncOnWrite,
-    /// R and W of a delete that says neither.
+    /// The default R and W of a delete.
     pub rw: Need,
     /// Distinct nodes that must answer.
     pub node_confirms: u8,
-    /// A read fails as soon as a quorum of replicas has failed or has nothing.
+    /// Fail a read as soon as a majority of replicas has failed or returned not found.
     pub basic_quorum: bool,
-    /// A replica that has nothing counts as an answer.
+    /// Count a not-found response towards the read quorum.
     pub notfound_ok: bool,
-    /// The newest write wins, whatever `allow_mult` says: as without siblings.
+    /// Keep only the newest write, regardless of `allow_mult`.
     pub last_write_wins: bool,
-    /// Keys are written once. If one is written again all the same, the newest write wins. Fixed when a type is created.
+    /// Keys are meant to be written once. If one is overwritten, the newest write wins. Fixed when the type is created.
     pub write_once: bool,
-    /// What its keys hold, if not plain values. Fixed when a type is created.
+    /// The CRDT that keys hold, or `None` for objects. Fixed when the type is created.
     pub datatype: Option<DataType>,
-    /// How exact [`DataType::Hll`] counts: 4 to 16. It may only become less.
+    /// The precision of [`DataType::Hll`]: 4 to 16. It can only be lowered.
     pub hll_precision: u8,
-    /// What is run before a write, in this order: it may change the write, or refuse it.
+    /// Hooks that run in order before a write, and may modify or reject it.
     pub precommit: Vec<HookName>,
-    /// What is run after a write.
+    /// Hooks that run after a write.
     pub postcommit: Vec<HookName>,
-    /// After this time a value reads as deleted, unless it says itself when it expires. Values that were written before it
-    /// was set keep what they have.
+    /// The time to live of new values that have no expiry time of their own. It does not affect existing values.
     pub ttl: Option<Duration>,
-    /// How its keys travel over links, as far as this cluster is concerned.
+    /// This cluster's cross-cluster replication mode for the keys.
     pub repl: Repl,
-    /// Riak's limits for shortening version vectors: `old_vclock`, `young_vclock` (in seconds), `big_vclock` and
-    /// `small_vclock`. Kept as they are set; here version vectors are never shortened.
+    /// Riak's version vector pruning limits: `old_vclock`, `young_vclock` (in seconds), `big_vclock` and
+    /// `small_vclock`. They are stored, but have no effect on Rondel's pruning.
     pub vclock_limits: [u32; 4],
-    /// Properties that mean nothing here, as they were set; and quorums that were set with the word `one`.
+    /// Custom properties, which are stored but not interpreted, and quorums that were set with the word `one`.
     pub others: BTreeMap<String, Value>,
 }
 
@@ -170,7 +170,7 @@ impl Default for Props {
 }
 
 impl Props {
-    /// Whether concurrent writes all stay.
+    /// Whether concurrent writes are kept as siblings.
     #[must_use]
     pub fn keeps_siblings(&self) -> bool {
         self.allow_mult && !self.last_write_wins && !self.write_once

@@ -1,18 +1,18 @@
-//! Which change of properties is allowed. Reference: riak_kv_bucket.erl.
+//! Validation of property changes. Reference: riak_kv_bucket.erl.
 
 use super::{DataType, InvalidProp, Props};
 use rondel_core::request::Need;
 
-/// Whose properties change.
+/// Whether a change creates a type or updates existing properties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// A type's that is being created.
+    /// A type is being created.
     Create,
-    /// A type's, or a bucket's, that may hold objects.
+    /// A type or bucket that may hold objects is being updated.
     Update,
 }
 
-/// What speaks against a change that leads from `before` to `after`.
+/// Returns the rules that a change from `before` to `after` violates.
 pub(crate) fn check(phase: Phase, before: &Props, after: &Props) -> Vec<InvalidProp> {
     let mut wrong = Vec::new();
     let mut refuse = |name: &str, why: String| wrong.push(InvalidProp { name: name.to_owned(), why });

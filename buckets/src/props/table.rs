@@ -1,4 +1,4 @@
-//! Every property that means something here: its name, how it is read from a value, and how it is told.
+//! The table of supported bucket properties, each with its name, parser and formatter.
 
 use super::{DataType, HookName, Props, Repl, SyncOnWrite, value};
 use rondel_core::ring::REPLICAS_MAX;
@@ -7,15 +7,15 @@ use serde_json::{Map, Value, json};
 /// One property.
 pub(super) struct Property {
     pub(super) name: &'static str,
-    /// Sets it, or says what is wrong with the value, as the end of a sentence that begins with its name.
+    /// Sets the property. An error is worded as the rest of a sentence that begins with its name.
     pub(super) set: fn(&mut Props, &Value) -> Result<(), String>,
-    /// Its value; none where it means nothing.
+    /// Returns the value, or `None` if the property is not reported.
     pub(super) get: fn(&Props) -> Option<Value>,
 }
 
 macro_rules! properties {
     ($($name:literal: |$props:ident, $value:ident| $set:expr, $get:expr;)*) => {
-        /// Those that can be set. `n_val` comes first: others are measured by it.
+        /// The settable properties. `n_val` comes first, because others are checked against it.
         pub(super) const PROPERTIES: &[Property] = &[$(Property {
             name: $name,
             set: |$props, $value| { $set; Ok(()) },
@@ -61,11 +61,11 @@ properties! {
         Some(props.vclock_limits[3].into());
 }
 
-/// Properties of Riak that may be given back as they were read, and change nothing.
+/// Riak properties that are accepted and ignored, so that clients can write back what they read.
 pub(super) const PASSED_OVER: [&str; 7] =
     ["name", "active", "claimant", "dvv_enabled", "stat_tracked", "aae_tree_exclude", "backend"];
 
-/// What can have one value only, by name.
+/// Properties that accept only one value: name, value and reason.
 pub(super) fn fixed() -> [(&'static str, Value, &'static str); 6] {
     [
         (
@@ -82,7 +82,7 @@ pub(super) fn fixed() -> [(&'static str, Value, &'static str); 6] {
 }
 
 impl Props {
-    /// All properties by name, as Riak tells them.
+    /// Returns all properties by name, in Riak's format.
     #[must_use]
     pub fn to_json(&self) -> Map<String, Value> {
         let own =

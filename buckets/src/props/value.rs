@@ -1,11 +1,11 @@
-//! How the values of properties are read: as Riak reads them, who takes `"false"` for false and `"quorum"` for a quorum.
+//! Parsing of property values. Like Riak, it accepts strings such as `"false"` and `"quorum"`.
 
 use rondel_core::request::Need;
 use serde_json::Value;
 use std::{ops::RangeInclusive, time::Duration};
 
 const SECONDS: [(&str, u64); 5] = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("w", 7 * 86_400)];
-/// No value lives longer, so that no time of expiry overflows: a thousand years.
+/// The longest TTL, a thousand years, which keeps expiry times from overflowing.
 const TTL_SECONDS_MAX: u64 = 1_000 * 366 * 86_400;
 
 pub(super) fn boolean(value: &Value) -> Result<bool, String> {

@@ -1,33 +1,34 @@
-//! Where an `n_val` was changed: what was written before may have fewer copies than it should now, or more.
+//! Replication factor changes: tracks buckets whose older objects have too few or too many replicas after `n_val`
+//! changed.
 
 use super::{Buckets, DecidedProps, Kind, Types, bucket_name, type_name};
 use crate::{bucket::Bucket, error::PropsError};
 use bytes::Bytes;
 use rondel_core::sequence::PropertySet;
 
-/// A bucket type, or a single bucket, whose `n_val` was raised: some of its objects may have fewer copies than they should.
+/// A bucket type or bucket whose `n_val` was raised, so that some objects may be under-replicated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShortOfCopies {
     /// The type.
     pub kind: Bytes,
-    /// The bucket; none if it is about all of the type.
+    /// The bucket, or `None` for the whole type.
     pub bucket: Option<Bucket>,
-    /// What was decided of it when this was found.
+    /// Its property set when this was detected.
     set: PropertySet,
 }
 
-/// A bucket type, or a single bucket, whose `n_val` was lowered: some of its objects may have more copies than they should.
+/// A bucket type or bucket whose `n_val` was lowered, so that some objects may be over-replicated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SurplusCopies {
     /// The type.
     pub kind: Bytes,
-    /// The bucket; none if it is about all of the type.
+    /// The bucket, or `None` for the whole type.
     pub bucket: Option<Bucket>,
-    /// What was decided of it when this was found.
+    /// Its property set when this was detected.
     set: PropertySet,
 }
 
-/// With how many slots the objects of a bucket may have been written.
+/// The range of replica counts that a bucket's objects may have.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Written {
     pub(super) least: u8,
@@ -35,14 +36,14 @@ pub(super) struct Written {
 }
 
 impl Types {
-    /// The types, and the buckets of other types, whose objects may have another number of copies than they should.
+    /// The types, and the buckets of other types, whose objects may have the wrong number of replicas.
     fn with_other_copies(
         &self,
         differs: impl Fn(Written, u8) -> bool,
     ) -> Vec<(Bytes, Option<Bucket>, PropertySet)> {
         let is_meant = |kind: &Kind| kind.active && differs(kind.written, kind.props.n_val);
         let types = self.types.iter().filter(|(_, kind)| is_meant(kind)).map(|(name, _)| (name, None));
-        // The buckets of a type come with it.
+        // A listed type includes its buckets.
         let buckets = self.buckets.iter().filter(|(bucket, (props, written))| {
             differs(*written, props.n_val) && !self.types.get(bucket.kind()).is_some_and(is_meant)
         });
@@ -57,16 +58,15 @@ impl Types {
 }
 
 impl Buckets {
-    /// Where objects may have fewer copies than they should, since an `n_val` was raised. A program that keeps buckets reads
-    /// every key there from all of its slots, which gives them what they lack, and then says so:
-    /// [`Buckets::note_copies`].
+    /// Returns the types and buckets that may be under-replicated because `n_val` was raised. The application reads
+    /// each of their keys from all replicas to trigger read repair, and then calls [`Buckets::note_copies`].
     #[must_use]
     pub fn short_of_copies(&self) -> Vec<ShortOfCopies> {
         let found = self.known_types().with_other_copies(|written, n_val| written.least < n_val);
         found.into_iter().map(|(kind, bucket, set)| ShortOfCopies { kind, bucket, set }).collect()
     }
 
-    /// Notes that every object there has its copies now. Nothing happens if the properties have been changed meanwhile.
+    /// Records that all objects are fully replicated. It does nothing if the properties have changed meanwhile.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -76,8 +76,8 @@ impl Buckets {
         self.note(kind, bucket.as_ref(), set, copied).await
     }
 
-    /// Where objects may have more copies than they should, since an `n_val` was lowered. A program that keeps buckets has
-    /// them removed, by [`Service::hold_in_fewer`](rondel_core::request::Service::hold_in_fewer), and then says so:
+    /// Returns the types and buckets that may be over-replicated because `n_val` was lowered. The application removes
+    /// the surplus with [`Service::hold_in_fewer`](rondel_core::request::Service::hold_in_fewer), and then calls
     /// [`Buckets::note_no_surplus`].
     #[must_use]
     pub fn surplus_copies(&self) -> Vec<SurplusCopies> {
@@ -85,8 +85,7 @@ impl Buckets {
         found.into_iter().map(|(kind, bucket, set)| SurplusCopies { kind, bucket, set }).collect()
     }
 
-    /// Notes that no object there has more copies than it should. Nothing happens if the properties have been changed
-    /// meanwhile.
+    /// Records that no object has surplus replicas. It does nothing if the properties have changed meanwhile.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -96,7 +95,7 @@ impl Buckets {
         self.note(kind, bucket.as_ref(), set, removed).await
     }
 
-    /// Keeps something else of a type or a bucket, if it is as it was found.
+    /// Updates the state of a type or bucket if its property set still equals `found`.
     async fn note(
         &self,
         kind: &Bytes,

@@ -1,4 +1,5 @@
-//! Whether a change of properties would raise the cluster's replica count, which can't be lowered again.
+//! Replica count checks: whether a property change would raise the cluster's replica count, which can't be lowered
+//! again.
 
 use super::{Buckets, DecidedProps, bucket_name, type_name};
 use crate::{
@@ -6,7 +7,7 @@ use crate::{
     props::{Props, PropsChange},
 };
 
-/// A cluster that was founded with fewer replicas than this keeps its count, whatever the `n_val` of a bucket.
+/// A cluster bootstrapped with fewer replicas than this keeps its count, whatever the `n_val` of a bucket.
 const RAISABLE_REPLICAS_MIN: u8 = 3;
 
 impl Buckets {
@@ -24,8 +25,8 @@ impl Buckets {
         self.raised_replicas(&type_name(kind), base, change)
     }
 
-    /// The stored properties count too: a link may have copied an `n_val` above this cluster's replica count, and any later
-    /// change of that property set applies it.
+    /// The stored properties count too: a replication link may have copied an `n_val` above this cluster's replica
+    /// count, and any later change of that property set applies it.
     fn raised_replicas(&self, set: &str, base: &Props, change: &PropsChange) -> Option<u8> {
         let stored = self.properties.current().get(set).map(DecidedProps::read).unwrap_or_default();
         let n_val = stored.change.and(change).on(base).n_val;

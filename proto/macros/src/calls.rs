@@ -1,4 +1,4 @@
-//! What `#[table]` and `#[vnode]` have in common: methods that become messages, and a trait by which others call them.
+//! Code generation shared by `#[table]` and `#[vnode]`: it turns methods into messages and a client trait.
 
 use crate::types::{arguments, borrowed, is_named};
 use proc_macro2::{Span, TokenStream};
@@ -16,15 +16,15 @@ pub(crate) const FIRST_RESERVED_NUMBER: u16 = 0xFF00;
 /// A method that is a request.
 pub(crate) struct Call {
     pub(crate) name: Ident,
-    /// `update(1)`, `ask(1)`; none for a `read`, which needs no number because it does not travel.
+    /// The id in `update(1)` or `ask(1)`. A `read` has none, because it is not sent between nodes.
     pub(crate) number: Option<LitInt>,
     pub(crate) args: Vec<(Ident, Type)>,
-    /// Whether it takes the context, after everything else.
+    /// Whether its last parameter is the context.
     pub(crate) takes_ctx: bool,
     pub(crate) reply: Type,
-    /// Whether it gives a `Result<_, Refusal>`, and not the bare reply.
+    /// Whether it returns `Result<_, Refusal>` rather than the bare reply.
     pub(crate) refuses: bool,
-    /// Whether it is core that sends it, when the time of a key has come.
+    /// Whether core sends it when a key's timer expires.
     pub(crate) wakes: bool,
     docs: Vec<Attribute>,
     vis: Visibility,
@@ -56,7 +56,7 @@ pub(crate) fn parse_name(input: syn::parse::ParseStream<'_>, attribute: &str) ->
     })
 }
 
-/// The service's name: `#[table("count")]`.
+/// Validates the service name in `#[table("count")]`.
 pub(crate) fn check_name(name: &LitStr) -> Result<()> {
     let text = name.value();
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
@@ -68,7 +68,7 @@ pub(crate) fn check_name(name: &LitStr) -> Result<()> {
 }
 
 impl Calls {
-    /// Takes the attributes `kinds` off the methods, and gives what they say. The block stays as it was written otherwise.
+    /// Parses and removes the attributes `kinds` from the methods. The block is otherwise unchanged.
     pub(crate) fn take(block: &mut ItemImpl, kinds: &[&str]) -> Result<Self> {
         if let Some((_, path, _)) = &block.trait_ {
             return Err(Error::new_spanned(
@@ -114,9 +114,10 @@ impl Calls {
         Ok(Self { of, all })
     }
 
-    /// The trait by which others call the methods, and the body of its implementation.
+    /// Generates the client trait and the body of its implementation.
     ///
-    /// `answer` gives the type of a request, `send` its making from the handle `self` and the `key`.
+    /// `answer` returns a request's type, and `send` the expression that builds it from the handle `self` and the
+    /// `key`.
     pub(crate) fn as_trait(
         &self,
         answer: impl Fn(&Call) -> TokenStream,
@@ -143,7 +144,7 @@ impl Calls {
             }
         });
         let about = format!("What can be asked of each key: the methods of [`{}`].", self.of);
-        // In the user's code, who can't tell beforehand whether there is anything to expect.
+        // `allow` rather than `expect`: the macro can't know whether the user's code leaves a request unused.
         let quiet = r#"#[allow(dead_code, reason = "a program need not send all of its requests itself")]"#;
         let quiet: TokenStream = quiet.parse().expect("an attribute");
         let declared = quote! {
@@ -246,7 +247,7 @@ impl Call {
         )
     }
 
-    /// Its message, with a field for each argument.
+    /// Generates the message type, with a field for each argument.
     pub(crate) fn message_type(&self, write: bool) -> TokenStream {
         let (message, number, reply) = (self.message(), &self.number, &self.reply);
         let fields = self.args.iter().map(|(arg, ty)| quote! { #arg: #ty });
@@ -257,7 +258,7 @@ impl Call {
         }
     }
 
-    /// The call of the method on `on`, from the message's own fields; gives a `Result<_, Refusal>`.
+    /// Generates a call of the method on `on` with the message's fields. It evaluates to `Result<_, Refusal>`.
     pub(crate) fn run(&self, on: &TokenStream, ctx: &Ident) -> TokenStream {
         let name = &self.name;
         let args = self.args.iter().map(|(arg, _)| quote! { #arg, });
@@ -270,7 +271,7 @@ impl Call {
         }
     }
 
-    /// Whether the reply is itself a `Result`: a refusal of the application's own kind.
+    /// Whether the reply is itself a `Result`, with an error type of the application.
     pub(crate) fn may_fail(&self) -> bool {
         result_of(&self.reply, None).is_some()
     }
@@ -328,7 +329,7 @@ fn reference_in(ty: &Type) -> Option<&Type> {
     if matches!(ty, Type::Reference(_)) { Some(ty) } else { borrowed(ty) }
 }
 
-/// `T` of a `Result<T, error>`; of any `Result` if no error is named.
+/// Returns `T` of `Result<T, error>`, or of any `Result` if `error` is `None`.
 fn result_of(ty: &Type, error: Option<&str>) -> Option<Type> {
     if !is_named(ty, "Result") {
         return None;

@@ -1,8 +1,8 @@
-//! `#[wire]` and `#[message]`: the two attributes that let a type travel between Rondel nodes. `#[table]`, `#[vnode]` and
-//! `#[derive(Mergeable)]` write the rest of a service from its methods.
+//! Procedural macros for Rondel services. `#[wire]` and `#[message]` make a type serializable between nodes.
+//! `#[table]`, `#[vnode]` and `#[derive(Mergeable)]` generate the rest of a service from its methods.
 //!
-//! The first two add rkyv's derives (through the re-export in `rondel_proto`, so that user crates need no rkyv of their
-//! own) and the two schema hashes of the type: see `rondel_proto::schema`.
+//! The first two add rkyv's derives and the type's two schema hashes (see `rondel_proto::schema`). They use the rkyv
+//! that `rondel_proto` re-exports, so user crates need not depend on it.
 
 mod calls;
 mod mergeable;
@@ -23,10 +23,11 @@ use syn::{
     spanned::Spanned as _,
 };
 
-/// Lets a struct or an enum travel between nodes and rest on disk. Every field must itself be a wire type.
+/// Makes a struct or enum a wire type, which can be sent between nodes and stored on disk. Every field must be a wire
+/// type too.
 ///
-/// `#[wire(released = 0x…)]` keeps the released hash of a type whose source is to be spelt in another way;
-/// `released = none` says that no node of the first release knows it, so that its shape is enough.
+/// `#[wire(released = 0x…)]` pins the released hash, so that the source text can change. `released = none` marks a type
+/// that the first release does not know, and that its shape alone identifies.
 #[proc_macro_attribute]
 pub fn wire(attribute: TokenStream, item: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as WireArgs);
@@ -34,10 +35,10 @@ pub fn wire(attribute: TokenStream, item: TokenStream) -> TokenStream {
     expand_wire(&args, &item).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Makes a wire type a request with a number: `#[message(id = 1, reply = T)]`, with `write` if it changes its key, and
-/// `released = 0x…` as in `#[wire]`.
+/// Makes a wire type a request: `#[message(id = 1, reply = T)]`. Add `write` if it modifies its key. `released = 0x…`
+/// works as in `#[wire]`.
 ///
-/// The number belongs to the service and is kept for ever; a changed message is a new message with a new number.
+/// The id is unique within the service and permanent. A changed message needs a new id.
 #[proc_macro_attribute]
 pub fn message(attribute: TokenStream, item: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as MessageArgs);
@@ -45,21 +46,22 @@ pub fn message(attribute: TokenStream, item: TokenStream) -> TokenStream {
     expand_message(&args, &item).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Makes the methods of an `impl` the requests of a table: `#[table("count")]`, with the table's name.
+/// Turns the methods of an `impl` block into the requests of a named table: `#[table("count")]`.
 ///
-/// * `#[update(1)]` on a method: it changes the entry of a key, at one replica. The number is the request's own, for ever.
-///   It takes `&mut self`, values that can travel, and, last, `ctx: &mut Ctx<Self>` if it needs one. It gives a value that
-///   can travel, a `Result<_, Refusal>` of one, or a `Result` with an error of yours: then the entry stays as it was.
-/// * `#[read]` on a method: it looks at the entry that a quorum of replicas has, on the node that asks.
-/// * `#[wake(9)]` on a method, besides `fn wakes_ms`: core calls it when the time of a key has come. It takes `&mut self`
-///   and the context, and changes what `wakes_ms` gives.
-/// * `fn ends_ms`, `wakes_ms`, `entries`, `layouts`, `issued`, `merge` are those of `rondel_core::table::Entry`. Without a
-///   `merge` the type's `#[derive(Mergeable)]` counts.
+/// * `#[update(1)]` marks a method that modifies a key's entry on the coordinator. The number is its permanent message
+///   id. It takes `&mut self`, wire types, and optionally `ctx: &mut Ctx<Self>` last. It returns a wire type, a
+///   `Result<_, Refusal>`, or a `Result` with your own error type. On an error the entry is unchanged.
+/// * `#[read]` marks a method that runs on the requesting node, on the entry merged from a quorum of replicas.
+/// * `#[wake(9)]` marks a method that core calls when the time returned by `fn wakes_ms` has come. It takes `&mut self`
+///   and the context, and must change what `wakes_ms` returns.
+/// * `fn ends_ms`, `wakes_ms`, `entries`, `layouts`, `issued` and `merge` implement the methods of
+///   `rondel_core::table::Entry`. Without `merge`, the type's `#[derive(Mergeable)]` is used.
 ///
-/// `#[table("queues", by_first_owner)]`: one node runs all updates of a key, as if each request asked for `by_first_owner`.
+/// With `#[table("queues", by_first_owner)]`, a key's first owner coordinates all its updates, as if each request set
+/// `by_first_owner`.
 ///
-/// Others call the methods on the table, after the key, by the trait `CountCalls`: `counts.add("visits", 1).await?`. It is
-/// as public as the most public of them.
+/// The generated trait `CountCalls` adds the methods to the table, with the key as first argument:
+/// `counts.add("visits", 1).await?`. It has the visibility of the most public method.
 #[proc_macro_attribute]
 pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as table::TableArgs);
@@ -67,10 +69,10 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
     block.and_then(|block| table::expand(&args, block)).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Makes the methods of an `impl` the requests of a service that stores nothing: `#[vnode("ping")]`.
+/// Turns the methods of an `impl` block into the requests of a service without storage: `#[vnode("ping")]`.
 ///
-/// `#[ask(1)]` on a method: one replica of a key answers it. Its rules are those of `#[update]` in a table. A type with
-/// fields says how it begins: `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>`.
+/// `#[ask(1)]` marks a method that one replica of a key answers. It follows the rules of `#[update]` in a table. A type
+/// with fields needs a constructor: `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>`.
 #[proc_macro_attribute]
 pub fn vnode(name: TokenStream, block: TokenStream) -> TokenStream {
     let parse_name = |input: ParseStream<'_>| calls::parse_name(input, "vnode");
@@ -88,15 +90,15 @@ pub fn mergeable(item: TokenStream) -> TokenStream {
 
 struct WireArgs {
     krate: Path,
-    /// The released hash, where it is not that of the source as it stands.
+    /// Overrides the released hash that would be computed from the source.
     released: Option<Released>,
 }
 
-/// What `released` says of a type.
+/// The value of the `released` option.
 enum Released {
-    /// The first release knew it by this hash.
+    /// The type's hash in the first release.
     As(LitInt),
-    /// It is younger: its shape is enough.
+    /// The type is newer than the first release, and is identified by its shape.
     None,
 }
 
@@ -176,7 +178,7 @@ impl Parse for MessageArgs {
     }
 }
 
-/// Reads `name`, `name = …`, separated by commas. `option` reads what follows a name.
+/// Parses a comma-separated list of `name` and `name = …`. `option` parses what follows a name.
 fn options(
     input: ParseStream<'_>,
     mut option: impl FnMut(&str, ParseStream<'_>) -> Result<()>,
@@ -239,8 +241,8 @@ fn expand_wire(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream>
     };
     let rkyv = format!("{}::rkyv", krate.to_token_stream()).replace(' ', "");
     let rkyv: Path = syn::parse_str(&rkyv)?;
-    // The impl comes first, with bounds: so the compiler's first error points at a field whose type can't travel, and says
-    // what to do. What rkyv's derives say of it follows, and helps nobody.
+    // Emit the bounded impl first, so that the compiler's first error points at the field that is not a wire type and
+    // names the fix. The less helpful errors from rkyv's derives follow.
     let bounds = fields.iter().map(|field| {
         let schema = placed(&quote! { #krate::Schema }, field.span());
         quote! { #field: #schema }
@@ -278,7 +280,7 @@ fn check_derives(item: &Item) -> Result<()> {
     Ok(())
 }
 
-/// The same tokens, as if they stood elsewhere in the source.
+/// Returns the tokens with their spans set to `span`.
 fn placed(tokens: &proc_macro2::TokenStream, span: Span) -> proc_macro2::TokenStream {
     let place = |mut token: TokenTree| {
         token.set_span(span);

@@ -19,7 +19,7 @@ pub(crate) fn expand(input: &DeriveInput) -> Result<TokenStream> {
     });
     let (joins, counts): (Vec<_>, Vec<_>) = fields
         .map(|(member, at)| {
-            // At the field's own type: there the compiler says which one does not merge.
+            // Use the span of the field's type, so that the compiler points at the field that is not mergeable.
             let joined = quote_spanned! { at=> #merge::merge(&mut self.#member, other.#member); };
             let counted = quote! { .saturating_add(#merge::issued(&self.#member, actor)) };
             (joined, counted)

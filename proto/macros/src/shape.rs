@@ -1,8 +1,8 @@
-//! The shape of a type as text: everything of its structure but the types of its fields, whose own shapes are mixed in
-//! where they are known.
+//! Schema shapes: a canonical text for a type's structure. It omits field types, whose shapes are mixed into the hash
+//! separately.
 //!
-//! The text is made here, character by character: the compiler's printing of tokens changes with its version, with line
-//! breaks and with how a path is spelt.
+//! The text is built by hand, because the compiler's token printing depends on its version, on line breaks and on how a
+//! path is spelt.
 
 use syn::{Attribute, Fields, Item, ext::IdentExt as _};
 
@@ -40,12 +40,12 @@ fn fields(fields: &Fields) -> String {
     }
 }
 
-/// What `rkyv` is told of a field may change its archive.
+/// A field's `rkyv` attributes, which may change its encoding.
 fn rkyv(attributes: &[Attribute]) -> String {
     attributes.iter().filter(|attribute| attribute.path().is_ident("rkyv")).map(flat).collect()
 }
 
-/// Tokens without white space, which the compiler puts in as it likes.
+/// Prints tokens without white space, which the compiler inserts unpredictably.
 fn flat(tokens: impl quote::ToTokens) -> String {
     tokens.to_token_stream().to_string().split_whitespace().collect()
 }

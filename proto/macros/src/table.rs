@@ -8,7 +8,7 @@ use syn::{
     parse::{Parse, ParseStream},
 };
 
-/// What an entry may say besides its requests, by the names that `Entry` has for it.
+/// The methods of `Entry` that the block may define besides its requests.
 const OF_ENTRY: [&str; 6] = ["merge", "issued", "entries", "ends_ms", "wakes_ms", "layouts"];
 
 /// `"queues", by_first_owner`.
@@ -93,7 +93,7 @@ pub(crate) fn expand(args: &TableArgs, mut block: ItemImpl) -> Result<TokenStrea
     })
 }
 
-/// The update that core sends to keys whose time has come. Nobody else calls it.
+/// Extracts the `#[wake]` method, which only core calls, when a key's timer expires.
 fn take_wake(calls: &mut Calls, own: &[&Ident]) -> Result<Option<Call>> {
     let error = |at: &Ident, why| Err(syn::Error::new_spanned(at, why));
     let (mut wakes, others): (Vec<Call>, _) =
@@ -123,7 +123,7 @@ fn is_unit(ty: &Type) -> bool {
     matches!(ty, Type::Tuple(tuple) if tuple.elems.is_empty())
 }
 
-/// The `Entry`: what the block says itself, and the rest by the type's own merge.
+/// Generates the `Entry` impl from the block's methods, with `Mergeable` as the default.
 fn entry_of(args: &TableArgs, calls: &Calls, own: &[&Ident], wake: Option<&Call>) -> TokenStream {
     let TableArgs { name, by_first_owner } = args;
     let of = &calls.of;
@@ -183,7 +183,7 @@ fn entry_of(args: &TableArgs, calls: &Calls, own: &[&Ident], wake: Option<&Call>
     }
 }
 
-/// An update's message, and what it does.
+/// Generates an update's message and its handler.
 fn update_of(of: &Ident, call: &Call) -> TokenStream {
     let core = quote! { ::rondel_core };
     let (message, reply) = (call.message(), &call.reply);

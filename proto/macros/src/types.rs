@@ -1,4 +1,4 @@
-//! Searches in types as they are spelt. A macro sees no aliases or imports, so these serve diagnostics only.
+//! Syntactic inspection of types. A macro sees no aliases or imports, so these functions serve diagnostics only.
 
 use syn::{GenericArgument, PathArguments, Type};
 

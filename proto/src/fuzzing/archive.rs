@@ -1,4 +1,4 @@
-//! The law of archives.
+//! Fuzz target for rkyv archives.
 
 use crate::{
     Msg, Wire,
@@ -8,7 +8,7 @@ use crate::{
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A type with everything in it that wire types are made of.
+/// A type that uses every building block of wire types.
 #[wire(crate = crate)]
 #[derive(PartialEq)]
 #[expect(missing_docs, reason = "the fields mean nothing")]
@@ -29,7 +29,7 @@ pub struct Sample {
     pub small: (bool, char),
 }
 
-/// One of several.
+/// A sample enum.
 #[wire(crate = crate)]
 #[derive(PartialEq)]
 #[expect(missing_docs, reason = "the variants mean nothing")]
@@ -39,18 +39,18 @@ pub enum Choice {
     Two { left: String, right: Option<Actor> },
 }
 
-/// The law for [`Sample`].
+/// Fuzzes the decoding of [`Sample`].
 ///
 /// # Panics
-/// If a law of archives is broken.
+/// If the round-trip property is violated.
 pub fn archive(bytes: &[u8]) {
     archive_of::<Sample>(bytes);
 }
 
-/// Bytes are refused, or they give a value whose archive gives the same archive again.
+/// Checks that bytes are either rejected or decode to a value whose encoding round-trips.
 ///
 /// # Panics
-/// If a law of archives is broken.
+/// If the round-trip property is violated.
 pub fn archive_of<T: Wire>(bytes: &[u8]) {
     let Ok(msg) = Msg::<T>::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
     let again = Msg::new(&msg.to_owned());

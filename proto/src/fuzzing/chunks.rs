@@ -1,9 +1,9 @@
-//! What holds for every decoder of a stream: the chunks that bytes arrive in do not matter.
+//! Chunking invariance: a stream decoder's output must not depend on how its input is split.
 
 use bytes::BytesMut;
 use std::fmt::Debug;
 
-/// The frames in `bytes`, whose first byte chooses the chunks in which the rest arrives.
+/// Decodes the frames in `bytes`. The first byte determines how the rest is split into chunks.
 pub(super) fn frames_of<F, E>(bytes: &[u8], take: fn(&mut BytesMut) -> Result<Option<F>, E>) -> Vec<F>
 where
     F: Debug + PartialEq,

@@ -1,4 +1,4 @@
-//! The law of the frames between nodes.
+//! Fuzz target for the frames between nodes.
 
 use super::chunks::frames_of;
 use crate::{
@@ -9,10 +9,10 @@ use crate::{
 };
 use bytes::BytesMut;
 
-/// The first byte chooses the chunks in which the rest arrives.
+/// Fuzzes the frame decoder. The first byte determines how the rest is split into chunks.
 ///
 /// # Panics
-/// If a law of the decoder is broken.
+/// If the decoder violates a property.
 pub fn frame(bytes: &[u8]) {
     frames_of(bytes, |buffer| take_frame(buffer, FRAME_INLINE_BYTES_MAX)).iter().for_each(reads_back);
 }

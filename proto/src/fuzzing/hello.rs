@@ -1,14 +1,14 @@
-//! The law of the hello.
+//! Fuzz target for the connection handshake.
 
 use crate::{
     hello::{HELLO_BYTES_MAX, Hello, Known, PREFIX_BYTES},
     id::{Epoch, Lineage, NodeId, StoreId},
 };
 
-/// Bytes are refused, or they give a hello that reads back unchanged.
+/// Checks that bytes are either rejected or decode to a hello that round-trips.
 ///
 /// # Panics
-/// If a law of the decoder is broken.
+/// If the decoder violates a property.
 pub fn hello(bytes: &[u8]) {
     let Some((prefix, body)) = bytes.split_first_chunk::<PREFIX_BYTES>() else { return };
     let Ok(len) = Hello::body_len(*prefix) else { return };

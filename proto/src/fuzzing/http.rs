@@ -1,11 +1,11 @@
-//! The laws of the texts in Riak's HTTP interface: paths, links, and the steps of a walk along them.
+//! Fuzz target for the parsers of Riak's HTTP interface: paths, links and link-walking steps.
 
 use crate::riak::http::{BucketPath, Form, Link, Resource, Step};
 
-/// The first line is a path, the second a `Link` header; each further one is a step.
+/// Parses the first line as a path, the second as a `Link` header, and each further line as a step.
 ///
 /// # Panics
-/// If a law of the readers is broken.
+/// If a parser violates a property.
 pub fn http(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let mut lines = text.split('\n').map(str::to_owned);

@@ -1,4 +1,4 @@
-//! Inputs without an engine: valid ones, valid ones with a few things wrong, and noise; all from one seed.
+//! Fuzz input generation without a fuzzing engine: valid inputs, mutations and noise, all from one seed.
 
 /// Endless inputs for a decoder, made from valid ones. The same seed gives the same inputs.
 #[derive(Debug, Clone)]
@@ -7,15 +7,15 @@ pub struct Inputs {
     state: u64,
 }
 
-/// Numbers on which length checks go wrong.
+/// Boundary values for length checks.
 const EDGES: [u32; 8] = [0, 1, 15, 16, 0x7FFF_FFFF, 0x8000_0000, 0xFFFF_FFFE, 0xFFFF_FFFF];
-/// The most that one input has wrong.
+/// The maximum number of mutations per input.
 const FAULTS_MAX: usize = 6;
-/// The longest noise.
+/// The maximum length of a random input.
 const NOISE_BYTES_MAX: usize = 600;
 
 impl Inputs {
-    /// Inputs made from these valid ones.
+    /// Creates a generator from the valid inputs `seeds` and a random seed.
     #[must_use]
     pub fn new(seeds: Vec<Vec<u8>>, seed: u64) -> Self {
         Self { seeds, state: seed }
@@ -30,7 +30,7 @@ impl Inputs {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`; 0 if that is 0.
+    /// A random number below `bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.random() % (bound.max(1) as u64)).expect("below a usize")
     }

@@ -1,9 +1,9 @@
-//! The laws of the decoders, each as a function that holds for every byte string, and inputs to try them on.
+//! Fuzz targets for the decoders, and inputs for them.
 //!
-//! A decoder never panics, gives the same whatever the chunks that bytes arrive in, and what it accepts it can
-//! write again and read back unchanged. The functions here panic where a law is broken. They are driven by the
-//! fuzzing engine (`proto/fuzz`), by `cargo xtask fuzz` with [`Inputs`], which needs no engine, and by this
-//! repository's tests. Feature `fuzzing`; nothing of this is in a release.
+//! A decoder never panics, its output does not depend on how input is chunked, and what it accepts round-trips. Each
+//! target panics if one of these properties is violated. The targets are run by the fuzzing engine (`proto/fuzz`), by
+//! `cargo xtask fuzz` with [`Inputs`], which needs no engine, and by tests. They require the `fuzzing` feature, which
+//! releases do not enable.
 
 mod archive;
 mod chunks;
@@ -20,12 +20,12 @@ pub use http::http;
 pub use inputs::Inputs;
 pub use pbc::pbc;
 
-/// A decoder, its law, and valid bytes to begin with.
+/// A fuzz target with its seed corpus.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
     /// The name of the fuzz target.
     pub name: &'static str,
-    /// Panics if the law does not hold for these bytes.
+    /// Panics if the decoder violates a property on these bytes.
     pub run: fn(&[u8]),
     /// Valid inputs, from which others are made.
     pub seeds: fn() -> Vec<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! The law of Riak's Protocol Buffers frames and messages.
+//! Fuzz target for Riak's Protocol Buffers frames and messages.
 
 use super::chunks::frames_of;
 use crate::riak::{
@@ -14,10 +14,10 @@ use bytes::{Bytes, BytesMut};
 
 const BYTES_MAX: usize = 1 << 20;
 
-/// The first byte chooses the chunks in which the rest arrives.
+/// Fuzzes the frame and message decoders. The first byte determines how the rest is split into chunks.
 ///
 /// # Panics
-/// If a law of the decoders is broken.
+/// If a decoder violates a property.
 pub fn pbc(bytes: &[u8]) {
     for frame in frames_of(bytes, |buffer| take_frame(buffer, BYTES_MAX)) {
         DECODERS
@@ -38,7 +38,7 @@ const DECODERS: [Decoder; 18] = decoders! {
     RpbSetBucketReq RpbMapRedReq RpbIndexReq RpbIndexResp DtFetchReq DtFetchResp DtUpdateReq DtUpdateResp RpbAuthReq
 };
 
-/// A payload is refused, or it gives a message that can be written and read back unchanged.
+/// Checks that a payload is either rejected or decodes to a message that round-trips.
 fn reads_back<M: Coded + PartialEq + std::fmt::Debug>(payload: &Bytes) {
     let Ok(message) = pbc::decode::<M>(payload.clone()) else { return };
     let mut out = BytesMut::new();

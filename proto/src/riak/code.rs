@@ -1,7 +1,7 @@
-//! The codes of Riak's messages: what the fifth byte of a frame means.
+//! Riak's message codes, the fifth byte of a frame.
 //!
-//! The table is complete for riak_pb 7a5e535, so that a message that nobody serves can still be named in the answer.
-//! Holes in the numbering are unassigned.
+//! The table is complete for riak_pb 7a5e535, so that an error can name an unsupported message. Missing numbers are
+//! unassigned.
 
 use super::messages::*;
 use std::fmt;
@@ -15,7 +15,7 @@ macro_rules! codes {
         pub enum Code { $($name = $number,)* }
 
         impl Code {
-            /// The message that a code stands for; `None` for a hole in the numbering.
+            /// Returns the code with this number, or `None` if it is unassigned.
             #[must_use]
             pub fn from_number(number: u8) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }

@@ -1,7 +1,7 @@
-//! The texts by which Riak's clients recognise why a request failed.
+//! Riak's error messages, which its clients parse.
 //!
-//! Riak prints the Erlang term of the failure and always sends error code 0, so the text is the protocol. It is
-//! written here and nowhere else; the listeners choose the variant. Texts: riak_kv_pb_object.erl, riak_api_pb_server.erl.
+//! Riak prints the Erlang term of the failure and always sends error code 0, so the text is the protocol. The texts are
+//! defined only here, and the listeners choose the variant. Sources: riak_kv_pb_object.erl, riak_api_pb_server.erl.
 
 use super::Code;
 use std::fmt;
@@ -18,16 +18,16 @@ pub enum RiakError {
     /// What the request needs is not there: a put with `if_not_modified` found nothing, an index is unknown.
     #[error("notfound")]
     NotFound,
-    /// The time was up before enough replicas had answered. A write may have been done.
+    /// The request timed out before reaching its quorum. A write may have been applied.
     #[error("timeout")]
     Timeout,
-    /// Some node has too much to do. A write may have been done.
+    /// A node is overloaded. A write may have been applied.
     #[error("overload")]
     Overload,
     /// A quorum is larger than n_val.
     #[error("{{n_val_violation,{n_val}}}")]
     NValViolation {
-        /// The bucket's.
+        /// The bucket's `n_val`.
         n_val: u32,
     },
     /// Too few replicas answered. A write may have been done on some.
@@ -35,9 +35,9 @@ pub enum RiakError {
     Unsatisfied {
         /// Which quorum.
         which: QuorumName,
-        /// How many were asked for.
+        /// The number of responses required.
         need: u32,
-        /// How many there were.
+        /// The number of responses received.
         got: u32,
     },
     /// Fewer vnodes can be reached than the request needs.
@@ -48,13 +48,13 @@ pub enum RiakError {
         /// How many the request needs.
         need: u32,
     },
-    /// Nobody who could serve the request is up.
+    /// No node that could serve the request is up.
     #[error("all_nodes_down")]
     AllNodesDown,
-    /// The object is larger than objects may be.
+    /// The object exceeds the size limit.
     #[error("too_large")]
     TooLarge,
-    /// The object has more siblings than objects may have.
+    /// The object exceeds the sibling limit.
     #[error("too_many_siblings")]
     TooManySiblings,
     /// The name of a bucket is empty.
@@ -66,26 +66,25 @@ pub enum RiakError {
     /// The name of a bucket type is empty.
     #[error("Type cannot be zero-length")]
     EmptyType,
-    /// There is no such bucket type: the answer to listings. For the answer to requests for one object see
-    /// [`RiakError::no_type`].
+    /// Unknown bucket type in a listing. For single-object requests, see [`RiakError::no_type`].
     #[error("No bucket-type named '{}'", lossy(.0))]
     NoBucketType(Vec<u8>),
-    /// There is no such bucket type: the answer to the messages of data types.
+    /// Unknown bucket type in a CRDT request.
     #[error("Error no bucket type `{}`", Binary(.0))]
     NoDataBucketType(Vec<u8>),
-    /// There is no such bucket type: the answer to questions for its properties.
+    /// Unknown bucket type in a properties request.
     #[error("Invalid bucket type: {}", Binary(.0))]
     InvalidBucketType(Vec<u8>),
-    /// A data type in a bucket that drops siblings.
+    /// A CRDT request in a bucket without `allow_mult`.
     #[error("Bucket must be allow_mult=true")]
     NoSiblings,
-    /// The same of the counters of Riak 1.4.
+    /// A Riak 1.4 counter request in a bucket without `allow_mult`.
     #[error("Counters require bucket property 'allow_mult=true'")]
     CounterNeedsSiblings,
-    /// The bucket holds no data type.
+    /// The bucket has no `datatype`.
     #[error("`undefined` is not a supported type")]
     NoDataType,
-    /// An update of another data type than the bucket holds.
+    /// The update is for a different CRDT than the bucket holds.
     #[error("Operation type is `{operation}` but  bucket type is `{bucket}`.")]
     WrongOperation {
         /// The data type of the update.
@@ -93,13 +92,13 @@ pub enum RiakError {
         /// What the bucket holds.
         bucket: &'static str,
     },
-    /// A bucket without a type can hold counters, and no other data type.
+    /// The default bucket type supports no CRDT but counters.
     #[error("non-counter operation on default bucket")]
     OnlyCounters,
-    /// An element is to be removed that is not in the set.
+    /// The element to remove is not in the set.
     #[error("{{precondition,{{not_present,{}}}}}", Binary(.0))]
     NoElement(Vec<u8>),
-    /// A field is to be removed that is not in the map.
+    /// The field to remove is not in the map.
     #[error("{{precondition,{{not_present,{{{},{module}}}}}}}", Binary(.name))]
     NoField {
         /// Its name.
@@ -107,16 +106,16 @@ pub enum RiakError {
         /// Riak's module for its type.
         module: &'static str,
     },
-    /// Properties that can't be set, and why.
+    /// Invalid bucket properties, with the reason.
     #[error("Invalid bucket properties: {0}")]
     InvalidProps(String),
-    /// Nobody serves this code.
+    /// The message code is unknown.
     #[error("Unknown message code: {0}")]
     UnknownCode(u8),
-    /// The message is Riak's, but not served here.
+    /// A Riak message that Rondel does not support.
     #[error("{0} is not supported by this server")]
     NotSupported(Code),
-    /// The message is Riak's, and Riak says this where an operator has switched it off.
+    /// Riak's reply to an operation that an operator has disabled.
     #[error("Operation '{0}' is not enabled")]
     NotEnabled(&'static str),
     /// A request arrived while a streaming one was being answered. The connection is closed.
@@ -128,14 +127,13 @@ pub enum RiakError {
     /// TLS was asked for where security is off.
     #[error("Security not enabled; STARTTLS not allowed.")]
     SecurityOff,
-    /// Any other failure, in words of our own.
+    /// Any other failure, with Rondel's own message.
     #[error("{0}")]
     Other(String),
 }
 
 impl RiakError {
-    /// The answer to a message that this server does not serve: what Riak says where that part of it is switched off or not
-    /// installed.
+    /// Returns the error for an unsupported message: what Riak replies when that feature is disabled or not installed.
     #[must_use]
     pub fn not_served(code: Code) -> Self {
         match code {
@@ -152,7 +150,7 @@ impl RiakError {
         }
     }
 
-    /// There is no such bucket type: the answer to gets, puts and deletes.
+    /// Returns the error for an unknown bucket type in a get, put or delete.
     #[must_use]
     pub fn no_type() -> Self {
         Self::Other("no_type".to_owned())

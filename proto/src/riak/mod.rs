@@ -1,12 +1,12 @@
-//! Riak's client protocols: bytes from clients in, typed requests out, and back.
+//! Codecs for Riak's client protocols, Protocol Buffers and HTTP.
 //!
-//! Pure, as all of this crate: listeners and clients own the sockets. What the requests mean is not known here.
+//! This module does no I/O and does not interpret requests. Listeners and clients own the sockets.
 //!
 //! * [`messages`]: the Protocol Buffers messages;
 //! * [`pbc`]: the frames that carry them, and their codes;
 //! * [`http`]: the paths and links of the HTTP interface;
 //! * [`quorum`]: how many replicas a request asks for;
-//! * [`error`]: the texts that clients recognise failures by;
+//! * [`error`]: the error messages that clients parse;
 //! * [`vclock`]: version vectors that come from a Riak cluster.
 //!
 //! Reference: basho/riak_pb 7a5e535, riak_api 1ccf721.

@@ -1,9 +1,9 @@
 //! Frames of Riak's Protocol Buffers interface.
 //!
-//! A frame is `length u32 big-endian | code u8 | payload`, where the length counts the code; see [`Code`]. A frame
-//! without a code is fatal, as in Riak, where nothing bounds a frame: here the reader says how long one may be. The
-//! receive buffer grows with what has arrived, never with what a length claims, so a peer pays for the memory it
-//! takes. Payloads are decoded without copying: `bytes` fields are slices of the frame.
+//! A frame is `length u32 big-endian | code u8 | payload`, where the length includes the code; see [`Code`]. A frame
+//! without a code is fatal, as in Riak. Unlike in Riak, the reader limits a frame's length. The receive buffer grows
+//! with the bytes received, not with the declared length, so a peer can't claim memory without sending data. Payloads
+//! are decoded without copying: `bytes` fields are slices of the frame.
 //!
 //! Reference: riak_api_pb_server.erl, riak_pb_codec.erl; <https://protobuf.dev/programming-guides/encoding>.
 
@@ -12,8 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The port that clients expect.
 pub const PORT: u16 = 8087;
-/// The longest frame that is read unless configured otherwise: Riak's largest object (50 MB) and room for what
-/// surrounds it.
+/// The default frame size limit: Riak's largest object (50 MB) plus overhead.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
 const LENGTH_BYTES: usize = 4;
@@ -27,7 +26,7 @@ pub struct Frame {
     pub payload: Bytes,
 }
 
-/// Bytes that are no frame. The connection they came from is of no further use.
+/// A malformed frame. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// It has no code.
@@ -43,7 +42,7 @@ pub enum FrameError {
     },
 }
 
-/// Why a payload is not the message that its code says.
+/// Why a payload could not be decoded as the message that its code names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// Not Protocol Buffers, or fields of other types.
@@ -64,10 +63,10 @@ pub enum DecodeError {
     },
 }
 
-/// Takes the next whole frame out of a receive buffer; `None` until one is there.
+/// Removes and returns the next frame in a receive buffer, or returns `None` if it is incomplete.
 ///
 /// # Errors
-/// [`FrameError`]: the buffer holds no frame and never will. Nothing has been taken.
+/// [`FrameError`]: the frame is malformed, and the stream can't be read further. The buffer is unchanged.
 pub fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, FrameError> {
     let Some(len) = claimed_bytes(buffer) else { return Ok(None) };
     if len == 0 {
@@ -78,7 +77,7 @@ pub fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Fram
     }
     let arrived = buffer.len() - LENGTH_BYTES;
     if arrived < len {
-        // At most doubles what is there already.
+        // Grow the buffer to at most twice the bytes received.
         buffer.reserve((len - arrived).min(buffer.len()));
         return Ok(None);
     }
@@ -88,8 +87,8 @@ pub fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Fram
     Ok(Some(Frame { code, payload }))
 }
 
-/// How long the frame at the front of a receive buffer says it is, without its length field; `None` until that is
-/// known. Nothing has been checked.
+/// Returns the unvalidated length that the first frame in a buffer declares, excluding the length field, or `None` if
+/// that field is incomplete.
 #[must_use]
 pub fn claimed_bytes(buffer: &[u8]) -> Option<usize> {
     buffer.first_chunk::<LENGTH_BYTES>().map(|prefix| u32::from_be_bytes(*prefix) as usize)
@@ -135,7 +134,7 @@ pub fn decode<M: Coded>(payload: Bytes) -> Result<M, DecodeError> {
     }
 }
 
-/// The numbers of the fields in an encoded message, in the order they stand in; `None` if it is malformed.
+/// The field numbers of an encoded message in order of appearance, or `None` if it is malformed.
 #[cfg(test)]
 pub(crate) fn field_numbers(payload: &[u8]) -> Option<Vec<u32>> {
     let mut numbers = Vec::new();
@@ -143,7 +142,7 @@ pub(crate) fn field_numbers(payload: &[u8]) -> Option<Vec<u32>> {
     Some(numbers)
 }
 
-/// Which fields below 64 a message holds, one bit each; those before the fault if it is malformed.
+/// A bitmask of the message's fields below 64. For a malformed message, it has those before the error.
 fn present_fields(payload: &[u8]) -> u64 {
     let mut present = 0;
     scan_fields(payload, |number| present |= field_bit(number));

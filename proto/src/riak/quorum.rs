@@ -1,7 +1,7 @@
-//! How many replicas a request asks for: a number, or a symbol that the bucket's n_val gives a meaning.
+//! Quorum arguments: a number of replicas, or a symbol that is resolved against the bucket's `n_val`.
 //!
-//! The same values stand in Protocol Buffers fields (`r`, `w`, `pr`, `pw`, `dw`, `rw`, `node_confirms`), in HTTP
-//! query parameters and on the command line; here they are read and written, and resolved against n_val.
+//! Protocol Buffers fields (`r`, `w`, `pr`, `pw`, `dw`, `rw`, `node_confirms`), HTTP query parameters and the command
+//! line all use these values.
 
 use std::{fmt, str::FromStr};
 
@@ -13,7 +13,7 @@ const DEFAULT: u32 = u32::MAX - 4;
 /// A quorum as a client asks for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum QuorumArg {
-    /// So many replicas; more than n_val is refused where it is resolved.
+    /// A number of replicas. One above `n_val` is refused when it is resolved.
     Count(u32),
     /// One replica.
     One,
@@ -21,12 +21,12 @@ pub enum QuorumArg {
     Quorum,
     /// All n_val replicas.
     All,
-    /// As the bucket's properties say.
+    /// The bucket's default.
     Default,
 }
 
 impl QuorumArg {
-    /// From a field of a Protocol Buffers message. Every number has a meaning, be it an excessive count.
+    /// Decodes a Protocol Buffers field. Any value that is not a symbol is a count, however large.
     #[must_use]
     pub fn from_wire(value: u32) -> Self {
         match value {
@@ -38,7 +38,7 @@ impl QuorumArg {
         }
     }
 
-    /// As a field of a Protocol Buffers message.
+    /// Encodes the quorum as a Protocol Buffers field.
     #[must_use]
     pub fn to_wire(self) -> u32 {
         match self {
@@ -75,7 +75,7 @@ impl fmt::Display for QuorumArg {
     }
 }
 
-/// A text that is no quorum.
+/// The text is not a valid quorum.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no quorum: a number, one, quorum, all or default is")]
 pub struct BadQuorum(pub String);
@@ -89,7 +89,7 @@ impl FromStr for QuorumArg {
             "quorum" => Ok(Self::Quorum),
             "all" => Ok(Self::All),
             "default" => Ok(Self::Default),
-            // Only what can't be taken for a symbol on the wire is a count.
+            // Reject counts that would be read as a symbol on the wire.
             _ => match text.parse() {
                 Ok(count) if count < DEFAULT => Ok(Self::Count(count)),
                 _ => Err(BadQuorum(text.to_owned())),

@@ -1,7 +1,7 @@
-//! Version vectors as a Riak cluster gives them to its clients.
+//! Detection of Riak's encoded version vectors (vclocks).
 //!
-//! Whoever copies objects over from such a cluster sends them along. They name Riak's actors, so they say nothing of what
-//! is here; but they are no damage either, and this tells them from it.
+//! Tools that copy objects from a Riak cluster send its vclocks along. These name Riak's actors and mean nothing to
+//! Rondel, but must be distinguished from corrupt contexts.
 //!
 //! Reference: riak_object:encode_vclock/2.
 
@@ -16,8 +16,8 @@ const PAIR: [u8; 2] = [104, 2];
 /// What is read of a list: its head, its length, and the beginning of its first entry.
 const HEAD_BYTES: usize = 8;
 
-/// Whether these are the bytes of a version vector of Riak's: a deflated list of `{Actor, {Count, Time}}`, or, where the
-/// cluster is set up so, a term that says how it is encoded.
+/// Whether the bytes are a Riak vclock: a deflated list of `{Actor, {Count, Time}}` or, depending on Riak's
+/// configuration, a term that names its encoding.
 #[must_use]
 pub fn is_riak_vclock(bytes: &[u8]) -> bool {
     if let [TERM, rest @ ..] = bytes {
@@ -25,7 +25,7 @@ pub fn is_riak_vclock(bytes: &[u8]) -> bool {
         return matches!(method, Some(b"encode_raw" | b"encode_zlib"));
     }
     let mut head = Vec::with_capacity(HEAD_BYTES);
-    // Only the beginning is inflated: its length bounds the work, whatever the rest would grow to.
+    // Inflate only the head, which bounds the work however far the rest would expand.
     if DeflateDecoder::new(bytes).take(HEAD_BYTES as u64).read_to_end(&mut head).is_err() {
         return false;
     }

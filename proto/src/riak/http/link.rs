@@ -1,4 +1,4 @@
-//! Links from one object to others: the `Link` header (RFC 8288, as far as Riak uses it) and the steps of a walk.
+//! Riak's object links: the `Link` header (RFC 8288, as far as Riak uses it) and link-walking steps.
 
 use super::{BucketPath, Form, Resource, decoded, encoded};
 use bytes::Bytes;
@@ -23,10 +23,10 @@ pub struct Link {
 pub struct BadLink;
 
 impl Link {
-    /// The links of a header. One to the parent, which every answer has, is passed over.
+    /// Parses a `Link` header. Skips the link to the parent bucket, which every response includes.
     ///
     /// # Errors
-    /// Something in it is no link to an object.
+    /// The header contains something other than a link to an object.
     pub fn read(header: &str) -> Result<Vec<Self>, BadLink> {
         let mut links = Vec::new();
         let mut rest = header;
@@ -53,13 +53,14 @@ impl Link {
         }
     }
 
-    /// The value of a header with these links and the one to the parent, in the form of a request.
+    /// Formats a header with these links and the link to the parent bucket, in the request's path style.
     #[must_use]
     pub fn write(links: &[Self], parent: &BucketPath) -> String {
         Self::write_each(links, parent).collect::<Vec<_>>().join(", ")
     }
 
-    /// The same one by one, for whoever spreads them over several headers: commas separate them within one.
+    /// Formats the links one by one, so that callers can split them over several headers. Within a header, join them
+    /// with commas.
     pub fn write_each<'a>(links: &'a [Self], parent: &'a BucketPath) -> impl Iterator<Item = String> + 'a {
         let (form, folder) =
             if parent.form == Form::Old { (Form::Old, "riak") } else { (Form::Plain, "buckets") };
@@ -118,7 +119,7 @@ pub struct Step {
     pub bucket: Option<Bytes>,
     /// Only links with this tag.
     pub tag: Option<Bytes>,
-    /// Whether the answer has the objects of this step. If nothing is said, it has those of the last one.
+    /// Whether the response includes this step's objects. By default only those of the last step are included.
     pub keep: bool,
 }
 
@@ -131,17 +132,17 @@ pub struct Step {
 pub struct BadStep;
 
 impl Step {
-    /// The steps of a path.
+    /// Parses the steps of a link-walking path.
     ///
     /// # Errors
-    /// One of them has not three parts.
+    /// A step does not have three parts.
     pub fn read(steps: &[String]) -> Result<Vec<Self>, BadStep> {
         let name = |text: &str| (!matches!(text, "" | "_")).then(|| decoded(text));
         let step = |(place, text): (usize, &String)| {
             let parts: Vec<&str> = text.split(',').collect();
             let [bucket, tag, keep] = parts[..] else { return Err(BadStep) };
             let is_last = place + 1 == steps.len();
-            // A single step that keeps nothing would have no answer.
+            // A single step is always kept, or the response would be empty.
             let keep = keep == "1" || (is_last && (keep != "0" || steps.len() == 1));
             Ok(Self { bucket: name(bucket), tag: name(tag), keep })
         };

@@ -1,4 +1,4 @@
-//! Riak's HTTP interface, as far as it is text: which resource a path names, and the links between objects.
+//! Parsing for Riak's HTTP interface: resource paths and object links.
 //!
 //! Names are bytes. In a path and in a link they are percent-encoded, and `+` stands for a space, as Riak's clients
 //! write it.
@@ -14,25 +14,25 @@ pub use path::{BucketPath, Form, Resource};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode, percent_encode};
 
-/// The port on which Riak's HTTP clients look for a node.
+/// The default port of Riak's HTTP interface.
 pub const PORT: u16 = 8098;
 
-/// What is encoded in a name: all but what RFC 3986 calls unreserved.
+/// The characters to percent-encode: all but RFC 3986's unreserved ones.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// A name as it stands in a path.
+/// Percent-encodes a name for a path.
 #[must_use]
 pub fn encoded(name: &[u8]) -> PercentEncode<'_> {
     percent_encode(name, RESERVED)
 }
 
-/// The name that a piece of a path means. A `%` without two hexadecimal digits after it means itself.
+/// Decodes a path segment, with `+` as a space. A `%` without two hexadecimal digits is literal.
 #[must_use]
 pub fn decoded(text: &str) -> Bytes {
     if text.contains('+') { unescaped(&text.replace('+', " ")) } else { unescaped(text) }
 }
 
-/// The same where `+` means itself.
+/// As `decoded`, but `+` is literal.
 #[must_use]
 pub fn unescaped(text: &str) -> Bytes {
     percent_decode(text.as_bytes()).collect()

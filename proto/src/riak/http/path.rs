@@ -1,12 +1,12 @@
-//! Which resource a path names. Reference: riak_kv_web.erl.
+//! URL routing: maps a path to a Riak resource. Reference: riak_kv_web.erl.
 
 use super::{decoded, encoded};
 use bytes::Bytes;
 
-/// Riak's three ways of naming a bucket in a path. Locations and links are answered in the way of the request.
+/// Riak's three path styles. Locations and links in a response use the style of the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// `/riak/B/K`, the first one.
+    /// `/riak/B/K`, the legacy style.
     Old,
     /// `/buckets/B/keys/K`.
     Plain,
@@ -17,7 +17,7 @@ pub enum Form {
 /// A bucket as a path names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketPath {
-    /// In which way.
+    /// The path style.
     pub form: Form,
     /// Its type; none for the default type.
     pub kind: Option<Bytes>,
@@ -26,7 +26,7 @@ pub struct BucketPath {
 }
 
 impl BucketPath {
-    /// The path of an object in it.
+    /// Returns the path of an object in this bucket.
     #[must_use]
     pub fn of_key(&self, key: &[u8]) -> String {
         let (name, key) = (encoded(&self.name), encoded(key));
@@ -37,7 +37,7 @@ impl BucketPath {
         }
     }
 
-    /// The path of a data type in it.
+    /// Returns the path of a CRDT in this bucket.
     #[must_use]
     pub fn of_data_type(&self, key: &[u8]) -> String {
         let kind = encoded(self.kind.as_deref().unwrap_or(b"default"));
@@ -45,10 +45,10 @@ impl BucketPath {
     }
 }
 
-/// What a path names.
+/// A resource of Riak's HTTP interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Resource {
-    /// `/`: where everything is.
+    /// `/`: the list of resources.
     Root,
     /// `/ping`.
     Ping,
@@ -68,7 +68,7 @@ pub enum Resource {
     Keys(BucketPath),
     /// `…/buckets/B/keys/K`, `/riak/B/K`.
     Object(BucketPath, Bytes),
-    /// `…/buckets/B/keys/K/preflist`: who serves a key.
+    /// `…/buckets/B/keys/K/preflist`: a key's preference list.
     Preflist(BucketPath, Bytes),
     /// `…/buckets/B/keys/K/b,t,keep/…`: the objects that links lead to, step by step. See [`Step`](super::Step).
     Walk(BucketPath, Bytes, Vec<String>),
@@ -81,7 +81,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// The resource of a path without its query. Empty pieces are passed over, as Riak does.
+    /// Parses a path without its query string. Like Riak, it skips empty segments.
     #[must_use]
     pub fn of(path: &str) -> Option<Self> {
         let pieces: Vec<&str> = path.split('/').filter(|piece| !piece.is_empty()).collect();

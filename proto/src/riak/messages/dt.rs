@@ -1,4 +1,4 @@
-//! Messages of `riak_dt.proto`: replicated data types.
+//! Messages of `riak_dt.proto`: CRDTs.
 
 use bytes::Bytes;
 
@@ -39,7 +39,7 @@ pub struct MapEntry {
     pub map_value: Vec<MapEntry>,
 }
 
-/// Reads a data type.
+/// Reads a CRDT.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DtFetchReq {
     #[prost(bytes = "bytes", required, tag = "1")]
@@ -68,7 +68,7 @@ pub struct DtFetchReq {
     pub node_confirms: Option<u32>,
 }
 
-/// The value of a data type; the field says which.
+/// The value of a CRDT. The field that is set gives its type.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DtValue {
     #[prost(sint64, optional, tag = "1")]
@@ -83,7 +83,7 @@ pub struct DtValue {
     pub gset_value: Vec<Bytes>,
 }
 
-/// The type of a data type.
+/// The type of a CRDT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum DataType {
@@ -94,7 +94,7 @@ pub enum DataType {
     Gset = 5,
 }
 
-/// What was read: always the type; no value if nothing was found.
+/// The result of a fetch: the type, and the value if one was found.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DtFetchResp {
     #[prost(bytes = "bytes", optional, tag = "1")]
@@ -169,7 +169,7 @@ pub struct MapOp {
     pub updates: Vec<MapUpdate>,
 }
 
-/// Changes a data type; exactly one field is set.
+/// An operation on a CRDT. Exactly one field is set.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DtOp {
     #[prost(message, optional, tag = "1")]
@@ -184,7 +184,7 @@ pub struct DtOp {
     pub gset_op: Option<GSetOp>,
 }
 
-/// Changes a data type. Without `key`, the server makes one.
+/// Updates a CRDT. Without `key`, the server generates one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DtUpdateReq {
     #[prost(bytes = "bytes", required, tag = "1")]
@@ -217,7 +217,7 @@ pub struct DtUpdateReq {
     pub node_confirms: Option<u32>,
 }
 
-/// Answers an update: empty, the key that was made, or the value if the request asked for it.
+/// The reply to an update: empty, the generated key, or the value if requested.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DtUpdateResp {
     #[prost(bytes = "bytes", optional, tag = "1")]

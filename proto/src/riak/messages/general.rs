@@ -11,7 +11,7 @@ pub struct RpbErrorResp {
     pub errcode: u32,
 }
 
-/// Who answers, and what release it claims to be; clients gate features on the release.
+/// The node's name and reported version. Clients enable features by that version.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbGetServerInfoResp {
     #[prost(bytes = "bytes", optional, tag = "1")]
@@ -20,7 +20,7 @@ pub struct RpbGetServerInfoResp {
     pub server_version: Option<Bytes>,
 }
 
-/// A name and perhaps a value: user metadata, index entries, indexed terms with their keys.
+/// A name with an optional value: user metadata, an index entry, or a term with its key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbPair {
     #[prost(bytes = "bytes", required, tag = "1")]
@@ -99,7 +99,7 @@ pub struct RpbCommitHook {
     pub name: Option<Bytes>,
 }
 
-/// Which kinds of replication between clusters a bucket takes part in.
+/// A bucket's cross-cluster replication mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RpbReplMode {
@@ -173,7 +173,7 @@ pub struct RpbBucketProps {
     pub hll_precision: Option<u32>,
 }
 
-/// Proves who the client is. The password may be empty if a certificate does that.
+/// Authenticates the client. The password may be empty with certificate authentication.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbAuthReq {
     #[prost(bytes = "bytes", required, tag = "1")]

@@ -50,7 +50,8 @@ pub struct RpbGetReq {
     pub node_confirms: Option<u32>,
 }
 
-/// What was read. Empty: not found. Only `vclock`: a tombstone. Only `unchanged`: as `if_modified` has it.
+/// The result of a get. Empty: not found. Only `vclock`: a tombstone. Only `unchanged`: the object matches
+/// `if_modified`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbGetResp {
     #[prost(message, repeated, tag = "1")]
@@ -61,7 +62,7 @@ pub struct RpbGetResp {
     pub unchanged: Option<bool>,
 }
 
-/// Writes an object. Without `key`, the server makes one.
+/// Writes an object. Without `key`, the server generates one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbPutReq {
     #[prost(bytes = "bytes", required, tag = "1")]
@@ -98,15 +99,15 @@ pub struct RpbPutReq {
     pub r#type: Option<Bytes>,
     #[prost(uint32, optional, tag = "17")]
     pub node_confirms: Option<u32>,
-    /// Not Riak's: after so many seconds the value reads as deleted.
+    /// Rondel extension: the time to live in seconds.
     #[prost(uint64, optional, tag = "1001")]
     pub ttl_s: Option<u64>,
-    /// Not Riak's: 16 bytes that are the same over all tries of one write, so that it is done once.
+    /// Rondel extension: a 16-byte id, constant across retries, that makes the write idempotent.
     #[prost(bytes = "bytes", optional, tag = "1002")]
     pub request_id: Option<Bytes>,
 }
 
-/// Answers a put: empty, the key that was made, or the object if the request asked for it.
+/// The reply to a put: empty, the generated key, or the object if requested.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbPutResp {
     #[prost(message, repeated, tag = "1")]
@@ -173,7 +174,7 @@ pub struct RpbContent {
     pub indexes: Vec<RpbPair>,
     #[prost(bool, optional, tag = "11")]
     pub deleted: Option<bool>,
-    /// Not Riak's: when the value is to read as deleted, in milliseconds since 1970. Riak's clients pass it over.
+    /// Rondel extension: the expiry time in milliseconds since 1970. Riak's clients ignore it.
     #[prost(uint64, optional, tag = "1001")]
     pub expires_at_ms: Option<u64>,
 }
@@ -243,7 +244,7 @@ pub struct RpbCounterGetResp {
     pub value: Option<i64>,
 }
 
-/// Asks who holds a key.
+/// Asks for a key's preference list.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbGetBucketKeyPreflistReq {
     #[prost(bytes = "bytes", required, tag = "1")]
@@ -254,7 +255,7 @@ pub struct RpbGetBucketKeyPreflistReq {
     pub r#type: Option<Bytes>,
 }
 
-/// Who holds a key.
+/// A key's preference list.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbGetBucketKeyPreflistResp {
     #[prost(message, repeated, tag = "1")]

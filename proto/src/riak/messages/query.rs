@@ -34,7 +34,7 @@ pub struct RpbListKeysReq {
     pub r#type: Option<Bytes>,
 }
 
-/// Some keys, none of them if `done`.
+/// A batch of keys, empty if `done` is set.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbListKeysResp {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -155,16 +155,16 @@ pub struct RpbCSBucketReq {
     pub r#type: Option<Bytes>,
     #[prost(bytes = "bytes", optional, tag = "10")]
     pub cover_context: Option<Bytes>,
-    /// Not Riak's: how many replicas must answer for each object.
+    /// Rondel extension: the read quorum for each object.
     #[prost(uint32, optional, tag = "1001")]
     pub r: Option<u32>,
-    /// Not Riak's. If true, the objects have nothing but their keys. If false, keys come too that hold a counter and no
-    /// object: they have no content.
+    /// Rondel extension. If true, only keys are returned. If false, keys that hold a counter but no object are included
+    /// too, without content.
     #[prost(bool, optional, tag = "1002")]
     pub only_keys: Option<bool>,
 }
 
-/// Some of the objects.
+/// A batch of objects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbCSBucketResp {
     #[prost(message, repeated, tag = "1")]
@@ -184,7 +184,7 @@ pub struct RpbIndexObject {
     pub object: RpbGetResp,
 }
 
-/// Asks for a plan of who covers a bucket.
+/// Asks for a bucket's coverage plan.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbCoverageReq {
     #[prost(bytes = "bytes", optional, tag = "1")]
@@ -199,7 +199,7 @@ pub struct RpbCoverageReq {
     pub unavailable_cover: Vec<Bytes>,
 }
 
-/// A plan of who covers a bucket.
+/// A coverage plan: nodes that together hold all keys of a bucket.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbCoverageResp {
     #[prost(message, repeated, tag = "1")]
