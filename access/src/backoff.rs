@@ -1,7 +1,7 @@
-//! How long somebody waits who has brought wrong passwords.
+//! Login backoff: exponential delays after wrong passwords.
 //!
-//! Who waits is told apart by network and name, so that nobody can lock somebody elsewhere out. Names share a few places,
-//! whether or not there are such users: so the time that an answer takes does not tell who exists.
+//! Delays are tracked per network and user name, so a client can't lock out a user on another network. Names are hashed
+//! into a few slots whether or not the user exists, so response times do not reveal which users exist.
 
 use rondel_core::env::Env;
 use rustc_hash::FxHashMap;
@@ -11,17 +11,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// After the first wrong password; it doubles with each further one.
+/// The delay after the first wrong password. It doubles with each further one.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// After so long without a wrong password all is forgotten.
+/// The backoff resets after this long without a wrong password.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
-/// Places for the names of one network.
+/// The number of slots that the user names of one network are hashed into.
 const NAMES: u64 = 64;
-/// Notes that are kept. When there are more, only those stay who still have to wait; and none, if these are as many.
+/// The most entries. Beyond that, only those with a pending delay are kept; if those are still too many, all are
+/// dropped.
 const NOTES_MAX: usize = 10_000;
 
-/// Who has tried: a network, and the place of a name.
+/// The key of a backoff entry: a network, and the slot of a user name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Tried {
     network: IpAddr,
@@ -31,11 +32,11 @@ pub(crate) struct Tried {
 #[derive(Debug, Clone, Copy)]
 struct Note {
     wait: Duration,
-    /// When the next one may try.
+    /// The earliest time of the next attempt.
     next: Instant,
 }
 
-/// Who has to wait.
+/// The backoff state of all clients.
 pub(crate) struct LoginBackoff {
     env: Env,
     key: u64,
@@ -54,8 +55,8 @@ impl LoginBackoff {
         Tried { network: network(from), name: u64::from(hash.as_bytes()[0]) % NAMES }
     }
 
-    /// How long somebody has to wait; none if so many wait already that it is not worth it. Each that waits makes the
-    /// next wait longer.
+    /// Returns the delay for an attempt, or `None` if too many attempts are queued already. Each queued attempt delays
+    /// the next one further.
     pub(crate) fn wait(&self, who: Tried) -> Option<Duration> {
         let now = self.env.now();
         let mut notes = self.lock();
@@ -68,7 +69,7 @@ impl LoginBackoff {
         Some(left)
     }
 
-    /// Whether somebody would have to wait now. To ask makes no wait longer.
+    /// Whether an attempt would be delayed now. The call does not extend the delay.
     pub(crate) fn has_to_wait(&self, who: Tried) -> bool {
         let now = self.env.now();
         self.lock().get(&who).is_some_and(|note| note.next > now)
@@ -98,8 +99,8 @@ impl LoginBackoff {
     }
 }
 
-/// Whoever has one IPv6 address of it has all others, too. Of IPv4 it is one address: a program with a wrong password,
-/// which tries for ever, holds up no other machine.
+/// Returns the network that shares a backoff. An IPv6 client controls its whole prefix. For IPv4 it is a single
+/// address, so a program that retries a wrong password for ever delays no other machine.
 fn network(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         ip @ IpAddr::V4(_) => ip,

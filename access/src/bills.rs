@@ -1,8 +1,8 @@
-//! What each user has asked for in a month, and what each bucket has held: what bills are made of.
+//! Usage accounting for billing: each user's monthly traffic, and each bucket's stored data.
 //!
-//! Nodes add up for a while what their clients do, and then add it to an entry of this table, in which each replica counts
-//! for itself. Whether a lost answer was counted nobody asks twice: a bill may lack some of what was used, and never has
-//! more. What buckets hold is looked at several times a day, and the most of each day counts.
+//! Nodes accumulate their clients' traffic and periodically add it to an entry of this table, which has one counter per
+//! actor. An update with an unknown outcome is not retried, so a bill may undercount but never overcounts. Stored data
+//! is sampled several times a day, and each day's peak counts.
 
 use crate::{grants::Target, month::Month};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -17,22 +17,22 @@ use rondel_core::{
 };
 use std::collections::BTreeMap;
 
-/// Entries that are read at once.
+/// The number of entries that are read concurrently.
 const READ_AT_ONCE: usize = 32;
 
-/// What somebody has asked for.
+/// A user's traffic: requests and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Asked {
     /// The number of requests.
     pub requests: u64,
-    /// The bytes of keys and values that he has sent.
+    /// Bytes of keys and values received from the user.
     pub bytes_in: u64,
     /// Bytes sent to the user.
     pub bytes_out: u64,
 }
 
 impl Asked {
-    /// Both together.
+    /// Returns the sum of both.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -43,20 +43,20 @@ impl Asked {
     }
 }
 
-/// What a user has asked of something in a month, or what that has held.
+/// One line of a monthly bill: a user's traffic to a target, or the target's stored data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// The user; none where it is told what a bucket has held.
+    /// The user; `None` in a line about stored data.
     pub user: Option<String>,
     /// The bucket, bucket type or cluster that the line accounts for.
     pub on: Target,
-    /// What was asked for.
+    /// The user's traffic.
     pub asked: Asked,
-    /// What was held, on the average of all days that were counted.
+    /// The stored data: its daily peak, averaged over the days that were sampled.
     pub held: Total,
 }
 
-/// The usage of all months that are kept. Cheap to clone.
+/// The usage records of all retained months. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Bills(Table<Used>);
 
@@ -65,7 +65,7 @@ impl Bills {
         Self(cluster.table())
     }
 
-    /// Adds what somebody has asked for.
+    /// Adds to a user's traffic in a month.
     ///
     /// # Errors
     /// [`RequestError`], which says whether it may have been added.
@@ -75,10 +75,10 @@ impl Bills {
         self.0.update(key(month, user, on), add).await
     }
 
-    /// Notes what something holds on a day. The most of a day counts.
+    /// Records a sample of a target's stored data. The highest sample of each day counts.
     ///
     /// # Errors
-    /// [`RequestError`]; to do it again does no harm.
+    /// [`RequestError`]; retrying is safe.
     pub async fn hold(
         &self,
         (month, day): (Month, u8),
@@ -89,7 +89,7 @@ impl Bills {
         self.0.update(key(month, "", on), hold).await
     }
 
-    /// What is known of a month, in the order of buckets and users.
+    /// Returns the lines of a month, sorted by bucket and user.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -104,7 +104,7 @@ impl Bills {
         let entries: Vec<_> = entries.buffer_unordered(READ_AT_ONCE).try_collect().await?;
         let entries: Vec<_> =
             entries.into_iter().filter_map(|(used, key)| Some((read_key(&key)?, used))).collect();
-        // Of the whole cluster it is only noted that somebody has counted.
+        // The entry of the whole cluster only records on which days samples were taken.
         let is_cluster = |(user, on): &(Option<String>, Target)| user.is_none() && *on == Target::Any;
         let counted = entries.iter().find(|(of, _)| is_cluster(of)).map_or(0, |(_, used)| used.days.len());
         let line = |((user, on), used): ((Option<String>, Target), Used)| {
@@ -117,7 +117,7 @@ impl Bills {
     }
 }
 
-/// `month (2) | user | type | bucket`, user and type behind their lengths; the last ones may be missing.
+/// `month (2) | user | type | bucket`. User and type are length-prefixed, and trailing parts may be absent.
 fn key(month: Month, user: &str, on: &Target) -> Vec<u8> {
     let mut key = month.to_bytes().to_vec();
     put_part(&mut key, user.as_bytes());
@@ -143,14 +143,14 @@ fn read_key(key: &[u8]) -> Option<(Option<String>, Target)> {
     Some((user, on))
 }
 
-/// The entry of a key.
+/// The table entry for one month, user and target.
 #[wire(released = none)]
 #[derive(Default, PartialEq, Eq)]
 pub struct Used {
     ends_ms: u64,
-    /// By who has counted it. No number ever falls.
+    /// Grow-only traffic counters, by actor.
     asked: BTreeMap<Actor, Counted>,
-    /// By the day of the month.
+    /// The peak of stored data, by day of the month.
     days: BTreeMap<u8, Held>,
 }
 
@@ -169,7 +169,7 @@ struct Held {
     bytes: u64,
 }
 
-/// Adds to what somebody has asked for.
+/// Adds to a user's traffic.
 #[message(id = 1, reply = (), write, released = none)]
 #[derive(Copy)]
 pub struct Add {
@@ -179,7 +179,7 @@ pub struct Add {
     ends_ms: u64,
 }
 
-/// Notes what is held on a day.
+/// Records a sample of the stored data on a day.
 #[message(id = 2, reply = (), write, released = none)]
 #[derive(Copy)]
 pub struct Hold {
@@ -204,7 +204,7 @@ impl Used {
         })
     }
 
-    /// The average of so many days, upwards: what was there for a day does not read as nothing.
+    /// Averages over `days`, rounding up so that data that existed for one day does not count as zero.
     fn held(&self, days: usize) -> Total {
         let days = days.max(self.days.len()).max(1) as u128;
         let average = |of: fn(&Held) -> u64| {
@@ -352,7 +352,7 @@ mod tests {
             assert_eq!(
                 lines,
                 [
-                    // Of two days it was there on one.
+                    // The data existed on one of two days.
                     Line {
                         user: None,
                         on: on.clone(),

@@ -1,8 +1,7 @@
-//! Revocation of users' certificates.
+//! Certificate revocation for users.
 //!
-//! The cluster's authority stamps each certificate with the user's id and a generation. Removing the user, or raising
-//! the generation, thus revokes all of them without a list. A single certificate of any authority is revoked by its
-//! fingerprint.
+//! The cluster's CA stamps each certificate with the user's id and a generation. Removing the user, or raising the
+//! generation, thus revokes all of them without a list. A single certificate of any CA is revoked by its fingerprint.
 //!
 //! Revocations have a property set apart from their user's, since earlier releases drop unknown fields when they change
 //! a user.
@@ -35,18 +34,18 @@ pub struct ClientCertificate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Issuer {
-    /// The cluster's authority.
+    /// The cluster's CA.
     Cluster(CertificateStamp),
-    /// The cluster's authority in an earlier release, which wrote no stamp.
+    /// The cluster's CA in an earlier release, which wrote no stamp.
     ClusterUnstamped {
         /// The time of issue, in seconds since 1970.
         issued_s: u64,
     },
-    /// Another authority, which vouches for the name alone.
+    /// An external CA, which vouches for the name alone.
     External,
 }
 
-/// Binds a certificate of the cluster's authority to one user, and to the time between two revocations.
+/// Binds a certificate of the cluster's CA to one user, and to the time between two revocations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CertificateStamp {
     user_id: u64,
@@ -123,7 +122,7 @@ impl Access {
         Some(self.directory().person(user)?.certificates.revocations.stamp())
     }
 
-    /// Revokes all certificates that the cluster's authority has issued to a user so far.
+    /// Revokes all certificates that the cluster's CA has issued to a user so far.
     ///
     /// # Errors
     /// [`AccessError::Unknown`] or [`AccessError::Change`].
@@ -220,8 +219,8 @@ struct Revocations {
     user_id: u64,
     /// How often all certificates of that user have been revoked.
     generation: u64,
-    /// Single revoked certificates, with their expiry in seconds since 1970. They outlive the user, because a certificate
-    /// of an external authority identifies any user of its name.
+    /// Single revoked certificates, with their expiry in seconds since 1970. They outlive the user, because a
+    /// certificate of an external CA identifies any user of its name.
     revoked: BTreeMap<Fingerprint, u64>,
 }
 

@@ -1,6 +1,6 @@
-//! Changing users, groups, grants and security itself.
+//! Security administration: changes to users, groups, grants, sources and the security mode.
 //!
-//! Each change is one of a property set, made on what is there at that moment: two administrators at once lose nothing.
+//! Each change is an atomic read-modify-write of one property set, so concurrent administrators lose no updates.
 
 use crate::{
     Access,
@@ -18,21 +18,21 @@ use std::collections::BTreeMap;
 
 /// The longest name of a user or a group.
 const NAME_BYTES_MAX: usize = 256;
-/// What separates names in lists, and a name from its password in HTTP.
+/// Characters that separate names in lists, or a name from its password in HTTP.
 const SEPARATORS: [char; 3] = [',', ':', '/'];
 
-/// What is to be so of a user or a group. What is not said stays.
+/// A change to a user or group. Unset fields keep their values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
     /// The password; empty for none.
     pub password: Option<String>,
-    /// The groups to belong to: these, and no others.
+    /// The role's groups. They replace its current groups.
     pub groups: Option<Vec<String>>,
-    /// Whatever else; empty values for none.
+    /// Free-form attributes. An empty value removes one.
     pub options: BTreeMap<String, String>,
 }
 
-/// Why nothing was changed, unless [`AccessError::Change`] says that this is unknown.
+/// Why a change has failed. Nothing was changed, unless [`AccessError::Change`] says that the outcome is unknown.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AccessError {
     /// No user or group can have this name.
@@ -48,34 +48,34 @@ pub enum AccessError {
     Taken {
         /// The name of the user or group.
         name: String,
-        /// By a group, or by a user.
+        /// Whether the name belongs to a group.
         is_group: bool,
     },
-    /// There is nobody of this name.
+    /// No user or group has this name.
     #[error("there is no {0} `{1}`")]
     Unknown(&'static str, String),
     /// A group has no password.
     #[error("a group has no password: nobody logs in as a group")]
     PasswordOfGroup,
-    /// It is too long.
+    /// The password is too long.
     #[error("a password has at most {PASSWORD_BYTES_MAX} bytes")]
     LongPassword,
-    /// Guests can't administer: they would keep it when security is closed.
+    /// Guests can't be granted administration, because they would keep it in enforcing mode.
     #[error("`{}` can't be granted to guests", Permission::Administer)]
     GuestsAdminister,
-    /// A guest is whoever has not logged in.
+    /// Guests do not authenticate, so they can't have a source.
     #[error("guests don't log in, so nothing can be said of how they do")]
     GuestsLogIn,
     /// Security has not been enabled.
     #[error("security is not on")]
     Off,
-    /// They would go on to serve as before.
+    /// These members are down, and would serve without checks if they came back isolated.
     #[error("these members are down, and would serve unchecked when they come back alone: {}", .0.join(", "))]
     Down(Vec<String>),
-    /// Programs would be refused that are served now.
+    /// Enforcing mode would refuse requests that are served now.
     #[error("some requests that are served now would be refused")]
     WouldRefuse,
-    /// The cluster did not decide it.
+    /// The cluster did not commit the change, or the outcome is unknown.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
@@ -84,7 +84,7 @@ fn kind(is_group: bool) -> &'static str {
     if is_group { "group" } else { "user" }
 }
 
-/// A [`Change`] that can be made on what is there, whatever that is.
+/// A resolved [`Change`] that can be applied to any current state of the role.
 struct Wanted<'a> {
     /// The hash; empty for no password.
     password: Option<String>,
@@ -113,14 +113,14 @@ impl Wanted<'_> {
 }
 
 impl Access {
-    /// All users and groups by name. Two are not made by anybody: `all`, with what everybody has who has logged in, and
-    /// `guest`, with what everybody has.
+    /// Returns all users and groups by name. Two are built in: `all` holds the grants of every authenticated user, and
+    /// `guest` those of every client.
     #[must_use]
     pub fn roles(&self) -> BTreeMap<String, Role> {
         roles(&self.0.properties.current())
     }
 
-    /// Makes a user or a group.
+    /// Creates a user or a group.
     ///
     /// # Errors
     /// [`AccessError`].
@@ -130,7 +130,7 @@ impl Access {
         self.wanted(is_group, change, None).await?.set(&mut wanted);
         let created_s = Some(self.0.cluster.env().unix_time().as_secs());
         let to = |held: Option<&PropertySet>| match held.map(Role::read) {
-            // It is the same try, made again.
+            // An earlier attempt of this same call has succeeded.
             Some(held) if held.id == wanted.id => Ok(Some(wanted.write(created_s))),
             Some(held) => Err(AccessError::Taken { name: name.to_owned(), is_group: held.is_group }),
             None => Ok(Some(wanted.write(created_s))),
@@ -203,10 +203,10 @@ impl Access {
         Ok(())
     }
 
-    /// Allows users and groups something.
+    /// Grants permissions on a target to users and groups.
     ///
     /// # Errors
-    /// [`AccessError`]; those that were named before may have it then.
+    /// [`AccessError`]. Roles earlier in the list may have received the grant.
     pub async fn grant(&self, all: &[Permission], on: &Target, to: &[String]) -> Result<(), AccessError> {
         self.check_known(to)?;
         if all.contains(&Permission::Administer) && to.iter().any(|name| name == GUEST) {
@@ -223,10 +223,10 @@ impl Access {
         Ok(())
     }
 
-    /// Takes back what was granted on just this.
+    /// Revokes permissions that were granted on exactly this target.
     ///
     /// # Errors
-    /// [`AccessError`]; those that were named before may have lost it then.
+    /// [`AccessError`]. Roles earlier in the list may have lost the grant.
     pub async fn revoke(&self, all: &[Permission], on: &Target, from: &[String]) -> Result<(), AccessError> {
         self.check_known(from)?;
         for name in from {
@@ -245,10 +245,10 @@ impl Access {
         Ok(())
     }
 
-    /// Says how users log in from a network; `None` for as if nothing had been said.
+    /// Sets how users authenticate from a network. `None` removes the source.
     ///
     /// # Errors
-    /// [`AccessError`]; it may hold for those that were named before.
+    /// [`AccessError`]. Roles earlier in the list may have been changed.
     pub async fn set_source(
         &self,
         of: &[String],
@@ -256,7 +256,7 @@ impl Access {
         proof: Option<Proof>,
     ) -> Result<(), AccessError> {
         self.check_known(of)?;
-        // What was said of them before can be taken back.
+        // An existing source of `guest` can still be removed.
         if proof.is_some() && of.iter().any(|name| name == GUEST) {
             return Err(AccessError::GuestsLogIn);
         }
@@ -273,12 +273,12 @@ impl Access {
         Ok(())
     }
 
-    /// Turns security on. Guests may do what they did before, unless it is `closed` at once. One that is closed stays so.
+    /// Enables security in permissive mode or, with `closed`, in enforcing mode. Enforcing mode is never relaxed by
+    /// this call.
     ///
     /// # Errors
-    /// [`AccessError::Down`] if security is to be `closed` while a member is down; [`close`](Self::close) can override
-    /// that. [`AccessError::Change`]: a member runs a release that would go on to serve everybody, or nothing can be
-    /// decided.
+    /// [`AccessError::Down`] if `closed` is set while a member is down; [`close`](Self::close) can override that.
+    /// [`AccessError::Change`]: a member runs a release without access control, or consensus is unavailable.
     pub async fn enable(&self, closed: bool) -> Result<(), AccessError> {
         if closed && self.directory().security != Security::Closed {
             self.check_members_up()?;
@@ -293,10 +293,10 @@ impl Access {
         self.0.properties.change(SWITCH, |held| Ok(Some(switch(wanted(held))))).await
     }
 
-    /// From now on what has not been granted is refused.
+    /// Switches to enforcing mode, which refuses requests without a grant.
     ///
     /// # Errors
-    /// [`AccessError::Down`] and [`AccessError::WouldRefuse`], unless it is to be done `anyway`; and others.
+    /// [`AccessError::Down`] and [`AccessError::WouldRefuse`], unless `anyway` is set; and others.
     pub async fn close(&self, anyway: bool) -> Result<(), AccessError> {
         if self.security() == Security::Off {
             return Err(AccessError::Off);
@@ -310,7 +310,7 @@ impl Access {
         self.0.properties.change(SWITCH, |_| Ok(Some(switch(Security::Closed)))).await
     }
 
-    /// Ends all checks. Users and grants stay.
+    /// Disables all checks. Users and grants are kept.
     ///
     /// # Errors
     /// [`AccessError::Change`].
@@ -318,13 +318,13 @@ impl Access {
         self.0.properties.change(SWITCH, |_| Ok(Some(switch(Security::Off)))).await
     }
 
-    /// The cluster's own certificate authority, if it has one.
+    /// Returns the cluster's own CA, if it has one.
     #[must_use]
     pub fn authority(&self) -> Option<Authority> {
         serde_json::from_slice(&self.0.properties.current().get(AUTHORITY)?.properties).ok()
     }
 
-    /// The cluster's own certificate authority. If it has none, it has the new one from now on.
+    /// Returns the cluster's own CA, after installing `new` if it has none.
     ///
     /// # Errors
     /// [`AccessError::Change`].
@@ -335,7 +335,7 @@ impl Access {
         Ok(self.authority().unwrap_or(new))
     }
 
-    /// Changes a user or a group that is there, or what everybody has.
+    /// Changes an existing user or group, or a built-in role.
     async fn change(
         &self,
         name: &str,
@@ -356,7 +356,7 @@ impl Access {
         if down.is_empty() { Ok(()) } else { Err(AccessError::Down(down)) }
     }
 
-    /// Before anything is changed.
+    /// Checks that all roles exist, before any of them is changed.
     fn check_known(&self, names: &[String]) -> Result<(), AccessError> {
         let roles = self.roles();
         let unknown = names.iter().find(|name| !is_reserved(name) && !roles.contains_key(*name));

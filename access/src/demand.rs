@@ -1,6 +1,7 @@
-//! How much users ask for on all nodes together: each node tells one of them every second, and hears what came elsewhere.
+//! Distributed rate limiting: aggregates each user's demand over all nodes.
 //!
-//! Nothing of it is kept: the node that is told may fail, and another knows all of it a second later.
+//! Every second, each node reports its demand to one aggregator node and learns the demand on the others. Nothing is
+//! stored: if the aggregator fails, its successor has the full state a second later.
 
 use rondel_core::{
     Cluster, message,
@@ -16,14 +17,14 @@ use std::{
     time::Duration,
 };
 
-/// Which node is told: whoever has this key.
+/// The node that serves this key is the aggregator.
 const PLACE: &[u8] = b"demand";
-/// What a node has told counts for so long.
+/// A node's report expires after this long.
 const COUNTS_FOR_MS: u64 = 3_000;
-/// A node that does not hear by then goes on with what it knows.
+/// A node that gets no reply within this time keeps its previous figures.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(800);
 
-/// What a user asks for in a second.
+/// A user's offered load per second.
 #[wire(released = none)]
 #[derive(Copy, PartialEq, Eq, Default)]
 pub struct Demand {
@@ -42,14 +43,14 @@ impl Demand {
     }
 }
 
-/// What a node's users ask for. The reply has, in the same order, what they ask for elsewhere.
+/// Reports the demand of a node's users. The reply has their demand on all other nodes, in the same order.
 #[message(id = 1, reply = Vec<Demand>, released = none)]
 pub struct Tell {
     node: NodeId,
     users: Vec<(String, Demand)>,
 }
 
-/// Tells and asks. Cheap to clone.
+/// The client of the aggregator. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Demands {
     service: Service<DemandVnode>,
@@ -61,24 +62,24 @@ impl Demands {
         Self { service: cluster.service(), node: cluster.node() }
     }
 
-    /// Tells what users ask for here, and gives what they ask for elsewhere, in the same order.
+    /// Reports users' demand on this node, and returns their demand on all other nodes, in the same order.
     ///
     /// # Errors
-    /// [`RequestError`]: nobody knows it now.
+    /// [`RequestError`]: the aggregator is unavailable.
     pub async fn exchange(&self, users: Vec<(String, Demand)>) -> Result<Vec<Demand>, RequestError> {
         let tell = Tell { node: self.node, users };
         self.service.one(PLACE, tell).n(1).deadline(ANSWERED_WITHIN).await
     }
 }
 
-/// What a node was told, by user and node, and when.
+/// The aggregator's state: the latest reports, by user and node.
 #[derive(Debug, Clone, Default)]
 pub struct Told(Arc<Mutex<BTreeMap<String, ByNode>>>);
 
-/// When each node has told what.
+/// Each node's latest report, with its time.
 type ByNode = BTreeMap<NodeId, (u64, Demand)>;
 
-/// Listens and answers.
+/// The aggregator's vnode.
 #[derive(Debug)]
 pub struct DemandVnode(Told);
 

@@ -1,7 +1,7 @@
-//! What the cluster has decided of users, groups and security, decoded.
+//! The user directory: users, groups and the security mode, decoded from the cluster state.
 //!
-//! Each user and each group is a property set of core's catalog, with all that belongs to it: so it goes with it, and
-//! somebody who gets the same name later has none of it.
+//! Each user or group is one property set of core's catalog, which includes its grants and sources. They are deleted
+//! with it, so a later role of the same name inherits nothing.
 
 use crate::{
     certificates::CertificatePolicy,
@@ -20,71 +20,71 @@ use std::{
     sync::Arc,
 };
 
-/// The name under which the cluster keeps all of this.
+/// The service name of this crate's property sets.
 pub(crate) const SERVICE: &str = "access";
-/// What everybody has who has logged in.
+/// The built-in role of every authenticated user.
 pub(crate) const ALL: &str = "all";
-/// What everybody has.
+/// The built-in role of every client.
 pub(crate) const GUEST: &str = "guest";
-/// The set that says whether security is on.
+/// The property set with the security mode.
 pub(crate) const SWITCH: &str = "switch";
 
 /// The set of the cluster's certificate authority.
 pub(crate) const AUTHORITY: &str = "authority";
 
-/// A certificate authority of the cluster's own, as PEM. Members trust each other: each has its key, and issues its own
-/// certificate.
+/// The cluster's own certificate authority (CA), in PEM. Members trust each other: each has the CA's key, and issues
+/// its own certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
-    /// What clients need.
+    /// The CA certificate, which clients must trust.
     pub certificate: String,
     /// Its private key.
     pub key: String,
 }
 
-/// Whether requests are checked.
+/// The security mode: whether requests are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Security {
-    /// Everybody may do everything.
+    /// No checks: every request is allowed.
     #[default]
     Off,
-    /// Users can log in. Guests may do what they did before.
+    /// Permissive mode: users can authenticate, and requests without a grant are served and recorded.
     Open,
-    /// What has not been granted is refused.
+    /// Enforcing mode: requests without a grant are refused.
     Closed,
 }
 
-/// How users show who they are.
+/// An authentication method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Proof {
-    /// They need not.
+    /// No credential: the network is trusted.
     Trust,
-    /// By their password.
+    /// The user's password.
     Password,
-    /// By a certificate with their name.
+    /// A client certificate with the user's name.
     Certificate,
 }
 
-/// A user or a group, as the cluster keeps it.
+/// A user or a group, as stored in the cluster state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Role {
-    /// Never used twice, other than a name.
+    /// A unique id. Unlike a name, it is never reused.
     pub id: u64,
-    /// It is a group, and nobody can log in as it.
+    /// Whether the role is a group. No client can log in as a group.
     pub is_group: bool,
     /// The hash of the password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     /// The groups that it belongs to, with their ids.
     pub groups: BTreeMap<String, u64>,
-    /// What it may do.
+    /// The names of the granted permissions, by target.
     pub grants: BTreeMap<String, BTreeSet<String>>,
-    /// From which networks it may log in, and how.
+    /// The authentication method, by network.
     pub sources: BTreeMap<IpNet, Proof>,
-    /// Whatever else was said of it.
+    /// Free-form attributes.
     pub options: BTreeMap<String, String>,
 }
 
@@ -135,26 +135,26 @@ fn security(sets: &PropertySets) -> Security {
     sets.get(SWITCH).map_or(Security::Off, switched)
 }
 
-/// What a switch says.
+/// Decodes the security mode.
 pub(crate) fn switched(set: &PropertySet) -> Security {
-    // What can't be read was meant to close something.
+    // Fail closed: an unreadable mode counts as enforcing.
     serde_json::from_slice(&set.properties).map_or(Security::Closed, |switch: Switch| switch.security)
 }
 
-/// Somebody who can log in.
+/// A user, with group memberships resolved.
 #[derive(Debug)]
 pub(crate) struct Person {
     pub(crate) name: Arc<str>,
     pub(crate) id: u64,
     pub(crate) password: Option<Arc<str>>,
-    /// Its own, those of its groups, and what everybody has.
+    /// The grants of the user, its groups and the built-in roles.
     grants: Grants,
     /// The sources of the user, its groups and `all`. `None` while the cluster has no source for any role.
     sources: Option<Vec<Source>>,
     pub(crate) certificates: CertificatePolicy,
 }
 
-/// How somebody may log in from a network.
+/// An authentication method that is allowed from a network.
 #[derive(Debug)]
 struct Source {
     network: IpNet,
@@ -162,7 +162,7 @@ struct Source {
     proof: Proof,
 }
 
-/// Of whom a source was said. Of several for one network, the last one here counts.
+/// The role that a source belongs to. Of several sources for one network, the last variant takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Whose {
     All,
@@ -213,7 +213,7 @@ impl Person {
     }
 }
 
-/// All of it, for requests to look things up.
+/// The decoded users and settings, against which requests are checked.
 #[derive(Debug)]
 pub(crate) struct Directory {
     source: PropertySets,
@@ -292,7 +292,7 @@ pub(crate) fn groups_of<'a>(roles: &'a BTreeMap<String, Role>, role: &'a Role) -
     let (mut seen, mut left) = (BTreeSet::new(), vec![role]);
     while let Some(role) = left.pop() {
         for (name, id) in &role.groups {
-            // Another group may have got the name since.
+            // The name may have been reused by another group.
             let group = roles.get(name).filter(|group| group.is_group && group.id == *id);
             if let Some(group) = group.filter(|_| seen.insert(name.as_str())) {
                 left.push(group);

@@ -1,4 +1,4 @@
-//! Who has been allowed what, on what.
+//! Grants: permissions on a bucket, a bucket type or the whole cluster.
 
 use crate::permission::{On, Permission, Permissions};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use std::{
     fmt,
 };
 
-/// What a grant is about.
+/// What a grant applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// Everything.
@@ -23,7 +23,8 @@ pub enum Target {
 const ANY: &str = "any";
 
 impl Target {
-    /// The same with memory of its own, to be kept: names that a client has sent are slices of its request.
+    /// Returns a copy that owns its memory, for long-term storage. Names from a client are slices that pin its whole
+    /// request.
     #[must_use]
     pub fn detached(&self) -> Self {
         match self {
@@ -33,7 +34,7 @@ impl Target {
         }
     }
 
-    /// As people name it: `any`, a bucket type, or a bucket type and a bucket.
+    /// Returns the target for `any`, a bucket type, or a bucket type and a bucket.
     ///
     /// # Errors
     /// A name is empty or too long.
@@ -73,7 +74,7 @@ impl Target {
         }
     }
 
-    /// As it is kept.
+    /// Parses the stored form.
     pub(crate) fn read(text: &str) -> Option<Self> {
         match text.split_once('/') {
             Some((kind, name)) => Bucket::typed(unescaped(kind)?, unescaped(name)?).ok().map(Self::Bucket),
@@ -122,10 +123,10 @@ impl fmt::Display for Target {
     }
 }
 
-/// Grants as they are kept: names of permissions by what they are about. Those that a newer release may know stay.
+/// Stored grants: permission names by target. Unknown names, which a newer release may have written, are preserved.
 pub(crate) type Kept = BTreeMap<String, BTreeSet<String>>;
 
-/// Grants, to be looked up for each request.
+/// Grants, indexed for the check of each request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Grants {
     everywhere: Permissions,
@@ -147,7 +148,7 @@ impl Grants {
             }
     }
 
-    /// Adds what has been kept. There is nothing that takes a permission away again.
+    /// Adds stored grants. Grants only accumulate: there are no deny rules.
     pub(crate) fn add(&mut self, kept: &Kept) {
         for (target, words) in kept {
             let allowed = match Target::read(target) {
@@ -180,7 +181,7 @@ mod tests {
         ]
     }
 
-    /// Riak's rules, written out over the list of all grants.
+    /// A reference model of Riak's rules, over the list of all grants.
     fn riak_allows(grants: &[(Target, Permission)], permission: Permission, on: &Target) -> bool {
         grants.iter().filter(|(_, granted)| *granted == permission).any(|(target, _)| {
             *target == Target::Any

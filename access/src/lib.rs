@@ -1,7 +1,8 @@
-//! Who may do what in a cluster: users and groups, how they log in, and what has been granted to them, by Riak's rules.
+//! Authentication and authorization by Riak's rules: users, groups, sources and grants.
 //!
-//! All of it is part of the decided state, so every node has it in memory, also while it is alone, and a change holds on
-//! all nodes when the command returns. The node that a client asks checks the request: members trust each other.
+//! All of it is part of the cluster state, so every node has it in memory, even while isolated, and a change is in
+//! effect on all nodes when the command returns. Only the node that receives a client's request checks it: members
+//! trust each other.
 
 mod backoff;
 mod bills;
@@ -46,16 +47,16 @@ use std::{fmt, sync::Arc};
 use tokio::sync::Semaphore;
 use who::Kind;
 
-/// Logins that wait since there were wrong passwords before. Further ones are refused.
+/// The most logins that may wait out a backoff at once. Further ones are refused.
 const WAITING_MAX: usize = 1_000;
 
-/// Adds to a node what is counted of its users.
+/// Adds the services for usage accounting and rate limiting to a node.
 #[must_use]
 pub fn counting(builder: Builder) -> Builder {
     builder.table::<Used>(Storage::Durable).service::<DemandVnode>(Told::default())
 }
 
-/// The users of a node's cluster, and what they may do. Cheap to clone.
+/// Access control for a node: its cluster's users and their permissions. Cheap to clone.
 #[derive(Clone)]
 pub struct Access(Arc<Inner>);
 
@@ -63,7 +64,7 @@ struct Inner {
     cluster: Cluster,
     properties: Properties,
     directory: Known<Directory>,
-    /// This node serves nobody unchecked, whatever it knows of the cluster.
+    /// Whether this node enforces grants regardless of the cluster's security mode.
     is_required: bool,
     passwords: Passwords,
     backoff: LoginBackoff,
@@ -78,8 +79,8 @@ impl fmt::Debug for Access {
 }
 
 impl Access {
-    /// Those of a node's cluster. If security is `required`, the node refuses what has not been granted, also where the
-    /// cluster has not decided so, or the node has not heard of it.
+    /// Returns the access control of a node. If security is `required`, the node refuses requests without a grant, even
+    /// if the cluster is not in enforcing mode or the node has not learned of that yet.
     #[must_use]
     pub fn new(cluster: &Cluster, required: bool) -> Self {
         let env = cluster.env();
@@ -95,7 +96,7 @@ impl Access {
         }))
     }
 
-    /// Whether requests are checked.
+    /// Returns the security mode in effect on this node.
     #[must_use]
     pub fn security(&self) -> Security {
         self.security_of(&self.directory())
@@ -105,25 +106,25 @@ impl Access {
         if self.0.is_required { Security::Closed } else { directory.security }
     }
 
-    /// To be told when any of this changes.
+    /// Returns a handle that signals changes to users, grants and security settings.
     #[must_use]
     pub fn changes(&self) -> Properties {
         self.0.cluster.properties_of(SERVICE)
     }
 
-    /// What users have asked for, if the node has [`counting`].
+    /// Returns the usage records for billing.
     ///
     /// # Panics
-    /// If it has not.
+    /// If the node was built without [`counting`].
     #[must_use]
     pub fn bills(&self) -> Bills {
         Bills::of(&self.0.cluster)
     }
 
-    /// What they ask for now, if the node has [`counting`].
+    /// Returns the client through which nodes share users' current demand.
     ///
     /// # Panics
-    /// If it has not.
+    /// If the node was built without [`counting`].
     #[must_use]
     pub fn demands(&self) -> Demands {
         Demands::of(&self.0.cluster)
@@ -135,7 +136,7 @@ impl Access {
         known.unwrap_or_else(|| self.0.directory.set(Directory::read(source)))
     }
 
-    /// Whether somebody may do something: all of `needs`.
+    /// Checks that a client has all permissions in `needs`.
     ///
     /// # Errors
     /// [`Denied`].
@@ -167,7 +168,7 @@ impl Access {
         Ok(())
     }
 
-    /// Whether somebody has logged in, where that is necessary.
+    /// Checks that a client has authenticated, if the security mode requires that.
     ///
     /// # Errors
     /// [`Denied`].
@@ -186,12 +187,13 @@ impl Access {
         }
     }
 
-    /// What this node has served lately and would refuse if security were closed, the newest first.
+    /// Returns the kinds of requests that this node has served recently and that enforcing mode would refuse, newest
+    /// first.
     #[must_use]
     pub fn would_refuse(&self) -> Vec<WouldRefuse> {
         let requests = self.0.noted.all(self.0.cluster.env().now());
         let directory = self.directory();
-        // Some of it may have been granted since.
+        // Some of them may have been granted since.
         let is_granted = |request: &WouldRefuse| {
             let on = match &request.on {
                 Target::Any => On::Cluster,

@@ -1,24 +1,24 @@
-//! The months of the calendar, in UTC: what usage is added up by.
+//! Billing periods: calendar months in UTC.
 
 use std::{fmt, str::FromStr};
 use time::{Date, Duration, OffsetDateTime};
 
 const FIRST_YEAR: i32 = 1970;
 const MONTHS: u16 = 12;
-/// How long after its end what is known of a month is kept.
+/// How long a month's usage records are retained after its end.
 const KEPT_FOR: Duration = Duration::days(400);
 
 /// A month from 1970 on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Month(u16);
 
-/// A text is no month.
+/// The text is not a month such as `2026-12`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no month like 2026-12")]
 pub struct NoMonth(String);
 
 impl Month {
-    /// The month and its day at a time, in milliseconds since 1970.
+    /// Returns the month and day of a time in milliseconds since 1970.
     #[must_use]
     pub fn at(unix_ms: u64) -> (Self, u8) {
         let seconds = i64::try_from(unix_ms / 1_000).unwrap_or(i64::MAX);
@@ -41,7 +41,7 @@ impl Month {
         self.0.to_be_bytes()
     }
 
-    /// Until when it is kept, in milliseconds since 1970.
+    /// When the month's records expire, in milliseconds since 1970.
     pub(crate) fn ends_ms(self) -> u64 {
         let (year, month) = Self(self.0.saturating_add(1)).year_and_month();
         let month = time::Month::try_from(month).expect("it is one of twelve");

@@ -1,4 +1,4 @@
-//! What closing would refuse: requests that are only served since security is open.
+//! Permissive mode's record of requests that enforcing mode would refuse.
 
 use crate::{
     grants::Target,
@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Kinds of requests that are kept. When there are more, the older half goes.
+/// The most kinds of requests that are recorded. Beyond that, the older half is dropped.
 const NOTES_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,22 +22,22 @@ struct Kind {
     on: Target,
 }
 
-/// A kind of request that closing would refuse.
+/// A kind of request that enforcing mode would refuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WouldRefuse {
-    /// Where it comes from.
+    /// The client's address.
     pub from: Option<IpAddr>,
-    /// Who asks; none for guests.
+    /// The user; `None` for a guest.
     pub user: Option<String>,
-    /// What is missing.
+    /// The missing permission.
     pub permission: Permission,
-    /// On what.
+    /// What the permission is needed for.
     pub on: Target,
-    /// How long ago the last one came.
+    /// The time since the last such request.
     pub last: Duration,
 }
 
-/// The kinds of requests that have come.
+/// The recorded kinds of requests, each with the time of the last one.
 #[derive(Default)]
 pub(crate) struct Noted(Mutex<BTreeMap<Kind, Instant>>);
 
@@ -62,11 +62,11 @@ impl Noted {
             let middle = times[times.len() / 2];
             notes.retain(|_, last| *last > middle);
         }
-        // A slice of a request would keep all of it.
+        // A slice would pin the whole request in memory.
         notes.insert(Kind { on: kind.on.detached(), ..kind }, now);
     }
 
-    /// What came lately, the newest first.
+    /// Returns the recent kinds of requests, newest first.
     pub(crate) fn all(&self, now: Instant) -> Vec<WouldRefuse> {
         let notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let told = |(kind, last): (&Kind, &Instant)| {

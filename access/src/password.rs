@@ -1,5 +1,6 @@
-//! Passwords: kept as slow hashes, so that who reads them can't use them; and remembered by this process once they were
-//! right, so that only the first request of a program waits for the slow hash.
+//! Password hashing with Argon2id.
+//!
+//! The process caches successful verifications, so only a client's first request waits for the slow hash.
 
 use argon2::{
     Algorithm, Argon2, Params, Version,
@@ -10,18 +11,18 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OnceCell, Semaphore};
 
-/// What a hash costs: OWASP's second choice for Argon2id, 19 MiB and two passes.
+/// The cost of a hash: OWASP's second choice for Argon2id, 19 MiB and two passes.
 const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 const SALT_BYTES: usize = 16;
-/// Hashes that may wait for a processor. Further logins are refused.
+/// The most verifications that may wait for a CPU. Further logins are refused.
 const WAITING_MAX: usize = 100;
-/// Passwords that are remembered. When there are more, all are forgotten.
+/// The most cached verifications. Beyond that, the cache is cleared.
 const REMEMBERED_MAX: usize = 10_000;
 /// The longest password.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 1 << 10;
 
-/// No password has this hash. It takes as long to find out as with another.
+/// A dummy hash for unknown users. It matches no password, and takes as long to verify as a real one.
 const NOBODYS: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
@@ -30,7 +31,7 @@ fn argon2() -> Argon2<'static> {
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
-/// What is kept of a password; nothing if the node ends meanwhile.
+/// Hashes a password for storage. Returns `None` if the node stops meanwhile.
 pub(crate) async fn hash(env: &Env, password: &str) -> Option<String> {
     let mut salt = [0; SALT_BYTES];
     env.entropy(&mut salt);
@@ -39,14 +40,14 @@ pub(crate) async fn hash(env: &Env, password: &str) -> Option<String> {
     Some(env.block(hash).await.ok()?.expect("a password of a bounded length has a hash").to_string())
 }
 
-/// Too many want to log in at once.
+/// Too many verifications are queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TooMany;
 
-/// The passwords that this process has seen.
+/// Verifies passwords, and caches the correct ones.
 pub(crate) struct Passwords {
     env: Env,
-    /// Only this process has it: what it remembers tells others nothing.
+    /// The secret key of the cache's hashes. It never leaves this process, so the entries reveal no password.
     key: [u8; 32],
     known: Mutex<Seen>,
     processors: Arc<Semaphore>,
@@ -56,7 +57,7 @@ pub(crate) struct Passwords {
 #[derive(Default)]
 struct Seen {
     right: FxHashSet<[u8; 32]>,
-    /// Being looked at. Who brings the same password meanwhile waits for the first.
+    /// Verifications in progress. Concurrent logins with the same password share one.
     under_way: FxHashMap<[u8; 32], Arc<OnceCell<Result<bool, TooMany>>>>,
 }
 
@@ -74,20 +75,20 @@ impl Passwords {
         }
     }
 
-    /// A password with the hash that it is said to have. Another hash makes it another one.
+    /// Returns the cache key of a password and its stored hash. A new stored hash thus invalidates the entry.
     fn mark(&self, hash: &str, password: &[u8]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(&(hash.len() as u64).to_le_bytes()).update(hash.as_bytes()).update(password);
         hasher.finalize().into()
     }
 
-    /// Whether this was right before.
+    /// Whether the cache knows this password to be correct.
     pub(crate) fn remembers(&self, hash: &str, password: &[u8]) -> bool {
         let mark = self.mark(hash, password);
         self.lock().right.contains(&mark)
     }
 
-    /// Whether a password is right. For nobody's, no password is.
+    /// Verifies a password. Without a `hash`, every password is wrong.
     pub(crate) async fn is_right(&self, hash: Option<&str>, password: &[u8]) -> Result<bool, TooMany> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Ok(false);
@@ -118,7 +119,7 @@ impl Passwords {
         let place = self.places.clone().try_acquire_owned().map_err(|_| TooMany)?;
         let processor = self.processors.clone().acquire_owned().await.map_err(|_| TooMany)?;
         let verify = move || {
-            // It goes on if nobody waits for it any more, and takes a processor until it ends.
+            // The hash runs to completion even if the caller is gone, so it holds its CPU until then.
             let _held = (place, processor);
             let kept = PasswordHash::new(&hash);
             kept.is_ok_and(|kept| argon2().verify_password(&password, &kept).is_ok())
@@ -131,7 +132,7 @@ impl Passwords {
     }
 }
 
-/// Somebody waits to hear of a password. It is forgotten when he is told, or gone.
+/// A caller's share in a running verification, which is cleaned up when the caller finishes or is dropped.
 struct UnderWay<'a> {
     passwords: &'a Passwords,
     mark: [u8; 32],

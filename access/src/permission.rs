@@ -1,4 +1,4 @@
-//! What somebody may be allowed to do, by Riak's names, and on what.
+//! Permissions, with Riak's names, and the resources that they are checked on.
 
 use crate::grants::Target;
 use rondel_buckets::Bucket;
@@ -6,21 +6,21 @@ use std::{fmt, str::FromStr};
 
 macro_rules! permissions {
     ($($name:ident $word:literal $about:literal,)*) => {
-        /// One thing that somebody may be allowed to do.
+        /// An action that can be granted.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Permission { $(#[doc = $about] $name),* }
 
         impl Permission {
-            /// All of them.
+            /// All permissions.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// Its name.
+            /// Returns the permission's name.
             #[must_use]
             pub fn word(self) -> &'static str {
                 match self { $(Self::$name => $word),* }
             }
 
-            /// What it allows.
+            /// Returns a description of what the permission allows.
             #[must_use]
             pub fn about(self) -> &'static str {
                 match self { $(Self::$name => $about),* }
@@ -50,7 +50,7 @@ permissions! {
 }
 
 impl Permission {
-    /// Whether clients could do it before there was security, and so guests while it is open.
+    /// Whether guests have it in permissive mode, as all clients do while security is off.
     pub(crate) fn is_for_open_guests(self) -> bool {
         self != Self::Administer
     }
@@ -88,7 +88,7 @@ impl FromStr for Permission {
     }
 }
 
-/// Several permissions.
+/// A set of permissions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Permissions(u32);
 
@@ -110,7 +110,7 @@ fn bit(permission: Permission) -> u32 {
     1 << permission as u32
 }
 
-/// What something is done to.
+/// The resource that a request acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum On<'a> {
     /// The cluster.

@@ -1,4 +1,4 @@
-//! How much may be kept, and how often somebody may ask.
+//! Quota definitions: storage limits for buckets, and rate limits for users.
 
 use crate::{
     Access, AccessError,
@@ -9,10 +9,10 @@ use rondel_core::{node::PropertySets, sequence::PropertySet};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// What a quota is for.
+/// What a quota applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limited {
-    /// What is kept in a bucket, in all buckets of a type, or everywhere.
+    /// The stored data of a bucket, a bucket type or the whole cluster.
     On(Target),
     /// The requests of a user, or of all guests.
     User(String),
@@ -42,25 +42,25 @@ impl fmt::Display for Limited {
     }
 }
 
-/// What is allowed. Whatever is not said has no limit.
+/// The limits of a quota. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Quota {
-    /// Bytes of objects with their keys, each counted once.
+    /// Bytes of objects and their keys, not counting replication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// Objects and data types.
+    /// The number of objects and CRDTs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<u64>,
-    /// Requests a second, on all nodes together.
+    /// Requests per second, over all nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests: Option<u64>,
-    /// Bytes a second of keys and values, both ways, on all nodes together.
+    /// Bytes of keys and values per second, in both directions and over all nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<u64>,
 }
 
-/// All quotas, by what they are for.
+/// All quotas, by what they apply to.
 pub type Quotas = BTreeMap<Limited, Quota>;
 
 pub(crate) fn read(sets: &PropertySets) -> Quotas {
@@ -69,13 +69,13 @@ pub(crate) fn read(sets: &PropertySets) -> Quotas {
 }
 
 impl Access {
-    /// All quotas.
+    /// Returns all quotas.
     #[must_use]
     pub fn quotas(&self) -> Arc<Quotas> {
         self.directory().quotas.clone()
     }
 
-    /// Sets what is allowed; without any limit the quota goes.
+    /// Sets a quota. A quota without any limit is removed.
     ///
     /// # Errors
     /// [`AccessError::Unknown`], or [`AccessError::Change`].

@@ -1,4 +1,4 @@
-//! Queries that tell an administrator what a change of access control has and has not achieved.
+//! Access review: queries that show an administrator the effect of a change to access control.
 
 use crate::{
     Access, Permission, Target,

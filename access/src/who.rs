@@ -1,4 +1,4 @@
-//! Who asks, and why somebody may not.
+//! Client identity, and the errors of authentication and authorization.
 
 use crate::{certificates::ClientCertificate, permission::Permission};
 use std::{
@@ -7,31 +7,31 @@ use std::{
     sync::Arc,
 };
 
-/// Who asks for something.
+/// The identity of the client that sends a request.
 #[derive(Debug, Clone, Default)]
 pub struct Who {
-    /// Where the client's connection comes from; none if it is gone already.
+    /// The client's address; `None` if the connection is already closed.
     pub from: Option<SocketAddr>,
-    /// Nobody on the way can read or change what is said: only then a login counts.
+    /// Whether the connection is safe from eavesdropping and tampering. A login counts only on such a connection.
     pub is_private: bool,
-    /// As whom the client has logged in; a guest has not.
+    /// The client's login; `None` for a guest.
     pub login: Option<Login>,
 }
 
 impl Who {
-    /// Somebody who has shown that the node's data directory belongs to him. Whoever has that can do everything anyway.
+    /// Returns the identity of the local user who owns the node's data directory, and therefore has full access anyway.
     #[must_use]
     pub fn owner_of_the_machine() -> Self {
         Self { from: None, is_private: true, login: Some(Login(Kind::Machine)) }
     }
 
-    /// The name of the user, if it is one.
+    /// Returns the user's name, if the client has logged in as a user.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         self.name().map(|name| &**name)
     }
 
-    /// The same, to be kept.
+    /// Returns the user's name as a shared string, if the client has logged in as a user.
     #[must_use]
     pub fn name(&self) -> Option<&Arc<str>> {
         match &self.login.as_ref()?.0 {
@@ -50,7 +50,7 @@ impl fmt::Display for Who {
     }
 }
 
-/// What a node knows of a client's user while it is connected.
+/// The result of a successful login, held while the client is connected.
 #[derive(Debug, Clone)]
 pub struct Login(pub(crate) Kind);
 
@@ -90,34 +90,34 @@ impl fmt::Debug for Credential {
     }
 }
 
-/// Somebody may not do what he has asked for. The words are Riak's.
+/// A request is not authorized. The messages are Riak's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// On a plain connection everybody is a guest, and guests may not.
+    /// Guests lack the permission, and a client can't log in on a plain connection.
     #[error("Security is enabled, please STARTTLS first")]
     NeedsTls,
-    /// Guests may not.
+    /// Guests lack the permission.
     #[error("Security is enabled, please authenticate first")]
     NeedsLogin,
-    /// It has not been granted.
+    /// The user lacks the permission.
     #[error("Permission denied: User '{user}' does not have '{permission}' on {on}")]
     Lacks {
         /// The user who made the request.
         user: String,
         /// The permission that the user lacks.
         permission: Permission,
-        /// On what.
+        /// What the permission is needed for.
         on: String,
     },
 }
 
-/// Why somebody is not logged in.
+/// Why a login has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
-    /// There is no such user, or this is not how he shows that he is.
+    /// The user does not exist, or the credential is not accepted.
     #[error("Authentication failed")]
     Wrong,
-    /// Too many try at once.
+    /// Too many logins are in progress.
     #[error("Authentication failed: too many are logging in, try again later")]
     Busy,
 }

@@ -1,4 +1,4 @@
-//! Access in simulated clusters.
+//! Tests of access control in simulated clusters.
 
 use super::*;
 use futures_util::future::join_all;
@@ -35,7 +35,7 @@ fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Somebody who has logged in over TLS.
+/// A client that has logged in over TLS.
 fn by(login: Login) -> Who {
     Who { login: Some(login), is_private: true, from: None }
 }

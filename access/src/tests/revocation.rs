@@ -1,8 +1,8 @@
-//! Revocation takes effect on sessions that are already open, on every node.
+//! Revocation tests: it takes effect on open sessions, on every node.
 
 use super::*;
 
-/// Adds `ann`, who may read everything, and closes security.
+/// Adds `ann`, who may read everything, and switches to enforcing mode.
 async fn with_ann(access: &Access) {
     access.add("ann", false, &with_password("old")).await.unwrap();
     access.grant(&[Permission::Get], &Target::Any, &names(&["all"])).await.unwrap();
