@@ -1,9 +1,10 @@
-//! Which of two media types a client would rather have (RFC 9110, 12.5.1).
+//! HTTP content negotiation by the `Accept` header (RFC 9110, 12.5.1).
 
 use axum::http::{HeaderMap, header};
 
-/// Whether a client likes one media type more than another. If it likes both alike, the range that it names last counts, as
-/// in Riak: the official PHP client says `*/*, multipart/mixed`, and reads parts. Who says nothing likes all alike.
+/// Whether the client prefers the media type `one` to `other`. On a tie the range named last wins, as in Riak: the
+/// official PHP client sends `*/*, multipart/mixed` and expects parts. Without the header, all types are equally
+/// acceptable.
 pub fn prefers(headers: &HeaderMap, one: &str, other: &str) -> bool {
     let ranges = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let ranges: Vec<Range<'_>> = ranges.flat_map(|value| value.split(',')).map(Range::read).collect();
@@ -18,7 +19,7 @@ pub fn prefers(headers: &HeaderMap, one: &str, other: &str) -> bool {
     }
 }
 
-/// One media type or several, and how much a client likes them.
+/// A media range with its quality value.
 struct Range<'a> {
     name: &'a str,
     quality: f32,
@@ -37,14 +38,14 @@ impl<'a> Range<'a> {
     }
 }
 
-/// The range that says how much a client likes a media type, and where it stands.
+/// Returns the most specific range that matches a media type, with its index.
 fn narrowest<'a>(ranges: &'a [Range<'a>], media_type: &str) -> Option<(usize, &'a Range<'a>)> {
     let is_of =
         |name: &str| ranges.iter().enumerate().find(|(_, range)| range.name.eq_ignore_ascii_case(name));
     names(media_type).iter().find_map(|name| is_of(name))
 }
 
-/// The ranges that a media type is in, the narrowest first.
+/// Returns the ranges that match a media type, most specific first.
 fn names(media_type: &str) -> [String; 3] {
     let family = media_type.split_once('/').map_or(media_type, |(family, _)| family);
     [media_type.to_owned(), format!("{family}/*"), "*/*".to_owned()]

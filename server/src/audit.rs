@@ -1,8 +1,7 @@
-//! The audit log: who has logged in or could not, who was refused what, and who has changed something. One line of JSON
-//! for each.
+//! The audit log: logins, denials and changes, as one line of JSON each.
 //!
-//! Requests don't wait for it: a thread of its own writes, and what does not fit its queue is counted. The same refusal is
-//! written once a minute, with how often it came, and so is the same login: over HTTP each request brings one.
+//! Requests never wait for it: a dedicated thread writes, and events that overflow its queue are dropped and counted. A
+//! repeated denial or login is written once a minute, with a count, because every HTTP request carries a login.
 
 use metrics::{Counter, Recorder, counter, describe_counter};
 use rondel_access::Who;
@@ -20,35 +19,35 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Lines that wait to be written.
+/// The most lines that wait to be written.
 const QUEUE_LEN: usize = 10_000;
-/// How often it is looked which of those that are known came long ago.
+/// The pause between two sweeps for expired deduplication entries.
 const FORGET_EVERY: Duration = Duration::from_secs(1);
-/// How often the same refusal or login is written.
+/// The least time between two lines for the same denial or login.
 const REPEATED_EVERY: Duration = Duration::from_secs(60);
-/// Kinds of these that are known at once. Of further ones, logins are written each time, and refusals are left out:
-/// whoever asks for one thing after the other would fill the disk.
+/// The most deduplication entries. Beyond that, logins are written each time and denials are dropped, so that a client
+/// that varies its requests can't fill the disk.
 const REPEATED_MAX: usize = 1_000;
 
-/// What a line has of a longer name that somebody was refused. A bucket's name may have 64 KiB.
+/// Names in denials are truncated to this length. A bucket's name may have 64 KiB.
 const REFUSED_CHARS_MAX: usize = 1_000;
 
-/// Something that somebody has done, or could not.
+/// An action, or a failed attempt, for the audit log.
 #[derive(Debug, Clone)]
 pub struct Event<'a> {
     /// The client that made the request.
     pub who: &'a Who,
-    /// What: a permission, a resource, or `login`.
+    /// The action: a permission, an admin resource, or `login`.
     pub what: &'a str,
-    /// To what: a bucket, say.
+    /// The target of the action, such as a bucket.
     pub on: Option<String>,
     /// `ok`, `denied` or `failed`.
     pub result: &'static str,
-    /// What else there is to know.
+    /// Further details.
     pub more: Option<Value>,
 }
 
-/// Where events go. Cheap to clone.
+/// The writer of the audit log. Cheap to clone.
 #[derive(Clone)]
 pub struct Audit(Arc<Inner>);
 
@@ -59,7 +58,8 @@ struct Inner {
     lost: Counter,
 }
 
-/// What came lately, by its hash. Each request over HTTP with a login passes here, so nothing slow happens meanwhile.
+/// Recent events by hash, for deduplication. Every authenticated HTTP request takes its lock, so nothing slow may run
+/// under it.
 #[derive(Default)]
 struct Known {
     kinds: BTreeMap<Kind, Repeated>,
@@ -74,7 +74,7 @@ struct Repeated {
 }
 
 impl Audit {
-    /// To a file, or to the log of this process.
+    /// Returns an audit log that writes to `file` or, without one, to the process's log.
     ///
     /// # Errors
     /// The file can't be written.
@@ -98,7 +98,7 @@ impl Audit {
         Ok(Self(Arc::new(Inner { env: env.clone(), lines, repeated: Mutex::default(), lost })))
     }
 
-    /// Notes an event.
+    /// Records an event without blocking.
     pub fn note(&self, event: &Event<'_>) {
         let times = match event.result == "denied" || event.what == "login" {
             true => match self.times(event) {
@@ -134,7 +134,7 @@ impl Audit {
         }
     }
 
-    /// How often the same came since it was written last; none if it is not to be written now.
+    /// Returns how often the event has occurred since it was last written, or `None` to suppress it now.
     fn times(&self, event: &Event<'_>) -> Option<u64> {
         let (kind, now) = (kind(event), self.0.env.now());
         let mut known = self.0.repeated.lock().unwrap_or_else(PoisonError::into_inner);
@@ -175,7 +175,7 @@ fn kind(event: &Event<'_>) -> Kind {
     part(event.what.as_bytes());
     part(event.on.as_deref().unwrap_or_default().as_bytes());
     part(event.result.as_bytes());
-    // Whoever tries one name after the other is the same guest each time.
+    // A client that tries one name after another is the same guest each time.
     let name = event.more.as_ref().filter(|_| event.what == "login").and_then(Value::as_str);
     part(name.unwrap_or_default().as_bytes());
     let mut kind = Kind::default();
@@ -183,7 +183,7 @@ fn kind(event: &Event<'_>) -> Kind {
     kind
 }
 
-/// A file that others may move away: a new one takes its place.
+/// A log file that is recreated after rotation.
 struct LogFile {
     path: PathBuf,
     file: File,

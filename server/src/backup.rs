@@ -1,7 +1,8 @@
-//! What a backup has of a cluster: whole objects and values of data types, and what the cluster has decided of buckets
-//! and users. Core reads them so that every write is there that was acknowledged before.
+//! Backup and restore: a cluster's objects and CRDTs, and its bucket and user settings.
 //!
-//! Rows travel in frames, from a node to the command that keeps them, in the files that it writes, and back.
+//! Core's scan includes every write that was acknowledged before it began.
+//!
+//! Rows are encoded as frames, both between a node and the backup command and in the backup's files.
 
 mod old_writes;
 mod origin;
@@ -33,7 +34,7 @@ use serde::{Deserialize, Serialize};
 const SERVICE_MARKER: [u8; 2] = [0, 0];
 /// The service whose settings are users and grants.
 const ACCESS: &str = "access";
-/// Of the settings of `access`: whether security is on is decided anew in each cluster.
+/// The property set of `access` with the security mode, which a restore does not carry over.
 const SWITCH: &str = "switch";
 /// The number of rows that are restored at once, where each needs a request of its own.
 const RESTORED_AT_ONCE: usize = 64;
@@ -43,9 +44,9 @@ const RESTORED_AT_ONCE: usize = 64;
 pub enum Holds {
     /// An object, or a row of another service with [incremental](BackupMode::Incremental) backups.
     Object = 0,
-    /// A value of a data type, or a row of another service with [full](BackupMode::Full) backups.
+    /// A CRDT, or a row of another service with [full](BackupMode::Full) backups.
     Value = 1,
-    /// A value that is as it was in the copy before: instead of it, there is its [mark](Row::mark_of).
+    /// A value that is unchanged since the previous backup. The row holds only its [hash](Row::mark_of).
     AsBefore = 2,
 }
 
@@ -66,32 +67,32 @@ impl Holds {
     }
 }
 
-/// A key with all that it holds, as it is stored.
+/// A key and its stored item, as a backup holds them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     /// The kind of row.
     pub holds: Holds,
-    /// Its bucket type, bucket and key: see [`Bucket::row`](rondel_buckets::Bucket::row). Unless the row is an object or
-    /// a value of a data type, the name of its service precedes them. [`Row::names`] reads both forms.
+    /// The bucket type, bucket and key: see [`Bucket::row`](rondel_buckets::Bucket::row). Unless the row is an object
+    /// or a CRDT, the name of its service precedes them. [`Row::names`] reads both forms.
     pub row: Bytes,
-    /// The archive.
+    /// The encoded item.
     pub item: Bytes,
 }
 
 impl Row {
-    /// A short hash, by which rows and items are told apart.
+    /// Returns the 128-bit hash that identifies a row key or an item.
     #[must_use]
     pub fn mark_of(bytes: &[u8]) -> [u8; 16] {
         *blake3::hash(bytes).as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
-    /// Its bucket type, bucket and key.
+    /// Returns the bucket type, bucket and key, or `None` if the row key is malformed.
     #[must_use]
     pub fn names(&self) -> Option<[&[u8]; 3]> {
         parts(self.service_and_key().1)
     }
 
-    /// The same for people.
+    /// Returns the bucket type, bucket and key for display.
     #[must_use]
     pub fn told(&self) -> String {
         let parts = self.names().unwrap_or([&self.row, b"", b""]);
@@ -116,27 +117,27 @@ impl Row {
     }
 }
 
-/// A part of a backup.
+/// One unit of a backup stream or file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     /// A row.
     Row(Row),
-    /// The end: so many rows came before it. Without it, some are missing.
+    /// The end marker, with the number of preceding rows. A stream without it is incomplete.
     End(u64),
-    /// Nothing for now: a node that looks for rows is still there.
+    /// A keepalive from a node that is still scanning.
     Alive,
 }
 
 const END: u8 = u8::MAX;
 const ALIVE: u8 = END - 1;
 
-/// The bytes are no frame.
+/// The bytes are not a valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not what a backup consists of")]
 pub struct BadFrame;
 
 impl Frame {
-    /// Appends it.
+    /// Appends the encoded frame to `out`.
     ///
     /// # Panics
     /// If a row is larger than any that a store takes.
@@ -157,7 +158,7 @@ impl Frame {
         }
     }
 
-    /// Takes the next one, if it is there whole.
+    /// Removes the next frame from `from` and returns it, or `None` if it is incomplete.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -195,18 +196,18 @@ impl Frame {
     }
 }
 
-/// What a cluster has decided of buckets and users.
+/// The settings in a backup: the property sets of buckets and users, and the identity of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// What people call the cluster.
+    /// The cluster's name.
     pub cluster: String,
     /// The cluster's identifier, which differs between clusters of the same name.
     pub lineage: String,
-    /// When it said so: milliseconds since 1970.
+    /// When the settings were read, in milliseconds since 1970.
     pub now_ms: u64,
-    /// For how long it remembers deletes, at least.
+    /// The least time for which the cluster keeps tombstones.
     pub remembers_ms: u64,
-    /// By service and name.
+    /// The property sets, by service and name.
     pub sets: Vec<Setting>,
 }
 
@@ -215,22 +216,22 @@ pub struct Settings {
 pub struct Setting {
     /// The service that owns the set.
     pub service: String,
-    /// Its name there.
+    /// The set's name within its service.
     pub name: String,
-    /// How many copies what is under it has.
+    /// The replication factor of the data that the set governs.
     pub n_val: u8,
-    /// What it says: JSON.
+    /// The properties, as JSON.
     pub properties: String,
 }
 
 impl Setting {
-    /// Whether it is about users.
+    /// Whether the set belongs to access control.
     #[must_use]
     pub fn is_of_users(&self) -> bool {
         self.service == ACCESS
     }
 
-    /// The bucket type that it is about, if it is about one.
+    /// Returns the bucket type that the set belongs to, if any.
     #[must_use]
     pub fn bucket_type(&self) -> Option<Bytes> {
         type_of_set(&self.name).filter(|_| self.service == SERVICE)
@@ -244,16 +245,16 @@ impl Setting {
     }
 }
 
-/// Why a row was not brought back.
+/// Why a row was not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// Writing an object failed.
     #[error(transparent)]
     Object(#[from] PutError),
-    /// Writing a value of a data type, or a row of another service, failed.
+    /// Writing a CRDT, or a row of another service, failed.
     #[error(transparent)]
     Value(#[from] UpdateError),
-    /// Its bucket has no type here.
+    /// The row's bucket type is missing or unusable in this cluster.
     #[error(transparent)]
     Props(#[from] PropsError),
     /// The row is malformed, or cannot be restored by this node.
@@ -269,7 +270,7 @@ impl From<RequestError> for RestoreError {
 }
 
 impl RestoreError {
-    /// Whether the same may succeed later: too few nodes are up.
+    /// Whether a retry may succeed, as when too few nodes are up.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         let (Self::Object(PutError::Request(error)) | Self::Value(UpdateError::Request(error))) = self else {
@@ -287,7 +288,7 @@ impl RestoreError {
     }
 }
 
-/// Gives and takes what belongs to backups of a node's cluster. Cheap to clone.
+/// Backs up and restores a node's cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Backups {
     registry: ServiceRegistry,
@@ -295,7 +296,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    /// Backs up objects and data types. [`Backups::from_registry`] backs up further services.
+    /// Backs up objects and CRDTs. [`Backups::from_registry`] backs up further services.
     #[must_use]
     pub fn new(cluster: &Cluster, kv: Client) -> Self {
         Self::from_registry(&ServiceRegistry::new(cluster, kv))
@@ -386,7 +387,8 @@ impl Backups {
     }
 
     /// Records that a backup of the cluster `lineage` ([`Settings::lineage`]), complete up to `began_ms` (see
-    /// [`Backups::synced_ms`]), is about to be restored here. A link between this cluster and that one's relatives is refused later if it would bring deleted keys back.
+    /// [`Backups::synced_ms`]), is about to be restored here. A later replication link to a cluster that shares that
+    /// one's history is refused if it would resurrect deleted keys.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -394,8 +396,8 @@ impl Backups {
         Origin::record(self.registry.cluster(), lineage, began_ms).await
     }
 
-    /// When the oldest of the writes was made that have come since a time, long after they were made; none if there was
-    /// none. Both in milliseconds since 1970: see [`Cluster::belated_since`].
+    /// Returns the write time of the oldest late write that has arrived since `since_ms`, or `None` if there was none.
+    /// Both times are in milliseconds since 1970: see [`Cluster::belated_since`].
     pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
         if self.old_writes.may_have_come_since(since_ms) {
             return Some(0);
@@ -409,7 +411,7 @@ impl Backups {
         services.map(|service| (service, self.registry.cluster().properties_of(service))).collect()
     }
 
-    /// What the cluster has decided.
+    /// Returns the cluster's current settings, for a backup.
     #[must_use]
     pub fn settings(&self) -> Settings {
         let cluster = self.registry.cluster();
@@ -435,10 +437,10 @@ impl Backups {
         }
     }
 
-    /// Decides what a backup has and this cluster has not. What is here stays. Gives the names of what is new.
+    /// Restores the property sets that this cluster lacks, and returns their names. Existing sets are kept.
     ///
     /// # Errors
-    /// [`ChangeError`]; some of it may have been decided.
+    /// [`ChangeError`]; some sets may have been committed.
     pub async fn adopt(&self, settings: &[Setting]) -> Result<Vec<String>, ChangeError> {
         let mut new = Vec::new();
         for (service, properties) in self.properties() {
@@ -469,7 +471,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A bucket that holds counters in this cluster refuses objects each time.
+    /// A bucket that holds counters in this cluster refuses objects on every retry.
     #[test]
     fn what_the_cluster_refuses_does_not_pass() {
         let may_pass = |error: RequestError| {

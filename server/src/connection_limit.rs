@@ -1,4 +1,4 @@
-//! Lets clients in, as many as there are places for, and tells the others why not.
+//! The accept loop and connection limit of a client listener. Clients beyond the limit get an error message.
 
 use bytes::Bytes;
 use metrics::{Counter, Gauge};
@@ -17,21 +17,21 @@ use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
 };
 
-/// After the operating system refused to accept (no more file descriptors, say), it is asked again after this.
+/// The pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Clients that are turned away at once and may still read why; further ones are cut off.
+/// The most rejected clients that are given time to read the error. Further ones are closed at once.
 const SEEN_OFF_MAX: usize = 32;
-/// How long each of them may take.
+/// How long a rejected client has to read the error.
 pub(super) const SEE_OFF_MAX: Duration = Duration::from_secs(5);
-/// How long a new client waits for the place of one that is to go.
+/// How long a new client waits for an idle connection to be evicted.
 const MAKE_ROOM_MAX: Duration = Duration::from_secs(1);
-/// After a silence of this, clients are asked whether they are still there: one whose machine is gone keeps no place.
+/// The idle time before TCP keepalive probes, which free the connections of dead machines.
 const ASKED_AFTER: Duration = Duration::from_secs(300);
-/// What is read of their last words at once.
+/// The buffer size for draining a closing connection.
 const SEE_OFF_READ_BYTES: usize = 16 << 10;
 
-/// Clients that have asked for nothing for long. They stay as long as there are places for others: some of Riak's
-/// clients end their program when they are disconnected.
+/// Long-idle connections. They are evicted only when the limit is reached, because some Riak clients terminate their
+/// program when they are disconnected.
 #[derive(Default)]
 pub(super) struct Idlers {
     count: AtomicUsize,
@@ -39,14 +39,14 @@ pub(super) struct Idlers {
 }
 
 impl Idlers {
-    /// Waits until somebody else needs the place.
+    /// Waits until this connection is evicted for a new one.
     pub(super) async fn are_to_go(&self) {
         self.count.fetch_add(1, Ordering::Relaxed);
         let _counted = Counted(&self.count);
         self.go.notified().await;
     }
 
-    /// Sends away who has been here longest; false if there is nobody.
+    /// Evicts the connection that has been idle longest. Returns false if there is none.
     fn send_one(&self) -> bool {
         let is_any = self.count.load(Ordering::Relaxed) > 0;
         if is_any {
@@ -56,7 +56,7 @@ impl Idlers {
     }
 }
 
-/// Counts one less when it goes, however that comes about.
+/// Decrements a count when dropped.
 struct Counted<'a>(&'a AtomicUsize);
 
 impl Drop for Counted<'_> {
@@ -65,26 +65,26 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// A listener, and what happens before a client is served.
+/// A listener with its connection limit.
 pub(super) struct ConnectionLimit {
     pub(super) env: Env,
     pub(super) listener: Listener,
-    /// The tasks of its connections, and what logs call them.
+    /// The name of its connections in tasks and logs.
     pub(super) name: &'static str,
-    /// Connections at once.
+    /// The most concurrent connections.
     pub(super) connections_max: usize,
-    /// Whose places are given to others.
+    /// The idle connections that may be evicted.
     pub(super) idlers: Arc<Idlers>,
-    /// What a client reads for whom there is no place.
+    /// The response to a client beyond the limit.
     pub(super) no_place: Bytes,
     /// Open connections.
     pub(super) connections: Gauge,
-    /// Those without a place.
+    /// Connections refused at the limit.
     pub(super) refused: Counter,
 }
 
 impl ConnectionLimit {
-    /// Lets clients in until `stop` turns true (or its sender is gone), and then waits until all are served.
+    /// Accepts clients until `stop` turns true or its sender is dropped, then waits for all connections to end.
     pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
         mut self,
         mut stop: watch::Receiver<bool>,
@@ -128,7 +128,7 @@ impl ConnectionLimit {
         let _ = places.acquire_many(all).await;
     }
 
-    /// A place for one more client, if there is one.
+    /// Returns a permit for one more connection, evicting an idle one if necessary.
     async fn place(&self, places: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
         if let Ok(place) = Arc::clone(places).try_acquire_owned() {
             return Some(place);
@@ -139,7 +139,7 @@ impl ConnectionLimit {
         self.env.timeout(MAKE_ROOM_MAX, Arc::clone(places).acquire_owned()).await.ok()?.ok()
     }
 
-    /// Says why, and closes.
+    /// Sends the error response and closes the connection.
     fn turn_away(&self, exits: &Arc<Semaphore>, mut stream: Stream) {
         self.refused.increment(1);
         let _: io::Result<usize> = stream.try_write(&self.no_place);
@@ -153,8 +153,8 @@ impl ConnectionLimit {
     }
 }
 
-/// Reads and drops what a client still sends until it closes, or the time is up. A socket that is closed while bytes are
-/// unread is reset, and the client may never see what it was told last.
+/// Lingering close: discards the client's input until it closes or `limit` passes. Closing a socket with unread bytes
+/// resets it, and the client might lose the last response.
 pub(super) async fn see_off(env: &Env, stream: &mut (impl AsyncRead + AsyncWrite + Unpin), limit: Duration) {
     let seen_off = async {
         stream.shutdown().await?;

@@ -1,4 +1,4 @@
-//! Data types as Riak's messages have them, from which its JSON is made, too.
+//! Conversion between CRDTs and Riak's Protocol Buffers messages, from which Riak's JSON is derived too.
 
 use crate::{
     limits,
@@ -12,7 +12,7 @@ use rondel_proto::riak::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a client wants to be done.
+/// Converts a client's operation to a change.
 pub(crate) fn change(op: DtOp) -> Result<Change, RiakError> {
     let DtOp { counter_op, set_op, map_op, hll_op, gset_op } = op;
     let changes = [
@@ -74,7 +74,7 @@ fn field_change(update: MapUpdate) -> Result<(Bytes, Change), RiakError> {
     Ok((name, change))
 }
 
-/// What was read.
+/// Builds the response to a fetch.
 pub(crate) fn fetched(kind: Kind, fetched: Option<Fetched>, with_context: bool) -> DtFetchResp {
     let r#type = match kind {
         Kind::Counter => DataType::Counter,
@@ -91,7 +91,7 @@ pub(crate) fn fetched(kind: Kind, fetched: Option<Fetched>, with_context: bool) 
     answer
 }
 
-/// What an update gives back: the key if the server has made it, and the value if it was asked for.
+/// Builds the response to an update: the key if the server generated it, and the value if it was requested.
 pub(crate) fn updated(Updated { made: key, value: changed }: Updated, with_context: bool) -> DtUpdateResp {
     let Some(fetched) = changed else { return DtUpdateResp { key, ..DtUpdateResp::default() } };
     let context = context(&fetched, with_context);
@@ -99,14 +99,14 @@ pub(crate) fn updated(Updated { made: key, value: changed }: Updated, with_conte
     DtUpdateResp { key, context, counter_value, set_value, map_value, hll_value, gset_value }
 }
 
-/// What a client has seen; an empty one is none.
+/// Parses a client's causal context. An empty one counts as absent.
 pub(crate) fn context_of(bytes: Option<&[u8]>) -> Result<Option<Context>, Error> {
     limits::check_context(bytes.unwrap_or_default())?;
     let bytes = bytes.filter(|bytes| !bytes.is_empty());
     bytes.map(Context::from_bytes).transpose().map_err(|bad| Error::Bad(bad.to_string()))
 }
 
-/// What a counter stands at.
+/// Returns the value of a counter.
 pub(crate) fn counter(fetched: Option<&Fetched>) -> Option<i64> {
     match fetched?.value {
         Value::Counter(count) => Some(in_64_bits(count)),
@@ -114,7 +114,7 @@ pub(crate) fn counter(fetched: Option<&Fetched>) -> Option<i64> {
     }
 }
 
-/// As in Riak, only of types of which something can be removed.
+/// Returns the causal context if it is wanted. As in Riak, only types that support removal have one.
 fn context(fetched: &Fetched, wanted: bool) -> Option<Bytes> {
     (wanted && matches!(fetched.value, Value::Set(_) | Value::Map(_))).then(|| fetched.context.to_bytes())
 }
@@ -127,7 +127,7 @@ fn value(value: Value) -> DtValue {
         Value::Gset(set) => message.gset_value = elements(set),
         Value::Map(fields) => message.map_value = entries(fields),
         Value::Hll(count) => message.hll_value = Some(count),
-        // No bucket holds these; maps do.
+        // Registers and flags exist only inside maps.
         Value::Register(_) | Value::Flag(_) => {}
     }
     message
@@ -141,7 +141,7 @@ fn entries(fields: BTreeMap<Field, Value>) -> Vec<MapEntry> {
     fields.into_iter().filter_map(|(field, value)| entry(field, value)).collect()
 }
 
-/// None for a field of a type that this interface has no word for.
+/// Returns `None` for a field type that Riak's messages can't express.
 fn entry(field: Field, value: Value) -> Option<MapEntry> {
     let mut entry = MapEntry::default();
     let r#type = match value {
@@ -171,13 +171,14 @@ fn entry(field: Field, value: Value) -> Option<MapEntry> {
     Some(entry)
 }
 
-/// The nearest number that has room: replicas can pass the bound together, and an error would say that nothing was counted.
+/// Clamps a count to 64 bits. Concurrent increments can exceed the bound, and an error would wrongly suggest that
+/// nothing was counted.
 fn in_64_bits(count: i128) -> i64 {
     let nearest = count.clamp(i64::MIN.into(), i64::MAX.into());
     i64::try_from(nearest).expect("it lies between the two")
 }
 
-/// What a plain read says of a data type: its metadata.
+/// Builds the response to an object read of a CRDT: its metadata only.
 pub(crate) fn head(fetched: &Fetched) -> RpbGetResp {
     let content_type = Some(content_type(&fetched.value));
     RpbGetResp {

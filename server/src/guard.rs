@@ -1,8 +1,8 @@
-//! How a node knows its clients: what all its listeners have in common.
+//! Authentication, authorization, auditing and quotas, shared by all listeners of a node.
 //!
-//! Over HTTP a request names its user, or the certificate of its connection does. Until security is closed, a wrong
-//! password counts as none and nobody waits for it, since a program may have sent one for years. Reference:
-//! riak_api_web_security.erl, which takes no certificate.
+//! An HTTP request is authenticated by its header or by its connection's certificate. In permissive mode, a client with
+//! a wrong password is served as a guest without backoff, since a program may have sent one for years. Reference:
+//! riak_api_web_security.erl, which accepts no certificate.
 
 use crate::{
     audit::{Audit, Event},
@@ -23,10 +23,10 @@ use rondel_access::{
 use rondel_core::{Cluster, env::Env, request::RequestError};
 use std::{net::SocketAddr, sync::Arc};
 
-/// What the audit log has of the name in a wrong login. No user has a longer one.
+/// The audit log truncates the user name of a failed login to this length. No valid name is longer.
 const NOTED_CHARS_MAX: usize = 256;
 
-/// Who is let in, and as whom. Cheap to clone.
+/// Authenticates and authorizes the clients of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Guard {
     access: Option<Access>,
@@ -35,14 +35,14 @@ pub struct Guard {
     audit: Option<Audit>,
     quotas: Quotas,
     ledger: Ledger,
-    /// Where proxies stand that end TLS.
+    /// The networks of proxies that terminate TLS.
     plain_from: Arc<[IpNet]>,
-    /// The services behind the listeners; `None` for objects and data types alone.
+    /// The services behind the listeners; `None` for objects and CRDTs alone.
     registry: Option<Arc<ServiceRegistry>>,
 }
 
 impl Guard {
-    /// `plain_from`: networks from which logins count on plain connections, too.
+    /// Returns a guard that checks clients against `access`. Clients in `plain_from` may log in without TLS.
     #[must_use]
     pub fn new(env: &Env, access: Access, tls: Tls, audit: Audit, plain_from: &[IpNet]) -> Self {
         let (access, shares) = (Some(access), Shares::new(env));
@@ -51,7 +51,7 @@ impl Guard {
         Self { access, shares, tls, audit, quotas, ledger, plain_from: plain_from.into(), registry: None }
     }
 
-    /// One that lets everybody do everything: for programs without users.
+    /// Returns a guard that allows everything, for programs without users.
     #[must_use]
     pub fn open(env: &Env) -> Self {
         let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".to_owned()], &NoopRecorder);
@@ -73,13 +73,13 @@ impl Guard {
         self.registry.as_deref()
     }
 
-    /// The users, if there can be any.
+    /// Returns the access control, or `None` for a guard that allows everything.
     #[must_use]
     pub fn access(&self) -> Option<&Access> {
         self.access.as_ref()
     }
 
-    /// TLS for its clients.
+    /// Returns the TLS state for client connections.
     #[must_use]
     pub fn tls(&self) -> &Tls {
         &self.tls
@@ -89,7 +89,7 @@ impl Guard {
         &self.quotas
     }
 
-    /// Counts what clients ask for from now on, and looks at what is kept.
+    /// Starts the background tasks of usage accounting and quotas.
     pub(crate) fn watch(&self, cluster: &Cluster, usage: &Usage) {
         self.quotas.watch(usage.clone());
         if let Some(access) = &self.access {
@@ -97,7 +97,7 @@ impl Guard {
         }
     }
 
-    /// Counts a request that is let through.
+    /// Returns the meter for an admitted request.
     pub(crate) fn meter(&self, who: &Who, on: On<'_>, bandwidth: Option<u64>, asked: Asked) -> Meter {
         Meter {
             ledger: self.ledger.clone(),
@@ -111,7 +111,7 @@ impl Guard {
         }
     }
 
-    /// What was used in a month, by user and bucket.
+    /// Returns a month's usage, by user and bucket.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -119,22 +119,22 @@ impl Guard {
         self.ledger.lines_of(month).await
     }
 
-    /// Writes down what clients have asked for: before the node ends.
+    /// Flushes the usage counters. Call it before the node stops.
     pub async fn settle(&self) {
         self.ledger.write().await;
     }
 
-    /// Waits until it is somebody's turn. Only a busy node lets anybody wait.
+    /// Waits for the client's turn in the fair queue. Requests wait only while the node is overloaded.
     pub(crate) async fn turn(&self, who: &Who) -> Turn {
         self.shares.turn(who).await
     }
 
-    /// Whether clients can log in.
+    /// Returns the security mode.
     pub(crate) fn security(&self) -> Security {
         self.access.as_ref().map_or(Security::Off, Access::security)
     }
 
-    /// A client that has not logged in.
+    /// Returns the identity of a client that has not logged in.
     #[must_use]
     pub fn guest(&self, line: &Line, from: Option<SocketAddr>) -> Who {
         Who { from, is_private: line.is_tls() || self.allows_plain_login(from), login: None }
@@ -180,7 +180,7 @@ impl Guard {
         authorization: Option<&[u8]>,
     ) -> Result<Who, LoginError> {
         let security = self.security();
-        // On other connections a login means nothing, and others could hear the password.
+        // A login does not count on a connection that could be overheard.
         if security == Security::Off || !guest.is_private || guest.login.is_some() {
             return Ok(guest.clone());
         }
@@ -199,7 +199,7 @@ impl Guard {
         }
     }
 
-    /// Whether somebody has logged in, where that is necessary.
+    /// Checks that a client has authenticated, if the security mode requires that.
     ///
     /// # Errors
     /// [`Denied`].
@@ -207,7 +207,7 @@ impl Guard {
         self.access.as_ref().map_or(Ok(()), |access| access.knows(who))
     }
 
-    /// Whether somebody may do something to the cluster.
+    /// Checks that a client has a permission on the cluster.
     ///
     /// # Errors
     /// [`Denied`].
@@ -215,7 +215,7 @@ impl Guard {
         self.may_on(who, &[permission], On::Cluster)
     }
 
-    /// Whether somebody may do all of this to something.
+    /// Checks that a client has all permissions in `needs` on a resource.
     ///
     /// # Errors
     /// [`Denied`].
@@ -234,19 +234,19 @@ impl Guard {
         outcome
     }
 
-    /// Whether the audit log is told of what happens now: once security is on.
+    /// Whether events are audited now: there is an audit log, and security is enabled.
     #[must_use]
     pub fn is_audited(&self) -> bool {
         self.audit.is_some() && self.security() != Security::Off
     }
 
-    /// Writes something into the audit log, once security is on.
+    /// Records an event in the audit log, if security is enabled.
     pub fn note(&self, event: &Event<'_>) {
         self.note_change(event, false);
     }
 
-    /// The same for a change that is done, and [was audited](Self::is_audited) when it began: it may have turned security
-    /// off.
+    /// Records a completed change, also if it only [was audited](Self::is_audited) when it began: the change itself may
+    /// have disabled security.
     pub fn note_change(&self, event: &Event<'_>, was_audited: bool) {
         if let Some(audit) = self.audit.as_ref().filter(|_| was_audited || self.is_audited()) {
             audit.note(event);
@@ -282,7 +282,7 @@ impl Guard {
         self.authenticate(guest, name, password, certificate.map(ClientCertificate::named).as_ref()).await
     }
 
-    /// `waits` says whether somebody is held up who has brought wrong passwords before, or refused at once.
+    /// With `waits`, a login after wrong passwords waits out its backoff. Otherwise it is refused at once.
     async fn try_log_in(
         &self,
         guest: &Who,
@@ -303,7 +303,7 @@ impl Guard {
     }
 }
 
-/// The name and the password of `Basic …`.
+/// Parses the user name and password of a `Basic` authorization header.
 fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
     let (scheme, rest) = value.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {

@@ -17,30 +17,30 @@ pub const fn all() -> &'static [Interface] {
     &[Interface { key: "listen.pb", open: pbc::open }, Interface { key: "listen.http", open: http::open }]
 }
 
-/// A way in for clients.
+/// A client protocol, with its own listener.
 #[derive(Debug, Clone, Copy)]
 pub struct Interface {
-    /// Where its listener's address is.
+    /// The configuration key of the listener's address.
     pub key: &'static str,
-    /// Makes it ready to serve.
+    /// Prepares the interface, and returns the function that serves it.
     pub open: fn(&Node<'_>) -> Serve,
 }
 
 /// Serves the clients of a listener until the second argument turns true, and then until all requests are answered.
 pub type Serve = Box<dyn FnOnce(Listener, watch::Receiver<bool>) -> BoxFuture + Send>;
 
-/// What an interface is opened for.
+/// The parts of a node that an interface needs.
 pub struct Node<'a> {
     /// The node.
     pub cluster: &'a Cluster,
-    /// Its objects.
+    /// The node's key-value client.
     pub client: &'a Client,
-    /// How it knows its clients.
+    /// Authenticates and authorizes clients.
     pub guard: &'a Guard,
-    /// Where its metrics go.
+    /// The recorder for the interface's metrics.
     pub recorder: &'a dyn Recorder,
-    /// Gives every metric of the node, as Prometheus reads it.
+    /// Renders the node's metrics in Prometheus' text format.
     pub read_metrics: Arc<dyn Fn() -> String + Send + Sync>,
-    /// Clients that may be connected to one listener.
+    /// The connection limit of one listener.
     pub connections_max: usize,
 }

@@ -1,4 +1,4 @@
-//! What a node's clients ask for, added up for a while and then written down: what bills are made of.
+//! Usage accounting on one node: accumulates clients' traffic, and periodically flushes it to the billing table.
 
 use crate::usage::Usage;
 use futures_util::{StreamExt as _, future::ready, stream};
@@ -15,27 +15,27 @@ use std::{
     time::Duration,
 };
 
-/// How often it is written down. A node that is killed loses what came since.
+/// The flush interval. A node that is killed loses the traffic since its last flush.
 const WRITE_EVERY: Duration = Duration::from_secs(60);
-/// After so many of these, it is looked how much is kept.
+/// Stored data is sampled once in this many flushes.
 const LOOK_EVERY: u32 = 60;
-/// What the lines of a month may take on a node. Beyond that it is only told what users have asked for, not of which bucket:
-/// whoever asks for buckets that there are not would fill memory and disk.
+/// The memory for one month's lines on a node. Beyond it, traffic is counted by user only, so that requests for made-up
+/// buckets can't fill memory and disk.
 const LINES_BYTES_MAX: usize = 16 << 20;
-/// What a line takes besides its names.
+/// The overhead of a line, besides its names.
 const LINE_BYTES: usize = 256;
-/// How long that may take while somebody waits for it.
+/// How long a query of the usage waits for a fresh sample of stored data.
 const LOOK_MAX: Duration = Duration::from_secs(3);
-/// Lines that are written at once.
+/// The number of lines that are written concurrently.
 const WRITTEN_AT_ONCE: usize = 16;
 
-/// As whom those are counted who have not logged in.
+/// The user name under which guests are counted.
 pub(crate) const GUEST: &str = "guest";
 
-/// Who has asked, none for guests, and of what.
+/// A user (`None` for guests) and a target.
 type Of = (Option<Arc<str>>, Target);
 
-/// What was asked for since it was last written down. Lines stay until the month is over.
+/// The traffic since the last flush. Lines stay allocated until the month ends.
 #[derive(Default)]
 struct Lines {
     month: Option<Month>,
@@ -51,11 +51,11 @@ pub(crate) struct Ledger(Arc<Inner>);
 struct Inner {
     lines: Mutex<Lines>,
     book: OnceLock<Book>,
-    /// Whoever writes: others who want all to be written wait.
+    /// Held during a flush, so that a concurrent flush waits for it to complete.
     writing: tokio::sync::Mutex<()>,
 }
 
-/// Where it is written.
+/// The destination of flushes.
 struct Book {
     env: Env,
     cluster: Cluster,
@@ -64,7 +64,7 @@ struct Book {
 }
 
 impl Ledger {
-    /// Writes it down from now on.
+    /// Starts the task that flushes periodically.
     pub(crate) fn keep(&self, cluster: &Cluster, bills: Bills, usage: Usage) {
         let env = cluster.env().clone();
         let book = Book { env: env.clone(), cluster: cluster.clone(), bills, usage };
@@ -76,7 +76,7 @@ impl Ledger {
             let mut round = 0;
             loop {
                 env.sleep(WRITE_EVERY).await;
-                // The task ends with the last of the listeners, which all have a share of this.
+                // The task ends when the last listener drops its reference.
                 let Some(ledger) = kept.upgrade().map(Self) else { return };
                 ledger.write().await;
                 round += 1;
@@ -87,7 +87,7 @@ impl Ledger {
         });
     }
 
-    /// Adds something that was asked for.
+    /// Adds traffic to a line.
     pub(crate) fn add(&self, of: Of, asked: Asked) {
         if self.0.book.get().is_none() {
             return;
@@ -95,7 +95,7 @@ impl Ledger {
         self.lines().add(of, asked);
     }
 
-    /// Writes down all that was asked for until now.
+    /// Flushes all traffic so far.
     pub(crate) async fn write(&self) {
         let Some(book) = self.0.book.get() else { return };
         let _writing = self.0.writing.lock().await;
@@ -107,7 +107,7 @@ impl Ledger {
                     self.add(of, asked);
                     None
                 }
-                // Nobody pays twice.
+                // Never retry a write that may have succeeded: it could be billed twice.
                 written => written.err(),
             }
         });
@@ -115,7 +115,7 @@ impl Ledger {
         tell_of(&errors, "some requests of the last minute may be missing in the usage of this month");
     }
 
-    /// Writes down how much is kept.
+    /// Samples the stored data, and records it.
     pub(crate) async fn look(&self) {
         let Some(book) = self.0.book.get() else { return };
         let today = Month::at(book.env.unix_ms());
@@ -131,14 +131,14 @@ impl Ledger {
         tell_of(&errors, "the usage of this month may lack some of what is kept");
     }
 
-    /// What is known of a month, all that was asked here until now included.
+    /// Returns a month's lines, including this node's traffic up to now.
     pub(crate) async fn lines_of(&self, month: Month) -> Result<Vec<rondel_access::Line>, RequestError> {
         let Some(book) = self.0.book.get() else {
             return Err(RequestError::NotServing("the node is starting".to_owned()));
         };
         self.write().await;
         if month == Month::at(book.env.unix_ms()).0 {
-            // Whoever asks does not wait for all of a large cluster.
+            // Sampling a large cluster may take longer than the caller should wait.
             let _ = book.env.timeout(LOOK_MAX, self.look()).await;
         }
         book.bills.lines(month).await
@@ -165,11 +165,11 @@ impl Lines {
             return self.add((of.0, Target::Any), asked);
         }
         self.bytes = bytes;
-        // A slice of a request would keep all of it.
+        // A slice would pin the whole request in memory.
         self.asked.insert((of.0, of.1.detached()), asked);
     }
 
-    /// What is to be written, and in which month. `now` is that of what comes from now on.
+    /// Takes the unflushed traffic with its month. Later traffic counts for the month `now`.
     fn take(&mut self, now: Month) -> (Month, Vec<(Of, Asked)>) {
         let is_new = |asked: &Asked| *asked != Asked::default();
         let new = self.asked.iter_mut().filter(|(_, asked)| is_new(asked));
@@ -189,7 +189,7 @@ fn tell_of(errors: &[RequestError], what_for: &str) {
 }
 
 impl Book {
-    /// One node looks for all: the first of those that are up. If two think that they are, it does no harm.
+    /// Whether this node samples for the cluster: the first member that is up does. Duplicate samples are harmless.
     fn is_mine(&self) -> bool {
         let members = self.cluster.status().members;
         let first = members.iter().filter(|it| it.state != MemberState::Down).map(|it| it.node).min();

@@ -1,8 +1,8 @@
-//! The interfaces for clients of a node: Riak's Protocol Buffers ([`pbc`]) and Riak's HTTP ([`http`]).
+//! A node's client interfaces: Riak's Protocol Buffers API ([`pbc`]) and Riak's HTTP API ([`http`]).
 //!
-//! Each has a listener with bounds on what its clients can take, and translates between their messages and one layer of
-//! operations, which is the only way to the node's [`services`]: `rondel-kv`, `rondel-dt` and any that the node registers.
-//! Nothing here prints, reads the environment or knows the configuration: that is the business of the binary.
+//! Each has a listener with resource limits, and translates its messages to a common layer of operations. That layer is
+//! the only path to the node's [`services`]: `rondel-kv`, `rondel-dt` and any that the node registers. Nothing here
+//! prints, reads the environment or parses the configuration.
 
 #[doc(hidden)]
 pub mod accept;

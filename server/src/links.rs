@@ -1,5 +1,7 @@
-//! What links to other clusters must know of buckets: a key belongs to as many slots as its bucket has copies here, and the
-//! types and properties of buckets are made where they are missing.
+//! Cross-cluster replication of buckets.
+//!
+//! A replicated key gets as many replicas as its bucket has in this cluster. Missing bucket types and bucket properties
+//! are created.
 
 mod provenance;
 
@@ -30,8 +32,8 @@ pub struct CarriesBuckets {
 }
 
 impl CarriesBuckets {
-    /// Carries objects and data types. [`CarriesBuckets::from_registry`] carries further services, and refuses
-    /// links that are unsafe after a restore.
+    /// Replicates objects and CRDTs. [`CarriesBuckets::from_registry`] replicates further services, and refuses links
+    /// that are unsafe after a restore.
     #[must_use]
     pub fn new(client: Client) -> Self {
         Self { client, services: vec![KvVnode::NAME, DtVnode::NAME], registry: None }
@@ -53,7 +55,7 @@ impl CarriesBuckets {
     }
 }
 
-/// What a link is restricted to: a bucket type, or a bucket of one.
+/// Returns the name by which a link is restricted to a bucket type, or to one of its buckets.
 #[must_use]
 pub fn part_name(kind: &[u8], bucket: Option<&[u8]>) -> String {
     match bucket {
@@ -62,7 +64,7 @@ pub fn part_name(kind: &[u8], bucket: Option<&[u8]>) -> String {
     }
 }
 
-/// The type and the bucket that [`part_name`] has named.
+/// Parses the result of [`part_name`] into the bucket type and the bucket.
 #[must_use]
 pub fn of_part_name(part: &str) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
     let name = |text: &str| unescaped(text).filter(|name| !name.is_empty()).map(Vec::from);
@@ -85,17 +87,18 @@ impl Carries for CarriesBuckets {
         &[SERVICE]
     }
 
-    /// The default type is there without a set, with the properties of the configuration.
+    /// The default type exists without a property set, with the configured properties.
     fn makes(&self, _service: &str, name: &str) -> bool {
         !is_default_type(name)
     }
 
-    /// What users have asked for, and whatever else a cluster keeps of itself, is its own.
+    /// Usage records and other internal data are local to each cluster.
     fn carries(&self, service: &str) -> bool {
         self.services.contains(&service)
     }
 
-    /// Objects and data types are different services: each cluster would have the keys of both, and see one of them.
+    /// Objects and CRDTs are different services. If the clusters disagree on a bucket's data type, each would store
+    /// both kinds of keys and serve only one.
     fn differs(&self, _service: &str, name: &str, sets: [&PropertySet; 2]) -> Option<String> {
         let [ours, theirs] = sets.map(data_type_of);
         let kind = type_of_set(name).filter(|_| ours != theirs)?;
@@ -108,7 +111,7 @@ impl Carries for CarriesBuckets {
         ))
     }
 
-    /// A type that is in use there, and was only created here: no bucket can have it yet.
+    /// An active remote type replaces a local one that is not active, and so has no buckets yet.
     fn replaces(&self, _service: &str, _name: &str, sets: [&PropertySet; 2]) -> bool {
         sets.map(is_active) == [false, true]
     }
@@ -144,7 +147,7 @@ impl Carries for CarriesBuckets {
         kind == of_kind && of_bucket.is_none_or(|of_bucket| bucket == of_bucket)
     }
 
-    /// A type belongs to its buckets.
+    /// A link that replicates a bucket also replicates its type.
     fn has_set(&self, part: &str, _service: &str, name: &str) -> bool {
         let kind = part.split_once('/').map_or(part, |(kind, _)| kind);
         match (name.split_once('/'), part.contains('/')) {

@@ -1,21 +1,21 @@
-//! What a request is counted for: how much it brings, and how much its answer has. Both are the bytes of keys and values,
-//! whichever interface they come through.
+//! Request metering for billing and bandwidth limits. It counts the bytes of keys and values in requests and responses,
+//! whichever interface they use.
 
 use crate::{guard::Guard, ledger::Ledger, quotas::Quotas};
 use rondel_access::{Asked, Denied, On, Permission, Target, Who};
 use std::sync::Arc;
 
-/// Counts one request. What is not [written down](Self::settle) yet is so when this is dropped, so also if the request
-/// fails.
+/// Meters one request. Counts that are not [flushed](Self::settle) yet are flushed on drop, so failed requests count
+/// too.
 pub(crate) struct Meter {
     pub(crate) ledger: Ledger,
     pub(crate) quotas: Quotas,
     /// None for guests.
     pub(crate) user: Option<Arc<str>>,
     pub(crate) on: Target,
-    /// How many bytes a second he may have, if that is limited.
+    /// The user's bandwidth limit in bytes per second, if any.
     pub(crate) bandwidth: Option<u64>,
-    /// The answer leaves without its body.
+    /// Whether the response is sent without its body.
     pub(crate) is_for_head: bool,
     pub(crate) asked: Asked,
     /// Set for listings and queries, whose responses can outlast the client's permission.
@@ -40,14 +40,14 @@ impl Meter {
         self.permit.as_ref().map_or(Ok(()), |permit| permit.guard.may_on(&permit.who, permit.needs, on))
     }
 
-    /// Counts bytes of the answer.
+    /// Counts bytes of the response.
     pub(crate) fn gives(&mut self, bytes: usize) {
         if !self.is_for_head {
             self.asked.bytes_out += bytes as u64;
         }
     }
 
-    /// Writes down what was counted until now.
+    /// Flushes the counts so far.
     pub(crate) fn settle(&mut self) {
         let asked = std::mem::take(&mut self.asked);
         if asked == Asked::default() {
@@ -59,7 +59,7 @@ impl Meter {
         self.ledger.add((self.user.clone(), self.on.clone()), asked);
     }
 
-    /// Counts nothing: the same is asked for once more.
+    /// Discards the counts, because the request will be repeated.
     pub(crate) fn forget(mut self) {
         self.asked = Asked::default();
     }
@@ -71,8 +71,8 @@ impl Drop for Meter {
     }
 }
 
-/// An answer whose bytes are counted.
+/// A response whose bytes are metered.
 pub(crate) trait Metered: Sized {
-    /// Has them counted: at once, or as they are sent.
+    /// Counts the bytes, at once or as they are sent.
     fn metered(self, meter: Meter) -> Self;
 }

@@ -1,7 +1,7 @@
-//! Quotas: nothing is added where so much is kept already, and nobody asks more often than is allowed.
+//! Quota enforcement: refuses writes to full buckets, and requests beyond a user's rate limit.
 //!
-//! What is kept is asked for every few seconds where something is being written, and every minute elsewhere. So a quota can
-//! be exceeded by what is written in between. Deletes, and writes that only shrink a value, are always let through.
+//! Usage is polled every few seconds for targets with recent writes, and every minute for the others. So a quota can be
+//! exceeded by the writes between two polls. Deletes, and writes that only shrink a value, are always allowed.
 
 use crate::{
     ledger::GUEST,
@@ -17,30 +17,30 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How often it is asked what is kept where something was written lately.
+/// The polling interval for targets with recent writes.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// It takes at most one part in so many of the time.
+/// Polling takes at most 1/`SHARE_OF_TIME` of the time.
 const SHARE_OF_TIME: u32 = 20;
-/// How often it is asked for everything that has a quota, and for how long a write is a late one.
+/// The polling interval for all targets with a quota, and how long a write counts as recent.
 const ASK_ALL_EVERY: Duration = Duration::from_secs(60);
 
-/// Why something is refused.
+/// The quota or rate limit that a request exceeds.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Exceeded {
-    /// There is no room left.
+    /// A storage quota is full.
     #[error(
         "the quota of {on} is used up: it holds {used} of {limit} {what}; delete some, or have an administrator raise it"
     )]
     Full { on: String, what: &'static str, used: u64, limit: u64 },
-    /// Somebody asks too often.
+    /// The user's request rate limit is exceeded.
     #[error("overload: {user} may send {limit} requests a second; try again later")]
     TooOften { user: String, limit: u64 },
-    /// Somebody has asked for too much.
+    /// The user's bandwidth limit is exceeded.
     #[error("overload: {user} may send and be sent {limit} bytes a second; try again later")]
     TooMuch { user: String, limit: u64 },
 }
 
-/// The quotas of a node's cluster, and what it knows of their use. Cheap to clone.
+/// Enforces the cluster's quotas on one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Quotas(Arc<Inner>);
 
@@ -53,7 +53,7 @@ struct Inner {
     is_written_to: Notify,
 }
 
-/// What is known of something with a quota.
+/// The last known usage of a target with a quota.
 #[derive(Debug, Clone, Copy, Default)]
 struct Kept {
     written: Option<Instant>,
@@ -78,7 +78,7 @@ impl Quotas {
         }))
     }
 
-    /// Learns from now on what is kept.
+    /// Starts the task that polls usage.
     pub(crate) fn watch(&self, usage: Usage) {
         if self.0.usage.set(usage.clone()).is_err() {
             return;
@@ -103,7 +103,7 @@ impl Quotas {
                     }
                 }
                 if is_idle {
-                    // The task ends with the last of the listeners, which all have a share of this.
+                    // The task ends when the last listener drops its reference.
                     let _ = env.timeout_at(ask_all_at, quotas.0.is_written_to.notified()).await;
                     continue;
                 }
@@ -114,7 +114,7 @@ impl Quotas {
         });
     }
 
-    /// What is to be asked for: where something was written lately, or everywhere. What has no quota any more is forgotten.
+    /// Returns the targets to poll: those with recent writes, or all. Forgets targets that no longer have a quota.
     fn due(&self, all: &All, now: Instant, is_for_all: bool) -> Vec<Target> {
         let limited = all.iter().filter_map(|(of, quota)| match of {
             Limited::On(target) if quota.bytes.or(quota.objects).is_some() => Some(target),
@@ -166,7 +166,7 @@ impl Quotas {
         Ok(quota.bandwidth)
     }
 
-    /// Counts what a request has brought, and its answer. Guests have no name.
+    /// Counts the bytes of a request and its response against a bandwidth limit. `user` is `None` for guests.
     pub(crate) fn count(&self, user: Option<&str>, bandwidth: u64, bytes: u64) {
         self.0.rates.count(user.unwrap_or(GUEST), bandwidth, bytes);
     }
@@ -184,7 +184,7 @@ impl Quotas {
             let now = self.0.env.now();
             let mut kept = self.kept();
             if !kept.contains_key(target) {
-                // A slice of a request would keep all of it.
+                // A slice would pin the whole request in memory.
                 kept.insert(target.detached(), Kept::default());
             }
             let known = kept.get_mut(target).expect("it is there or was made");

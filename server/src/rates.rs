@@ -1,8 +1,8 @@
-//! How often somebody may ask, and for how much, on all nodes together.
+//! Distributed rate limiting of each user's requests and bytes per second.
 //!
-//! Each node lets through a part of what a user may have: what the others leave, or the part of all requests that come here
-//! if there are too many. It hears every second what comes elsewhere. So for a second a user may have more, and nobody is
-//! refused for long who asks one node alone.
+//! Each node admits a share of the user's limit: what the other nodes leave unused or, under overload, a share
+//! proportional to its demand. Nodes exchange their demand every second. So a user may exceed the limit for a second,
+//! and a user of a single node soon gets the whole limit there.
 
 use rondel_access::{Demand, Demands};
 use rondel_core::env::Env;
@@ -13,32 +13,32 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What comes at once may be that of a second.
+/// A burst may use this much time's worth of the limit.
 const BURST: Duration = Duration::from_secs(1);
-/// How often nodes tell each other what comes.
+/// The interval between exchanges of demand.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-/// What is remembered of the demand of the second before.
+/// The divisor by which past demand decays each second.
 const FADES_BY: u64 = 2;
-/// Whoever was sent a lot waits at most so long.
+/// The longest time for which a user is blocked after a large response.
 const DEBT_MAX: Duration = Duration::from_secs(60);
-/// After so many vain tries to hear of the others a node takes itself for alone.
+/// After this many failed exchanges, a node assumes that there is no demand elsewhere.
 const DEAF_MAX: u32 = 5;
 
-/// What a user may have in a second.
+/// A user's limits per second.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Limits {
     pub(crate) requests: Option<u64>,
     pub(crate) bytes: Option<u64>,
 }
 
-/// What is beyond a limit.
+/// The limit that a request exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Beyond {
     Requests(u64),
     Bytes(u64),
 }
 
-/// The users with limits. Cheap to clone.
+/// The rate limiter of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Rates(Arc<Inner>);
 
@@ -49,23 +49,23 @@ struct Inner {
     is_new: Notify,
 }
 
-/// How fast a user goes.
+/// The limiter's state for one user.
 #[derive(Debug, Clone, Copy)]
 struct Pace {
     requests: Flow,
     bytes: Flow,
-    /// Since the others were told: what he has sent, and how much of it was served.
+    /// The requests that the user has sent since the last exchange, and how many of them were served.
     sent: u64,
     served: u64,
     bytes_served: u64,
 }
 
-/// One limit of his.
+/// The state of one limit.
 #[derive(Debug, Clone, Copy)]
 struct Flow {
-    /// When all that was let through would be over if it had come at the speed that is allowed.
+    /// The theoretical arrival time: when everything admitted so far would have passed at the allowed rate.
     over: Instant,
-    /// What comes in a second here, and elsewhere.
+    /// The demand per second on this node, and on all others.
     here: u64,
     elsewhere: u64,
 }
@@ -75,19 +75,19 @@ impl Flow {
         Self { over: now, here: 0, elsewhere: 0 }
     }
 
-    /// What may come here, of a limit for all nodes.
+    /// Returns this node's share of a cluster-wide limit.
     fn part_of(&self, limit: u64) -> f64 {
         let (limit, here, elsewhere) = (limit as f64, self.here as f64, self.elsewhere as f64);
-        // Of whoever has just come nobody knows how much he asks for.
+        // The demand of a new user is not known yet.
         if self.here == 0 { limit } else { (limit - elsewhere).max(limit * here / (here + elsewhere)) }
     }
 
-    /// How long so much takes at this speed.
+    /// Returns the time that `amount` takes at this node's share of the limit.
     fn takes(&self, amount: u64, limit: u64) -> Duration {
         Duration::try_from_secs_f64(amount as f64 / self.part_of(limit)).unwrap_or(DEBT_MAX).min(DEBT_MAX)
     }
 
-    /// Whether there is room for so much now.
+    /// Whether `amount` can be admitted now.
     fn has_room(&self, now: Instant, amount: u64, limit: u64) -> bool {
         let takes = self.takes(amount, limit);
         limit > 0 && self.over.max(now) + takes <= now + BURST.max(takes)
@@ -109,7 +109,7 @@ impl Rates {
         Self(Arc::new(Inner { env: env.clone(), users, demands, is_new }))
     }
 
-    /// Tells the other nodes from now on.
+    /// Starts the task that exchanges demand with the other nodes.
     pub(crate) fn share(&self, demands: Demands) {
         if self.0.demands.set(demands.clone()).is_err() {
             return;
@@ -120,7 +120,7 @@ impl Rates {
             while let Some(rates) = shared.upgrade().map(Self) {
                 let users = rates.tell();
                 if users.is_empty() {
-                    // The task ends with the last of the listeners, which all have a share of this.
+                    // The task ends when the last listener drops its reference.
                     let _ = env.timeout(DEBT_MAX, rates.0.is_new.notified()).await;
                     continue;
                 }
@@ -143,7 +143,7 @@ impl Rates {
         });
     }
 
-    /// Lets a request through, or not.
+    /// Admits a request, or returns the limit that it exceeds.
     pub(crate) fn admit(&self, user: &str, limits: Limits) -> Result<(), Beyond> {
         let now = self.0.env.now();
         let mut users = self.users();
@@ -154,7 +154,7 @@ impl Rates {
         {
             return Err(Beyond::Requests(limit));
         }
-        // How much it will be is known afterwards.
+        // The size is known only afterwards.
         if let Some(limit) = limits.bytes
             && !pace.bytes.has_room(now, 0, limit)
         {
@@ -165,7 +165,7 @@ impl Rates {
         Ok(())
     }
 
-    /// Counts what a request has brought, and its answer.
+    /// Counts the bytes of a request and its response.
     pub(crate) fn count(&self, user: &str, limit: u64, bytes: u64) {
         let now = self.0.env.now();
         let mut users = self.users();
@@ -174,7 +174,7 @@ impl Rates {
         pace.bytes.take(now, bytes, limit);
     }
 
-    /// That of a user, who may be new or forgotten.
+    /// Returns a user's state, creating it if necessary.
     fn pace_of<'a>(&self, users: &'a mut FxHashMap<String, Pace>, user: &str, now: Instant) -> &'a mut Pace {
         if !users.contains_key(user) {
             users.insert(user.to_owned(), Pace::new(now));
@@ -183,7 +183,7 @@ impl Rates {
         users.get_mut(user).expect("it is there or was made")
     }
 
-    /// What users ask for. Those who have asked for nothing for a while are forgotten.
+    /// Returns each user's demand, and forgets idle users.
     fn tell(&self) -> Vec<(String, Demand)> {
         let now = self.0.env.now();
         let mut users = self.users();
@@ -215,7 +215,8 @@ impl Pace {
     }
 
     fn tell(&mut self) -> Demand {
-        // What was refused would have been as much as what was served. Bytes may be of a list that was begun long ago.
+        // Assume that refused requests were as large as served ones. The bytes may belong to a listing that began long
+        // ago.
         let (sent, served) = if self.served == 0 { (1, 1) } else { (self.sent, self.served) };
         let bytes = u128::from(self.bytes_served) * u128::from(sent) / u128::from(served);
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
@@ -236,7 +237,7 @@ mod tests {
         Limits { requests: Some(limit), bytes: None }
     }
 
-    /// Nodes that hear of each other at once.
+    /// Exchanges demand between the nodes without delay.
     fn tell_each_other(nodes: &[Rates]) {
         let told: Vec<Demand> = nodes
             .iter()
@@ -276,7 +277,8 @@ mod tests {
         let env = sim.node_env(0);
         let nodes = [(); 3].map(|()| Rates::new(&env));
         sim.run_until(async {
-            // How many are served in the last of some seconds, if so many come to each node.
+            // Offers this load to each node for some seconds, and returns how many requests were served in the last
+            // one.
             let served = async |came: [usize; 3]| {
                 let mut served = [0; 3];
                 for _ in 0..12 {

@@ -1,4 +1,4 @@
-//! What clients say in the same way over each of Riak's interfaces: names, quorums, times and contexts.
+//! Request parameters common to Riak's two APIs: bucket names, quorums, timeouts and causal contexts.
 
 use crate::{limits, operations::Error};
 use bytes::Bytes;
@@ -6,7 +6,8 @@ use rondel_kv::{Bucket, Context, DEFAULT_TYPE, NameError, Need, Props, Reads, Wr
 use rondel_proto::riak::{QuorumArg, RiakError, is_riak_vclock};
 use std::time::Duration;
 
-/// What clients gate their features on: everything that this server speaks is in it, and clients of every age know it.
+/// The Riak version that this server reports. Clients enable features by it: it covers all that Rondel supports, and
+/// old clients know it.
 pub(crate) const SERVER_VERSION: &[u8] = b"2.2.3";
 
 /// The type of a bucket whose request names none.
@@ -19,17 +20,17 @@ pub(crate) fn bucket(kind: Option<Bytes>, name: Bytes) -> Result<Bucket, NameErr
     Bucket::typed(kind.unwrap_or_else(default_type), name)
 }
 
-/// Clients whose users have set no timeout send 0.
+/// Converts a request's timeout. Clients send 0 for none.
 pub(crate) fn timeout(ms: Option<u32>) -> Option<Duration> {
     ms.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()))
 }
 
-/// What a client has seen of an object.
+/// Parses the causal context of an object.
 pub(crate) fn context(vclock: Option<&[u8]>) -> Result<Context, Error> {
     limits::check_context(vclock.unwrap_or_default())?;
     match vclock {
         None | Some([]) => Ok(Context::default()),
-        // It comes with an object that is copied over, and has seen nothing of what is here.
+        // A vector clock from Riak comes with a migrated object, and covers nothing in this cluster.
         Some(bytes) => match Context::from_bytes(bytes) {
             Err(_) if is_riak_vclock(bytes) => Ok(Context::default()),
             context => Ok(context?),
@@ -37,7 +38,7 @@ pub(crate) fn context(vclock: Option<&[u8]>) -> Result<Context, Error> {
     }
 }
 
-/// The quorums of a read as clients send them: numbers, some of which stand for words.
+/// The quorums of a read as clients send them. Some numbers encode symbolic values such as `quorum`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AskedReads {
     pub(crate) r: Option<u32>,
@@ -51,10 +52,10 @@ pub(crate) struct AskedReads {
 }
 
 impl AskedReads {
-    /// What they come to in a bucket with these properties.
+    /// Resolves the quorums against a bucket's properties.
     ///
     /// # Errors
-    /// [`RiakError::NValViolation`]: more replicas than it has.
+    /// [`RiakError::NValViolation`]: the request names more replicas than the bucket has.
     pub(crate) fn in_bucket(&self, props: &Props) -> Result<Reads, RiakError> {
         let (n, n_val) = n_of(self.n_val, props)?;
         Ok(Reads {
@@ -70,7 +71,7 @@ impl AskedReads {
     }
 }
 
-/// The quorums of a write, likewise.
+/// The quorums of a write as clients send them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AskedWrites {
     pub(crate) w: Option<u32>,
@@ -83,10 +84,10 @@ pub(crate) struct AskedWrites {
 }
 
 impl AskedWrites {
-    /// What they come to in a bucket with these properties.
+    /// Resolves the quorums against a bucket's properties.
     ///
     /// # Errors
-    /// [`RiakError::NValViolation`]: more replicas than it has.
+    /// [`RiakError::NValViolation`]: the request names more replicas than the bucket has.
     pub(crate) fn in_bucket(&self, props: &Props) -> Result<Writes, RiakError> {
         let (n, n_val) = n_of(self.n_val, props)?;
         Ok(Writes {
@@ -101,7 +102,7 @@ impl AskedWrites {
     }
 }
 
-/// Of how many replicas a request speaks, and what it says of that itself.
+/// Returns a request's effective N, and its own `n_val` if it has one.
 fn n_of(asked: Option<u32>, props: &Props) -> Result<(u8, Option<u8>), RiakError> {
     let Some(asked) = asked else { return Ok((props.n_val, None)) };
     let within = u8::try_from(asked).ok().filter(|n| (1..=props.n_val).contains(n));

@@ -1,4 +1,4 @@
-//! What tests that talk to listeners over real sockets take from tokio.
+//! The real tokio runtime, for tests that use real sockets.
 
 #![expect(clippy::disallowed_methods, reason = "the clients of these tests are not simulated")]
 

@@ -1,7 +1,7 @@
-//! Fair shares of a busy node: whoever asks for more than others waits for his own requests, and not for theirs.
+//! Fair queuing under overload: a heavy client waits behind its own requests, and does not delay other clients.
 //!
-//! A node that has time serves everything as it comes. Once its threads come late, only so many requests are under way,
-//! and those who ask take turns, whatever number of connections each has. They are told apart by user, and guests by
+//! An idle node serves requests as they arrive. Once its tasks are scheduled late, it limits the requests in flight and
+//! serves clients round-robin, however many connections each has. Clients are distinguished by user, and guests by
 //! address.
 
 use rondel_access::Who;
@@ -18,22 +18,22 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Requests under way at once, while the node is busy. Some wait for other nodes meanwhile.
+/// The most requests in flight while the node is overloaded. Some of them wait for other nodes.
 const UNDER_WAY_MAX: usize = 32;
-/// For so many looks a request counts as under way. After that it waits for a disk or a node that fails, and would only
-/// keep others from being served.
+/// A request counts as in flight for this many ticks. An older one is waiting for a failing disk or node, and would
+/// only block others.
 const COUNTS_FOR: usize = 4;
-/// Requests are counted by the look before them. After so many looks the counts are used again: whatever has lasted since
-/// then counts once more, which does no harm.
+/// Requests are counted by the tick in which they began, in a ring of this size. A request that outlasts the ring
+/// counts once more, which is harmless.
 const LOOKS: usize = 256;
-/// How often it is looked whether the node is busy.
+/// The length of a tick: the interval between checks for overload.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// It is when a task comes later than this.
+/// The node is overloaded if a task is scheduled later than this.
 const LATE: Duration = Duration::from_millis(2);
-/// And until nobody has waited for so long.
+/// Overload ends once no request has been queued for this long.
 const CALM_AFTER: Duration = Duration::from_secs(1);
 
-/// Whose turn it is.
+/// The client that a queue belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Asker {
     User(String),
@@ -49,27 +49,27 @@ impl Asker {
     }
 }
 
-/// The turns of a node's clients. Cheap to clone.
+/// The fair queue of a node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Shares(Arc<Inner>);
 
 struct Inner {
     is_busy: AtomicBool,
-    /// How often it was looked.
+    /// The number of ticks so far.
     looks: AtomicUsize,
     under_way: [AtomicUsize; LOOKS],
     waiting: Mutex<Waiting>,
 }
 
-/// Those who wait, each with his requests in order.
+/// The queued requests of each client, in order.
 #[derive(Default)]
 struct Waiting {
     requests: FxHashMap<Asker, VecDeque<oneshot::Sender<Turn>>>,
-    /// Who is next. Each that waits is here once.
+    /// The round-robin order. Each client with queued requests appears once.
     turns: VecDeque<Asker>,
 }
 
-/// A request that is under way, with the place of its count.
+/// A request in flight, with the index of its tick's count.
 pub(crate) struct Turn(Shares, usize);
 
 impl Drop for Turn {
@@ -112,7 +112,7 @@ impl Shares {
         shares
     }
 
-    /// Waits for the turn of somebody's request.
+    /// Waits until a client's request may start.
     pub(crate) async fn turn(&self, who: &Who) -> Turn {
         if !self.0.is_busy.load(Ordering::Relaxed) {
             return self.begin();
@@ -124,7 +124,7 @@ impl Shares {
             }
             waiting.push(Asker::of(who))
         };
-        // Nobody drops a request that waits.
+        // The sender of a queued request is never dropped.
         turn.await.unwrap_or_else(|_| self.begin())
     }
 
@@ -144,7 +144,7 @@ impl Shares {
         Turn(self.clone(), place)
     }
 
-    /// Begins what there is room for. Gives whether anybody has waited.
+    /// Starts as many queued requests as there is room for. Returns whether any were queued.
     fn next(&self) -> bool {
         let mut waiting = self.lock();
         let has_waited = !waiting.turns.is_empty();
@@ -153,7 +153,8 @@ impl Shares {
             && let Some(request) = waiting.pop()
         {
             if !request.is_closed() {
-                // Whoever hangs up just now does not take it, and its end asks for the lock.
+                // A client that has just disconnected does not take its turn. Dropping that turn needs the lock, so
+                // defer it.
                 given_up.extend(request.send(self.begin()).err());
             }
         }
@@ -178,7 +179,7 @@ impl Waiting {
         turn
     }
 
-    /// The next request of whoever is next.
+    /// Takes the first request of the next client.
     fn pop(&mut self) -> Option<oneshot::Sender<Turn>> {
         let asker = self.turns.pop_front()?;
         let requests = self.requests.get_mut(&asker)?;
@@ -224,7 +225,7 @@ mod tests {
         assert!((&mut turn).now_or_never().is_none(), "the greedy one was first");
         under_way.pop();
         assert!((&mut turn).now_or_never().is_some());
-        // Those who have hung up hold nobody up.
+        // Disconnected clients do not block others.
         drop((waiting, under_way));
         assert!(shares.turn(&modest).now_or_never().is_some());
         assert_eq!(shares.under_way(), 0);

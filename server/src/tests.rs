@@ -1,4 +1,4 @@
-//! Users as the interfaces meet them, in a simulated cluster.
+//! Tests of access control and accounting through the client interfaces, in a simulated cluster.
 
 mod requests;
 
@@ -28,7 +28,7 @@ use tokio::{
 
 const HTTP_PORT: u16 = 8098;
 
-/// A node with users, and HTTP.
+/// A node with access control and an HTTP listener.
 struct Served {
     cluster: TestCluster,
     node: Cluster,
@@ -67,7 +67,7 @@ fn in_a_cluster(test: impl AsyncFnOnce(&Served)) {
 }
 
 impl Served {
-    /// What a guest is told who asks for `/buckets/b/keys/k`.
+    /// Sends a guest's request for `/buckets/b/keys/k`, and returns the response.
     async fn http(&self, method: &str, headers: &[&str], value: &str) -> String {
         let mut stream = self.cluster.control().connect(0, HTTP_PORT).unwrap();
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
@@ -82,7 +82,7 @@ impl Served {
         told
     }
 
-    /// What guests were counted for until now.
+    /// Returns the guests' traffic so far.
     async fn asked(&self) -> Asked {
         let month = Month::at(self.node.env().unix_ms()).0;
         let lines = self.guard.usage_of(month).await.unwrap();

@@ -1,5 +1,5 @@
-//! How long clients may take. What they send has the more time, the more it is; what they are sent has time as long as
-//! they take any of it. So a slow line is only slow, and one that is dead holds nothing for long.
+//! Client transfer timeouts. A request's timeout grows with its size, and a response times out only if the client stops
+//! reading. So slow connections work, and dead ones soon release their resources.
 
 use rondel_core::env::{BoxFuture, Env};
 use std::{
@@ -10,16 +10,15 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A client that sends more slowly is cut off, after a minute or so.
+/// The least upload rate. A slower client is disconnected after about a minute.
 pub(crate) const BYTES_PER_S_MIN: usize = 64 << 10;
 
-/// How long a client may take to send so many bytes, if a few may take `transfer`.
+/// Returns the timeout for receiving `bytes`, given the base timeout `transfer`.
 pub(crate) fn to_send(bytes: usize, transfer: Duration) -> Duration {
     transfer + Duration::from_secs((bytes / BYTES_PER_S_MIN) as u64)
 }
 
-/// A connection that fails when its client takes nothing of an answer for too long. Only a client that is slow costs a
-/// timer.
+/// A connection that fails if the client stops reading for too long. A timer is set only when a write blocks.
 pub(crate) struct TimeoutStream<L> {
     pub(crate) line: L,
     env: Env,
@@ -72,7 +71,7 @@ impl<L: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<L> {
         self.line.is_write_vectored()
     }
 
-    /// What is encrypted waits here for a client that takes nothing.
+    /// With TLS, the flush is what blocks on a client that does not read.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.line).poll_flush(cx);
         self.watched(cx, flushed)

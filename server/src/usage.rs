@@ -1,4 +1,4 @@
-//! How much is kept: in each bucket, in all buckets of a type, or everywhere.
+//! Storage usage: the items and bytes in a bucket, a bucket type or the whole cluster.
 
 use crate::services::ServiceRegistry;
 use futures_util::StreamExt as _;
@@ -13,7 +13,7 @@ use std::{fmt, sync::Arc, time::Duration};
 /// How long listing the buckets of a type may take.
 const LISTED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Says what is kept. Cheap to clone.
+/// Reports storage usage. Cheap to clone.
 #[derive(Clone)]
 pub struct Usage(Arc<ServiceRegistry>);
 
@@ -23,10 +23,10 @@ impl fmt::Debug for Usage {
     }
 }
 
-/// Why nobody can say it now.
+/// Why the usage is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
-    /// No member has counted.
+    /// No member has returned its totals.
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The buckets can't be listed.
@@ -35,7 +35,7 @@ pub enum UsageError {
 }
 
 impl Usage {
-    /// Counts objects and data types. [`Usage::from_registry`] counts further services.
+    /// Counts objects and CRDTs. [`Usage::from_registry`] counts further services.
     #[must_use]
     pub fn new(cluster: &Cluster, client: Client) -> Self {
         Self::from_registry(&ServiceRegistry::new(cluster, client))
@@ -60,7 +60,7 @@ impl Usage {
         self.0.totals(&targets.iter().map(prefix).collect::<Vec<_>>()).await
     }
 
-    /// What each bucket holds; empty ones are left out.
+    /// Returns the totals of every non-empty bucket.
     ///
     /// # Errors
     /// [`UsageError`].
@@ -72,7 +72,7 @@ impl Usage {
         Ok(buckets)
     }
 
-    /// What each bucket of a type holds; empty ones are left out.
+    /// Returns the totals of every non-empty bucket of a type.
     ///
     /// # Errors
     /// [`UsageError`].

@@ -1,7 +1,7 @@
-//! Tells incremental backups that a restore writes objects with old timestamps.
+//! Incremental backups during a restore, which writes objects with old timestamps.
 //!
 //! An incremental backup selects objects by their timestamps, so it would miss those. Before a restore writes one, the
-//! cluster decides a time until which such writes may happen. A backup whose base is not newer than that is a full one.
+//! cluster commits a time until which such writes may happen. A backup whose base is not newer than that is a full one.
 
 use rondel_core::{
     Cluster,
@@ -18,10 +18,10 @@ const SERVICE: &str = "backup";
 const SET: &str = "restoring-until";
 /// A row's read and its write each end within the longest deadline.
 const ROW_MS: u64 = 2 * DEADLINE_MAX.as_secs() * 1000;
-/// How far ahead the time is decided, so that a long restore needs consensus only every few minutes.
+/// How far ahead the time is set, so that a long restore needs consensus only every few minutes.
 const LEASE_MS: u64 = 2 * ROW_MS;
 
-/// The decided time until which a restore may write with old timestamps.
+/// The committed time until which a restore may write with old timestamps.
 #[derive(Clone)]
 pub(super) struct OldWrites {
     env: Env,
@@ -39,7 +39,7 @@ impl OldWrites {
         }
     }
 
-    /// Returns once the decided time covers a row that is restored now.
+    /// Returns once the committed time covers a row that is restored now.
     pub(super) async fn announce(&self) -> Result<(), RequestError> {
         let _proposing = self.proposing.lock().await;
         let now_ms = self.env.unix_ms();

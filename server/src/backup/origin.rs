@@ -1,4 +1,4 @@
-//! The record of backups of other clusters that were restored into this one. `link accept` reads it.
+//! Restore history: the backups of other clusters that were restored into this one. `link accept` reads it.
 
 use rondel_core::{Cluster, node::ChangeError, sequence::PropertySet};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Scans all services for the rows of a backup.
+//! The backup scan: reads the rows of all services.
 //!
 //! A scan is complete only for rows that are replicated to as many slots as it asks. So there is one scan for each `n_val`
 //! in use, and each keeps only the rows of the buckets with that `n_val`.
@@ -93,10 +93,11 @@ impl Rows {
         self
     }
 
-    /// The next rows; `None` after the last. An error is the last: what has come is not all then.
+    /// Returns the next page of rows, or `None` after the last. An error ends the scan and leaves the backup
+    /// incomplete.
     ///
     /// # Errors
-    /// [`RequestError`]: a part of the ring can't be answered for, or an `n_val` was lowered during the backup.
+    /// [`RequestError`]: too few replicas of a partition are available, or an `n_val` was lowered during the backup.
     pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
         loop {
             let Some(Scan { service, n, pages }) = &mut self.current else {

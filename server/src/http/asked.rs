@@ -1,4 +1,4 @@
-//! A request without its body, as every resource gets it.
+//! The HTTP request context that every handler receives: everything but the body.
 
 use super::{Http, query::Query, refusal::Refusal};
 use crate::{
@@ -17,7 +17,7 @@ use rondel_kv::{Bucket, Context};
 use rondel_proto::riak::http::BucketPath;
 use serde_json::Value;
 
-/// What was asked, and of whom.
+/// A parsed request, with its client and its listener.
 pub(super) struct Asked<'a> {
     pub(super) http: &'a Http,
     pub(super) who: Who,
@@ -32,43 +32,43 @@ impl<'a> Asked<'a> {
         Ok(Self { http, who, method: head.method, headers: head.headers, query })
     }
 
-    /// Carries an operation out for whoever asks.
+    /// Runs an operation on behalf of the client.
     pub(super) async fn call<O: Operation<Answer: Metered>>(&self, asked: O) -> Result<O::Answer, Refusal> {
         let (answer, meter) = self.ask(asked).await?;
         Ok(answer.metered(meter))
     }
 
-    /// The same, with what counts the bytes that are sent of the answer.
+    /// Runs an operation, and also returns the meter that counts the bytes of its response.
     pub(super) async fn ask<O: Operation>(&self, asked: O) -> Result<(O::Answer, Meter), Error> {
         let (answer, mut meter) = self.http.server.ask(&self.who, asked).await?;
         meter.is_for_head = self.method == Method::HEAD;
         Ok((answer, meter))
     }
 
-    /// Whether an operation would be begun at all: before its body is taken.
+    /// Checks whether an operation would be admitted, before the body is read.
     pub(super) fn check<O: Operation>(&self, asked: &O) -> Result<(), Refusal> {
         Ok(self.http.server.check(&self.who, asked)?)
     }
 
-    /// Whether it only reads.
+    /// Whether the method is `GET` or `HEAD`.
     pub(super) fn is_read(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    /// Whether its body is JSON.
+    /// Whether the request body is JSON.
     pub(super) fn sends_json(&self) -> bool {
         let media_type = self.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let name = media_type.and_then(|media_type| media_type.split(';').next());
         name.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json"))
     }
 
-    /// The context in a header, as another answer has given it.
+    /// Parses the causal context of an object from a header.
     pub(super) fn context(&self, name: &str) -> Result<Option<Context>, Refusal> {
         let Some(bytes) = self.bytes(name)? else { return Ok(None) };
         riak::context(Some(&bytes)).map(Some).map_err(|_| no_context(name))
     }
 
-    /// The bytes of a context in a header, of whatever it is.
+    /// Decodes a header with a causal context, of an object or of a CRDT.
     pub(super) fn bytes(&self, name: &str) -> Result<Option<Bytes>, Refusal> {
         let Some(text) = self.headers.get(name) else { return Ok(None) };
         let bytes = BASE64_STANDARD.decode(text.as_bytes()).map_err(|_| no_context(name))?;
@@ -87,8 +87,7 @@ pub(super) fn bucket(path: &BucketPath) -> Result<Bucket, Refusal> {
     Ok(riak::bucket(path.kind.clone(), path.name.clone()).map_err(Error::from)?)
 }
 
-/// The answer to a write that has nothing to tell. It has a media type all the same, as in Riak: clients look at that of
-/// every answer.
+/// Returns `204 No Content`. As in Riak it has a `Content-Type`, because clients read that of every response.
 pub(super) fn done(asked: &Asked<'_>) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let sent = asked.headers.get(header::CONTENT_TYPE).cloned();
@@ -97,7 +96,7 @@ pub(super) fn done(asked: &Asked<'_>) -> Response {
     response
 }
 
-/// An answer of one media type.
+/// Returns a response with a body of this media type.
 pub(super) fn answer(media_type: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));

@@ -1,7 +1,8 @@
-//! Bodies of requests and answers, in bounded memory.
+//! HTTP request and response bodies, in bounded memory.
 //!
-//! Small ones cost nothing. A large one takes its share of the budget of all connections before it is received, and gives
-//! it back when the last of its bytes is gone; so does the value of a large answer, which a slow client may hold for long.
+//! Small bodies are not counted. A large one reserves its size from a budget that all connections share before it is
+//! received, and releases it when its last byte is dropped. So does a large response, which a slow client may hold for
+//! long.
 
 use super::{Http, refusal::Refusal};
 use crate::timeouts;
@@ -25,13 +26,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const SMALL_BYTES: usize = 64 << 10;
 /// The budget counts in units of this.
 const UNIT_BYTES: usize = 1 << 10;
-/// A body that nobody wants is still read and dropped up to this, so that its client gets to see the answer.
+/// An unneeded body is drained up to this size, so that the client receives the response.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
-/// The memory for large bodies.
+/// The memory budget for large bodies.
 pub(super) struct Budget(Arc<Semaphore>);
 
-/// A share of it.
+/// A reservation from the budget; `None` for a small body.
 pub(super) type Share = Option<OwnedSemaphorePermit>;
 
 impl Budget {
@@ -39,7 +40,7 @@ impl Budget {
         Self(Arc::new(Semaphore::new(bytes / UNIT_BYTES + 1)))
     }
 
-    /// A share, if there is one now.
+    /// Reserves memory if it is available now.
     pub(super) fn try_take(&self, bytes: usize) -> Option<Share> {
         if bytes <= SMALL_BYTES {
             return Some(None);
@@ -47,14 +48,14 @@ impl Budget {
         Arc::clone(&self.0).try_acquire_many_owned(units(bytes)).ok().map(Some)
     }
 
-    /// A share, as soon as there is one.
+    /// Waits for a reservation.
     pub(super) async fn take(&self, http: &Http, bytes: usize) -> Result<Share, Refusal> {
         if let Some(share) = self.try_take(bytes) {
             return Ok(share);
         }
         let share = Arc::clone(&self.0).acquire_many_owned(units(bytes));
         let share = http.env.timeout(http.limits.transfer, share).await;
-        // The semaphore is never closed: what ends the wait is time.
+        // The semaphore is never closed, so only the timeout fails.
         share.ok().and_then(Result::ok).map(Some).ok_or_else(|| {
             let text = "the node is busy with other large objects: try again later\n";
             Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
@@ -69,15 +70,15 @@ fn units(bytes: usize) -> u32 {
 /// A request's body.
 pub(super) struct Received {
     pub(super) bytes: Vec<u8>,
-    /// Kept until the request is done.
+    /// Held until the request completes.
     pub(super) share: Share,
 }
 
-/// The body of a request on its way.
+/// A request body that has not been read yet.
 pub(super) struct Upload {
     body: Incoming,
-    /// Nothing comes of itself: the client waits to be told to go on, which happens when the body is first asked for, or it
-    /// has fallen silent.
+    /// No bytes will arrive unprompted: the client has stalled, or awaits `100 Continue`, which the first read of the
+    /// body sends.
     is_silent: bool,
 }
 
@@ -86,12 +87,12 @@ impl Upload {
         Self { body, is_silent: headers.contains_key(header::EXPECT) }
     }
 
-    /// Receives it whole.
+    /// Receives the whole body.
     pub(super) async fn receive(&mut self, http: &Http) -> Result<Received, Refusal> {
         self.receive_up_to(http, http.limits.body_bytes_max).await
     }
 
-    /// Receives it whole, unless it has more than `max` bytes.
+    /// Receives the whole body, unless it exceeds `max` bytes.
     pub(super) async fn receive_up_to(&mut self, http: &Http, max: usize) -> Result<Received, Refusal> {
         let max = max.min(http.limits.body_bytes_max);
         let announced =
@@ -128,7 +129,7 @@ impl Upload {
                 return Err(too_large(max));
             }
             if bytes > SMALL_BYTES && received.share.is_none() {
-                // Nobody has said how long it will be.
+                // The length is unknown, so reserve the maximum.
                 received.share = http.budget.take(http, max).await?;
             }
             received.bytes.extend_from_slice(&data);
@@ -136,8 +137,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Reads and drops what nobody has asked for: many clients read no answer before they have sent all, and the next
-    /// request begins behind it. If there is too much of it, the connection ends.
+    /// Drains the unread body: many clients read no response before they have sent everything, and the next request
+    /// follows it. If too much remains, the connection is closed.
     pub(super) async fn finish(mut self, http: &Http) {
         if self.is_silent || self.body.is_end_stream() {
             return;
@@ -156,7 +157,7 @@ impl Upload {
                 }
             }
         };
-        // However much of it there was, the answer is the same.
+        // The response is the same whether or not draining completes.
         let _ = http.env.timeout(limit, discard).await;
     }
 }
@@ -166,7 +167,7 @@ fn too_large(max: usize) -> Refusal {
     Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
 }
 
-/// A value that holds its share of the budget until the last of its bytes has left.
+/// A value that holds its reservation until its last byte is sent.
 struct Held {
     bytes: Vec<u8>,
     _share: Share,
@@ -178,7 +179,7 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// A value for an answer.
+/// Ties a reservation to the bytes of a response.
 pub(super) fn held(bytes: Vec<u8>, share: Share) -> Bytes {
     match share {
         None => bytes.into(),
@@ -186,7 +187,7 @@ pub(super) fn held(bytes: Vec<u8>, share: Share) -> Bytes {
     }
 }
 
-/// An answer of several pieces whose length is known.
+/// A response body of several chunks, with a known length.
 pub(super) struct Pieces(VecDeque<Bytes>);
 
 impl Pieces {

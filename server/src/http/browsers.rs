@@ -1,8 +1,8 @@
-//! What a page in somebody's browser may do here.
+//! Protection against cross-site request forgery (CSRF).
 //!
-//! Any page can send simple requests to `127.0.0.1`: it can't read the answers, but a write would be done all the same. So
-//! a request that changes something is refused if a browser says that it comes from a page of another origin. Programs
-//! say nothing of the kind. Riak refuses the origin `null` and foreign referers, for reads as well.
+//! Any web page can send simple requests to `127.0.0.1`. It can't read the responses, but a write would still take
+//! effect. So a write is refused if the browser's headers show another origin. Other clients send no such headers. Riak
+//! refuses the origin `null` and foreign referers, for reads as well.
 
 use super::{asked::Asked, refusal::Refusal};
 use axum::http::StatusCode;

@@ -1,10 +1,10 @@
-//! On which conditions a request is served (RFC 9110, 13): `If-Match`, `If-None-Match`, `If-Modified-Since` and
+//! HTTP conditional requests (RFC 9110, 13): `If-Match`, `If-None-Match`, `If-Modified-Since` and
 //! `If-Unmodified-Since`.
 
 use axum::http::{HeaderMap, HeaderName, header};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// What a request says of what it wants to find.
+/// The preconditions of a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Conditions {
     pub(super) matches: Option<Tags>,
@@ -16,34 +16,34 @@ pub(super) struct Conditions {
 /// Entity tags.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Tags {
-    /// `*`: whatever there is.
+    /// `*`: any current version.
     Any,
     /// One of these.
     Of(Vec<String>),
 }
 
-/// What tells one version of a resource from another (RFC 9110, 8.8).
+/// The entity tag and modification time of a resource (RFC 9110, 8.8).
 #[derive(Debug, Clone)]
 pub(super) struct Validators {
     pub(super) tag: String,
     pub(super) modified_us: u64,
 }
 
-/// What the conditions come to.
+/// The result of evaluating the preconditions.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The request is served.
     Holds,
-    /// A reader has it already.
+    /// The client's cached version is current.
     NotModified,
-    /// The request is not served.
+    /// A precondition has failed.
     Fails,
 }
 
 impl Conditions {
     pub(super) fn read(headers: &HeaderMap) -> Self {
         let time = |name: HeaderName| {
-            // A date that can't be read counts as none.
+            // An invalid date is ignored.
             headers.get(name).and_then(|value| httpdate::parse_http_date(value.to_str().ok()?).ok())
         };
         Self {
@@ -54,12 +54,12 @@ impl Conditions {
         }
     }
 
-    /// Whether a write has to look first.
+    /// Whether a write must read the object first.
     pub(super) fn concern_a_write(&self) -> bool {
         self.matches.is_some() || self.none_matches.is_some() || self.unmodified_since.is_some()
     }
 
-    /// Judges what is there, if there is anything.
+    /// Evaluates the preconditions. `validators` is `None` if the resource does not exist.
     pub(super) fn judge(&self, validators: Option<&Validators>, is_read: bool) -> Verdict {
         let tag = validators.map(|validators| &*validators.tag);
         let modified = validators.map(Validators::modified);
@@ -85,7 +85,7 @@ impl Conditions {
 }
 
 impl Validators {
-    /// To the second, as the header tells it.
+    /// The modification time, truncated to seconds as in `Last-Modified`.
     pub(super) fn modified(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.modified_us / 1_000_000)
     }

@@ -1,4 +1,4 @@
-//! One client's connection: hyper speaks HTTP, and this puts bounds on its patience.
+//! One HTTP connection: hyper implements the protocol, and this module adds timeouts.
 
 use super::{Http, login::Met, route};
 use crate::{
@@ -23,7 +23,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Serves a client until either side has had enough. When `stop` turns true, the request at hand is the last one.
+/// Serves a client until either side closes. When `stop` turns true, the current request is the last.
 pub(super) async fn converse(http: Arc<Http>, stream: Stream, mut stop: watch::Receiver<bool>) {
     let (limits, from) = (http.limits, stream.peer_addr().ok());
     let line = tokio::select! {
@@ -62,7 +62,7 @@ pub(super) async fn converse(http: Arc<Http>, stream: Stream, mut stop: watch::R
             }
         }
     };
-    // After an answer that ends the connection, there may be more on its way.
+    // The client may still be sending after a response that closes the connection.
     if !is_stopping && ended.as_ref().map_or_else(hyper::Error::is_parse, |()| true) {
         see_off(&http.env, &mut stream.line, SEE_OFF_MAX).await;
     }
@@ -74,7 +74,7 @@ pub(super) async fn converse(http: Arc<Http>, stream: Stream, mut stop: watch::R
     }
 }
 
-/// The node's time, for hyper: in a simulation it is another than the machine's.
+/// Hyper's timer, on the node's clock, which may be simulated.
 struct Clock(Env);
 
 impl Timer for Clock {
@@ -91,7 +91,7 @@ impl Timer for Clock {
     }
 }
 
-/// Hyper wants a sleep that several threads can see. Only one ever looks.
+/// Makes a sleep `Sync`, as hyper requires. Only one thread polls it.
 struct Asleep(Mutex<BoxFuture>);
 
 impl Future for Asleep {
@@ -104,7 +104,7 @@ impl Future for Asleep {
 
 impl Sleep for Asleep {}
 
-/// Whether the client broke the protocol or was too slow, and did not just go away.
+/// Whether the client broke the protocol or timed out, as opposed to disconnecting.
 fn is_clients_fault(error: &hyper::Error) -> bool {
     let source = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     error.is_parse() || source.is_some_and(|source| source.kind() == io::ErrorKind::TimedOut)

@@ -1,9 +1,9 @@
-//! A value and what is said about it, as headers.
+//! Conversion between an object's metadata and HTTP headers.
 //!
-//! Names in `X-Riak-Meta-NAME` are the keys of the user metadata that Protocol Buffers clients see. HTTP knows no
-//! capitals in names, so they are stored in small letters. (Riak stores the whole header as the key. Objects that come
-//! from there keep that, and have the same header here.) A key that can't stand in a header is percent-encoded. Values
-//! are bytes, whatever their character set is; control characters, which no header can have, become spaces (RFC 9110,
+//! The `NAME` in `X-Riak-Meta-NAME` is the user metadata key that Protocol Buffers clients see. Header names are
+//! case-insensitive, so keys are stored in lowercase. (Riak stores the whole header name as the key. Objects imported
+//! from Riak keep that key, and get the same header here.) A key that is not valid in a header name is percent-encoded.
+//! Values are bytes in any character set; control characters, which headers can't contain, become spaces (RFC 9110,
 //! 5.5).
 
 use super::{conditions::Validators, refusal::Refusal};
@@ -20,14 +20,14 @@ pub(super) const VCLOCK: HeaderName = HeaderName::from_static("x-riak-vclock");
 pub(super) const DELETED: HeaderName = HeaderName::from_static("x-riak-deleted");
 const META: &str = "x-riak-meta-";
 pub(super) const INDEX: &str = "x-riak-index-";
-/// A longer list goes over several lines: Python's clients take none of more than 64 KiB.
+/// A longer list is split over several header lines: Python's clients reject lines above 64 KiB.
 const LINE_BYTES_MAX: usize = 60 << 10;
 /// The most bytes of index entries in the headers of a request. A field name counts once for each of its terms.
 const INDEX_BYTES_MAX: usize = 2 << 20;
-/// The most header lines of an answer. A `HeaderMap` panics beyond 24,576 names, and callers add a few.
+/// The most header lines of a response. A `HeaderMap` panics beyond 24,576 names, and callers add a few.
 const ANSWER_LINES_MAX: usize = 20_000;
 
-/// What the headers of a request say about its body, which is still missing.
+/// Parses an object's metadata from the request headers. The value is left empty.
 pub(super) fn read(headers: &HeaderMap) -> Result<Content, Refusal> {
     let (content_type, charset) = content_type(headers)?;
     let mut content = Content {
@@ -66,7 +66,7 @@ pub(super) fn read(headers: &HeaderMap) -> Result<Content, Refusal> {
     Ok(content)
 }
 
-/// The media type, with all parameters but the character set, and that.
+/// Splits `Content-Type` into the media type with its other parameters, and the character set.
 fn content_type(headers: &HeaderMap) -> Result<(Vec<u8>, Option<Vec<u8>>), Refusal> {
     let missing = || Refusal::bad_request("Missing Content-Type request header");
     let value = headers.get(header::CONTENT_TYPE).ok_or_else(missing)?;
@@ -96,7 +96,7 @@ fn halves(text: &[u8], between: u8) -> Option<(&[u8], &[u8])> {
     Some((&text[..at], &text[at + 1..]))
 }
 
-/// The parts of a value. A semicolon in a quoted string belongs to it (RFC 9110, 5.6.4).
+/// Splits a header value at semicolons outside quoted strings (RFC 9110, 5.6.4).
 fn between_semicolons(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (mut is_quoted, mut is_escaped) = (false, false);
     let parts = value.split(move |&byte| {
@@ -137,7 +137,7 @@ fn index_terms(field: &str, value: &[u8]) -> Result<Vec<Vec<u8>>, Refusal> {
     Err(Refusal::bad_request(format!("Unknown field type for field: '{field}'.\n")))
 }
 
-/// The headers of an answer, or of a part of one, that has this value as its body.
+/// Returns the headers for a response, or a multipart part, whose body is this value.
 pub(super) fn write(content: &Content, path: &BucketPath) -> Result<HeaderMap, Refusal> {
     let mut headers = HeaderMap::new();
     let stated = |field: &Option<Vec<u8>>| field.clone().filter(|text| !text.is_empty());
@@ -161,8 +161,8 @@ pub(super) fn write(content: &Content, path: &BucketPath) -> Result<HeaderMap, R
         headers.insert(DELETED, HeaderValue::from_static("true"));
     }
     let too_many = |_| too_many_headers();
-    // Keys may differ in what HTTP does not know. Then that one is shown which HTTP itself would write; and one with
-    // the whole header only if there is no other: it has come with a copy from Riak, and the others were written since.
+    // Several keys may map to one header name. Prefer the key that an HTTP write would store. Use a key with the whole
+    // header name only as a last resort: it was imported from Riak, so the others are newer.
     let mut keys = HeaderMap::<(bool, bool, &[u8])>::default();
     for (key, _) in &content.user_metadata {
         let header = name(META, key);
@@ -198,7 +198,7 @@ fn too_many_headers() -> Refusal {
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
 }
 
-/// A list as the values of as few headers as it takes.
+/// Joins a list into as few header values as possible.
 fn lines(entries: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<HeaderValue> {
     let mut lines: Vec<Vec<u8>> = Vec::new();
     for entry in entries {
@@ -211,7 +211,7 @@ fn lines(entries: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<HeaderValue> {
     lines.iter().map(|line| value(line)).collect()
 }
 
-/// The links of a value that lead somewhere.
+/// Returns the object links of a value that have a target.
 pub(super) fn links(content: &Content) -> Vec<Link> {
     let link = |link: &KvLink| {
         let [bucket, key] =
@@ -227,14 +227,14 @@ pub(super) fn validators(sibling: &Sibling) -> Validators {
     Validators { tag: sibling.vtag(), modified_us: sibling.last_modified_us() }
 }
 
-/// A time since 1970 as a header tells it.
+/// Formats a time since 1970 as an HTTP date.
 pub(super) fn date(since_1970: Duration) -> HeaderValue {
     // HTTP has no years of five digits.
     const LAST: Duration = Duration::from_secs(253_402_300_799);
     value(httpdate::fmt_http_date(UNIX_EPOCH + since_1970.min(LAST)).as_bytes())
 }
 
-/// Bytes as the value of a header.
+/// Converts bytes to a header value, replacing control characters.
 pub(super) fn value(bytes: &[u8]) -> HeaderValue {
     HeaderValue::from_bytes(bytes).unwrap_or_else(|_| {
         let is_control = |byte: u8| byte != b'\t' && byte.is_ascii_control();
@@ -247,7 +247,7 @@ fn has_prefix(prefix: &str, key: &[u8]) -> bool {
     key.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 
-/// The name of a header for a key. One that an HTTP client has written to Riak has the prefix already.
+/// Returns the header name for a key. A key that an HTTP client wrote to Riak already has the prefix.
 fn name(prefix: &str, key: &[u8]) -> HeaderName {
     let key = if has_prefix(prefix, key) { &key[prefix.len()..] } else { key };
     let plain = HeaderName::from_bytes(&[prefix.as_bytes(), key].concat()).ok();

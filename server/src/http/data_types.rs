@@ -1,4 +1,5 @@
-//! Data types: `/types/T/buckets/B/datatypes[/K]`, and the counters of buckets without a type: `/buckets/B/counters/K`.
+//! CRDTs over HTTP: `/types/T/buckets/B/datatypes[/K]`, and legacy counters in default-type buckets:
+//! `/buckets/B/counters/K`.
 //!
 //! References: riak_kv_wm_crdt.erl, riak_kv_wm_counter.erl.
 
@@ -28,7 +29,7 @@ use rondel_proto::riak::{
 };
 use serde_json::{Value, json};
 
-/// Reads or changes a data type; without a key, one is made.
+/// Fetches or updates a CRDT. Without a key, the server generates one.
 pub(super) async fn serve(
     asked: &Asked<'_>,
     path: &BucketPath,
@@ -51,7 +52,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Buckets without a type hold no data types but counters, which have a path of their own.
+/// Default-type buckets hold no CRDTs but legacy counters, which have their own path.
 fn moved(path: &BucketPath, key: Option<&Bytes>) -> Refusal {
     let Some(key) = key else {
         return Refusal::new(StatusCode::FORBIDDEN, "Bucket datatype 'undefined' is not a supported type.\n");
@@ -111,7 +112,7 @@ async fn update(
     Ok(response)
 }
 
-/// Refuses the options of an object's write that a data type can't honour.
+/// Refuses object write options that a CRDT does not support.
 fn refuse_object_options(asked: &Asked<'_>) -> Result<(), Refusal> {
     if asked.query.get("ttl").is_some() {
         return Err(Refusal::bad_request("data types do not expire: leave out ttl\n"));
@@ -124,7 +125,7 @@ fn refuse_object_options(asked: &Asked<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A value as an answer.
+/// Builds the response with a CRDT's value.
 async fn told(
     asked: &Asked<'_>,
     datatype: DataType,
@@ -140,7 +141,7 @@ async fn told(
     Ok(answer("application/json", held(text.into_bytes(), share)))
 }
 
-/// Reads a counter of a bucket without a type, or counts on in it.
+/// Reads or increments a legacy counter.
 pub(super) async fn counter(
     asked: &Asked<'_>,
     path: &BucketPath,

@@ -1,7 +1,7 @@
-//! Queries of secondary indexes: `/buckets/B/index/FIELD/TERM` and `…/FIELD/FROM/TO`. Reference: riak_kv_wm_index.erl.
+//! Secondary index queries: `/buckets/B/index/FIELD/TERM` and `…/FIELD/FROM/TO`. Reference: riak_kv_wm_index.erl.
 //!
-//! An answer leaves page by page, so that its length costs no memory. If it can't be finished, a stream ends with an error
-//! and any other answer breaks off.
+//! The response is sent page by page, in constant memory. If the query fails midway, a stream ends with an error, and
+//! any other response is aborted.
 
 use super::{
     asked::{Asked, answer, bucket},
@@ -27,7 +27,7 @@ pub(super) async fn get(asked: &Asked<'_>, path: &BucketPath, pieces: &[Bytes]) 
     let mut pages = asked.call(query).await?;
     let is_stream = asked.query.is_true("stream");
     let first = match pages.next().await {
-        // Riak's Python client never uses a connection again on which a stream is refused.
+        // Riak's Python client never reuses a connection on which a stream was refused.
         Some(Err(error)) if !is_stream || !matches!(error, Error::Request(..)) => {
             return Err(error.into());
         }
@@ -78,7 +78,7 @@ fn read(asked: &Asked<'_>, path: &BucketPath, pieces: &[Bytes]) -> Result<(Query
     Ok((query, form))
 }
 
-/// What is told of each match.
+/// What the response includes for each match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     /// Its key.
@@ -100,14 +100,14 @@ impl Form {
             Self::Keys => text(key),
             Self::Terms => match std::str::from_utf8(term) {
                 Ok(term) => json!({ term: text(key) }),
-                // No name in JSON can be an object.
+                // A JSON name can't be an object.
                 Err(_) => json!({ "term": text(term), "key": text(key) }),
             },
         }
     }
 }
 
-/// All pages as one JSON object.
+/// Sends all pages as one JSON object.
 fn whole(
     form: Form,
     pages: impl Stream<Item = Result<Matches, Error>> + Send,
@@ -129,7 +129,7 @@ fn whole(
     stream::iter([Ok(opening)]).chain(told)
 }
 
-/// Each page as a part, and the continuation in one of its own.
+/// Sends each page as a multipart part, and the continuation as a last one.
 fn parts(
     form: Form,
     boundary: String,

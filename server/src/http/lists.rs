@@ -1,10 +1,10 @@
-//! Lists of buckets and keys, whole or batch by batch. Reference: riak_kv_wm_keylist.erl, riak_kv_wm_buckets.erl.
+//! Bucket and key listings over HTTP, whole or streamed. Reference: riak_kv_wm_keylist.erl, riak_kv_wm_buckets.erl.
 //!
-//! A whole list leaves as it is found, too, so that its length costs no memory. If it can't be finished, the connection
-//! breaks off: half a list never looks like a whole one.
+//! A whole listing is sent incrementally too, in constant memory. If it fails midway, the connection is aborted, so a
+//! partial listing never looks complete.
 //!
-//! JSON has no bytes, so a name that is no UTF-8 is told in Base64: among the others as an object, and in a stream, where
-//! Riak's Python client takes every brace for the end of a batch, in a list of its own.
+//! A name that is not UTF-8 is sent in Base64. In a whole listing it is an object among the other names. In a stream it
+//! is in a separate list, because Riak's Python client takes every closing brace for the end of a batch.
 
 use super::{
     asked::{Asked, answer, bucket, json},
@@ -23,7 +23,7 @@ use rondel_proto::riak::http::BucketPath;
 use serde_json::{Value, json};
 use std::io;
 
-/// The buckets of a type that hold keys.
+/// Lists the non-empty buckets of a type.
 pub(super) async fn buckets(asked: &Asked<'_>, kind: Option<Bytes>) -> Result<Response, Refusal> {
     let mode = Mode::of(asked, "buckets")?.ok_or_else(|| {
         Refusal::bad_request(
@@ -35,7 +35,7 @@ pub(super) async fn buckets(asked: &Asked<'_>, kind: Option<Bytes>) -> Result<Re
     list("buckets", mode, String::new(), names).await
 }
 
-/// The keys of a bucket; none of them if they are not asked for, since a list reads every key.
+/// Lists the keys of a bucket, but only on explicit request, since a listing reads every key.
 pub(super) async fn keys(asked: &Asked<'_>, path: &BucketPath) -> Result<Response, Refusal> {
     match Mode::of(asked, "keys")? {
         Some(mode) => keys_after(asked, path, mode, String::new()).await,
@@ -46,7 +46,7 @@ pub(super) async fn keys(asked: &Asked<'_>, path: &BucketPath) -> Result<Respons
     }
 }
 
-/// What the oldest path of a bucket answers: its properties, its keys, or both.
+/// Serves the legacy path of a bucket: its properties, its keys, or both.
 pub(super) async fn bucket_and_keys(asked: &Asked<'_>, path: &BucketPath) -> Result<Response, Refusal> {
     let with_props = asked.query.get("props") != Some("false");
     let Some(mode) = Mode::of(asked, "keys")? else {
@@ -66,7 +66,7 @@ async fn keys_after(
     list("keys", mode, props, names).await
 }
 
-/// How a list is told.
+/// The format of a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
     /// As one JSON object.
@@ -88,7 +88,8 @@ impl Mode {
     }
 }
 
-/// The answer, once it is clear that there is one. `props` is an object that comes before it, or is part of it.
+/// Builds the response once the first batch has arrived. `props` is an object that precedes the listing or is part of
+/// it.
 async fn list(
     field: &'static str,
     mode: Mode,
@@ -96,7 +97,7 @@ async fn list(
     mut names: Parts<Vec<Bytes>>,
 ) -> Result<Response, Refusal> {
     let first = match names.next().await {
-        // Riak's Python client never uses a connection again on which a stream is refused.
+        // Riak's Python client never reuses a connection on which a stream was refused.
         Some(Err(error)) if mode == Mode::Whole || matches!(error, Error::Name(_)) => {
             return Err(error.into());
         }
@@ -111,11 +112,11 @@ async fn list(
     Ok(answer("application/json", Body::from_stream(told)))
 }
 
-/// Writes a list down, batch by batch.
+/// Encodes a listing, batch by batch.
 struct Teller {
     field: &'static str,
     mode: Mode,
-    /// What is still to be said before the first name.
+    /// The text that is yet to be sent before the first name.
     opening: String,
     is_first: bool,
     has_failed: bool,
@@ -131,7 +132,7 @@ impl Teller {
         Self { field, mode, opening, is_first: true, has_failed: false }
     }
 
-    /// The next chunk; `None` for the names stands for their end.
+    /// Returns the next chunk. `names` is `None` at the end of the listing.
     fn tell(&mut self, names: Option<Result<Vec<Bytes>, Error>>) -> Option<io::Result<String>> {
         if self.has_failed {
             return None;

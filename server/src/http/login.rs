@@ -1,4 +1,4 @@
-//! Who sends a request over HTTP, and Riak's answer to those who are not who they say.
+//! HTTP authentication, with Riak's response to a failed login.
 
 use super::refusal::Refusal;
 use crate::guard::Guard;
@@ -6,14 +6,14 @@ use axum::http::{HeaderMap, StatusCode, header};
 use rondel_access::{ClientCertificate, LoginError, Who};
 use std::sync::Arc;
 
-/// A client, as its connection shows it.
+/// A client's identity as established by its connection.
 #[derive(Clone)]
 pub(super) struct Met {
     pub(super) guest: Who,
     pub(super) certificate: Option<Arc<ClientCertificate>>,
 }
 
-/// Who sends a request with these headers.
+/// Authenticates a request by its headers.
 pub(super) async fn who(guard: &Guard, met: &Met, headers: &HeaderMap) -> Result<Who, Refusal> {
     let authorization = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
     let who = guard.authenticate_request(&met.guest, met.certificate.as_ref(), authorization).await;

@@ -1,4 +1,4 @@
-//! What the HTTP listener reports.
+//! Metrics of the HTTP listener.
 
 use axum::http::{Method, StatusCode};
 use metrics::{
@@ -16,11 +16,11 @@ pub struct HttpMetrics {
     pub(super) connections: Gauge,
     pub(super) connections_refused: Counter,
     pub(super) connections_broken: Counter,
-    /// By [`Operation`]; each for requests that were served, and for those that were not.
+    /// Latency by [`Operation`], for successful and for failed requests.
     requests: [[Histogram; 2]; 5],
 }
 
-/// What a request is counted as.
+/// The operation label of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
     Get,
@@ -46,7 +46,7 @@ impl Operation {
 }
 
 impl HttpMetrics {
-    /// Registers them.
+    /// Registers the metrics with `recorder`.
     pub fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
             describe_gauge!("rondel_cli_http_connections", Unit::Count, "Open HTTP connections of clients");
@@ -78,7 +78,7 @@ impl HttpMetrics {
         })
     }
 
-    /// Takes in one request. That there is nothing under a key is an answer, too.
+    /// Records one request. A 404 counts as a success.
     pub(super) fn answered(&self, operation: Operation, status: StatusCode, after: Duration) {
         let has_failed = status.as_u16() >= 400 && status != StatusCode::NOT_FOUND;
         self.requests[operation as usize][usize::from(has_failed)].record(after.as_secs_f64());

@@ -1,7 +1,7 @@
-//! Riak's HTTP interface: each resource in a file of its own, behind one listener.
+//! Riak's HTTP API: one listener, and one module for each resource.
 //!
-//! `route` is the one place that knows which file serves which path; what several files need is in `asked`, `query`,
-//! `refusal` and `body`. Everything that a client can take has a bound in [`HttpLimits`].
+//! `route` maps paths to modules. Shared code is in `asked`, `query`, `refusal` and `body`. [`HttpLimits`] bounds every
+//! resource that a client can consume.
 //!
 //! Reference: riak_kv_web.erl and the modules that it names.
 
@@ -48,29 +48,29 @@ use rondel_proto::riak::pbc;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// What a client reads for whom there is no place.
+/// The response to a client beyond the connection limit.
 const NO_PLACE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain\r\nContent-Length: 21\r\n\
                           Connection: close\r\n\r\ntoo many connections\n";
 
-/// What clients may take.
+/// Limits on the resources that HTTP clients can consume.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpLimits {
-    /// Connections at once; one more is told so and closed.
+    /// The most concurrent connections. A further client gets status 503 and is closed.
     pub connections_max: usize,
     /// The longest body of a request, and so about the largest object.
     pub body_bytes_max: usize,
-    /// The bytes of large bodies that are received, served or answered at once; further ones wait. At least
+    /// The total bytes of large request and response bodies in memory. Further requests wait. At least
     /// `body_bytes_max`.
     pub bodies_bytes_max: usize,
     /// The longest header of a request.
     pub header_bytes_max: usize,
-    /// The most lines that it may have: Riak's limit.
+    /// The most header lines of a request: Riak's limit.
     pub header_lines_max: usize,
-    /// A connection that has not sent a whole header for so long is closed, whether or not it has begun one.
+    /// A connection is closed if it sends no complete header within this time.
     pub idle: Duration,
-    /// A client that takes nothing of its answer for so long is cut off, and so is one whose body takes longer, and a
-    /// second more for each 64 KiB.
+    /// A client is disconnected if it stops reading a response for this long, or if its request body takes longer than
+    /// this plus one second for each 64 KiB.
     pub transfer: Duration,
 }
 
@@ -88,7 +88,7 @@ impl Default for HttpLimits {
     }
 }
 
-/// Opens the interface of a node.
+/// Prepares the HTTP interface of a node, and returns the function that serves it.
 pub fn open(node: &Node<'_>) -> Serve {
     let limits = HttpLimits { connections_max: node.connections_max, ..HttpLimits::default() };
     let (read_metrics, metrics) = (Arc::clone(&node.read_metrics), HttpMetrics::new(node.recorder));
@@ -97,7 +97,7 @@ pub fn open(node: &Node<'_>) -> Serve {
     Box::new(move |listener, stop| Box::pin(http.serve(listener, stop)))
 }
 
-/// What all connections share.
+/// The HTTP server: the state that all connections share.
 pub struct Http {
     env: Env,
     cluster: Cluster,
@@ -110,8 +110,8 @@ pub struct Http {
 }
 
 impl Http {
-    /// Serves what this node serves. `read_metrics` gives every metric of the node, as Prometheus reads it: `/stats`
-    /// is made of them.
+    /// Returns the HTTP server of a node. `read_metrics` renders the node's metrics in Prometheus' text format, from
+    /// which `/stats` is derived.
     pub fn new(
         cluster: &Cluster,
         client: Client,
@@ -135,7 +135,7 @@ impl Http {
             listener,
             name: "HTTP connection",
             connections_max: self.limits.connections_max,
-            // Each of its clients can connect again.
+            // No idle connections are tracked: HTTP clients reconnect.
             idlers: Arc::default(),
             no_place: Bytes::from_static(NO_PLACE),
             connections: self.metrics.connections.clone(),

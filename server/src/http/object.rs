@@ -1,8 +1,8 @@
-//! Objects: `/buckets/B/keys/K` and its older and younger forms. Reference: riak_kv_wm_object.erl.
+//! Objects over HTTP: `/buckets/B/keys/K`, and its legacy and typed forms. Reference: riak_kv_wm_object.erl.
 //!
-//! Differences: what a client accepts does not decide whether it gets a value, only how it gets siblings; and conditions
-//! are checked once more by the node that carries out the write, which may still not know of another node's. A write with
-//! `If-Match` and without a vector clock replaces the version that it names, since its writer has seen that one.
+//! Differences from Riak: `Accept` selects only the format of siblings, and never causes a value to be refused. The
+//! coordinator checks preconditions again, but may not know of a concurrent write on another node. A write with
+//! `If-Match` and no vector clock replaces the version that it names, since the client has read that one.
 
 use super::{
     asked::{Asked, bucket, done},
@@ -25,7 +25,7 @@ use bytes::Bytes;
 use rondel_kv::{Bucket, Condition, Context, Deleted, Fetched, PutError, PutOptions};
 use rondel_proto::riak::http::BucketPath;
 
-/// A write with this header is only done if the object is as this vector clock has it.
+/// A write with this header succeeds only if the object is unchanged since the given vector clock.
 pub(super) const IF_NOT_MODIFIED: &str = "x-riak-if-not-modified";
 
 /// Reads, writes or deletes an object.
@@ -43,7 +43,7 @@ pub(super) async fn serve(
 }
 
 async fn get(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Response, Refusal> {
-    // The length of the value is part of what a HEAD tells, so values are never left out.
+    // `HEAD` reports the length of the value, so values are always read.
     let get = Get { bucket: bucket(path)?, key, reads: asked.query.reads()?, head: false };
     let (fetched, share, meter) = fetch(asked, path, get).await?;
     let mut fetched = fetched.ok_or_else(Refusal::not_found)?;
@@ -70,8 +70,8 @@ async fn get(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Respons
     }
 }
 
-/// Reads an object, and takes its share of the memory for large ones. If there is none left, the object is dropped and read
-/// again when there is, so that those who wait hold nothing.
+/// Reads an object and reserves memory for it. If the budget is exhausted, the object is dropped and read again later,
+/// so that waiting requests hold no memory.
 async fn fetch(
     asked: &Asked<'_>,
     path: &BucketPath,
@@ -112,7 +112,7 @@ fn to_data_type(asked: &Asked<'_>, path: &BucketPath, key: &[u8]) -> Refusal {
     .with(header::LOCATION, content::value(location.as_bytes()))
 }
 
-/// Writes an object; without a key, one is made.
+/// Writes an object. Without a key, the server generates one.
 pub(super) async fn put(
     asked: &Asked<'_>,
     path: &BucketPath,
@@ -165,7 +165,7 @@ pub(super) async fn put(
     Ok(response)
 }
 
-/// The options of a write whose conditions hold now, and which is only done if nobody writes in between.
+/// Checks a write's preconditions, and returns options that make it fail if another write intervenes.
 async fn guarded(
     asked: &Asked<'_>,
     bucket: &Bucket,
@@ -200,17 +200,17 @@ async fn guarded(
     })
 }
 
-/// A write that replaces this version, and no later one.
+/// Returns options for a write that replaces this version and no later one.
 fn of_version(options: PutOptions, version: Context) -> PutOptions {
     if options.context.is_empty() || options.context.covers(&version) {
         let context = if options.context.is_empty() { version } else { options.context };
         return PutOptions { context, condition: Condition::Unchanged, ..options };
     }
-    // Its writer wants a sibling beside what it has not seen.
+    // The client's context does not cover this version, so the write becomes its sibling.
     options
 }
 
-/// What a key holds now, without its values, unless it is deleted.
+/// Reads a key without its values. Returns `None` if it is absent or deleted.
 async fn look(asked: &Asked<'_>, bucket: &Bucket, key: &Bytes) -> Result<Option<FoundValue>, Refusal> {
     let AskedReads { r, n_val, sloppy_quorum, timeout, .. } = asked.query.reads()?;
     let reads = AskedReads { r, n_val, sloppy_quorum, timeout, ..AskedReads::default() };
@@ -227,7 +227,7 @@ async fn delete(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Resp
         return Err(Refusal::bad_request(text));
     }
     let vclock = seen(asked, &bucket, &key).await?;
-    // What the query says of conditions and answers is meant for the reads of others.
+    // The query's other read options do not apply to the read that precedes a delete.
     let AskedReads { r, pr, n_val, sloppy_quorum, timeout, .. } = query.reads()?;
     let reads = AskedReads { r, pr, n_val, sloppy_quorum, timeout, ..AskedReads::default() };
     let delete = Delete { bucket, key, vclock, rw: query.quorum("rw")?, reads, writes: query.writes()? };
@@ -237,7 +237,7 @@ async fn delete(asked: &Asked<'_>, path: &BucketPath, key: Bytes) -> Result<Resp
     }
 }
 
-/// What the writer of a delete has seen, if it says so: by a vector clock, or by a condition on an object that holds.
+/// Returns the causal context of a delete, from its vector clock or from the object that satisfies its precondition.
 async fn seen(asked: &Asked<'_>, bucket: &Bucket, key: &Bytes) -> Result<Option<Bytes>, Refusal> {
     let seen = asked.bytes(VCLOCK.as_str())?;
     let conditions = Conditions::read(&asked.headers);
@@ -265,6 +265,6 @@ async fn seen(asked: &Asked<'_>, bucket: &Bucket, key: &Bytes) -> Result<Option<
     if !is_unmodified {
         return Err(Refusal::new(StatusCode::CONFLICT, ""));
     }
-    // What is written in between stays.
+    // A concurrent write survives the delete.
     Ok(seen.or(Some(context)))
 }

@@ -1,4 +1,4 @@
-//! Who serves a key: `/buckets/B/keys/K/preflist`, as of Riak 2.1.
+//! The preference list of a key: `/buckets/B/keys/K/preflist`, as of Riak 2.1.
 
 use super::{
     asked::{Asked, bucket, json},

@@ -1,4 +1,4 @@
-//! The properties of buckets and bucket types. Reference: riak_kv_wm_props.erl, riak_kv_wm_bucket_type.erl.
+//! Bucket and bucket type properties over HTTP. Reference: riak_kv_wm_props.erl, riak_kv_wm_bucket_type.erl.
 
 use super::{
     asked::{Asked, bucket, done, json},
@@ -25,7 +25,7 @@ const PROP_NAME_BYTES_MAX: usize = 128;
 /// The deepest nesting of a property's value. The stored form is JSON too, and must stay within its parser's 128 levels.
 const PROP_DEPTH_MAX: usize = 32;
 
-/// Tells, changes or resets the properties of a bucket.
+/// Gets, sets or resets the properties of a bucket.
 pub(super) async fn bucket_props(
     asked: &Asked<'_>,
     path: &BucketPath,
@@ -47,7 +47,7 @@ pub(super) async fn bucket_props(
     }
 }
 
-/// Tells or changes the properties of a bucket type.
+/// Gets or sets the properties of a bucket type.
 pub(super) async fn type_props(
     asked: &Asked<'_>,
     kind: Bytes,
@@ -64,12 +64,12 @@ pub(super) async fn type_props(
     Ok(done(asked))
 }
 
-/// The properties of a bucket as an answer.
+/// Returns the response with a bucket's properties.
 pub(super) async fn of_bucket(asked: &Asked<'_>, path: &BucketPath) -> Result<Response, Refusal> {
     told(asked, path).await.map(|props| json(&props))
 }
 
-/// The properties of a bucket under `props`, with its name.
+/// Returns a bucket's properties and name as JSON, under `props`.
 pub(super) async fn told(asked: &Asked<'_>, path: &BucketPath) -> Result<Value, Refusal> {
     let props = asked.call(BucketProps { bucket: bucket(path)? }).await?;
     Ok(json!({ "props": with_name(&props, &path.name) }))
@@ -81,7 +81,7 @@ fn with_name(props: &Props, name: &[u8]) -> Map<String, Value> {
     told
 }
 
-/// What a body wants to be different.
+/// Parses a change of properties from the request body.
 async fn change(asked: &Asked<'_>, body: &mut Upload, what: &str) -> Result<PropsChange, Refusal> {
     if !asked.sends_json() {
         let text = "properties are sent as JSON: add the header Content-Type: application/json\n";
@@ -121,7 +121,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Each property with its reason, as an object.
+/// Returns the error response for invalid properties: a JSON object with the reason for each.
 pub(super) fn invalid(wrong: &[InvalidProp]) -> Refusal {
     let reasons: Map<String, Value> =
         wrong.iter().map(|prop| (prop.name.clone(), prop.why.clone().into())).collect();

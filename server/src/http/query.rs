@@ -1,4 +1,4 @@
-//! The query of a request: how many replicas, how long, and what else clients ask for.
+//! HTTP query parameters: quorums, timeouts and other request options.
 //!
 //! Reference: `malformed_rw_params` and its neighbours in riak_kv_wm_object.erl.
 
@@ -10,11 +10,11 @@ use rondel_proto::riak::{
 };
 use std::time::Duration;
 
-/// Names and values, decoded.
+/// The decoded parameters of a request.
 pub(super) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads what stands behind the path; what is no text is refused.
+    /// Parses a query string. Invalid UTF-8 is refused.
     pub(super) fn read(text: Option<&str>) -> Result<Self, Refusal> {
         let pairs = text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -42,12 +42,12 @@ impl Query {
         self.0.iter().enumerate().map(pair).collect()
     }
 
-    /// Whether it says `name=true`.
+    /// Whether the query has `name=true`.
     pub(super) fn is_true(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    /// A truth; none if it is left to the bucket.
+    /// Parses a boolean parameter; `None` if the bucket's default applies.
     pub(super) fn truth(&self, name: &str) -> Result<Option<bool>, Refusal> {
         match self.get(name).map(str::to_ascii_lowercase).as_deref() {
             None | Some("default") => Ok(None),
@@ -64,7 +64,7 @@ impl Query {
         Ok(timeout(Some(u32::try_from(ms).unwrap_or(u32::MAX))))
     }
 
-    /// After how many seconds a value is to read as deleted.
+    /// Parses the time to live, which is given in seconds.
     pub(super) fn ttl(&self) -> Result<Option<Duration>, Refusal> {
         let Some(text) = self.get("ttl") else { return Ok(None) };
         let s = text.parse().map_err(|_| {
@@ -87,7 +87,7 @@ impl Query {
         })
     }
 
-    /// Those of a write.
+    /// The quorums of a write.
     pub(super) fn writes(&self) -> Result<AskedWrites, Refusal> {
         Ok(AskedWrites {
             w: self.quorum("w")?,
@@ -100,16 +100,16 @@ impl Query {
         })
     }
 
-    /// How many of a key's slots are asked.
+    /// Parses the request's `n_val`: how many of the key's replicas take part.
     fn n_val(&self) -> Result<Option<u32>, Refusal> {
         let n_val = self.get("n_val").map(str::parse).transpose();
         n_val.map_err(|_| Refusal::bad_request("n_val query parameter must be an integer\n"))
     }
 
-    /// A quorum as Protocol Buffers have it.
+    /// Parses a quorum into its Protocol Buffers encoding.
     pub(super) fn quorum(&self, name: &str) -> Result<Option<u32>, Refusal> {
         match self.get(name) {
-            // The backend has no say in it here, either.
+            // Riak's `backend` means the default here.
             None | Some("backend") => Ok(None),
             Some(text) => text.parse::<QuorumArg>().map(|quorum| Some(quorum.to_wire())).map_err(|_| {
                 Refusal::bad_request(format!(

@@ -1,4 +1,4 @@
-//! Why a request is not served: Riak's status and words for it.
+//! HTTP error responses, with Riak's status codes and messages.
 //!
 //! Reference: `handle_common_error` in riak_kv_wm_object.erl. Where Riak prints an Erlang term, there is a sentence here.
 
@@ -18,7 +18,7 @@ use rondel_kv::{NameError, PropsError, PutError, RequestError};
 use rondel_proto::riak::{QuorumName, RiakError};
 use std::borrow::Cow;
 
-/// An answer other than the one that was asked for.
+/// An error or a redirect, in place of the requested response.
 #[derive(Debug)]
 pub(super) struct Refusal {
     status: StatusCode,
@@ -39,13 +39,13 @@ impl Refusal {
         Self::new(StatusCode::NOT_FOUND, "not found\n")
     }
 
-    /// The client has to say who it is.
+    /// The client must authenticate.
     pub(super) fn unauthorized(text: impl Into<Cow<'static, str>>) -> Self {
         let realm = HeaderValue::from_static("Basic realm=\"Riak\"");
         Self::new(StatusCode::UNAUTHORIZED, text).with(header::WWW_AUTHENTICATE, realm)
     }
 
-    /// A condition of the request does not hold.
+    /// A precondition has failed.
     pub(super) fn condition_failed() -> Self {
         Self::new(StatusCode::PRECONDITION_FAILED, "")
     }
@@ -55,7 +55,7 @@ impl Refusal {
         self
     }
 
-    /// The text is JSON.
+    /// Marks the body as JSON.
     pub(super) fn in_json(self) -> Self {
         self.with(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
     }

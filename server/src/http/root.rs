@@ -1,4 +1,4 @@
-//! `/ping`, and `/`: which resources there are. Clients read from it what they may use. Reference:
+//! Health check and resource discovery: `/ping` and `/`. Clients detect features from the latter. Reference:
 //! riak_api_wm_urlmap.erl.
 
 use super::{
@@ -12,7 +12,7 @@ use axum::{
 };
 use serde_json::{Map, Value};
 
-/// Riak's names of the resources that are served, and where each begins.
+/// Riak's names of the served resources, with their path prefixes.
 const RESOURCES: [(&str, &str); 13] = [
     ("riak_kv_wm_bucket_type", "/types"),
     ("riak_kv_wm_buckets", "/buckets"),
@@ -29,7 +29,7 @@ const RESOURCES: [(&str, &str); 13] = [
     ("riak_kv_wm_stats", "/stats"),
 ];
 
-/// Whether the node serves: balancers pass over one that says no.
+/// Reports whether the node is ready, for load balancers.
 pub(super) fn ping(asked: &Asked<'_>) -> Result<Response, Refusal> {
     match asked.http.cluster.state().borrow().reason() {
         None => Ok(answer("text/html", "OK")),
@@ -39,7 +39,7 @@ pub(super) fn ping(asked: &Asked<'_>) -> Result<Response, Refusal> {
     }
 }
 
-/// The resources: a page for people, JSON for programs that ask for it.
+/// Lists the resources, as HTML or, on request, as JSON.
 pub(super) fn get(asked: &Asked<'_>) -> Response {
     let of_each = |write: fn(&str, &str) -> String, between: &str| {
         RESOURCES.map(|(name, path)| write(name, path)).join(between)

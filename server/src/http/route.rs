@@ -1,5 +1,5 @@
-//! Which file serves which resource, by which methods. Whoever adds a resource adds a line to [`serve`], one to
-//! [`methods`], and one to the list in `root`, from which clients read what they may use.
+//! HTTP routing. A new resource needs a line in [`serve`], one in [`methods`], and one in the list in `root`, from
+//! which clients detect features.
 
 use super::{
     Http,
@@ -19,7 +19,7 @@ use axum::{
 use hyper::body::Incoming;
 use rondel_proto::riak::http::Resource;
 
-/// Answers one request, whatever it is.
+/// Handles one request.
 pub(super) async fn answer(http: &Http, met: &Met, request: Request<Incoming>) -> Response {
     let began = http.env.now();
     let (head, body) = request.into_parts();
@@ -64,7 +64,7 @@ async fn serve(asked: &Asked<'_>, resource: Resource, body: &mut Upload) -> Resu
         Resource::Preflist(path, key) => preflist::get(asked, &path, key).await,
         Resource::Walk(path, key, steps) => walk::get(asked, &path, key, &steps).await,
         Resource::Index(path, pieces) => index::get(asked, &path, &pieces).await,
-        // Not served: as Riak answers where an operator has switched it off.
+        // Unsupported: respond as Riak does when MapReduce is disabled.
         Resource::MapReduce => Err(not_enabled("{riak_kv,map_reduce}")),
         Resource::DataType(path, key) => data_types::serve(asked, &path, key, body).await,
         Resource::Counter(path, key) => data_types::counter(asked, &path, key, body).await,

@@ -1,4 +1,4 @@
-//! An object as an answer: one value as the body, or several as a list of their tags or as a multipart body.
+//! Siblings in HTTP responses: a single value as the body, or several as a list of vtags or a multipart body.
 
 use super::{
     asked::Asked,
@@ -23,12 +23,12 @@ use rondel_kv::{Context, Fetched, Sibling};
 use rondel_proto::riak::http::BucketPath;
 use std::time::Duration;
 
-/// How several siblings are told to a client that does not mind.
+/// The format of siblings for a client without a preference.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Several {
-    /// As a list of their tags: the answer to a read.
+    /// A list of vtags: the default for reads.
     Tags,
-    /// Each as a part: the answer to a write.
+    /// A multipart body: the default for writes.
     Parts,
 }
 
@@ -44,12 +44,12 @@ pub(super) fn validators(fetched: &Fetched) -> Validators {
     }
 }
 
-/// The header that a write needs to replace what was read.
+/// Returns the vector clock header, which a write needs in order to replace what was read.
 pub(super) fn vclock(context: &Context) -> HeaderValue {
     content::value(BASE64_STANDARD.encode(context.to_bytes()).as_bytes())
 }
 
-/// One sibling as the whole answer.
+/// Returns a response with one sibling as its body.
 pub(super) fn one(
     sibling: Sibling,
     context: &Context,
@@ -66,7 +66,7 @@ pub(super) fn one(
     Ok(response)
 }
 
-/// All of an object: its value, or its siblings with the status 300.
+/// Returns a response with an object's only value, or with its siblings and status 300.
 pub(super) fn all(
     asked: &Asked<'_>,
     mut fetched: Fetched,
@@ -102,7 +102,7 @@ pub(super) fn all(
     Ok(response)
 }
 
-/// What every answer with an object says of it.
+/// Adds the headers that every response with an object has.
 pub(super) fn describe(headers: &mut HeaderMap, validators: &Validators, context: &Context) {
     headers.insert(header::ETAG, content::value(format!("\"{}\"", validators.tag).as_bytes()));
     headers.insert(header::LAST_MODIFIED, content::date(Duration::from_micros(validators.modified_us)));
@@ -112,7 +112,7 @@ pub(super) fn describe(headers: &mut HeaderMap, validators: &Validators, context
 /// Headers and value of one part.
 pub(super) type Part = (HeaderMap, Vec<u8>);
 
-/// A sibling as one part of an answer.
+/// Converts a sibling to a multipart part.
 pub(super) fn part(sibling: Sibling, path: &BucketPath) -> Result<Part, Refusal> {
     let mut headers = content::write(&sibling.content, path)?;
     let validators = content::validators(&sibling);
@@ -121,7 +121,7 @@ pub(super) fn part(sibling: Sibling, path: &BucketPath) -> Result<Part, Refusal>
     Ok((headers, sibling.content.value))
 }
 
-/// What no value contains by chance.
+/// Returns a random multipart boundary, which no value contains by chance.
 pub(super) fn boundary(random: u128) -> String {
     format!("{random:032x}")
 }
@@ -139,7 +139,7 @@ pub(super) fn multipart(boundary: &str, parts: Vec<Part>, share: Share) -> Vec<B
         pieces.push(head.into());
         pieces.push(value.into());
     }
-    // What leaves last holds the share of all.
+    // The last chunk holds the memory reservation of the whole body.
     pieces.push(held(format!("\r\n--{boundary}--\r\n").into_bytes(), share));
     pieces
 }

@@ -1,7 +1,6 @@
-//! Capitals in the names of headers, which HTTP does not tell apart, but some clients do: they look for names as Riak
-//! writes them.
+//! Header name casing. HTTP ignores case, but some clients look for names exactly as Riak writes them.
 //!
-//! All words of a name begin with a capital but those of index fields: `X-Riak-Vclock`, `x-riak-index-age_int`.
+//! Names are in title case, except for index fields: `X-Riak-Vclock`, `x-riak-index-age_int`.
 
 use super::content::INDEX;
 use axum::http::{Extensions, HeaderName, Request, Response};
@@ -16,11 +15,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// What makes an answer with these headers have the names of index fields in small letters; hyper gives all others their
-/// capitals.
+/// Returns response extensions that make hyper write index headers in lowercase. It writes all others in title case.
 ///
-/// hyper writes another spelling only if an answer has the extension in which it has noted the spelling of a request. Nobody
-/// else can make one, so it is given such a request.
+/// hyper takes custom casing only from the extension in which it records a request's casing. That type is private, so
+/// this function has hyper parse a synthetic request.
 pub(super) fn extensions<'a>(names: impl Iterator<Item = &'a HeaderName>) -> Extensions {
     let small: Vec<&str> = names.map(HeaderName::as_str).filter(|name| name.starts_with(INDEX)).collect();
     if small.is_empty() {
@@ -37,12 +35,12 @@ pub(super) fn extensions<'a>(names: impl Iterator<Item = &'a HeaderName>) -> Ext
     let wire = TokioIo::new(tokio::io::join(request.as_bytes(), tokio::io::sink()));
     let mut parser = http1::Builder::new();
     parser.preserve_header_case(true).max_headers(small.len()).max_header_size(request.len() + 1);
-    // Nothing in it waits for anything. What comes of the answer does not matter.
+    // The future never waits, and its response is not needed.
     let _ = parser.serve_connection(wire, service).now_or_never();
     std::mem::take(&mut *noted.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// A name as it stands in a part of an answer.
+/// Appends a header name in the casing of a multipart part.
 pub(super) fn put(out: &mut Vec<u8>, name: &HeaderName) {
     let name = name.as_str();
     let mut is_first = !name.starts_with(INDEX);

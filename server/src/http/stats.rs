@@ -1,6 +1,6 @@
-//! `/stats`: this node in Riak's figures. What has no counterpart here is left out.
+//! Riak's `/stats` for this node. Statistics without a counterpart in Rondel are omitted.
 //!
-//! They are made of the metrics that Prometheus reads. Riak's figures are of the last minute, so the metrics are noted
+//! They are derived from the Prometheus metrics. Riak's statistics cover the last minute, so the metrics are sampled
 //! every few seconds. Reference: riak_kv_stat_bc.erl.
 
 use super::{
@@ -23,12 +23,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the metrics are noted.
+/// The sampling interval.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
-/// What "now" means in Riak's figures.
+/// The window of Riak's statistics.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Gives every metric of the node, as Prometheus reads it.
+/// Renders the node's metrics in Prometheus' text format.
 pub(super) type ReadMetrics = Box<dyn Fn() -> String + Send + Sync>;
 
 /// The metrics of the last minute.
@@ -37,7 +37,7 @@ pub(super) struct Stats {
     notes: Mutex<VecDeque<(Instant, Note)>>,
 }
 
-/// What is made a figure of, at one time.
+/// One sample of the metrics.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Note {
     gets: Times,
@@ -47,17 +47,17 @@ struct Note {
     memory_bytes: f64,
 }
 
-/// How long requests took, since the node was started.
+/// A latency histogram since the node's start.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Times {
     count: f64,
     sum_s: f64,
-    /// How many took at most so many seconds.
+    /// Cumulative buckets: an upper bound in seconds, and a count.
     within: Vec<(f64, f64)>,
 }
 
 impl Stats {
-    /// Notes the metrics from now on.
+    /// Starts sampling the metrics.
     pub(super) fn new(env: &Env, read: ReadMetrics) -> Arc<Self> {
         let stats = Arc::new(Self { read, notes: Mutex::default() });
         let (env_of_task, noting) = (env.clone(), Arc::downgrade(&stats));
@@ -72,7 +72,7 @@ impl Stats {
         stats
     }
 
-    /// Keeps a minute of notes, and one from before it.
+    /// Adds a sample. Keeps those of the last minute, and one older one.
     fn note(&self, now: Instant, note: Note) {
         let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
         notes.push_back((now, note));
@@ -90,9 +90,9 @@ impl Stats {
     }
 }
 
-/// All figures, as JSON or as text.
+/// Returns all statistics, as JSON or as text.
 pub(super) fn get(asked: &Asked<'_>) -> Result<Response, Refusal> {
-    // Riak's clients find out by them what the server can do.
+    // Riak's clients detect server features from the statistics.
     asked.http.guard.knows(&asked.who).map_err(Error::from)?;
     let status = asked.http.cluster.status();
     let members: Vec<&str> = status.members.iter().map(|member| &*member.name).collect();
@@ -135,7 +135,7 @@ fn put_figures(figures: &mut Map<String, Value>, before: &Note, now: &Note) {
     put("memory_total".to_owned(), now.memory_bytes);
 }
 
-/// Counts and microseconds are whole.
+/// Converts a count or a number of microseconds to an integer.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -146,7 +146,7 @@ fn whole(figure: f64) -> u64 {
 }
 
 impl Note {
-    /// Picks the figures out of what Prometheus reads.
+    /// Takes a sample from Prometheus' text format.
     fn read(metrics: &str) -> Self {
         let snapshot = MetricsSnapshot::parse(metrics);
         Self {
@@ -165,14 +165,14 @@ impl Times {
         Self { count: requests.succeeded as f64, sum_s: requests.sum_s, within: within.collect() }
     }
 
-    /// Those of the requests since then.
+    /// Returns the histogram of the requests since `before`.
     fn since(&self, before: &Self) -> Self {
         let earlier = |place: usize| before.within.get(place).map_or(0.0, |(_, count)| *count);
         let within = self.within.iter().enumerate().map(|(place, (le, count))| (*le, count - earlier(place)));
         Self { count: self.count - before.count, sum_s: self.sum_s - before.sum_s, within: within.collect() }
     }
 
-    /// The time within which this share of the requests was answered, as exact as the buckets are.
+    /// Returns a latency quantile in seconds, at the resolution of the buckets.
     fn quantile_s(&self, share: f64) -> f64 {
         let wanted = share * self.count;
         let (mut from_s, mut below) = (0.0, 0.0);

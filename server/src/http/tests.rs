@@ -1,4 +1,4 @@
-//! The listener in front of a node, with clients that try its limits.
+//! Tests of the HTTP listener's limits, against a real node.
 
 use super::*;
 use crate::rt;
@@ -37,7 +37,7 @@ fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
             rt::sleep(Duration::from_millis(10)).await;
         }
         let mut taken = Vec::new();
-        // It ends with an error or without one, and before its time.
+        // The connection must end early, with or without an error.
         let _ = client.read_to_end(&mut taken).await;
         assert!(taken.len() < 40 << 20);
     });
@@ -67,7 +67,7 @@ fn who_finds_no_place_is_told_so() {
     });
 }
 
-/// Writes a value and expects that it is taken.
+/// Writes a value and asserts success.
 async fn put(at: SocketAddr, key: &str, bytes: usize) {
     let mut client = TcpStream::connect(at).await.unwrap();
     client.write_all(&head(key, bytes)).await.unwrap();
@@ -82,7 +82,7 @@ fn head(key: &str, bytes: usize) -> Vec<u8> {
     format!("PUT /buckets/b/keys/{key} HTTP/1.1\r\n{lines}").into_bytes()
 }
 
-/// All that the listener says until it closes the connection.
+/// Reads until the listener closes the connection.
 async fn told(mut client: TcpStream) -> String {
     let mut told = String::new();
     client.read_to_string(&mut told).await.unwrap();

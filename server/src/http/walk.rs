@@ -1,5 +1,5 @@
-//! Link walking: the objects that links lead to, step by step, as a multipart body of multipart bodies.
-//! Reference: riak_kv_wm_link_walker.erl.
+//! Link walking: follows Riak's object links step by step, and returns a multipart body of multipart bodies. Reference:
+//! riak_kv_wm_link_walker.erl.
 
 use super::{
     asked::{Asked, bucket},
@@ -26,9 +26,9 @@ use std::{collections::BTreeSet, mem};
 const STEPS_MAX: usize = 64;
 /// The most objects that one step may lead to.
 const OBJECTS_MAX: usize = 10_000;
-/// The most bytes of their buckets and keys.
+/// The most bytes of bucket names and keys in one step.
 const NAMES_BYTES_MAX: usize = 8 << 20;
-/// How many of them are read at once.
+/// The number of objects that are read concurrently.
 const READS_MAX: usize = 8;
 const SIBLING_VTAGS: HeaderName = HeaderName::from_static("x-riak-sibling-vtags");
 
@@ -47,7 +47,7 @@ pub(super) async fn get(
     }
     let steps = Step::read(steps).map_err(|error| Refusal::bad_request(format!("{error}\n")))?;
     let http = asked.http;
-    // What the answer may have, whatever the objects turn out to be.
+    // Reserve the largest possible response, since the objects' sizes are unknown.
     let mut bytes_left = http.limits.body_bytes_max;
     let share = http.budget.take(http, bytes_left).await?;
     let (start, _) = read(asked, path, key, true).await?.ok_or_else(Refusal::not_found)?;
@@ -129,7 +129,7 @@ fn too_much(what: &str) -> Refusal {
     ))
 }
 
-/// An object that is there.
+/// Reads an object, if it exists.
 async fn read(
     asked: &Asked<'_>,
     path: &BucketPath,
@@ -142,7 +142,7 @@ async fn read(
     Ok(found.map(|found| (found, meter)))
 }
 
-/// An object as a part: its newest value, and how to get the others.
+/// Converts an object to a part: its newest value, and the vtags of its siblings.
 fn part(mut found: Fetched, path: &BucketPath, key: &[u8]) -> Result<Part, Refusal> {
     let newest = found.siblings.iter().position(|sibling| !sibling.is_deleted()).unwrap_or(0);
     let newest = found.siblings.remove(newest);

@@ -1,4 +1,4 @@
-//! Decides whether two clusters can be linked although one of them holds restored data (docs/protocols.md §12).
+//! Safety check of a replication link between clusters of which one holds restored data (docs/protocols.md §12).
 //!
 //! A restored backup merges with the cluster that it came from like a stale replica. That is safe only while that cluster
 //! has every tombstone since the backup, and only if the restore has kept the backup's dots.
@@ -18,7 +18,7 @@ const SAMPLE_WITHIN: Duration = Duration::from_secs(4);
 const SUSPECTS_MAX: usize = 12;
 const SUSPECT_BYTES_MAX: usize = 1_500;
 
-/// How the errors end that make a link unsafe.
+/// The remedy that ends each error about an unsafe link.
 const SAFE_WAY: &str = "Start a new, empty cluster in place of the restored one, and link that: the link copies the data. \
                         Then restore only what the link does not carry. `--again` links the two in spite of this";
 
@@ -95,7 +95,7 @@ impl Provenance {
         Ok(())
     }
 
-    /// Whether one of the two clusters has forgotten a delete that the other has not seen.
+    /// Whether one of the two clusters has collected a tombstone that the other has not seen.
     fn would_resurrect(&self, restore: &Origin, restored: &Self) -> bool {
         let own_restore = self.restores.iter().find(|own| own.lineage == restore.lineage);
         if own_restore.is_none() && !self.related.contains(&restore.lineage) {

@@ -1,4 +1,4 @@
-//! How many bytes of keys and values answers have.
+//! Response sizes for metering: the bytes of keys and values.
 
 use super::{Parts, Updated};
 use crate::meter::{Meter, Metered};
@@ -9,7 +9,7 @@ use rondel_dt::Kind;
 use rondel_kv::{DataType, Deleted, Fetched, Match, Matches, Props, Sibling};
 use std::sync::Arc;
 
-/// What has bytes of keys and values.
+/// A response with a size in bytes of keys and values.
 trait Weigh {
     fn len_bytes(&self) -> usize;
 }
@@ -74,7 +74,7 @@ impl<T: Weigh> Weigh for (Kind, T) {
     }
 }
 
-/// Answers of which a client learns no keys or values.
+/// Implements metering for responses without keys or values.
 macro_rules! weightless {
     ($($answer:ty),*) => { $(impl Weigh for $answer {
         fn len_bytes(&self) -> usize {

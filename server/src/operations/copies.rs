@@ -1,11 +1,10 @@
-//! Copies of what is stored already, after the `n_val` of a bucket or of a bucket type was changed.
+//! Replication factor changes: adds or removes replicas of existing keys after an `n_val` has changed.
 //!
-//! One node goes through the keys and reads each from all slots that it should have: those that lack it get it after the
-//! read. When every slot has every key, this is noted among the properties, and nobody looks again. Until then a read that
-//! finds nothing asks once more where objects with fewer copies are.
+//! After an increase, one node reads every key from all its slots, so that read repair fills the new ones. It then
+//! records completion in the properties. Until then, a read that finds nothing asks the former replicas again.
 //!
-//! Where it was lowered, the copies that are too many are removed, and this is noted in the same way. A node that has not
-//! heard of the new number would look for them, so all members must have been there for a while.
+//! After a decrease, surplus replicas are removed, and completion is recorded likewise. A node that has not learned the
+//! new `n_val` would still read them, so removal waits until all members have been up for a while.
 
 use crate::services::{Registered, ServiceRegistry};
 use bytes::Bytes;
@@ -14,20 +13,20 @@ use rondel_core::{Cluster, env::Env, node::MemberState};
 use rondel_kv::{Bucket, Client, ListError, ListOptions, Need, Reads, ShortOfCopies, SurplusCopies};
 use std::time::{Duration, Instant};
 
-/// How often the properties are looked at.
+/// The pause between two checks of the properties.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Keys that are read at once: clients come first.
+/// The number of keys that are read concurrently. It is low, so that clients take priority.
 const KEYS_AT_ONCE: usize = 8;
-/// How often a key is read until all slots have it. What is still missing then comes with the next round.
+/// The most reads of one key in a round. A key that is still incomplete waits for the next round.
 const READS_MAX: usize = 5;
-/// Between two reads of a key, so that what was missing can arrive.
+/// The pause between two reads of a key, for read repair to complete.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long it may take to go through one bucket.
+/// The timeout for processing one bucket.
 const BUCKET_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Makes copies wherever they are missing, and removes them where they are too many, for as long as the node runs.
+/// Adds missing replicas and removes surplus ones after each change of an `n_val`, for as long as the node runs.
 ///
-/// Covers objects and data types. [`run_with_registry`] covers further services.
+/// Covers objects and CRDTs. [`run_with_registry`] covers further services.
 pub async fn run(cluster: Cluster, client: Client) {
     run_with_registry(ServiceRegistry::new(&cluster, client)).await;
 }
@@ -40,7 +39,7 @@ pub async fn run_with_registry(registry: ServiceRegistry) {
     // Surplus replicas are removed only after all members have been up this long. By then every member has learned the
     // lower `n_val`, and every request that it began earlier has passed its deadline.
     let grace = cluster.deadline_max() * 2;
-    // Since when all members are up, and these have too many copies.
+    // The buckets and types with surplus replicas, each with the time since which all members have been up.
     let mut surplus_since: Vec<(SurplusCopies, Instant)> = Vec::new();
     loop {
         env.sleep(LOOK_EVERY).await;
@@ -73,7 +72,7 @@ struct Copier {
 }
 
 impl Copier {
-    /// Whether it is this node's turn: that of the node which serves a certain key of the bucket, or of the type.
+    /// Whether this node is responsible: the one that serves a fixed key of the bucket or type is.
     fn is_for(&self, kind: &Bytes, bucket: Option<&Bucket>, name: &str) -> bool {
         let of_type = || Bucket::typed(kind.clone(), kind.clone()).ok();
         let bucket = bucket.cloned().or_else(of_type);
@@ -114,7 +113,7 @@ impl Copier {
         }
     }
 
-    /// Sees to it that all objects of a bucket, or of a type, have the copies that they should; how many do not yet.
+    /// Adjusts the replicas of every key in a bucket or type. Returns the number of keys that are not done yet.
     async fn each<'a>(
         &'a self,
         kind: &Bytes,
@@ -155,7 +154,7 @@ impl Copier {
         Ok(left)
     }
 
-    /// Whether only the slots that a key should have hold it, after a few tries at most.
+    /// Removes a key's surplus replicas, with a few retries. Returns whether none remain.
     async fn is_nowhere_else(&self, bucket: Bucket, key: Bytes, registered: Registered) -> bool {
         for _ in 0..READS_MAX {
             if registered.service.remove_surplus(&bucket, &key).await {
@@ -166,7 +165,7 @@ impl Copier {
         false
     }
 
-    /// Whether all slots that a key should have hold it, after a few reads at most.
+    /// Reads a key, a few times at most, until all its slots hold it. Returns whether they do.
     async fn is_everywhere(&self, bucket: Bucket, key: Bytes, registered: Registered) -> bool {
         let reads = Reads { r: Some(Need::All), notfound_ok: Some(false), ..Reads::default() };
         for _ in 0..READS_MAX {

@@ -1,5 +1,5 @@
-//! Data types: reading and changing one. A bucket's type says which its keys have; those of buckets without a type are
-//! counters, as of Riak 1.4.
+//! CRDT operations: fetch and update. The bucket type determines the CRDT. Default-type buckets hold the legacy
+//! counters of Riak 1.4.
 
 use super::{
     Needs, Operation,
@@ -17,17 +17,17 @@ use rondel_kv::{Bucket, DEFAULT_TYPE, DataType, NameError, Props, Reads};
 use rondel_proto::riak::RiakError;
 use std::sync::Arc;
 
-/// Which data type the keys of a bucket have, for somebody who is about to read or change one.
+/// Looks up a bucket's data type, ahead of a fetch or an update.
 pub(crate) struct Holds {
     pub(crate) bucket: Bucket,
-    /// What is to be done then.
+    /// The permissions of the operation that follows.
     pub(crate) to: &'static [Permission],
 }
 
 impl Holds {
-    /// To read it.
+    /// The permissions for a fetch.
     pub(crate) const READ: &'static [Permission] = &[MayGet];
-    /// To change it.
+    /// The permissions for an update.
     pub(crate) const CHANGE: &'static [Permission] = &[MayPut];
 }
 
@@ -59,7 +59,7 @@ fn held(on: &Services, bucket: &Bucket) -> Result<(DataType, Arc<Props>), Error>
     Ok((props.datatype.ok_or(RiakError::NoDataType)?, props))
 }
 
-/// Reads a data type.
+/// Reads a CRDT.
 pub(crate) struct Fetch {
     pub(crate) bucket: Bucket,
     pub(crate) key: Bytes,
@@ -80,21 +80,21 @@ impl Operation for Fetch {
     }
 }
 
-/// Changes a data type; without a key, one is made.
+/// Updates a CRDT. Without a key, the server generates one.
 pub(crate) struct Update {
     pub(crate) bucket: Bucket,
     pub(crate) key: Option<Bytes>,
     pub(crate) change: Change,
-    /// What the writer has seen.
+    /// The client's causal context.
     pub(crate) context: Option<Context>,
-    /// Whether it is told what came of it.
+    /// Whether to return the resulting value.
     pub(crate) return_value: bool,
     pub(crate) writes: AskedWrites,
 }
 
-/// What an update gives.
+/// The result of an update.
 pub(crate) struct Updated {
-    /// The key, if it was made.
+    /// The key, if the server generated it.
     pub(crate) made: Option<Bytes>,
     /// The value, if it was asked for.
     pub(crate) value: Option<Fetched>,

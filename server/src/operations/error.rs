@@ -1,4 +1,4 @@
-//! Why an operation was not carried out. Each interface says it in its own words.
+//! Errors of operations. Each interface maps them to its own responses.
 
 use crate::quotas::Exceeded;
 use rondel_access::Denied;
@@ -9,7 +9,7 @@ use rondel_proto::riak::RiakError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// Somebody may not do this.
+    /// The client lacks a permission.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The user may change these properties, but not the replica count of the cluster.
@@ -18,45 +18,45 @@ pub(crate) enum Error {
          lower n_val, or have an operator run `rondel cluster replicas {n_val}`"
     )]
     RaisesReplicas { denied: Denied, n_val: u8 },
-    /// More is kept, or asked for, than is allowed.
+    /// A quota or a rate limit is exceeded.
     #[error(transparent)]
     Quota(Exceeded),
-    /// A name can't be used.
+    /// A name is invalid or unknown.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// Riak has words for it.
+    /// An error that Riak defines.
     #[error(transparent)]
     Riak(#[from] RiakError),
-    /// The request can't be meant, whoever serves it. Nothing was done.
+    /// The request is invalid. Nothing was changed.
     #[error("{0}")]
     Bad(String),
-    /// What a client has sent as the context of an object is none.
+    /// The client's causal context is malformed.
     #[error(transparent)]
     Context(#[from] BadContext),
-    /// The replicas did not answer as asked.
+    /// The quorum was not met.
     #[error("{0}")]
     Request(RequestError, Side),
-    /// A plain read has found a data type.
+    /// An object read has found a CRDT.
     #[error(transparent)]
     HoldsDataType(GetError),
-    /// A data type would become too large. Nothing was done.
+    /// A CRDT would become too large. Nothing was changed.
     #[error(transparent)]
     ValueTooLarge(UpdateError),
     /// A write was refused.
     #[error(transparent)]
     Write(PutError),
-    /// A query can't be meant.
+    /// A query is invalid.
     #[error(transparent)]
     Query(QueryError),
-    /// Properties can't be changed like this.
+    /// A change of properties has failed.
     #[error(transparent)]
     Props(PropsError),
-    /// The default bucket type is not for clients to change: Riak's expect that.
+    /// Clients can't change the default bucket type, as Riak's clients expect.
     #[error("the default bucket type is changed with `rondel bucket-type update default`, not by clients")]
     DefaultType,
 }
 
-/// Which names a request's quorums have.
+/// Whether errors name a request's quorums as those of a read or of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     Read,

@@ -1,4 +1,4 @@
-//! Which buckets and keys there are, and who serves one.
+//! Listing operations: buckets, keys, and a key's preference list.
 
 use super::{
     Needs, Operation, Parts,
@@ -12,7 +12,7 @@ use rondel_core::node::ServedSlot;
 use rondel_kv::{Bucket, ListOptions};
 use std::time::Duration;
 
-/// The keys of a bucket, whatever they hold. One with an object and a counter comes twice.
+/// Lists the keys of a bucket. A key with both an object and a legacy counter appears twice.
 pub(crate) struct Keys {
     pub(crate) bucket: Bucket,
     pub(crate) timeout: Option<Duration>,
@@ -31,7 +31,7 @@ impl Operation for Keys {
     }
 }
 
-/// The buckets of a type that hold keys.
+/// Lists the non-empty buckets of a type.
 pub(crate) struct Buckets {
     pub(crate) kind: Bytes,
     pub(crate) timeout: Option<Duration>,
@@ -50,7 +50,7 @@ impl Operation for Buckets {
     }
 }
 
-/// Who serves a key now.
+/// Returns the active preference list of a key.
 pub(crate) struct Preflist {
     pub(crate) bucket: Bucket,
     pub(crate) key: Bytes,

@@ -1,8 +1,8 @@
-//! What clients can ask of a node, whichever interface they speak. An interface translates its messages into these
-//! operations and their answers back, and has no other way to the data.
+//! The protocol-independent layer of client operations. Each interface translates its messages to these operations, and
+//! has no other path to the data.
 //!
-//! Each operation says beside its code which permissions it needs. There is no default, so one without them does not
-//! compile. [`rondel_access`] says who has them.
+//! Each operation declares the permissions that it needs. There is no default, so an operation without them does not
+//! compile. [`rondel_access`] checks them.
 
 mod bytes;
 pub mod copies;
@@ -38,7 +38,7 @@ use rondel_core::Cluster;
 use rondel_kv::{Bucket, Client};
 use std::{future::Future, pin::Pin, sync::Arc};
 
-/// What somebody must be allowed to do for an operation: all of it.
+/// The permissions that an operation needs, all of them, and the resource that it needs them on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Needs<'a> {
     pub(crate) all: &'static [Permission],
@@ -57,24 +57,25 @@ impl<'a> Needs<'a> {
 
 /// The permissions of operations whose responses are streams.
 const STREAMED: [Permission; 3] = [Permission::ListKeys, Permission::ListBuckets, Permission::Index];
-/// What the audit log tells of, whoever does it.
+/// The permissions whose every use is audited.
 const CHANGES: [Permission; 2] = [Permission::SetBucket, Permission::SetBucketType];
 
-/// One thing that clients can ask for.
+/// An operation that clients can request.
 pub(crate) trait Operation: Send + Sync + Sized {
-    /// What it gives. Where a client may be sent less than that, it is not [`Metered`]: whoever sends it counts it.
+    /// The result. If a client may be sent only part of it, it is not [`Metered`], and the interface counts what it
+    /// sends.
     type Answer;
 
-    /// Whether it is a client's request, and not only a part of one.
+    /// Whether it counts as a client request, as opposed to a step of one.
     const IS_REQUEST: bool = true;
 
     /// Whether it stores data, and so needs room in the quotas unless it [shrinks](Self::shrinks) a value.
     const STORES: bool = false;
 
-    /// What whoever asks for it must be allowed to do.
+    /// Returns the permissions that the client must have.
     fn needs(&self) -> Needs<'_>;
 
-    /// The bytes of keys and values that it brings.
+    /// Returns the bytes of keys and values in the request.
     fn brings(&self) -> usize {
         0
     }
@@ -89,19 +90,19 @@ pub(crate) trait Operation: Send + Sync + Sized {
         None
     }
 
-    /// What can be said against it before it is carried out. An interface asks before it takes a long body.
+    /// Validates the operation without running it. An interface calls this before it reads a large body.
     fn check(&self, _on: &Services) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Carries it out.
+    /// Runs the operation.
     fn run(self, on: &Services) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
 }
 
-/// An answer in parts. An error is the last one.
+/// A streamed result. An error is its last item.
 pub(crate) type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Error>> + Send>>;
 
-/// An answer in parts that begins when it is looked at: for interfaces whose answers are streams anyway.
+/// Flattens a future of a stream into a lazy stream, for interfaces that stream their responses anyway.
 pub(crate) fn parts<T: Send + 'static>(
     answer: impl Future<Output = Result<Parts<T>, Error>> + Send + 'static,
 ) -> Parts<T> {
@@ -112,7 +113,7 @@ pub(crate) fn parts<T: Send + 'static>(
     Box::pin(parts)
 }
 
-/// The node, as interfaces see it.
+/// Authorizes, meters and runs operations for the interfaces.
 #[derive(Clone)]
 pub(crate) struct Server {
     services: Arc<Services>,
@@ -127,7 +128,7 @@ impl Server {
         Self { services: Arc::new(Services::new(client, registry)), guard }
     }
 
-    /// Carries an operation out for somebody.
+    /// Runs an operation on behalf of a client.
     pub(crate) async fn call<O: Operation<Answer: Metered>>(
         &self,
         who: &Who,
@@ -137,7 +138,7 @@ impl Server {
         Ok(answer.metered(meter))
     }
 
-    /// The same, with what counts the bytes that are sent of the answer.
+    /// Runs an operation, and also returns the meter that counts the bytes of its response.
     pub(crate) async fn ask<O: Operation>(&self, who: &Who, asked: O) -> Result<(O::Answer, Meter), Error> {
         let needs = asked.needs();
         let bandwidth = self.admit(who, &needs, O::IS_REQUEST)?;

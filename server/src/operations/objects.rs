@@ -1,5 +1,4 @@
-//! Objects: reading, writing and deleting one. What a key of a bucket with a data type holds can be deleted in the same way,
-//! and that there is one can be read.
+//! Object operations: get, put and delete. Deletes, and reads without values, also work on CRDTs.
 
 use super::{
     Needs, Operation,
@@ -29,7 +28,7 @@ pub(crate) struct Get {
 /// What a key holds.
 pub(crate) enum FoundValue {
     Object(Fetched),
-    /// Only told of if the values are left out: a plain read does not give them.
+    /// Returned only by a read without values: an object read does not return a CRDT's value.
     DataType(rondel_dt::Fetched),
 }
 
@@ -57,7 +56,7 @@ impl Operation for Get {
             match on.fetch(&self.bucket, &self.key, kind_of(datatype), &props, &reads).await? {
                 None => return Ok(None),
                 Some(fetched) if self.head => return Ok(Some(FoundValue::DataType(fetched))),
-                // The store says why it does not give the value.
+                // The key-value client reports the error.
                 Some(_) => {}
             }
         }
@@ -69,13 +68,13 @@ impl Operation for Get {
     }
 }
 
-/// Writes an object; without a key, one is made.
+/// Writes an object. Without a key, the server generates one.
 pub(crate) struct Put {
     pub(crate) bucket: Bucket,
     pub(crate) key: Option<Bytes>,
     pub(crate) content: Content,
     pub(crate) writes: AskedWrites,
-    /// All but the quorums, which are those of `writes`.
+    /// The options, except for the quorums, which come from `writes`.
     pub(crate) options: PutOptions,
 }
 
@@ -110,13 +109,13 @@ impl Operation for Put {
     }
 }
 
-/// Deletes what a key holds: what its writer has seen, or what a read finds.
+/// Deletes the versions in the client's causal context or, without one, those that a read finds.
 pub(crate) struct Delete {
     pub(crate) bucket: Bucket,
     pub(crate) key: Bytes,
-    /// The context of what the writer has seen.
+    /// The client's causal context.
     pub(crate) vclock: Option<Bytes>,
-    /// What counts where R or W is not said.
+    /// The default for R and W.
     pub(crate) rw: Option<u32>,
     pub(crate) reads: AskedReads,
     pub(crate) writes: AskedWrites,
@@ -151,7 +150,7 @@ impl Operation for Delete {
             ..DeleteOptions::default()
         };
         match on.kv.delete_on_nodes(&bucket, &key, options, writes.node_confirms).await? {
-            // Where there is no object, there may be a counter.
+            // A key without an object may hold a legacy counter.
             Deleted::Absent if bucket.kind() == DEFAULT_TYPE => {
                 on.delete(&bucket, &key, None, &props, reads, writes).await
             }

@@ -1,4 +1,4 @@
-//! The properties of buckets and bucket types.
+//! Operations on bucket and bucket type properties.
 
 use super::{
     Needs, Operation,
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rondel_kv::{Bucket, DEFAULT_TYPE, Props, PropsChange};
 use std::sync::Arc;
 
-/// The properties of a bucket.
+/// Gets the properties of a bucket.
 pub(crate) struct BucketProps {
     pub(crate) bucket: Bucket,
 }
@@ -27,7 +27,7 @@ impl Operation for BucketProps {
     }
 }
 
-/// Gives a bucket properties of its own.
+/// Overrides properties for one bucket.
 pub(crate) struct SetBucketProps {
     pub(crate) bucket: Bucket,
     pub(crate) change: PropsChange,
@@ -54,7 +54,7 @@ impl Operation for SetBucketProps {
     }
 }
 
-/// Takes them away.
+/// Resets a bucket to the properties of its type.
 pub(crate) struct ResetBucketProps {
     pub(crate) bucket: Bucket,
 }
@@ -71,7 +71,7 @@ impl Operation for ResetBucketProps {
     }
 }
 
-/// The properties of a bucket type.
+/// Gets the properties of a bucket type.
 pub(crate) struct TypeProps {
     pub(crate) kind: Bytes,
 }
@@ -88,7 +88,7 @@ impl Operation for TypeProps {
     }
 }
 
-/// Changes the properties of a bucket type, but not of the default one: that is an operator's to do.
+/// Changes the properties of a bucket type. Only an operator can change the default type.
 pub(crate) struct SetTypeProps {
     pub(crate) kind: Bytes,
     pub(crate) change: PropsChange,

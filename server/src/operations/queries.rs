@@ -1,4 +1,4 @@
-//! Queries of secondary indexes, in pages that are asked for one by one.
+//! Secondary index queries, fetched page by page.
 //!
 //! Several services may have keys in one bucket, so a query for keys merges the entries of all of them in one order. A key
 //! appears once for each service that has it, in the order in which the services were registered.
@@ -11,26 +11,26 @@ use rondel_buckets::type_prefix;
 use rondel_core::request::{IndexEntry, IndexPage, IndexQuery, RequestError};
 use rondel_kv::{BUCKET_INDEX, Bucket, Indexed, KEY_INDEX, Matches, QueryOptions, Terms};
 
-/// Matches that are asked for at once, where a client does not say how many it wants.
+/// The page size if the client sets no limit.
 const PAGE_MATCHES: usize = 1_000;
 
-/// Whether an index is that of all objects of a bucket, for which a term means nothing.
+/// Whether the index is `$bucket`, which matches all keys and ignores the term.
 pub(crate) fn is_bucket_index(index: &[u8]) -> bool {
     index.eq_ignore_ascii_case(BUCKET_INDEX)
 }
 
-/// Whether the terms of an index say more than the keys, and so can be asked for: `riak_index:return_terms/2`.
+/// Whether the index has terms other than its keys, which a query can return: `riak_index:return_terms/2`.
 pub(crate) fn has_terms(index: &[u8]) -> bool {
     !is_bucket_index(index) && !index.eq_ignore_ascii_case(KEY_INDEX)
 }
 
-/// What an index has. Only the last page has a continuation, if there may be more than was wanted.
+/// Queries an index. Only the last page has a continuation, and only if more matches may follow.
 pub(crate) struct Query {
     pub(crate) bucket: Bucket,
     pub(crate) index: Bytes,
     pub(crate) terms: Terms,
     pub(crate) options: QueryOptions,
-    /// How many matches are wanted; none for all.
+    /// The number of matches still wanted; `None` for all.
     pub(crate) left: Option<usize>,
 }
 
@@ -65,7 +65,7 @@ impl Query {
             on.kv.query_in(&Entries::of_keys(on, bucket), bucket, index, terms, options.clone()).await?
         };
         *left = left.map(|left| left - found.matches.len());
-        // Whoever asks for pages gets what was found when the time was over, and how to go on.
+        // On a timeout, a paginated query returns its matches so far, with a continuation.
         let is_cut = left.is_some() && found.matches.len() < wanted;
         if found.continuation.is_none() || *left == Some(0) || is_cut {
             return Ok((found, None));
@@ -75,7 +75,7 @@ impl Query {
     }
 }
 
-/// A page of the keys of a bucket in their order, from one on.
+/// Reads one page of a bucket's keys in order, from a start key.
 pub(crate) struct KeysFrom {
     pub(crate) bucket: Bucket,
     pub(crate) first: Bytes,

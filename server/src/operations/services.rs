@@ -1,8 +1,8 @@
-//! The stores behind the operations: objects of `rondel-kv` and data types of `rondel-dt`, which share buckets and their
+//! The services behind the operations: objects (`rondel-kv`) and CRDTs (`rondel-dt`), which share buckets and their
 //! properties.
 //!
-//! References: riak_kv_pb_crdt.erl, riak_kv_pb_counter.erl. Differences: counters of buckets without a type are no objects,
-//! so a plain read does not find them.
+//! References: riak_kv_pb_crdt.erl, riak_kv_pb_counter.erl. Difference from Riak: legacy counters are not objects, so
+//! an object read does not find them.
 
 use super::error::{Error, Side};
 use crate::{
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Operations on one key call `kv` and `dt` directly. Listings and key queries go through the registry.
 #[derive(Clone)]
 pub(crate) struct Services {
-    /// Knows the properties of buckets, too.
+    /// Also provides the bucket properties.
     pub(super) kv: Client,
     pub(super) dt: DataTypes,
     pub(super) registry: ServiceRegistry,
@@ -34,7 +34,7 @@ impl Services {
         self.kv.buckets().props(bucket)
     }
 
-    /// Reads a data type.
+    /// Reads a CRDT.
     pub(super) async fn fetch(
         &self,
         bucket: &Bucket,
@@ -46,7 +46,7 @@ impl Services {
         Ok(self.dt.fetch(bucket, &row(bucket, key)?, kind, props, reads).await?)
     }
 
-    /// Deletes what a key holds of a data type: what the client has read, or what a read finds.
+    /// Deletes a CRDT: the state in the client's causal context or, without one, the state that a read finds.
     pub(super) async fn delete(
         &self,
         bucket: &Bucket,

@@ -1,4 +1,4 @@
-//! Bounds on the shape of a request, checked before it is decoded (docs/limits.md).
+//! Limits on the field count and nesting of a Protocol Buffers request, checked before decoding (docs/limits.md).
 //!
 //! A field of two bytes can decode to a struct of a hundred or more, so the length of a frame bounds neither the memory nor
 //! the time of decoding. This walks the encoded message without allocating, and stops at the first limit.
@@ -35,7 +35,7 @@ pub(super) fn check(code: Code, payload: &[u8]) -> Result<(), RiakError> {
     }
 }
 
-/// A message, as far as it matters which of its fields are messages too.
+/// A message type, reduced to which of its fields are nested messages.
 #[derive(Clone, Copy)]
 enum Shape {
     /// A message without nested messages.

@@ -1,10 +1,9 @@
-//! One client's connection: frames in, answers out, in order, one at a time.
+//! One Protocol Buffers connection: handles requests one at a time, in order.
 //!
-//! Whatever a client sends, the answer is a message or the end of the connection. A request that can't be served gets
-//! Riak's error and the connection goes on; bytes that don't decode get Riak's error and the connection ends, since
-//! nothing after them can be trusted; what the client still sends is read and dropped until it has seen the error. An answer
-//! leaves as soon as it is complete; requests that the client has sent in
-//! the meantime wait in the socket and the buffer, of which at most one frame is held.
+//! Every input leads to a response or to the end of the connection. A failed request gets Riak's error, and the
+//! connection continues. Undecodable bytes get Riak's error and end the connection, since the framing is lost; further
+//! input is drained so that the client receives the error. Each response is sent as soon as it is complete. Pipelined
+//! requests wait in the socket and in a buffer of at most one frame.
 
 use super::{BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
 use crate::{
@@ -27,19 +26,19 @@ use tokio::{
     sync::{OwnedSemaphorePermit, watch},
 };
 
-/// What is read at once, and what an idle connection keeps.
+/// The size of one read, and of an idle connection's buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 /// Larger frames are counted against the budget of all connections and leave no buffer behind.
 const SMALL_FRAME_BYTES: usize = 64 << 10;
-/// A stream of answers leaves in pieces of about this.
+/// A streamed response is flushed in chunks of about this size.
 const OUT_BYTES: usize = 64 << 10;
 /// The longest client id that is kept for a client.
 const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 
-/// Who takes a stream may work on each part before the next one: so many times as long as others he may take nothing.
+/// Multiplies the write timeout for streams, because a client may process each part before it reads the next.
 const STREAM_PATIENCE: u32 = 5;
 
-/// How often a client may say who it is on one connection, as in Riak.
+/// The most login attempts on one connection, as in Riak.
 const LOGINS_MAX: u8 = 3;
 
 /// Why a connection ended.
@@ -75,9 +74,9 @@ enum Next {
     Tls,
 }
 
-/// Why a request got no answer of its own kind.
+/// Why a request got no regular response.
 enum Refusal {
-    /// Tell the client; the connection goes on.
+    /// Send an error, and keep the connection.
     Error(RiakError),
     /// The connection ends.
     End(End),
@@ -103,13 +102,13 @@ pub(super) struct Connection<'a, S> {
     received: BytesMut,
     out: BytesMut,
     client_id: Bytes,
-    /// When the last answer was taken, or the first bytes of the request after it arrived.
+    /// When the last response was written, or the first bytes of the next request arrived.
     active: Instant,
     /// When the last bytes arrived.
     heard: Instant,
-    /// The answer at hand is a stream of which something has left.
+    /// Whether the current response is a stream that is partly sent.
     is_streaming: bool,
-    /// Wakes the connection now and then to look at the clock.
+    /// Wakes the connection periodically to check its timeouts.
     alarm: BoxFuture,
 }
 
@@ -133,7 +132,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         }
     }
 
-    /// Serves the client until either side has had enough.
+    /// Serves the client until either side closes.
     pub(super) async fn run(mut self, mut stop: watch::Receiver<bool>) {
         let mut stopping = pin!(async move {
             let _ = stop.wait_for(|&stop| stop).await;
@@ -201,7 +200,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         if self.logins_left == 0 { Err(End::Stranger) } else { Ok(Next::Request) }
     }
 
-    /// Tells the client what is wrong with its bytes. Gives why the connection ends.
+    /// Sends the client a protocol error, and returns why the connection ends.
     async fn part(&mut self, end: End, stopping: &mut (impl Future<Output = ()> + Unpin)) -> End {
         pbc::put_error(&mut self.out, &RiakError::Unprocessable(end.to_string()));
         if let Err(end) = self.flush().await {
@@ -215,7 +214,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         end
     }
 
-    /// The next whole frame, and its share of the budget if it is large.
+    /// Returns the next complete frame, with its memory reservation if it is large.
     async fn next_frame(
         &mut self,
         stopping: &mut (impl Future<Output = ()> + Unpin),
@@ -233,7 +232,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         }
     }
 
-    /// Reads what has arrived, or ends: a connection that waits for its first byte may be told to stop.
+    /// Reads more bytes. `stopping` ends only a connection that is waiting for a new request.
     async fn read(&mut self, stopping: &mut (impl Future<Output = ()> + Unpin)) -> Result<(), End> {
         self.received.reserve(BUFFER_BYTES);
         let (shared, between_requests) = (self.shared, self.received.is_empty());
@@ -271,7 +270,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         }
     }
 
-    /// Appends the answer to a request.
+    /// Handles a request, and appends its response.
     async fn answer(&mut self, frame: Frame) -> Result<(), Refusal> {
         let (service, who) = (&self.shared.service, &self.who.clone());
         let payload = frame.payload;
@@ -354,7 +353,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         if request.client_id.len() > CLIENT_ID_BYTES_MAX {
             return Err(RiakError::Other(format!("a client id has at most {CLIENT_ID_BYTES_MAX} bytes")));
         }
-        // A slice of the frame would keep the frame.
+        // A slice would pin the whole frame in memory.
         self.client_id = Bytes::copy_from_slice(&request.client_id);
         self.put_empty(Code::RpbSetClientIdResp);
         Ok(())
@@ -373,7 +372,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         Ok(())
     }
 
-    /// A stream in frames with a last one that says so; otherwise all in one.
+    /// Answers an index query: in several frames with a final `done` if it streams, and otherwise in one.
     async fn index(&mut self, request: RpbIndexReq) -> Result<(), Refusal> {
         let (shared, who) = (self.shared, self.who.clone());
         let is_stream = request.stream == Some(true);
@@ -382,7 +381,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         while let Some(part) = parts.next().await.transpose()? {
             all.continuation = part.continuation.clone();
             if is_stream {
-                // Clients can't tell what a frame without matches is, unless it is the last.
+                // Clients can't interpret a frame without matches, unless it is the last.
                 if !part.keys.is_empty() || !part.results.is_empty() {
                     self.put(&RpbIndexResp { continuation: None, ..part })?;
                     self.flush_if_full().await?;
@@ -445,8 +444,8 @@ impl<'a, S: PbService> Connection<'a, S> {
         pbc::put(&mut self.out, message).map_err(|_| RiakError::TooLarge)
     }
 
-    /// A large answer's share of the budget until the client has taken it. If slow clients hold all of it, the answer is
-    /// refused.
+    /// Reserves memory for a large response until the client has read it. If slow clients hold the whole budget, the
+    /// response is replaced by an error.
     fn hold_answer(&mut self) -> Option<OwnedSemaphorePermit> {
         if self.out.len() <= SMALL_FRAME_BYTES {
             return None;
@@ -467,7 +466,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         self.flush().await
     }
 
-    /// Hands all answers to the client. Only a client that is slow to take them costs a timer.
+    /// Writes all pending responses. A timer is set only if the write blocks.
     async fn flush(&mut self) -> Result<(), End> {
         let written = match self.line.try_write(&self.out) {
             Ok(written) => written,
@@ -500,13 +499,13 @@ fn units_of(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(BUDGET_UNIT_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// Waits for a share of the budget if the frame that is arriving is large.
+/// Waits for a memory reservation if the incoming frame is large.
 async fn reserve_budget<S>(shared: &Shared<S>, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, End> {
     if bytes <= SMALL_FRAME_BYTES {
         return Ok(None);
     }
     let acquire = Arc::clone(&shared.budget).acquire_many_owned(units_of(bytes));
     let acquired = shared.env.timeout(shared.limits.transfer, acquire).await;
-    // The semaphore is never closed: what ends the wait is time.
+    // The semaphore is never closed, so only the timeout fails.
     acquired.ok().and_then(Result::ok).map(Some).ok_or(End::Slow)
 }

@@ -1,10 +1,10 @@
-//! Objects as Protocol Buffers have them.
+//! Conversion between objects and Protocol Buffers messages.
 
 use bytes::Bytes;
 use rondel_kv::{Content, Fetched, Link, Sibling};
 use rondel_proto::riak::messages::*;
 
-/// All siblings of an object.
+/// Converts all siblings of an object.
 pub(super) fn contents(fetched: Fetched) -> Vec<RpbContent> {
     fetched.siblings.into_iter().map(content).collect()
 }
@@ -47,7 +47,7 @@ fn pair((key, value): (Vec<u8>, Option<Vec<u8>>)) -> RpbPair {
     RpbPair { key: key.into(), value: value.map(Bytes::from) }
 }
 
-/// What a client wants to write.
+/// Converts the content of a client's write.
 pub(super) fn content_of(content: RpbContent) -> Content {
     let bytes = |field: Option<Bytes>| field.map(|bytes| bytes.to_vec());
     let pairs = |pairs: Vec<RpbPair>| -> Vec<(Vec<u8>, Option<Vec<u8>>)> {

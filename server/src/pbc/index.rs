@@ -1,4 +1,4 @@
-//! Queries of secondary indexes over Protocol Buffers. Reference: riak_kv_pb_csbucket.erl, riak_kv_pb_index.erl.
+//! Secondary index queries over Protocol Buffers. Reference: riak_kv_pb_csbucket.erl, riak_kv_pb_index.erl.
 
 use crate::{
     operations::{Error, Query, Server, Who, has_terms, is_bucket_index, parts},
@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt as _};
 use rondel_kv::{Match, Matches, QueryOptions, Terms};
 use rondel_proto::riak::{RiakError, messages::*};
 
-/// The answer to a query in parts; the last one has the continuation, if there is more.
+/// Streams the results of a query. The last part has the continuation, if there are more.
 pub(super) fn query(
     server: &Server,
     who: &Who,

@@ -1,9 +1,9 @@
-//! What the requests of Riak's Protocol Buffers interface mean.
+//! Request handlers of Riak's Protocol Buffers API.
 //!
 //! References: riak_kv_pb_object.erl, riak_kv_pb_bucket.erl, riak_core_pb_bucket.erl, riak_kv_pb_crdt.erl,
-//! riak_kv_pb_counter.erl. Differences: the default bucket type keeps siblings unless it is told otherwise, and says so
-//! in its properties; `asis` is refused, and the client's own vtag and modification time are not taken over, as only the
-//! store issues them. For the same reason a version vector of a Riak cluster counts as none.
+//! riak_kv_pb_counter.erl. Differences from Riak: the default bucket type keeps siblings by default, as its properties
+//! show. Only the store issues versions, so `asis` is refused, a client's vtag and modification time are ignored, and a
+//! vector clock from a Riak cluster counts as empty.
 
 use super::{
     PbService,
@@ -28,14 +28,14 @@ use rondel_kv::{Client, Condition, PutOptions};
 use rondel_proto::riak::{RiakError, messages::*};
 use std::time::Duration;
 
-/// The node behind the listener.
+/// Handles Protocol Buffers requests on a node.
 pub struct KvService {
     server: Server,
     node: Bytes,
 }
 
 impl KvService {
-    /// Serves what this node serves.
+    /// Returns the request handler of a node.
     pub fn new(cluster: &Cluster, client: Client, guard: Guard) -> Self {
         Self {
             server: Server::new(cluster, client, guard),
@@ -43,7 +43,7 @@ impl KvService {
         }
     }
 
-    /// Reads a data type, or a counter of Riak 1.4.
+    /// Reads a CRDT, or a legacy counter of Riak 1.4.
     async fn read(&self, who: &Who, request: DtFetchReq) -> Result<DtFetchResp, Error> {
         let with_context = request.include_context();
         let asked = Fetch {
@@ -64,7 +64,7 @@ impl KvService {
         Ok(data_types::fetched(kind, fetched, with_context))
     }
 
-    /// Changes a data type, or counts on in a counter of Riak 1.4.
+    /// Updates a CRDT, or increments a legacy counter of Riak 1.4.
     async fn change(&self, who: &Who, request: DtUpdateReq) -> Result<DtUpdateResp, Error> {
         let (with_context, return_value) = (request.include_context(), request.return_body());
         let asked = Update {
@@ -118,7 +118,7 @@ impl PbService for KvService {
             Some(FoundValue::Object(fetched)) => fetched,
         };
         let vclock = fetched.context.to_bytes();
-        // Before `if_modified`: who knows the tombstone's vclock still asks for an object that is gone.
+        // Checked before `if_modified`: a client that has the tombstone's vclock must still get "not found".
         if fetched.is_deleted() {
             let vclock = (request.deletedvclock == Some(true)).then_some(vclock);
             return Ok(RpbGetResp { vclock, ..RpbGetResp::default() });

@@ -1,4 +1,4 @@
-//! What the Protocol Buffers listener reports.
+//! Metrics of the Protocol Buffers listener.
 
 use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
@@ -29,7 +29,7 @@ struct Outcomes {
 }
 
 impl PbMetrics {
-    /// Registers them.
+    /// Registers the metrics with `recorder`.
     pub fn new(recorder: &dyn Recorder) -> Self {
         metrics::with_local_recorder(recorder, || {
             describe_gauge!("rondel_cli_pb_connections", Unit::Count, "Open Protocol Buffers connections");
@@ -61,7 +61,7 @@ impl PbMetrics {
         })
     }
 
-    /// Takes in one request.
+    /// Records one request.
     pub(super) fn answered(&self, code: u8, ok: bool, after: Duration) {
         let outcomes = match Code::from_number(code) {
             Some(Code::RpbGetReq) => &self.get,

@@ -1,8 +1,8 @@
-//! The Protocol Buffers listener: Riak's clients come in here.
+//! The listener for Riak's Protocol Buffers API.
 //!
-//! It owns the sockets; what requests mean is the business of a [`PbService`]. What a client can make it hold is
-//! bounded: the number of connections, the length of a frame, the bytes of large frames over all connections, and the
-//! time for which a connection may send one frame or leave answers unread. An idle one stays as long as there are places.
+//! It owns the sockets, and a [`PbService`] handles the requests. It limits the number of connections, the length of a
+//! frame, the total bytes of large frames, and the time to send a frame or to read a response. An idle connection is
+//! closed only to make room for a new one.
 //!
 //! Reference: riak_api_pb_listener.erl, riak_api_pb_server.erl.
 
@@ -36,9 +36,9 @@ use tokio::sync::{Semaphore, watch};
 /// Large frames are counted against [`PbLimits::frames_bytes_max`] in units of this.
 const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
-/// What the requests of Riak's Protocol Buffers interface mean.
+/// The request handlers of Riak's Protocol Buffers API.
 pub trait PbService: Send + Sync + 'static {
-    /// Who answers.
+    /// Returns the node's name and server version.
     fn server_info(&self) -> RpbGetServerInfoResp;
 
     /// Reads an object.
@@ -58,14 +58,14 @@ pub trait PbService: Send + Sync + 'static {
     /// Deletes an object.
     fn delete(&self, who: &Who, request: RpbDelReq) -> impl Future<Output = Result<(), RiakError>> + Send;
 
-    /// Reads a data type.
+    /// Reads a CRDT.
     fn fetch(
         &self,
         who: &Who,
         request: DtFetchReq,
     ) -> impl Future<Output = Result<DtFetchResp, RiakError>> + Send;
 
-    /// Changes a data type.
+    /// Updates a CRDT.
     fn update(
         &self,
         who: &Who,
@@ -79,49 +79,49 @@ pub trait PbService: Send + Sync + 'static {
         request: RpbCounterGetReq,
     ) -> impl Future<Output = Result<RpbCounterGetResp, RiakError>> + Send;
 
-    /// Counts on in a counter of Riak 1.4.
+    /// Increments a counter of Riak 1.4.
     fn count(
         &self,
         who: &Who,
         request: RpbCounterUpdateReq,
     ) -> impl Future<Output = Result<RpbCounterUpdateResp, RiakError>> + Send;
 
-    /// The keys of a bucket, batch by batch. An error is the last item.
+    /// Lists the keys of a bucket, in batches. An error is the last item.
     fn list_keys(
         &self,
         who: &Who,
         request: RpbListKeysReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send;
 
-    /// The buckets of a type that hold keys, batch by batch. An error is the last item.
+    /// Lists the non-empty buckets of a type, in batches. An error is the last item.
     fn list_buckets(
         &self,
         who: &Who,
         request: RpbListBucketsReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send;
 
-    /// The properties of a bucket.
+    /// Returns the properties of a bucket.
     fn bucket_props(
         &self,
         who: &Who,
         request: RpbGetBucketReq,
     ) -> impl Future<Output = Result<RpbBucketProps, RiakError>> + Send;
 
-    /// The properties of a bucket type.
+    /// Returns the properties of a bucket type.
     fn type_props(
         &self,
         who: &Who,
         request: RpbGetBucketTypeReq,
     ) -> impl Future<Output = Result<RpbBucketProps, RiakError>> + Send;
 
-    /// Gives a bucket properties of its own.
+    /// Overrides properties for one bucket.
     fn set_bucket_props(
         &self,
         who: &Who,
         request: RpbSetBucketReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send;
 
-    /// Takes them away.
+    /// Resets a bucket to the properties of its type.
     fn reset_bucket_props(
         &self,
         who: &Who,
@@ -135,21 +135,21 @@ pub trait PbService: Send + Sync + 'static {
         request: RpbSetBucketTypeReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send;
 
-    /// What an index has, in parts. An error is the last item; the last part has the continuation.
+    /// Streams the results of a secondary index query. An error is the last item; the last part has the continuation.
     fn index(
         &self,
         who: &Who,
         request: RpbIndexReq,
     ) -> impl Stream<Item = Result<RpbIndexResp, RiakError>> + Send;
 
-    /// The objects of a bucket, in parts. An error is the last item; else the last part has `done`.
+    /// Streams the objects of a bucket. An error is the last item; otherwise the last part has `done`.
     fn objects(
         &self,
         who: &Who,
         request: RpbCSBucketReq,
     ) -> impl Stream<Item = Result<RpbCSBucketResp, RiakError>> + Send;
 
-    /// Who serves a key now.
+    /// Returns the active preference list of a key.
     fn preflist(
         &self,
         who: &Who,
@@ -157,20 +157,20 @@ pub trait PbService: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<RpbBucketKeyPreflistItem>, RiakError>> + Send;
 }
 
-/// What clients may take.
+/// Limits on the resources that Protocol Buffers clients can consume.
 #[derive(Debug, Clone, Copy)]
 pub struct PbLimits {
-    /// Connections at once; one more is told so and closed.
+    /// The most concurrent connections. A further client gets an error and is closed.
     pub connections_max: usize,
     /// The longest frame of a request, and so about the largest object.
     pub frame_bytes_max: usize,
-    /// The bytes of large frames that are received, served, or wait for their clients at once. Further requests wait, and
-    /// answers that there is no room for are refused. At least `frame_bytes_max`.
+    /// The total bytes of large request and response frames in memory. Further requests wait, and responses that do not
+    /// fit are refused. At least `frame_bytes_max`.
     pub frames_bytes_max: usize,
-    /// A connection without a request for so long gives its place to a new one, if there is no other.
+    /// At the connection limit, a connection that has been idle this long is evicted for a new one.
     pub idle: Duration,
-    /// A small frame must arrive within this, and a large one has a second more for each 64 KiB. Of either, and of an
-    /// answer, something must move within this.
+    /// The timeout for receiving a frame, plus one second for each 64 KiB of a large one. It is also the longest stall
+    /// within a request or a response.
     pub transfer: Duration,
 }
 
@@ -198,7 +198,7 @@ struct Shared<S> {
     budget: Arc<Semaphore>,
 }
 
-/// Opens the interface of a node.
+/// Prepares the Protocol Buffers interface of a node, and returns the function that serves it.
 pub fn open(node: &Node<'_>) -> Serve {
     let (env, metrics) = (node.cluster.env().clone(), PbMetrics::new(node.recorder));
     let limits = PbLimits { connections_max: node.connections_max, ..PbLimits::default() };

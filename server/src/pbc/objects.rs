@@ -1,9 +1,9 @@
-//! The objects of a bucket in the order of their keys, for who wants all of them. Reference: riak_kv_pb_csbucket.erl.
+//! Bucket folds: streams the objects of a bucket in key order. Reference: riak_kv_pb_csbucket.erl.
 //!
-//! Their keys come from the index, page by page; each object is read as a single one is, so what was acknowledged is there.
-//! Objects are read ahead of the client, as many as there is room for, and no more while it does not take them. How large one
-//! is shows when it has been read, so the first large ones among small ones may need more. The client can go on behind any
-//! key that it has got, at any node.
+//! Keys come from the key index, page by page. Each object is read like a single get, so acknowledged writes are
+//! included. Read-ahead is limited by a memory budget, and pauses while the client does not read. Sizes are known only
+//! after the read, so the first large objects among small ones may exceed the budget. A client can resume after any
+//! key, on any node.
 
 use super::{contents::contents, index::refuse_coverage};
 use crate::{
@@ -24,16 +24,16 @@ use std::sync::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Objects that are read at once, or wait for the client.
+/// The most objects in the read-ahead window.
 const AHEAD_MAX: usize = 128;
-/// The room that they have together. One that is larger has all of it.
+/// The memory budget of the read-ahead window. A larger object takes all of it.
 const AHEAD_KIB: u32 = 16 << 10;
-/// Objects in one part of the answer.
+/// The most objects in one part of the response.
 const PART_MAX: usize = 256;
-/// What an object is given at least.
+/// The least reservation for an object.
 const OBJECT_KIB_MIN: u32 = 128;
 
-/// The answer in parts; the last one says so, and has a continuation if there may be more than was wanted.
+/// Streams the objects. The last part has `done`, and a continuation if more objects may follow the limit.
 pub(super) fn objects(
     server: &Server,
     who: &Who,
@@ -64,18 +64,18 @@ pub(super) fn objects(
     }
 }
 
-/// An object, and the room that it takes.
+/// An object with its memory reservation.
 type Held = (RpbIndexObject, Option<OwnedSemaphorePermit>);
 
 struct ObjectPages {
     found: BoxStream<'static, Result<Held, RiakError>>,
-    /// How many are still wanted; none for all.
+    /// The number of objects still wanted; `None` for all.
     left: Option<usize>,
     last: Option<Bytes>,
 }
 
 impl ObjectPages {
-    /// The next part: whatever is there, and at least one object.
+    /// Returns the next part: all objects that are ready, and at least one.
     async fn next(mut self) -> Result<(RpbCSBucketResp, Option<Self>), RiakError> {
         let most = self.left.map_or(PART_MAX, |left| left.min(PART_MAX));
         let ready = match most {
@@ -104,10 +104,10 @@ struct Reader {
     bucket: Bucket,
     reads: AskedReads,
     only_keys: bool,
-    /// Also keys that hold a counter and no object, without a content.
+    /// Whether to include keys that hold only a legacy counter, without content.
     also_counters: bool,
     room: Arc<Semaphore>,
-    /// What the next object is expected to take.
+    /// The estimated size of the next object.
     next_kib: Arc<AtomicU32>,
 }
 
@@ -122,12 +122,13 @@ impl Reader {
             only_keys: request.only_keys == Some(true),
             also_counters: request.only_keys == Some(false),
             room: Arc::new(Semaphore::new(AHEAD_KIB as usize)),
-            // Few at once, until it is known how large they are.
+            // Read few objects at once until their size is known.
             next_kib: Arc::new(AtomicU32::new(AHEAD_KIB / 4)),
         })
     }
 
-    /// The keys that are asked for. One with an object and a counter comes twice, and is then that of the counter.
+    /// Streams the requested keys. A key with both an object and a counter appears twice, the second time for the
+    /// counter.
     fn keys(
         self,
         request: &RpbCSBucketReq,
@@ -159,7 +160,7 @@ impl Reader {
         })
     }
 
-    /// The keys from one on, or behind those of another page, and what asks for the next ones.
+    /// Returns a page of keys, from a start key or a continuation, with the continuation for the next page.
     async fn page(
         &self,
         first: Bytes,
@@ -171,13 +172,13 @@ impl Reader {
         Ok((page.matches.into_iter().map(|found| found.key).collect(), page.continuation.map(Some)))
     }
 
-    /// Reads an object once there is room for it; none if it has been deleted meanwhile.
+    /// Reads an object once memory is available. Returns `None` if it has been deleted meanwhile.
     async fn read(&self, key: Bytes) -> Result<Option<Held>, RiakError> {
         if self.only_keys {
             return Ok(Some((RpbIndexObject { key, ..RpbIndexObject::default() }, None)));
         }
         let expected = self.next_kib.load(Ordering::Relaxed);
-        // They take their turns, so the one that is wanted next is never the one that waits for room.
+        // The semaphore is fair, so the object that is needed next never waits behind later ones.
         let held = Arc::clone(&self.room).acquire_many_owned(expected).await;
         let held = held.map_err(|_| RiakError::Overload)?;
         let asked = Get { bucket: self.bucket.clone(), key: key.clone(), reads: self.reads, head: false };
@@ -186,14 +187,15 @@ impl Reader {
         let Some(fetched) = object else { return self.counter(key).await };
         let bytes: usize = fetched.siblings.iter().map(|sibling| sibling.content.value.len()).sum();
         let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).clamp(OBJECT_KIB_MIN, AHEAD_KIB);
-        // Grows at once, and shrinks as more and more are small.
+        // The estimate grows at once, and shrinks gradually.
         self.next_kib.store(kib.max(expected / 2), Ordering::Relaxed);
         let vclock = Some(fetched.context.to_bytes());
         let object = RpbGetResp { content: contents(fetched.metered(meter)), vclock, unchanged: None };
         Ok(Some((RpbIndexObject { key, object }, Some(held))))
     }
 
-    /// Names a key that holds a counter, if that is wanted. A listing names all that it has found.
+    /// Returns the entry for a key that holds a counter, if those are wanted. A listing includes every key that it has
+    /// found.
     async fn counter(&self, key: Bytes) -> Result<Option<Held>, RiakError> {
         let object = RpbIndexObject { key: key.clone(), ..RpbIndexObject::default() };
         if self.only_keys {
@@ -208,7 +210,7 @@ impl Reader {
     }
 }
 
-/// The first key after this one.
+/// Returns the smallest key after this one.
 fn behind(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }

@@ -1,4 +1,4 @@
-//! Properties as Protocol Buffers have them: the same names and values as everywhere, in fields.
+//! Conversion between bucket properties and Protocol Buffers messages.
 
 use bytes::Bytes;
 use rondel_kv::{Props, PropsChange};
@@ -8,7 +8,7 @@ use rondel_proto::riak::{
 };
 use serde_json::{Map, Value, json};
 
-/// All that has a field. Riak's clients set again what they have read, so all of it can be.
+/// Converts all properties that have a field. Riak's clients write back what they read, so each must be settable.
 pub(super) fn told(props: &Props) -> RpbBucketProps {
     let props = props.to_json();
     let number = |name: &str| u32::try_from(props.get(name)?.as_u64()?).ok();
@@ -23,7 +23,7 @@ pub(super) fn told(props: &Props) -> RpbBucketProps {
         n_val: number("n_val"),
         allow_mult: truth("allow_mult"),
         last_write_wins: truth("last_write_wins"),
-        // Also where there are none: clients look for the property, and Riak always has it.
+        // Set even without hooks: clients expect the property, and Riak always sends it.
         has_precommit: Some(true),
         precommit,
         has_postcommit: Some(true),
@@ -55,7 +55,7 @@ pub(super) fn told(props: &Props) -> RpbBucketProps {
     }
 }
 
-/// What a client wants to be different.
+/// Converts a client's properties to a change.
 pub(super) fn meant(props: &RpbBucketProps) -> Result<PropsChange, RiakError> {
     let mut given = Map::new();
     let mut give = |name: &str, value: Option<Value>| {
@@ -108,7 +108,7 @@ pub(super) fn meant(props: &RpbBucketProps) -> Result<PropsChange, RiakError> {
     })
 }
 
-/// No property takes null, so what is no text is refused and not altered.
+/// Invalid UTF-8 becomes null, which no property accepts, so it is refused instead of altered.
 fn text(bytes: &[u8]) -> Value {
     std::str::from_utf8(bytes).map_or(Value::Null, Value::from)
 }
@@ -122,7 +122,7 @@ fn repl_mode(value: &Value) -> RpbReplMode {
     }
 }
 
-/// What is no mode is refused by its number.
+/// An unknown mode is passed on as its number, and refused.
 fn of_repl_mode(mode: i32) -> Value {
     match RpbReplMode::try_from(mode) {
         Ok(RpbReplMode::False) => false.into(),

@@ -1,4 +1,4 @@
-//! The listener with a service in a map behind it, over real sockets.
+//! Tests of the Protocol Buffers listener over real sockets, with an in-memory service.
 
 use super::*;
 use crate::rt;
@@ -17,7 +17,7 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(65);
 
-/// Objects in a map. A get of `held` says that it has arrived and is answered when the test lets it go.
+/// Objects in a map. A get of the key `held` signals its arrival, and blocks until the test releases it.
 struct InMap {
     objects: Mutex<BTreeMap<Bytes, RpbContent>>,
     gate: Arc<Gate>,
@@ -152,7 +152,7 @@ impl Fixture {
         TcpStream::connect(&self.address).await.unwrap()
     }
 
-    /// Sends bytes and nothing after them, and gives back all that comes.
+    /// Sends bytes, closes the sending side, and returns everything received.
     async fn converse(&self, bytes: &[u8]) -> Vec<u8> {
         let mut stream = self.stream().await;
         // The listener may have given up on the bytes before they are all sent.
@@ -164,7 +164,7 @@ impl Fixture {
     }
 }
 
-/// Far longer than a test takes: past this something waits for ever.
+/// Far longer than any test takes, so it expires only on a hang.
 const TEST_MAX: Duration = Duration::from_secs(120);
 
 /// Runs a test against a listener, and then stops the listener.
@@ -415,7 +415,7 @@ fn one_connection_too_many_is_told_so() {
         assert_eq!(error_of(&answer), "too many connections");
         first.ping().await.expect("the first one is served on");
         drop(first);
-        // The place is free when the listener has seen the end of the first connection.
+        // The permit is free once the listener has seen the first connection close.
         while fixture.client().await.ping().await.is_err() {}
         fixture
     });
@@ -477,7 +477,7 @@ fn large_requests_take_turns_and_all_get_theirs() {
     });
 }
 
-/// Far more than a socket takes of an answer that nobody reads.
+/// The value is far larger than the socket buffers.
 #[test]
 fn answers_that_slow_clients_leave_unread_take_bounded_memory() {
     let value_bytes = 24 << 20;
@@ -493,7 +493,7 @@ fn answers_that_slow_clients_leave_unread_take_bounded_memory() {
         for _ in 0..2 {
             let mut stream = fixture.stream().await;
             stream.write_all(&frame(&get("large"))).await.unwrap();
-            // The answer has begun, and so it is held.
+            // Once the response has begun, it holds its reservation.
             stream.readable().await.unwrap();
             slow.push(stream);
         }

@@ -1,4 +1,4 @@
-//! Riak's words for what goes wrong.
+//! Error mapping to Riak's Protocol Buffers error messages.
 
 use crate::operations::{Error, Side};
 use rondel_core::reply::{Failure, FailureCode};
@@ -16,7 +16,7 @@ impl From<Error> for RiakError {
             Error::Write(PutError::MatchFound) => Self::MatchFound,
             Error::Write(PutError::Modified) => Self::Modified,
             Error::Write(PutError::NotFound) => Self::NotFound,
-            // The properties are good; the cluster could not decide on them.
+            // The properties are valid, but the cluster could not commit them.
             Error::Props(PropsError::Change(change)) => Self::Other(change.to_string()),
             Error::Props(other) => Self::InvalidProps(other.to_string()),
             Error::DefaultType => Self::InvalidProps("no_default_update".to_owned()),
@@ -32,7 +32,7 @@ impl From<Error> for RiakError {
     }
 }
 
-/// Riak words an unknown type differently where its properties are asked for.
+/// Maps an error of a properties request, for which Riak words an unknown type differently.
 pub(super) fn of_props(error: Error) -> RiakError {
     match error {
         Error::Name(NameError::UnknownType(name)) => RiakError::InvalidBucketType(name),
@@ -40,7 +40,7 @@ pub(super) fn of_props(error: Error) -> RiakError {
     }
 }
 
-/// And where it is listed.
+/// Maps an error of a listing, for which Riak words an unknown type differently.
 pub(super) fn of_list(error: Error) -> RiakError {
     match error {
         Error::Name(NameError::UnknownType(name)) => RiakError::NoBucketType(name),
@@ -62,17 +62,17 @@ fn is_of_store(failure: &Failure) -> bool {
     failure.code == FailureCode::StoreFailed
 }
 
-/// What is said over HTTP, too.
+/// Maps a failed quorum request. The HTTP interface uses this too.
 pub(crate) fn request_error(error: RequestError, side: Side) -> RiakError {
     match error {
-        // Riak's words would hide that somebody must act.
+        // Riak's message would hide that an operator must act.
         RequestError::Unmet { ref failures, .. }
             if failures.iter().any(|(_, failure)| is_of_store(failure)) =>
         {
             RiakError::Other(error.to_string())
         }
         RequestError::Unmet { requirement, need, have, .. } => {
-            // Riak's words have no room for the reasons.
+            // Riak's message has no room for the causes.
             tracing::debug!(%error, "a request fails");
             let which = match (requirement, side) {
                 (Requirement::Need, Side::Read) => QuorumName::R,

@@ -1,7 +1,7 @@
-//! What a client wants to be done to a data type, in Riak's JSON: `{"add":"red","context":"…"}`.
+//! Parses CRDT operations from Riak's JSON, such as `{"add":"red","context":"…"}`.
 //!
-//! Reference: riak_kv_crdt_json.erl. Differences: a body with another operation than its data type has is answered with
-//! those that there are, instead of being repeated; and what is no text can be sent as it is told, as `{"base64":"…"}`.
+//! Reference: riak_kv_crdt_json.erl. Differences from Riak: the error for an unknown operation lists the valid ones
+//! instead of echoing the body, and binary data can be sent as it is returned, as `{"base64":"…"}`.
 
 use super::{field, pairs::Json};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
@@ -10,14 +10,14 @@ use rondel_kv::DataType;
 use rondel_proto::riak::messages::*;
 use std::collections::BTreeMap;
 
-/// Why a body is no change. Nothing was done.
+/// Why a body is not a valid operation. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BadChange {
     #[error("Couldn't decode JSON: {0}")]
     NoJson(#[from] serde_json::Error),
     #[error("Couldn't decode the context: send back exactly what an answer has given, or leave it out")]
     Context,
-    /// `at` names the field or the operation that is none, from the outermost map on.
+    /// `at` is the path to the invalid field or operation, from the outermost map.
     #[error("Invalid operation on datatype '{of}'{}: expected {expected}", place(at))]
     Operation { of: &'static str, at: Vec<String>, expected: &'static str },
     #[error("Invalid map field name '{0}': end it with _counter, _set, _register, _flag or _map")]
@@ -29,7 +29,7 @@ fn place(at: &[String]) -> String {
 }
 
 impl BadChange {
-    /// The same, of the field of that name in a map.
+    /// Prefixes the error's path with the field of an enclosing map.
     fn within(mut self, field: &str) -> Self {
         if let Self::Operation { at, .. } = &mut self {
             at.insert(0, field.to_owned());
@@ -38,7 +38,7 @@ impl BadChange {
     }
 }
 
-/// The operation, and the context of what the client has read.
+/// Parses a body into an operation and the client's causal context.
 pub(crate) fn change(of: DataType, body: &[u8]) -> Result<(DtOp, Option<Bytes>), BadChange> {
     let mut json: Json = serde_json::from_slice(body)?;
     let context = take_context(&mut json)?;
@@ -84,8 +84,8 @@ fn count(json: Json) -> Result<CounterOp, BadChange> {
     increment.map(|by| CounterOp { increment: Some(by) }).ok_or(wrong)
 }
 
-/// The operations take effect in their order, while a message adds before it removes: what is added after it was removed is
-/// only added.
+/// JSON operations apply in order, but a message applies its adds before its removes. So an element that is removed and
+/// then added is only added.
 fn set(json: Json) -> Result<SetOp, BadChange> {
     let (mut op, mut is_last_added) = (SetOp::default(), BTreeMap::new());
     let expected = "an object with add or remove and a text, or add_all or remove_all and a list of texts";
@@ -99,7 +99,7 @@ fn set(json: Json) -> Result<SetOp, BadChange> {
     Ok(op)
 }
 
-/// An operation of what only grows.
+/// Parses an operation of a grow-only type.
 fn growth(of: &'static str, json: Json) -> Result<Vec<Bytes>, BadChange> {
     let (mut adds, mut removal) = (Vec::new(), None);
     let taken = each_operation(json, &mut |name, elements| match name {
@@ -112,7 +112,7 @@ fn growth(of: &'static str, json: Json) -> Result<Vec<Bytes>, BadChange> {
     removal.map_or(Ok(adds), |name| Err(wrong(vec![name])))
 }
 
-/// Goes through the operations of a set. What is none is named, if it has a name.
+/// Visits the operations of a set. The error has the name of an invalid operation, if it has one.
 fn each_operation(json: Json, take: &mut impl FnMut(&str, Vec<Bytes>)) -> Result<(), Vec<String>> {
     let Json::Pairs(pairs) = json else { return Err(Vec::new()) };
     for (name, what) in pairs {
@@ -195,7 +195,7 @@ fn switch(json: &Json) -> Result<FlagOp, BadChange> {
     }
 }
 
-/// A text, or what is none.
+/// Returns the bytes of a string or of a Base64 object.
 fn bytes(json: Json) -> Option<Bytes> {
     match json {
         Json::Text(text) => Some(text.into()),

@@ -1,7 +1,7 @@
-//! Data types as Riak's JSON has them: fields of maps are named with their types, as `name_register`.
+//! CRDT values in Riak's JSON, where the name of a map field includes its type, as in `name_register`.
 //!
-//! Reference: riak_kv_crdt_json.erl. Difference: what is no text is told as `{"base64":"…"}`, and the name of a field that
-//! is none in Base64, as `/w==_register_base64`.
+//! Reference: riak_kv_crdt_json.erl. Difference from Riak: a value that is not UTF-8 is encoded as `{"base64":"…"}`,
+//! and such a field name as `/w==_register_base64`.
 
 mod change;
 mod pairs;
@@ -22,10 +22,10 @@ const TYPES: [(&str, MapFieldType); 5] = [
     ("_map", MapFieldType::Map),
 ];
 
-/// Behind the type of a field whose name is told in Base64. No type is called so.
+/// Follows the type of a field whose name is in Base64. No type has this name.
 const IN_BASE64: &str = "_base64";
 
-/// The field of a name with a type; none without one.
+/// Parses a field name with its type suffix. Returns `None` if it has no valid suffix.
 pub fn field(name: &str) -> Option<MapField> {
     let (name, is_base64) = name.strip_suffix(IN_BASE64).map_or((name, false), |name| (name, true));
     let typed = TYPES.iter().find_map(|(suffix, kind)| Some((name.strip_suffix(suffix)?, *kind)));
@@ -34,7 +34,7 @@ pub fn field(name: &str) -> Option<MapField> {
     Some(MapField { name: name.into(), r#type: kind as i32 })
 }
 
-/// The name of a field, with its type.
+/// Returns the name of a field, with its type suffix.
 pub fn field_name(field: &MapField) -> String {
     let kind = TYPES.iter().find(|(_, kind)| *kind as i32 == field.r#type).map_or("", |(suffix, _)| suffix);
     match std::str::from_utf8(&field.name) {
@@ -43,7 +43,7 @@ pub fn field_name(field: &MapField) -> String {
     }
 }
 
-/// What a key holds.
+/// Converts the value of a CRDT to JSON.
 pub(crate) fn value(of: DataType, value: &DtValue) -> Value {
     match of {
         DataType::Counter => json!(value.counter_value.unwrap_or(0)),
@@ -54,7 +54,7 @@ pub(crate) fn value(of: DataType, value: &DtValue) -> Value {
     }
 }
 
-/// A map.
+/// Converts a map to a JSON object.
 pub fn object(fields: &[MapEntry]) -> Value {
     let value = |entry: &MapEntry| match MapFieldType::try_from(entry.field.r#type) {
         Ok(MapFieldType::Counter) => json!(entry.counter_value.unwrap_or(0)),
@@ -66,17 +66,17 @@ pub fn object(fields: &[MapEntry]) -> Value {
     fields.iter().map(|entry| (field_name(&entry.field), value(entry))).collect()
 }
 
-/// Bytes in Base64: a context, as clients send it back, or a name that is no text.
+/// Encodes a causal context or a binary name in Base64.
 pub(crate) fn base64(bytes: &[u8]) -> Value {
     BASE64.encode(bytes).into()
 }
 
-/// A set.
+/// Converts the elements of a set to a JSON array.
 pub fn texts(elements: &[Bytes]) -> Value {
     elements.iter().map(|element| text(element)).collect()
 }
 
-/// Bytes as JSON has them.
+/// Converts bytes to a JSON string or, unless they are UTF-8, to a Base64 object.
 pub(crate) fn text(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),

@@ -1,4 +1,4 @@
-//! JSON that keeps all pairs of an object in their order, also those with equal names: each of them may be an operation.
+//! A JSON parser that keeps an object's pairs in order, duplicate names included, since each pair may be an operation.
 
 use crate::limits::ITEMS_MAX;
 use serde::{
@@ -10,14 +10,14 @@ use std::{cell::Cell, fmt};
 /// The deepest nesting of arrays and objects: more than the deepest map needs, which is two levels for each map.
 const DEPTH_MAX: usize = 80;
 
-/// JSON, as far as operations are made of it.
+/// The subset of JSON that operations use.
 #[derive(Debug, PartialEq)]
 pub(super) enum Json {
     Whole(i64),
     Text(String),
     List(Vec<Json>),
     Pairs(Vec<(String, Json)>),
-    /// A fraction, a truth or null, which no operation has.
+    /// A fraction, a boolean or null, which no operation uses.
     Other,
 }
 

@@ -1,4 +1,4 @@
-//! The replicated data types of `rondel-dt` as a [`BucketService`].
+//! The CRDTs of `rondel-dt` as a [`BucketService`].
 //!
 //! `rondel-dt` knows no bucket properties, so this module derives replica counts and quorums from them.
 

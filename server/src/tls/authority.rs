@@ -1,5 +1,4 @@
-//! The cluster's own certificate authority: with its one certificate a client knows all nodes, also those that come
-//! later.
+//! The cluster's own certificate authority (CA). Its one certificate lets a client verify all present and future nodes.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -10,11 +9,11 @@ use rondel_pki::{CertificateInfo, PemFile};
 use std::time::Duration;
 use time::OffsetDateTime;
 
-/// How long an authority lasts.
+/// The validity of the CA's certificate.
 const AUTHORITY_LASTS: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
-/// How long the certificate of a node or a user lasts. Some clients take none that lasts longer.
+/// The validity of a node's or user's certificate. Some clients reject longer ones.
 const CERTIFICATE_LASTS: Duration = Duration::from_secs(397 * 24 * 3600);
-/// Clocks differ: a new certificate holds since yesterday.
+/// New certificates are backdated by this much, to allow for clock skew.
 const BEFORE: Duration = Duration::from_secs(24 * 3600);
 
 /// A certificate with its key, as PEM.
@@ -26,7 +25,7 @@ pub struct Issued {
     pub key: String,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 pub(super) enum For<'a> {
     /// A node with these names and addresses.
     Node(&'a [String]),
@@ -34,7 +33,7 @@ pub(super) enum For<'a> {
     User(&'a str, Option<CertificateStamp>),
 }
 
-/// Makes an authority for a cluster.
+/// Creates a CA for a cluster. `now` is the time since 1970.
 ///
 /// # Errors
 /// The operating system gives no randomness.
@@ -88,7 +87,7 @@ pub(super) fn issuer_of(leaf: &CertificateInfo, key_id: Option<&[u8]>) -> Origin
     }
 }
 
-/// Issues a certificate, or without an authority one that only stands for itself.
+/// Issues a certificate, self-signed if there is no CA.
 pub(super) fn issue(
     authority: Option<&Authority>,
     to: &For<'_>,

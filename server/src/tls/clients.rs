@@ -1,4 +1,4 @@
-//! The certificates of open connections, which are verified again when they expire or the trusted authorities change.
+//! Revalidation of client certificates on open connections, when they expire or the trusted CAs change.
 //!
 //! A handshake checks a certificate once, but a pooled connection can stay open for months.
 

@@ -1,4 +1,4 @@
-//! Loads the two halves of a node's TLS configuration: its identity, and the authorities that it trusts for clients.
+//! TLS configuration files, in two halves: the node's identity, and the CAs that it trusts for clients.
 //!
 //! The halves load independently, so that a faulty certificate renewal does not hold back a new revocation list.
 

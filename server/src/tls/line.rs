@@ -20,7 +20,7 @@ enum Kind {
 }
 
 impl Line {
-    /// One on which nobody has read yet.
+    /// Wraps a plain connection from which nothing has been read.
     pub(crate) fn plain(stream: Stream) -> Self {
         Self::begun(Rewound { first: None, stream })
     }
@@ -40,7 +40,7 @@ impl Line {
         }
     }
 
-    /// Whether nobody on the way can read or change what is said.
+    /// Whether the connection uses TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         matches!(self.0, Kind::Tls(_))
@@ -59,10 +59,10 @@ impl Line {
         self.1.as_ref().filter(|it| it.is_trusted()).map(|it| it.user().into())
     }
 
-    /// Writes what there is room for now.
+    /// Writes as much as possible without blocking.
     ///
     /// # Errors
-    /// `WouldBlock` if there is none, or if it is to be encrypted first; and those of the operating system.
+    /// `WouldBlock` if the socket is full or the connection uses TLS; otherwise the operating system's error.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match &self.0 {
             Kind::Plain(stream) => stream.stream.try_write(bytes),
@@ -125,7 +125,7 @@ impl AsyncWrite for Line {
     }
 }
 
-/// A connection whose first byte may have been looked at.
+/// A connection whose first byte may have been peeked, and is replayed.
 pub(super) struct Rewound {
     pub(super) first: Option<u8>,
     pub(super) stream: Stream,

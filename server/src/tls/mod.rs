@@ -73,7 +73,8 @@ struct Current {
 }
 
 impl Tls {
-    /// `names` are those by which clients reach this node, for a certificate of its own.
+    /// Returns a node's TLS state. `names` are the node's host names and addresses, for a certificate that it issues
+    /// itself.
     #[must_use]
     pub fn new(env: &Env, files: TlsFiles, names: Vec<String>, recorder: &dyn Recorder) -> Self {
         let (expires, reload_fails) = metrics::with_local_recorder(recorder, || {
