@@ -244,7 +244,7 @@ impl fmt::Display for Table {
         let took = three_digits(incremental.as_secs_f64());
         writeln!(
             out,
-            "\nAfter {changed} objects were changed, an incremental backup takes {took} s; it has {rows} rows.\n"
+            "\nAn incremental backup of {changed} changed objects takes {took} s, and has {rows} rows.\n"
         )?;
         let of = |figure: fn(&[f64; 2]) -> f64| Spread::of(late.iter().map(figure));
         let late = (of(|late| late[0]), of(|late| late[1]), of(|late| late[1] / late[0]));
@@ -252,9 +252,10 @@ impl fmt::Display for Table {
         let met = if times.median <= BESIDE_AT_MOST && *unanswered == 0 { "met" } else { "**not met**" };
         writeln!(
             out,
-            "Clients that send {RATE} requests a second have 99.9 % of their answers within {alone} ms; while full backups run, \
-             within {beside} ms: {times} x. Without an answer: {unanswered}. Aim: at most {BESIDE_AT_MOST} x: {met}."
-        )
+            "At {RATE} requests per second, p99.9 is {alone} ms without a backup and {beside} ms during full backups, or\n\
+             {times} times as high. Failed requests: {unanswered}."
+        )?;
+        writeln!(out, "Aim: at most {BESIDE_AT_MOST} x: {met}.")
     }
 }
 
@@ -277,6 +278,7 @@ mod tests {
         };
         let text = table.to_string();
         assert!(text.contains("| full backup | 4.00 | 256 | 0.25 x |"), "{text}");
-        assert!(text.contains("2.00 (1.50–3.00) x. Without an answer: 0. Aim: at most 2 x: met"), "{text}");
+        assert!(text.contains("2.00 (1.50–3.00) times as high. Failed requests: 0."), "{text}");
+        assert!(text.contains("\nAim: at most 2 x: met"), "{text}");
     }
 }

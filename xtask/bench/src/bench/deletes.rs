@@ -79,7 +79,7 @@ async fn measure(program: &Path, cluster: &Cluster, objects: u64) -> anyhow::Res
     ensure!(back.trim().is_empty(), "{} keys came back", back.lines().count());
     // Files are written anew when enough of them is garbage.
     clock::sleep(REST).await;
-    footprints.push(("removed for good".to_owned(), footprint(&cluster.dir).await?));
+    footprints.push(("tombstones collected".to_owned(), footprint(&cluster.dir).await?));
     Ok(Table { objects, took, footprints })
 }
 
@@ -175,7 +175,10 @@ impl fmt::Display for Table {
             writeln!(out, "| {when} | {disk} | {memory} |")?;
         }
         let took = three_digits(self.took.as_secs_f64());
-        writeln!(out, "\nNone of them came back. All were gone {took} s after the node's return.")?;
+        writeln!(
+            out,
+            "\nNo object was resurrected. The last tombstone was collected {took} s after the node returned."
+        )?;
         let of = |footprint: Option<&(String, Footprint)>| {
             footprint.map(|(_, footprint)| *footprint).unwrap_or_default()
         };

@@ -155,9 +155,9 @@ impl fmt::Display for Table {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [of_field, of_keys] = &self.pages;
         let objects = three_digits(self.objects as f64);
-        writeln!(out, "{NODES} nodes, N = 3, {objects} objects of 1 byte, each with a term of its own.\n")?;
-        writeln!(out, "| a page of {PAGE_KEYS} | ms: median (least–greatest) of {PAGES} |\n|---|---:|")?;
-        writeln!(out, "| of an index | {of_field} |\n| of the keys | {of_keys} |\n")?;
+        writeln!(out, "{NODES} nodes, N = 3, {objects} objects of 1 byte, each with a unique index term.\n")?;
+        writeln!(out, "| page of {PAGE_KEYS} | ms, over {PAGES} pages |\n|---|---:|")?;
+        writeln!(out, "| secondary index | {of_field} |\n| keys | {of_keys} |\n")?;
         writeln!(
             out,
             "| command | objects/s | client's memory, MiB | a node's growth, MiB |\n|---|---:|---:|---:|"

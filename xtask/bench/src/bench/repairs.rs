@@ -103,11 +103,11 @@ impl fmt::Display for Figure {
         let compared = busy.compared - idle.compared;
         let us = (busy.cpu.as_secs_f64() - idle_cpu) * 1e6 / compared;
         let [objects, compared, each] = [*objects as f64, compared, us].map(three_digits);
-        writeln!(out, "{NODES} nodes at rest with {objects} objects, N = 3, {compared} comparisons.\n")?;
+        writeln!(out, "{NODES} idle nodes with {objects} objects, N = 3, {compared} comparisons.\n")?;
         let met = if us <= US_AT_MOST { "met" } else { "**not met**" };
         writeln!(
             out,
-            "To compare two equal partitions takes {each} µs of processor time on both nodes together."
+            "Comparing two equal replicas of a partition takes {each} µs of CPU time on both nodes together."
         )?;
         writeln!(out, "Aim: {US_AT_MOST} µs: {met}.")
     }

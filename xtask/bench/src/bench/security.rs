@@ -61,8 +61,8 @@ impl Checks {
     fn name(self) -> &'static str {
         match self {
             Self::None => "without security",
-            Self::Permissions => "closed",
-            Self::Tls => "closed, with a login over TLS",
+            Self::Permissions => "enforcing",
+            Self::Tls => "enforcing, authenticated over TLS",
         }
     }
 }
@@ -213,8 +213,8 @@ impl fmt::Display for Table {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             out,
-            "{NODES} nodes, {CONNECTIONS} connections, {VALUE_BYTES} bytes, {} keys, N = 3, R = W = 2; {} rounds, in each one \
-             run of {} s for each row: median (least–greatest).\n",
+            "{NODES} nodes, {CONNECTIONS} connections, {VALUE_BYTES} bytes, {} keys, N = 3, R = W = 2; {} rounds of {} s \
+             per row.\n",
             three_digits(KEYS as f64),
             self.late.len(),
             self.seconds
@@ -236,16 +236,20 @@ impl fmt::Display for Table {
                 )?;
             }
         }
-        writeln!(out, "\nAim: closed, each costs at most {CLOSED_AT_MOST} x as much: {}.\n", met(is_cheap))?;
+        writeln!(
+            out,
+            "\nAim: in enforcing mode, each costs at most {CLOSED_AT_MOST} x as much: {}.\n",
+            met(is_cheap)
+        )?;
         let of = |figure: fn(&[f64; 2]) -> f64| Spread::of(self.late.iter().map(figure));
         let late = (of(|late| late[0]), of(|late| late[1]), of(|late| late[1] / late[0]));
         let (Some(alone), Some(beside), Some(times)) = late else { return Ok(()) };
         writeln!(
             out,
-            "A user who sends {MODEST_RATE} gets a second over TLS has 99 % of his answers within {alone} ms. While another one \
-             keeps {GREEDY_CONNECTIONS} connections busy, it is {beside} ms: {times} x. Aim: at most {BESIDE_AT_MOST} x: {}.",
-            met(times.median <= BESIDE_AT_MOST)
-        )
+            "A user who sends {MODEST_RATE} gets per second over TLS sees a p99 of {alone} ms. While another user \
+             keeps {GREEDY_CONNECTIONS} connections busy,\nit is {beside} ms, or {times} times as high."
+        )?;
+        writeln!(out, "Aim: at most {BESIDE_AT_MOST} x: {}.", met(times.median <= BESIDE_AT_MOST))
     }
 }
 
@@ -258,9 +262,10 @@ mod tests {
         let costs = vec![(1.0, [10.0, 10.2, 12.0]), (0.0, [50.0, 51.0, 55.0]), (1.0, [20.0, 20.4, 24.0])];
         let table = Table { seconds: 1, costs, late: vec![[2.0, 5.0]] };
         let text = table.to_string();
-        assert!(text.contains("| get | closed | 15.3 (10.2–20.4) | 1.020 x (1.020–1.020) |"), "{text}");
+        assert!(text.contains("| get | enforcing | 15.3 (10.2–20.4) | 1.020 x (1.020–1.020) |"), "{text}");
         assert!(
-            text.contains("as much: met") && text.contains("2.50 (2.50–2.50) x. Aim: at most 3 x: met"),
+            text.contains("as much: met")
+                && text.contains("2.50 (2.50–2.50) times as high.\nAim: at most 3 x: met"),
             "{text}"
         );
         let dear = Table { costs: vec![(0.0, [50.0, 52.0, 55.0])], late: vec![[2.0, 7.0]], ..table };

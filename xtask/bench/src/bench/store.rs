@@ -126,7 +126,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let Options { seconds, keys, .. } = options;
     writeln!(
         text,
-        "`cargo xtask bench store --seconds {seconds} --keys {keys}` on {}, commit {}.\n{}.\n{} random keys, {seconds} s each; every put is synced before it counts.\n",
+        "`cargo xtask bench store --seconds {seconds} --keys {keys}` on {}, commit {}.\n{}.\n{} random keys, {seconds} s per row.\n",
         machine::today(),
         machine::commit()?,
         machine::describe(&bench.parent)?,
@@ -157,7 +157,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 const HEADINGS: &str = "| value | writers | engine | puts/s | of the bare log | p50, µs | p99, µs | of the bare log | CPU, µs/put | bytes written per byte | memory, MiB |\n|---:|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|\n";
-const KILLED_HEADINGS: &str = "\nKilled while it writes over 1,000,000 x 1 KiB, and opened again:\n\n| engine | open again, ms | batches from the log | memory before, MiB |\n|---|---:|---:|---:|\n";
+const KILLED_HEADINGS: &str = "\nRecovery after a kill during writes, with 1,000,000 rows of 1 KiB:\n\n| engine | reopen, ms | batches replayed | memory before, MiB |\n|---|---:|---:|---:|\n";
 
 /// What the bench prints of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
@@ -356,7 +356,7 @@ fn write_targets(text: &mut String, rows: &[Row], killed: &[Killed]) -> anyhow::
     if let Some(killed) = killed.iter().find(|killed| killed.engine == store) {
         let (opened, memory) = (killed.opened.open_ms as f64, (killed.resident_bytes >> 20) as f64);
         let load = || "1,000,000 x 1 KiB".to_owned();
-        judged.push((format!("{}, killed", load()), "open again, ms", "≤ 2,000", opened, opened <= 2000.0));
+        judged.push((format!("{}, killed", load()), "reopen, ms", "≤ 2,000", opened, opened <= 2000.0));
         judged.push((load(), "memory, MiB", "≤ 512", memory, memory <= 512.0));
     }
     for (load, what, bound, measured, met) in judged {

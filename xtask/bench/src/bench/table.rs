@@ -47,16 +47,16 @@ impl Results {
         let runs = self.rows.iter().map(|(_, runs)| runs.len()).max().unwrap_or_default();
         writeln!(out, "`{}` on {}, commit {}.", self.command, self.date, self.commit)?;
         writeln!(out, "{}.", self.machine)?;
-        writeln!(
+        write!(
             out,
-            "{CONNECTIONS} connections, {VALUE_BYTES} bytes, {} keys, N = 3, R = W = 2; {runs} runs of {} s: median (least–greatest).",
+            "{CONNECTIONS} connections, {VALUE_BYTES} bytes, {} keys, N = 3, R = W = 2; {runs} runs of {} s.",
             three_digits(self.keys as f64),
             self.seconds
         )?;
         if let Some(others) = Spread::of(self.all_runs().map(|run| 100.0 * run.others_share)) {
-            writeln!(out, "Other work took {others} % of the processors meanwhile.")?;
+            write!(out, " Other processes used {others} % of the CPUs.")?;
         }
-        writeln!(out, "\n| {} |", HEADINGS.join(" | "))?;
+        writeln!(out, "\n\n| {} |", HEADINGS.join(" | "))?;
         writeln!(out, "|---|{}", "---:|".repeat(HEADINGS.len() - 1))?;
         for (name, runs) in &self.rows {
             writeln!(out, "| {name} | {} |", cells(runs).join(" | "))?;
@@ -120,17 +120,40 @@ fn show(spread: Option<Spread>) -> String {
     spread.map_or_else(|| "–".to_owned(), |spread| spread.to_string())
 }
 
-/// Replaces what stands between the marks of a section in a document.
+/// Replaces a marked section of a document with a report, filtered by [`for_page`].
 ///
 /// # Errors
 /// The document can't be read or written, or lacks the marks.
 pub(crate) fn replace_section(path: &Path, section: &str, text: &str) -> anyhow::Result<()> {
     let shown = path.display();
     let document = fs::read_to_string(path).with_context(|| format!("cannot read {shown}"))?;
-    let document = replaced(&document, section, text).with_context(|| {
+    let document = replaced(&document, section, &for_page(text)).with_context(|| {
         format!("{shown} lacks the lines `{}` and `{}`", mark("begin", section), mark("end", section))
     })?;
     fs::write(path, document).with_context(|| format!("cannot write {shown}"))
+}
+
+/// Removes what only the terminal shows from a report: the date, the commit, and the verdicts on aims.
+///
+/// A verdict is a line that begins with `Aim: `, or a row of a table whose last named column is `measured`.
+fn for_page(report: &str) -> String {
+    let mut paragraphs = Vec::new();
+    for paragraph in report.split("\n\n").filter(|paragraph| !paragraph.contains("| measured | |\n")) {
+        let lines = paragraph.lines().filter(|line| !line.starts_with("Aim: "));
+        paragraphs.push(lines.map(undated).collect::<Vec<_>>().join("\n"));
+    }
+    paragraphs.retain(|paragraph| !paragraph.is_empty());
+    paragraphs.join("\n\n")
+}
+
+/// Removes the date and the commit from a report's command line. Other lines are returned unchanged.
+fn undated(line: &str) -> String {
+    match line.rsplit_once("` on ").filter(|_| line.starts_with("`cargo xtask ")) {
+        Some((command, rest)) if rest.contains(", commit ") => format!("{command}`, profile `dist`."),
+        // A binary given with `--program` has no known commit or profile.
+        Some((command, _)) => format!("{command}`."),
+        None => line.to_owned(),
+    }
 }
 
 fn replaced(document: &str, section: &str, text: &str) -> Option<String> {
@@ -179,7 +202,7 @@ mod tests {
         assert!(text.contains("| 1.00 (1.00–1.00), 5.00 (5.00–5.00) |"), "gets, then puts: {text}");
         assert!(text.contains("| 60 | 55.0 (50.0–70.0) | met |"), "{text}");
         assert!(
-            text.contains("3 runs of 10 s") && text.contains("Other work took 50.0 (50.0–50.0) %"),
+            text.contains("3 runs of 10 s") && text.contains("Other processes used 50.0 (50.0–50.0) %"),
             "{text}"
         );
         assert!(!text.contains("1 node, get") && !text.contains("went wrong"), "{text}");
@@ -191,6 +214,18 @@ mod tests {
         faulty.faults.insert("timeout".into(), 7);
         let text = results(vec![("3 nodes, get", vec![faulty])]).markdown();
         assert!(text.contains("* 3 nodes, get: 7 x timeout") && text.contains("**not met**"), "{text}");
+    }
+
+    #[test]
+    fn the_page_has_no_dates_commits_or_verdicts() {
+        let mut faulty = run(50.0);
+        faulty.faults.insert("timeout".into(), 7);
+        let page = for_page(&results(vec![("3 nodes, get", vec![faulty])]).markdown());
+        assert!(page.starts_with("`cargo xtask bench`, profile `dist`.\n2 x CPU.\n"), "{page}");
+        assert!(page.contains("| 3 nodes, get | 1,000 ") && page.contains("7 x timeout"), "{page}");
+        assert!(!page.contains("measured") && !page.contains("not met"), "{page}");
+        assert_eq!(for_page("a\nAim: b: met.\n\nAim: c: **not met**.\n\nd\n"), "a\n\nd");
+        assert_eq!(for_page("`cargo xtask bench peers` on 2026-01-01.\n"), "`cargo xtask bench peers`.");
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl fmt::Display for Table {
         )?;
         writeln!(
             out,
-            "Other work took up to {} % of the processors meanwhile.\n",
+            "Other processes used up to {} % of the CPUs.\n",
             three_digits(100.0 * runs.fold(0.0, f64::max))
         )?;
         out.write_str("| change | keys | ops/s | nodes' CPU, µs/op | of a put | p50, ms | p99, ms | written, KiB/op |\n")?;

@@ -50,7 +50,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         with_cluster(&plan, &mut ends, async |cluster| measure(options, &program, cluster).await).await
     })?;
     let text = format!(
-        "`cargo xtask bench moves --objects {}` on {}, commit {}.\n{machine}.\n\n{figures}",
+        "`cargo xtask bench moves --objects {}` on {}, commit {}.\n{machine}.\n{figures}",
         options.objects,
         machine::today(),
         machine::commit()?,
@@ -138,19 +138,20 @@ impl fmt::Display for Figures {
         let seconds = |step: &Step| (step.ended - step.began).as_secs_f64();
         let verdict = |is_met| if is_met { "met" } else { "**not met**" };
         let objects = three_digits(self.objects as f64);
-        writeln!(out, "{NODES} nodes with {objects} objects of {VALUE_BYTES} bytes, N = 3. Without load:\n")?;
-        for step in &self.idle {
-            writeln!(out, "* {}: {} s", step.what, three_digits(seconds(step)))?;
-        }
+        writeln!(out, "{NODES} nodes with {objects} objects of {VALUE_BYTES} bytes, N = 3.\n")?;
         if let Some(join) = self.idle.first() {
-            let mib = self.moved_bytes / f64::from(1 << 20);
-            let rate = three_digits(mib / seconds(join));
-            writeln!(out, "\nThe new node fetches {} MiB, {rate} MiB a second.", three_digits(mib))?;
             let is_met = verdict(seconds(join) <= JOIN_AT_MOST);
             writeln!(out, "Aim: a fourth node joins within {JOIN_AT_MOST} s: {is_met}.")?;
+            let mib = self.moved_bytes / f64::from(1 << 20);
+            let [took, rate, mib] = [seconds(join), mib / seconds(join), mib].map(three_digits);
+            write!(out, "Without load, the node joins in {took} s, fetching {mib} MiB at {rate} MiB/s")?;
+            if let Some(leave) = self.idle.get(1) {
+                write!(out, ", and leaves in {} s", three_digits(seconds(leave)))?;
+            }
+            out.write_str(". ")?;
         }
         out.write_str(
-            "\nUnder load:\n\n| while | s | gets' p99.9, ms | of steady | puts' p99.9, ms | of steady |\n",
+            "Under load:\n\n| while | s | gets' p99.9, ms | of steady | puts' p99.9, ms | of steady |\n",
         )?;
         out.write_str("|---|---:|---:|---:|---:|---:|\n")?;
         let Some(steady) = self.steps.first() else { return Ok(()) };
@@ -191,7 +192,7 @@ mod tests {
             summary: Summary { requests: 4, failed: vec![], timed, wrong: vec![] },
         };
         let text = figures.to_string();
-        assert!(text.contains("20.0 MiB, 5.00 MiB a second") && text.contains("within 10 s: met"), "{text}");
+        assert!(text.contains("20.0 MiB at 5.00 MiB/s") && text.contains("within 10 s: met"), "{text}");
         assert!(text.contains("| a node joins | 5.00 | 20.0 | 2.0 x | 80.0 | 4.0 x |"), "{text}");
         assert!(text.contains("value: **not met**"), "{text}");
     }

@@ -81,15 +81,15 @@ enum Store {
 }
 
 impl Store {
-    /// What an answer says.
-    fn promise(&self, row: &Row) -> &'static str {
+    /// What a successful response guarantees.
+    fn guarantee(&self, row: &Row) -> &'static str {
         match (self, row.reads) {
-            (Self::Rondel { .. }, true) => "two nodes were asked",
-            (Self::Rondel { .. }, false) => "two nodes have synced it",
-            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), true) => "the primary was asked",
-            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), false) => "the primary has synced it",
+            (Self::Rondel { .. }, true) => "read from two nodes",
+            (Self::Rondel { .. }, false) => "synced on two nodes",
+            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), true) => "read from the primary",
+            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), false) => "synced on the primary",
             (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), true) => "linearizable",
-            (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), false) => "a majority has synced it",
+            (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), false) => "synced on a majority",
         }
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct Table<'a> {
 }
 
 const HEADINGS: &str = "
-| load | store | an answer means | ops/s | nodes' CPU, µs/op | client's CPU, µs/op | p50, ms | p99, ms |
+| load | store | guarantee | ops/s | nodes' CPU, µs/op | client's CPU, µs/op | p50, ms | p99, ms |
 |---|---|---|---:|---:|---:|---:|---:|
 ";
 
@@ -26,15 +26,15 @@ impl fmt::Display for Table<'_> {
         let Self { runs, seconds, stores, measured } = *self;
         let keys = three_digits(KEYS as f64);
         write!(out, "{NODES} nodes each, {CONNECTIONS} connections, {VALUE_BYTES} bytes, {keys} keys; ")?;
-        writeln!(out, "{runs} runs of {seconds} s: median (least–greatest).")?;
+        write!(out, "{runs} runs of {seconds} s.")?;
         let others = measured.values().flatten().map(|figures| 100.0 * figures.others_share);
         if let Some(others) = Spread::of(others) {
-            writeln!(out, "Other work took {others} % of the processors meanwhile.")?;
+            write!(out, " Other processes used {others} % of the CPUs.")?;
         }
-        out.write_str(HEADINGS)?;
+        write!(out, "\n{HEADINGS}")?;
         for ((row, store), figures) in measured {
             let (row, store) = (&ROWS[*row], &stores[*store]);
-            write!(out, "| {} | {store} | {} |", row.name, store.promise(row))?;
+            write!(out, "| {} | {store} | {} |", row.name, store.guarantee(row))?;
             let latency = |figures: &Figures| figures.latency_ms.first().copied();
             for cell in [
                 Spread::of(figures.iter().map(|run| run.ops_per_s)),
@@ -83,10 +83,10 @@ mod tests {
         ]);
         let text = Table { runs: 3, seconds: 1, stores: &stores, measured: &measured }.to_string();
         let rows = text.lines().filter(|line| line.contains("node")).skip(2).collect::<Vec<_>>();
-        assert!(rows[0].starts_with("| get | Rondel | two nodes were asked | 5.00 (5.00–5.00) |"), "{text}");
+        assert!(rows[0].starts_with("| get | Rondel | read from two nodes | 5.00 (5.00–5.00) |"), "{text}");
         assert!(rows[1].starts_with("| get | `old` |"), "{text}");
         assert!(
-            rows[2].starts_with("| overwrite | Rondel | two nodes have synced it | 20.0 (10.0–60.0) |"),
+            rows[2].starts_with("| overwrite | Rondel | synced on two nodes | 20.0 (10.0–60.0) |"),
             "{text}"
         );
         assert!(text.contains("What went wrong: get, `old`: 5 x timeout"), "{text}");
