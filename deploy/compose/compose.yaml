@@ -4,11 +4,11 @@
 #
 #     127.0.0.1:8087, 8187, 8287   Protocol Buffers clients: RONDEL_HOSTS of `rondel kv`
 #     127.0.0.1:8098               HTTP clients
-#     127.0.0.1:8093               the cluster's page, and `rondel status`
+#     127.0.0.1:8093               the dashboard, and `rondel status`
 #     127.0.0.1:9090               Prometheus, with the alerts
-#     127.0.0.1:3000               Grafana, with the dashboard
+#     127.0.0.1:3000               Grafana, with Rondel's panels
 #
-# The nodes join by themselves, as deploy/container/rondel-member says. Only this machine and the containers reach them.
+# The nodes join automatically (see deploy/container/rondel-member). Only this machine and the containers can reach them.
 
 name: rondel
 
@@ -71,7 +71,7 @@ services:
       - ./dashboards.yml:/etc/grafana/provisioning/dashboards/rondel.yml:ro
       - ../grafana/rondel.json:/etc/dashboards/rondel.json:ro
 
-# A node's address is part of the cluster, and stays.
+# A member's address is part of the cluster state, so it must be fixed.
 networks:
   nodes:
     ipam:

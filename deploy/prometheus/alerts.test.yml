@@ -1,4 +1,4 @@
-# Each alert fires in its case, and no other one does. In a healthy cluster none fires.
+# Unit tests of the alerting rules: each fault fires only its own alert, and a healthy cluster fires none.
 #
 #     promtool test rules deploy/prometheus/alerts.test.yml
 
@@ -46,7 +46,7 @@ tests:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 60m, exp_samples: [] }
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2h, exp_samples: [] }
 
-  - name: one of three nodes does not answer, and another one answers but does not serve
+  - name: one of three nodes is unreachable, and another is not ready
     interval: 15s
     input_series:
       - { series: 'up{job="rondel", instance="a"}', values: 1x20 }
@@ -60,13 +60,13 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: rondel, instance: b }
             exp_annotations:
-              summary: Clients of one node can't use it. The other nodes stand in for it, and it misses writes.
-              description: b does not answer, or says that it does not serve.
+              summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
+              description: b is unreachable or not ready.
               runbook: docs/operations.md#a-node-is-not-ready
           - exp_labels: { severity: warning, job: rondel, instance: c }
             exp_annotations:
-              summary: Clients of one node can't use it. The other nodes stand in for it, and it misses writes.
-              description: c does not answer, or says that it does not serve.
+              summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
+              description: c is unreachable or not ready.
               runbook: docs/operations.md#a-node-is-not-ready
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -83,7 +83,7 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{alertname="RondelNoNodeServes"}', value: 1 }]
 
-  - name: no node serves, though one answers
+  - name: no node is ready, though one is reachable
     interval: 15s
     input_series:
       - { series: 'up{job="rondel", instance="a"}', values: 1x20 }
@@ -93,8 +93,8 @@ tests:
         eval_time: 90s
         exp_samples: [{ labels: '{alertname="RondelNoNodeServes"}', value: 1 }]
 
-  # Jobs are clusters here, named after their members and the voters that are down.
-  - name: most of the nodes that decide are down
+  # Each job is a cluster, named after its number of members and of voters that are down.
+  - name: most voters are down
     interval: 15s
     input_series:
       - { series: 'rondel_core_members{job="2, 1 down", instance="a"}', values: 2x20 }
@@ -115,7 +115,7 @@ tests:
           - { labels: '{alertname="RondelMajorityDown", job="4, 2 down"}', value: 1 }
           - { labels: '{alertname="RondelMajorityDown", job="9, 3 down"}', value: 1 }
 
-  - name: the state has forked, so a node withdraws and counts the others as down, until the fork is resolved
+  - name: the state has forked, so a node is out of service and counts the others as down, until the fork is resolved
     interval: 15s
     input_series:
       - { series: 'rondel_core_state_forked{job="rondel", instance="a"}', values: 1x200 0x40 }
@@ -132,7 +132,7 @@ tests:
           - exp_labels: { severity: critical, job: rondel }
             exp_annotations:
               summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
-              description: 2 of the nodes of rondel know of a fork of the cluster state.
+              description: 2 of the nodes of rondel report a fork of the cluster state.
               runbook: docs/operations.md#the-cluster-state-has-forked
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -140,7 +140,7 @@ tests:
         exp_samples: [{ labels: '{alertname="RondelStateForked"}', value: 1 }]
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 55m, exp_samples: [] }
 
-  - name: two of three nodes are down, so writes fail, and those for them wait
+  - name: two of three nodes are down, so writes fail and hints wait
     interval: 15s
     input_series:
       - { series: 'up{job="rondel", instance="a"}', values: 1x240 }
@@ -157,7 +157,7 @@ tests:
         eval_time: 50m
         exp_samples: [{ labels: '{alertname="RondelMajorityDown"}', value: 1 }]
 
-  - name: a node is down, so writes for it wait, and some clients ask for more copies than there are
+  - name: a node is down, so hints wait, and some clients ask for more replicas than are up
     interval: 15s
     input_series:
       - { series: 'up{job="rondel", instance="a"}', values: 1x240 }
@@ -198,7 +198,7 @@ tests:
           - exp_labels: { severity: critical, job: rondel, operation: update }
             exp_annotations:
               summary: Requests fail.
-              description: 5% of the requests of kind update to rondel fail.
+              description: 5% of update requests to rondel fail.
               runbook: docs/operations.md#requests-fail
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -216,7 +216,7 @@ tests:
         eval_time: 15m
         exp_samples: [{ labels: '{alertname="RondelRequestsSlow", operation="read"}', value: 1 }]
 
-  - name: a listener has all the connections that it takes
+  - name: a listener is at its connection limit
     interval: 15s
     input_series:
       - { series: 'rondel_cli_pb_connections_refused_total{job="rondel", instance="a"}', values: 0+2x20 }
@@ -226,7 +226,7 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{alertname="RondelClientsTurnedAway"}', value: 1 }]
 
-  - name: nodes that serve one kind of clients have all the connections that they take
+  - name: nodes with only one client listener are at their connection limit
     interval: 15s
     input_series:
       - { series: 'rondel_cli_pb_connections_refused_total{job="rondel", instance="a"}', values: 0+2x20 }
@@ -236,7 +236,7 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{alertname="RondelClientsTurnedAway"}', value: 2 }]
 
-  - name: a disk is full, so writes fail, others wait, and nothing can be compared
+  - name: a disk is full, so writes fail, hints wait, and anti-entropy stops
     interval: 15s
     input_series:
       - { series: 'rondel_disk_full{job="rondel", instance="a"}', values: 1x300 }
@@ -252,7 +252,7 @@ tests:
         eval_time: 74m
         exp_samples: [{ labels: '{alertname="RondelDiskFull"}', value: 1 }]
 
-  - name: a store has stopped, so its node does not serve
+  - name: a store has stopped, so its node is not ready
     interval: 15s
     input_series:
       - { series: 'rondel_core_store_failed{job="rondel", instance="a"}', values: 1x20 }
@@ -263,7 +263,7 @@ tests:
         eval_time: 4m
         exp_samples: [{ labels: '{alertname="RondelStoreStopped"}', value: 1 }]
 
-  - name: a part of a store does not come back, and damaged rows are not repaired
+  - name: a lost range is not rebuilt, and corrupt rows are not repaired
     interval: 15s
     input_series:
       - { series: 'rondel_core_store_gap_ratio{job="rondel", instance="a"}', values: 0.25x600 }
@@ -275,7 +275,7 @@ tests:
           - { labels: '{alertname="RondelPartOfStoreLost", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelRowsDamaged", instance="b"}', value: 1 }
 
-  - name: hints for one member do not become fewer, and those for another one do
+  - name: hinted handoff is stalled for one member, and progresses for another
     interval: 15s
     input_series:
       - { series: 'rondel_hints_kept{job="rondel", instance="a", member="b"}', values: 0+100x100 10000x140 }
@@ -285,7 +285,7 @@ tests:
         eval_time: 50m
         exp_samples: [{ labels: '{alertname="RondelHintsWait", member="b"}', value: 1 }]
 
-  - name: one node goes on lacking items, and another one compares nothing
+  - name: anti-entropy keeps repairing one node, and has stopped on another
     interval: 15s
     input_series:
       - { series: 'rondel_core_exchanged_rows_total{job="rondel", instance="a"}', values: 0+3x320 }
@@ -322,7 +322,7 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{alertname="RondelLinkLags"}', value: 1 }]
 
-  - name: a certificate ends in a week, and a node that waits to be let in has none yet
+  - name: a certificate expires in a week, and a joining node has none yet
     interval: 15s
     input_series:
       - { series: 'rondel_cli_certificate_expires_seconds{job="rondel", instance="b"}', values: 0x20 }
@@ -332,7 +332,7 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{alertname="RondelCertificateEnds"}', value: 1 }]
 
-  - name: a copy has writes of a node that the node does not know
+  - name: a replica has writes that their coordinator does not know
     interval: 15s
     input_series:
       - { series: 'rondel_core_foreign_dots_total{job="rondel", instance="a"}', values: 0x4 1x20 }
@@ -341,7 +341,7 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{alertname="RondelWritesUnknown"}', value: 1 }]
 
-  - name: a linked cluster is cut off, and deletes are kept for it
+  - name: a linked cluster is unreachable, and tombstones accumulate
     interval: 1m
     input_series:
       - { series: 'rondel_core_link_lag_seconds{job="rondel", instance="a"}', values: 1x10 1+60x1600 }

@@ -1,13 +1,13 @@
-# Alerts of a Rondel cluster. `summary` is what users feel, `description` has the values, and `runbook` names the section of
-# the documentation with the remedy.
+# Alerting rules for a Rondel cluster. `summary` gives the impact, `description` the values, and `runbook` the section of the
+# manual with the remedy.
 #
-# critical: act now, since clients get errors or soon will, or data is in danger
-# warning:  the cluster copes, and has less in reserve; act on the same day
+# critical: act now; clients get errors or soon will, or data is at risk
+# warning:  act the same day; the cluster works, with less margin
 #
-# One cause fires one alert: the others are silent while it does. Beside it, RondelRequestsFail tells that clients get errors,
-# unless the other one is critical, too. A fork silences neither RondelRequestsFail nor RondelNoNodeServes.
+# Each cause fires one alert, which suppresses the others. RondelRequestsFail also fires if clients get errors, unless the
+# first alert is critical too. A fork suppresses neither RondelRequestsFail nor RondelNoNodeServes.
 #
-# The targets of one cluster are one job, and its name begins with `rondel`. Tests:
+# Each cluster is one Prometheus job, whose name begins with `rondel`. To test the rules:
 #
 #     promtool test rules deploy/prometheus/alerts.test.yml
 
@@ -20,20 +20,20 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Every read and write fails.
-          description: No node of {{ $labels.job }} serves clients.
+          description: "No node of {{ $labels.job }} is ready."
           runbook: docs/operations.md#a-node-is-not-ready
 
-      # Members on another branch count as down, and some withdraw. Starting them or a recovery would not help.
+      # Members on another branch count as down, and some go out of service. Neither a restart nor a recovery helps.
       - alert: RondelStateForked
         expr: sum by (job) (rondel_core_state_forked) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
-          description: "{{ $value }} of the nodes of {{ $labels.job }} know of a fork of the cluster state."
+          description: "{{ $value }} of the nodes of {{ $labels.job }} report a fork of the cluster state."
           runbook: docs/operations.md#the-cluster-state-has-forked
 
-      # Of one or two members one decides, of three or four three, and of more five. Half of them are enough to stop changes.
+      # 1–2 members have one voter, 3–4 have three, and more have five. Changes stop when a majority of them is down.
       - alert: RondelMajorityDown
         expr: |
           max by (job) (
@@ -42,8 +42,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Reads and writes rely on the few copies that are left, and no node can be added or removed.
-          description: "{{ $value }} of the nodes of {{ $labels.job }} that decide changes of the cluster are down."
+          summary: Reads and writes depend on the few remaining replicas, and no node can be added or removed.
+          description: "{{ $value }} of the voters of {{ $labels.job }} are down, so consensus has no majority."
           runbook: docs/operations.md#most-voters-are-down
 
       - alert: RondelNodeDoesNotServe
@@ -54,16 +54,16 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: Clients of one node can't use it. The other nodes stand in for it, and it misses writes.
-          description: "{{ $labels.instance }} does not answer, or says that it does not serve."
+          summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
+          description: "{{ $labels.instance }} is unreachable or not ready."
           runbook: docs/operations.md#a-node-is-not-ready
 
       - alert: RondelNodeRestarts
         expr: changes(process_start_time_seconds{job=~"rondel.*"}[1h]) >= 3
         labels: { severity: warning }
         annotations:
-          summary: Connections to one node break again and again.
-          description: "{{ $labels.instance }} was started again {{ $value }} times within an hour."
+          summary: Connections to one node break repeatedly.
+          description: "{{ $labels.instance }} restarted {{ $value }} times within an hour."
           runbook: docs/operations.md#a-node-restarts-repeatedly
 
   - name: rondel-requests
@@ -77,7 +77,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Requests fail.
-          description: "{{ $value | humanizePercentage }} of the requests of kind {{ $labels.operation }} to {{ $labels.job }} fail."
+          description: "{{ $value | humanizePercentage }} of {{ $labels.operation }} requests to {{ $labels.job }} fail."
           runbook: docs/operations.md#requests-fail
 
       - alert: RondelRequestsSlow
@@ -88,12 +88,12 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: One request of a hundred takes longer than a tenth of a second.
-          description: "99 % of the requests of kind {{ $labels.operation }} to {{ $labels.job }} take up to {{ $value | humanizeDuration }}."
+          summary: The p99 latency is above 100 ms.
+          description: "The p99 latency of {{ $labels.operation }} requests to {{ $labels.job }} is {{ $value | humanizeDuration }}."
           runbook: docs/operations.md#requests-are-slow
 
       - alert: RondelClientsTurnedAway
-        # A node may serve clients of one kind alone.
+        # A node may have only one of the two client listeners.
         expr: |
           (
             increase(rondel_cli_pb_connections_refused_total[5m]) + increase(rondel_cli_http_connections_refused_total[5m])
@@ -104,17 +104,17 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Some clients can't connect.
-          description: "{{ $labels.instance }} closed {{ $value | humanize }} new connections within 5 minutes, since it has too many."
+          description: "{{ $labels.instance }} is at its connection limit, and refused {{ $value | humanize }} connections within 5 minutes."
           runbook: docs/operations.md#connections-are-refused
 
-      # Nodes renew their own ones long before. One that is starting has none yet, and says 0.
+      # Nodes renew certificates of the cluster's CA much earlier. A starting node has no certificate yet, and reports 0.
       - alert: RondelCertificateEnds
         expr: rondel_cli_certificate_expires_seconds < 14 * 86400 != 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: Clients that check certificates can't connect once this one has ended.
-          description: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
+          summary: Clients that verify certificates can't connect after this certificate expires.
+          description: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: docs/operations.md#a-certificate-is-expiring
 
   - name: rondel-disks
@@ -124,7 +124,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: One node takes no writes. The others keep them for it, until their disks are full too. Then writes fail.
+          summary: One node refuses writes. The others store hints for it until their disks are full too, and then writes fail.
           description: The disk of {{ $labels.instance }} has less free space than its reserve.
           runbook: docs/operations.md#the-disk-is-full
 
@@ -132,8 +132,8 @@ groups:
         expr: rondel_core_store_failed == 1
         labels: { severity: warning }
         annotations:
-          summary: Clients of one node can't use it, since its disk has failed. The other nodes stand in for it.
-          description: The store of {{ $labels.instance }} has stopped after an I/O error, and does not go on by itself.
+          summary: One node is unavailable to clients because its disk has failed. Fallbacks take its requests.
+          description: "The store of {{ $labels.instance }} stopped after an I/O error, and does not restart automatically."
           runbook: docs/operations.md#the-disk-reports-an-error
 
       - alert: RondelPartOfStoreLost
@@ -141,8 +141,8 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: Some keys have one copy less, and can't be read if another node fails.
-          description: "{{ $labels.instance }} still lacks {{ $value | humanizePercentage }} of the positions that it lost with a file."
+          summary: Some keys have lost a replica, and can't be read if another node fails.
+          description: "{{ $labels.instance }} lost a data file, and has yet to rebuild {{ $value | humanizePercentage }} of its ring positions."
           runbook: docs/operations.md#a-data-file-is-corrupt-or-missing
 
       - alert: RondelRowsDamaged
@@ -150,13 +150,13 @@ groups:
         for: 2h
         labels: { severity: warning }
         annotations:
-          summary: Some keys have one copy less, since their rows are damaged on disk and are not repaired.
-          description: "{{ $value }} rows of {{ $labels.instance }} are damaged."
+          summary: Some keys have lost a replica, because corrupt rows on disk are not being repaired.
+          description: "{{ $labels.instance }} has {{ $value }} corrupt rows."
           runbook: docs/operations.md#rows-are-corrupt-on-disk
 
   - name: rondel-copies
     rules:
-      # Under load a few hints come and go all the time. Those for a node that is down, or without room, have to wait.
+      # A few hints are normal under load. Hints for a node that is down or has a full disk are expected to wait.
       - alert: RondelHintsWait
         expr: |
           sum by (job, member) (rondel_hints_kept) > 100
@@ -168,8 +168,8 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: Writes do not reach one of their owners, so they have one copy less there.
-          description: "{{ $value }} writes wait for {{ $labels.member }}, and do not become fewer."
+          summary: Hinted handoff is stalled, so some writes are missing on one of their owners.
+          description: "{{ $value }} hints are waiting for {{ $labels.member }}, and their number is not falling."
           runbook: docs/operations.md#hinted-handoff-is-stalled
 
       - alert: RondelCopiesDiffer
@@ -177,11 +177,11 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: A read of a single copy may give an old value.
-          description: "{{ $labels.instance }} has lacked items of other owners for an hour: {{ $value | humanize }} in 10 minutes."
+          summary: Replicas keep diverging, so a read with R = 1 may return a stale value.
+          description: "Anti-entropy has been repairing {{ $labels.instance }} for an hour: {{ $value | humanize }} items in the last 10 minutes."
           runbook: docs/operations.md#replicas-differ-or-are-not-compared
 
-      # A member without data has nothing to compare, and nobody compares anything with one whose disk is full.
+      # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
       - alert: RondelCopiesNotCompared
         expr: |
           rate(rondel_core_compared_partitions_total[10m]) == 0 and rondel_core_compared_partitions_total > 0
@@ -191,8 +191,8 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: Copies that differ stay so, and a read of a single copy may give an old value.
-          description: "{{ $labels.instance }} has compared nothing with other owners for an hour."
+          summary: Divergent replicas are not repaired, so a read with R = 1 may return a stale value.
+          description: "Anti-entropy on {{ $labels.instance }} has compared no partition for an hour."
           runbook: docs/operations.md#replicas-differ-or-are-not-compared
 
       - alert: RondelClocksApart
@@ -200,8 +200,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Writes through one node take a detour, and items may expire too early or too late.
-          description: "The clock of {{ $labels.instance }} differs by {{ $value | humanizeDuration }} from those of the others."
+          summary: One node forwards its writes to another coordinator, and items may expire too early or too late.
+          description: "The clock of {{ $labels.instance }} differs from the other nodes by {{ $value | humanizeDuration }}."
           runbook: docs/operations.md#clock-skew
 
       - alert: RondelLinkLags
@@ -211,8 +211,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: If the linked cluster fails now, its last writes are lost.
-          description: "{{ $labels.instance }} may lack what a linked cluster has written within {{ $value | humanizeDuration }}."
+          summary: If the linked cluster fails now, its latest writes are lost.
+          description: "The replication lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           runbook: docs/operations.md#replication-lag
 
       - alert: RondelWritesUnknown
@@ -220,7 +220,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: One node may have lost writes, or two processes run as the same node.
-          description: "{{ $labels.instance }} got {{ $value | humanize }} copies with writes in its name that it does not know."
+          description: "{{ $labels.instance }} received {{ $value | humanize }} replicas with writes that it supposedly coordinated but does not know."
           runbook: docs/operations.md#a-node-does-not-know-its-own-writes
 
       - alert: RondelDeletesKept
@@ -228,6 +228,6 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: Deleted keys and expired values take more and more room, since a linked cluster can't be asked about them.
-          description: "{{ $labels.instance }} keeps {{ $value | humanize }} more of them than a day ago."
+          summary: Tombstones and expired values accumulate, because garbage collection is waiting for a linked cluster.
+          description: "{{ $labels.instance }} holds {{ $value | humanize }} more of them than a day ago."
           runbook: docs/links.md#while-a-cluster-is-unreachable

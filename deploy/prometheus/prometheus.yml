@@ -1,5 +1,5 @@
-# Scrapes the admin listener of every node, port 8093 unless `listen.admin` says otherwise. These are the three nodes of
-# `rondel dev`: put yours in their place. Each cluster is one job, whose name begins with `rondel`.
+# Scrapes the admin listener of every node (`listen.admin`, port 8093 by default). Replace these targets, the three nodes of
+# `rondel dev`, with your own. Each cluster is one job, whose name begins with `rondel`.
 
 global:
   scrape_interval: 15s

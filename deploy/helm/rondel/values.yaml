@@ -1,14 +1,14 @@
-# The image that deploy/container/Containerfile builds, in a registry of yours.
+# The image built from deploy/container/Containerfile, in your own registry.
 image:
   repository: rondel
   tag: ""                       # the chart's appVersion if empty
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# How many nodes there are. Nodes that you add later own nothing until `rondel cluster commit`. Before you take one away, let
-# it leave: `rondel cluster leave rondel-3`.
+# The number of nodes. Nodes added later own no data until `rondel cluster commit`. Decommission a node before you scale
+# down: `rondel cluster leave rondel-3`.
 replicas: 3
-# How many the cluster begins with. It stays as it is.
+# The number of initial members. Do not change it after the installation.
 founders: 3
 
 storage:
@@ -19,15 +19,15 @@ resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 2Gi}
 
-# A secret with tls.crt and tls.key. Without one, the nodes have certificates of the cluster's own authority. One of yours has to
-# be for *.rondel-nodes.default.svc too, for the release rondel in the namespace default: by these names the nodes find each other.
+# A secret with tls.crt and tls.key. Without it, the cluster's own CA issues the certificates. Nodes find each other by DNS name, so
+# yours must also cover *.rondel-nodes.default.svc (for the release rondel in the namespace default).
 tls:
   secretName: ""
-  clientCertificates: false     # whether users log in with certificates of the authority in the secret's ca.crt
+  clientCertificates: false     # whether users authenticate with certificates of the CA in the secret's ca.crt
 
-# A secret with username, password and ca.crt: without it no node can join, or come back without its volume, once security is
-# closed. The user needs `rondel.view` and `rondel.administer`, and ca.crt is what `rondel security ca` prints, or the authority of
-# tls.crt. Leave it out for a new cluster, which knows no users yet.
+# A secret with username, password and ca.crt. In enforcing mode, a node needs it to join, or to rejoin after losing its volume.
+# The user needs `rondel.view` and `rondel.administer`. ca.crt is the output of `rondel security ca`, or the CA that issued
+# tls.crt. Omit the secret for a new cluster, which has no users yet.
 login:
   secretName: ""
 
@@ -35,11 +35,11 @@ login:
 # `rondel config describe`. An unknown key is an error.
 settings: {}
 
-# More of the nodes' environment.
+# Additional environment variables for the nodes.
 env: []
 
-# Whoever reaches a node's admin listener can change the cluster, until `rondel security` is on. So only the nodes reach it,
-# and those that are named here, as in a NetworkPolicy: Prometheus, say.
+# Until `rondel security` is on, any client of an admin listener can change the cluster. So only the nodes can reach it, and
+# the peers listed here in NetworkPolicy syntax, such as Prometheus.
 networkPolicy:
   enabled: true
   adminFrom: []

@@ -14,7 +14,7 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
-{{- /* A number of the values as it was written: templates print a large one as 1e+09. */}}
+{{- /* Prints a number from the values as written. Templates would print a large one as 1e+09. */}}
 {{- define "rondel.text" -}}
 {{ ternary (toJson .) . (kindIs "float64" .) }}
 {{- end }}

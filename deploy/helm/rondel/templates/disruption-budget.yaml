@@ -1,4 +1,4 @@
-# One node at a time: with three copies, the others go on serving every key.
+# Evict one node at a time. With three replicas, every key stays available.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

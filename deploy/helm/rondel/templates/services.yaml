@@ -10,7 +10,7 @@ spec:
     - {name: pb, port: 8087, targetPort: pb}
     - {name: http, port: 8098, targetPort: http}
 ---
-# The nodes' names, also of those that do not serve yet.
+# DNS names for all nodes, including those that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +25,7 @@ spec:
     - {name: admin, port: 8093, targetPort: admin}
 {{- range $number := until (int .Values.replicas) }}
 ---
-# A pod gets another address whenever it starts, and a member keeps its own for ever: this one.
+# A fixed address for each member: a pod's address changes on every start, but a member's must not.
 apiVersion: v1
 kind: Service
 metadata:

@@ -9,7 +9,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "rondel.name" . }}-nodes
-  # The first nodes serve only once all of them are there.
+  # The initial members become ready only when all of them are running.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "rondel.selector" . | nindent 6 }}
@@ -21,7 +21,7 @@ spec:
       {{- end }}
     spec:
       automountServiceAccountToken: false
-      # Their names look like keys of the configuration.
+      # Service link variables would look like configuration keys.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 90
       securityContext:
@@ -56,8 +56,8 @@ spec:
               host=$(uname -n)
               until address=$(getent hosts "$host-address"); do sleep 1; done
               export RONDEL_ADVERTISE_HOST="${address%% *}"
-              # As many hosts as have such an address: a number that stood here would restart all nodes whenever it changes.
-              # Where every name has an address, it is the same one.
+              # Count the hosts that have such an address. A number in this template would restart all nodes whenever it changed.
+              # Stop at a repeated address, since wildcard DNS resolves every name to the same one.
               domain=${address##*"$host-address"}
               export MEMBERS="$FOUNDERS"
               before=
@@ -65,7 +65,7 @@ spec:
                 before=${address%% *}
                 MEMBERS=$((MEMBERS + 1))
               done
-              # By these names clients and the other nodes check its certificate.
+              # Clients and other nodes verify the certificate against these names.
               node="$host.$SERVICE-nodes"
               export RONDEL_TLS_NAMES="$node,$node.$NAMESPACE.svc,$SERVICE,$SERVICE.$NAMESPACE.svc${RONDEL_TLS_NAMES:+,$RONDEL_TLS_NAMES}"
               exec rondel-member
@@ -105,7 +105,7 @@ spec:
             - {name: admin, containerPort: 8093}
             - {name: cluster, containerPort: 8099, protocol: UDP}
             - {name: bulk, containerPort: 8100, protocol: UDP}
-          # A pod that finds its cluster has no listener yet.
+          # A pod has no listener while it looks for its cluster.
           startupProbe:
             httpGet: {path: /live, port: admin}
             periodSeconds: 5
