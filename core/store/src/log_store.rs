@@ -1,14 +1,15 @@
-//! A store with a commit log: durable after one sync of the log, in the tables later.
+//! The log-structured backend: a write-ahead log and memtables in front of the data files.
 //!
-//! A batch goes to the active memtable and to the log's queue in one step. The log task writes whatever is queued as
-//! one group, syncs it, and reports it durable; as long as somebody waits, it waits for nothing else (`queue`). The fold
-//! task lets memory go of the values that the log has, and keeps where they are. The flush task moves what is folded,
-//! once it is much, into the store files in sorted slices, which become durable in one transaction per file together with
-//! the number up to which that file now has everything; then no opening needs their segments any more. It is paced by how
-//! full the memtables are: moving rows competes with requests for the processors. Segments in which few rows have their
-//! values still are cleared away by the collector.
+//! A batch enters the active memtable and the log's queue in one step. Background tasks do the rest:
 //!
-//! Memory and log are bounded through [`Admission`]; the log itself never waits for the flush.
+//! * The log task writes everything queued as one group commit, without delay if a writer is waiting (`queue`).
+//! * The fold task replaces durable values in the memtables with value pointers into the log.
+//! * The flush task writes a full folded memtable to the data files in sorted slices. One transaction per file commits
+//!   them with the last applied batch number, after which recovery no longer needs their segments. Flushes compete with
+//!   requests for CPU, so they are paced by how full the memtables are.
+//! * The log garbage collector frees segments that hold few live values.
+//!
+//! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
     Admission, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreConfig, StoreError,
@@ -48,10 +49,10 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot, watch};
 
-/// How long the log rests where it finds no room, or can't open a file.
+/// Delay before the log retries after running out of disk space or file descriptors.
 const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Rows in redb files behind a commit log.
+/// A store with a write-ahead log in front of redb data files.
 #[derive(Debug)]
 pub struct LogStore {
     log: Arc<Log>,
@@ -64,47 +65,47 @@ struct Log {
     serving: Arc<Serving>,
     segments: Arc<Mutex<Segments>>,
     queue: Mutex<Queue>,
-    /// Where the log has written what is not folded yet; oldest first.
+    /// The log locations of rows that are not yet folded, oldest first.
     runs: Mutex<VecDeque<Run>>,
-    /// Bytes of the last group that was written.
+    /// Size of the last group commit, in bytes.
     group_bytes: AtomicU64,
-    /// Pauses of the store's tasks that were too short to be taken.
+    /// Accumulated pacing delays that were each too short to sleep.
     pause_owed_us: AtomicU64,
-    /// The log can't be written to at the moment: clients' writes are refused.
+    /// Whether the log is temporarily unwritable. Client writes are refused meanwhile.
     waits: AtomicBool,
-    /// That is for room, not for files that others have open.
+    /// Whether `waits` is due to a full disk, as opposed to a lack of file descriptors.
     lacks_room: AtomicBool,
-    /// One fold at a time.
+    /// Serializes folds.
     folding: tokio::sync::Mutex<()>,
     collector: Collector,
-    /// Somebody waits for what a flush frees.
+    /// Whether a flush was requested before the memtable is full.
     flush_asked: AtomicBool,
-    /// Held while a segment is collected.
+    /// Held during garbage collection of a segment.
     collecting: tokio::sync::Mutex<()>,
     gaps: Gaps,
-    /// Gaps that others have filled, to be noted in their files.
+    /// Rebuilt ranges that are yet to be cleared in the data files.
     filled: Mutex<Vec<Filled>>,
-    /// Who waits until all is noted to be a gap.
+    /// Callers of `lose_all` that wait for it to become durable.
     losers: Mutex<Vec<oneshot::Sender<Result<(), StoreError>>>>,
-    /// Files that were set aside.
+    /// Paths of corrupt data files that have been replaced.
     aside: Mutex<Vec<PathBuf>>,
-    /// Batches of earlier openings: this one's first has the number after it.
+    /// The number of batches of earlier incarnations. A batch's log number is `base` plus its LSN.
     base: u64,
-    /// There is a batch to write.
+    /// Wakes the log task.
     write: Arc<Notify>,
-    /// There may be a memtable to fold.
+    /// Wakes the fold task.
     fold: Arc<Notify>,
-    /// There may be a memtable to move into the tables.
+    /// Wakes the flush task.
     flush: Arc<Notify>,
-    /// There may be a segment to collect.
+    /// Wakes the log garbage collector.
     collect: Arc<Notify>,
-    /// A group has been written, or the log has stopped.
+    /// Notified after each group commit, and when the log stops.
     written: Notify,
-    /// The newest segment is half full.
+    /// Wakes the preallocation task, normally when the newest segment is half full.
     prepare: Arc<Notify>,
 }
 
-/// Gaps that lack nothing any more, and who waits until that is noted.
+/// Rebuilt ranges, and the caller that waits for them to be durably cleared.
 struct Filled {
     gaps: Vec<Gap>,
     noted: oneshot::Sender<Result<(), StoreError>>,
@@ -120,11 +121,11 @@ impl fmt::Debug for Log {
 }
 
 impl LogStore {
-    /// Opens the store in a directory, or makes it. What the log holds and the tables do not is read into memory, and
-    /// goes into the tables as what comes after it does.
+    /// Opens or creates the store in `directory`. Unflushed batches are replayed from the log into memory, and normally
+    /// flushed in the background.
     ///
     /// # Errors
-    /// [`OpenError`]: nothing is lost that was not lost before; it may be tried again.
+    /// [`OpenError`]. A failed open loses no further data and can be retried.
     pub async fn open(env: &Env, directory: &Path, config: StoreConfig) -> Result<Self, OpenError> {
         let began = env.now();
         let (disk, at, with, new_log) = (env.disk(), directory.to_owned(), config.clone(), env.random_u128());
@@ -194,7 +195,7 @@ impl LogStore {
         Ok(Self { log, recovery, opening: env.now() - began, scrubber })
     }
 
-    /// What opening the store found in its log.
+    /// Returns the outcome of log recovery.
     #[must_use]
     pub fn recovery(&self) -> &Recovery {
         &self.recovery
@@ -206,7 +207,7 @@ impl Log {
     async fn write(self: Arc<Self>, mut writer: Writer) {
         let mut courtesy = Courtesy::default();
         loop {
-            // Asked before the queue is: a batch applied in between leaves its wake-up behind.
+            // Check the state before the queue: a batch applied in between leaves a pending wakeup.
             let taking = self.serving.view.taking();
             if taking == Taking::Stopped {
                 break;
@@ -215,7 +216,7 @@ impl Log {
             if let Some(until) =
                 rests_until.filter(|until| taking == Taking::Yes && self.serving.env.now() < *until)
             {
-                // Whether it rings or the time is up: both are looked at above.
+                // The next iteration handles both a wakeup and a timeout.
                 let _ = self.serving.env.timeout_at(until, self.write.notified()).await;
                 continue;
             }
@@ -248,8 +249,7 @@ impl Log {
         self.written.notify_waiters();
     }
 
-    /// Makes a group durable. Where there is no room for it, or no file can be opened, it waits until there is, and so
-    /// do all that come behind it.
+    /// Commits a group. While disk space or file descriptors are lacking it retries, and all later groups wait.
     async fn append(
         &self,
         mut writer: Writer,
@@ -292,7 +292,7 @@ impl Log {
             self.prepare.notify_one();
         }
         if written.rolled && self.is_flush_due() {
-            // The log may have grown enough for a flush, while the same few rows were written over and over.
+            // Overwrites of a few rows grow the log without filling the memtable, so a flush may be due.
             self.flush.notify_one();
         }
     }
@@ -301,7 +301,7 @@ impl Log {
         Batch { number: self.base + lsn.0, queued, changes: changes.to_vec() }
     }
 
-    /// Lets nothing rest that has been applied so far.
+    /// Requests an immediate commit of all queued batches, including lazy ones.
     fn hurry(&self) {
         if self.queue().hurry() {
             self.write.notify_one();
@@ -321,7 +321,7 @@ impl Log {
     }
 }
 
-/// The task that makes segment files before they are needed.
+/// The segment preallocation task.
 impl Log {
     async fn prepare(self: Arc<Self>) {
         loop {
@@ -340,7 +340,7 @@ impl Log {
                         filled.fetch_add(self.serving.config.log.segment_bytes, Relaxed);
                         self.segments().give_back(vec![file]);
                     }
-                    // The log makes its own if it must; what is wrong with the disk shows there.
+                    // The log creates a file on demand, and any disk fault surfaces there.
                     Err(error) => tracing::warn!(%error, "can't prepare a file for the log"),
                 }
             }
@@ -349,7 +349,7 @@ impl Log {
 }
 
 impl LogStore {
-    /// Makes a batch visible and queues it with `queue`, which says whether the log should look.
+    /// Makes a batch visible and enqueues it through `queue`, which returns whether to wake the log task.
     fn take(
         &self,
         batch: Vec<Write>,
@@ -401,7 +401,7 @@ impl Store for LogStore {
     }
 
     fn settle_sums(&self) {
-        // What is in memory is what writers say. A flush looks at the rows.
+        // Memtables hold the hash changes that writers reported. A flush derives them from the rows.
         self.log.flush_asked.store(true, Relaxed);
         self.log.flush.notify_one();
     }
@@ -473,7 +473,7 @@ impl Store for LogStore {
         let (noted, answer) = oneshot::channel();
         self.log.filled.lock().unwrap_or_else(PoisonError::into_inner).push(Filled { gaps, noted });
         self.log.flush.notify_one();
-        // It is dropped unanswered by a store that ends.
+        // A closing store drops the sender without replying.
         Box::pin(async move { answer.await.unwrap_or(Err(StoreError::Closed)) })
     }
 
@@ -511,7 +511,7 @@ impl Store for LogStore {
     }
 
     fn stats(&self) -> StoreStats {
-        // Before the collector is asked, which takes its own lock first.
+        // Release the segments lock before calling the collector, which takes its own lock first.
         let kept_bytes = self.log.segments().kept().values().map(|kept| kept.bytes).sum();
         StoreStats {
             log_bytes: self.log.log_bytes(),

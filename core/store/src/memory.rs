@@ -1,4 +1,5 @@
-//! A store in memory: durable at once, and gone with its process. For tests and for tables that need no disk.
+//! An in-memory store, for tests and for tables that need no disk. Writes are reported durable immediately, and lost
+//! when the process exits.
 
 use super::{
     Admission, Lsn, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreError, StoreStats, TableId, Write,
@@ -17,7 +18,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Rows in an ordered map.
+/// A store backed by an in-memory ordered map.
 #[derive(Debug)]
 pub struct MemoryStore {
     bytes_max: u64,
@@ -36,7 +37,7 @@ struct MemoryState {
 }
 
 impl MemoryStore {
-    /// An empty store, which welcomes no new client write once its rows have so many bytes.
+    /// Creates an empty store that refuses client writes once its rows total `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
         Self { bytes_max, state: RwLock::default(), progress: watch::Sender::default() }
@@ -103,7 +104,7 @@ impl Store for MemoryStore {
         state.batches += 1;
         batch.into_iter().for_each(|write| state.put(write));
         let lsn = Lsn(state.batches);
-        // Under the lock, so that the numbers are published in order.
+        // Publish under the lock, to keep LSNs in order.
         self.progress.send_modify(|progress| progress.durable = lsn);
         Ok(lsn)
     }
@@ -136,7 +137,7 @@ impl Store for MemoryStore {
     }
 
     fn admission(&self) -> Admission {
-        // Nothing gives room by itself, so there is nothing to wait for.
+        // No background task frees space, so throttling would not help.
         let is_full = self.read_state().is_ok_and(|state| state.bytes >= self.bytes_max);
         if is_full { Admission::Full } else { Admission::Open }
     }

@@ -1,4 +1,4 @@
-//! Rows that are visible and not yet in the tables.
+//! Memtables: sorted in-memory rows that are visible but not yet flushed to the data files.
 
 use super::{
     Lsn,
@@ -10,30 +10,30 @@ use super::{
 use bytes::Bytes;
 use std::{cmp::Ordering, collections::BTreeMap, ops::Bound};
 
-/// What an entry costs besides its key and value.
+/// Memory per entry beyond its key and value.
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 /// A changed row: its encoded key, and its bytes or `None` if it was removed.
 pub(super) type Change = (Bytes, Option<Bytes>);
 
-/// What a memtable has of a row.
+/// A memtable's representation of a row.
 pub(super) trait Entry {
-    /// Bytes that it takes besides its key and what every entry takes.
+    /// Returns the entry's size, excluding its key and the fixed overhead.
     fn bytes(&self) -> u64;
 
-    /// The row; nothing if it was removed.
+    /// Returns the value or value pointer, or `None` for a removal.
     fn stored(&self) -> Option<Stored>;
 
-    /// What a store file is to hold under an encoded key; nothing of a removed row.
+    /// Encodes the entry for a data file, or returns `None` for a removal.
     fn encode(&self, key: &[u8]) -> Option<Encoded<'_>>;
 }
 
-/// A row's newest version, whole.
+/// A row's newest version, with its full value.
 #[derive(Debug)]
 pub(super) struct Whole {
     /// `None` is a removed row.
     pub(super) value: Option<Bytes>,
-    /// How many bytes of records have been queued for the log before this one, since the store was opened.
+    /// Total bytes of log records queued before this one since the store was opened.
     pub(super) queued: u64,
 }
 
@@ -51,7 +51,7 @@ impl Entry for Whole {
     }
 }
 
-/// What is left of a row's newest version in memory once the log has it; `None` is a removed row.
+/// A folded entry: an inline value, a value pointer, or `None` for a removal.
 impl Entry for Option<Stored> {
     fn bytes(&self) -> u64 {
         self.as_ref().map_or(0, Stored::bytes)
@@ -66,24 +66,24 @@ impl Entry for Option<Stored> {
     }
 }
 
-/// Rows as they were applied.
+/// A memtable of rows as applied, with full values.
 pub(super) type Fresh = Memtable<Whole>;
-/// Rows that the log has made durable.
+/// A memtable of durable rows, in which large values are replaced by value pointers.
 pub(super) type Folded = Memtable<Option<Stored>>;
 
-/// The newest version of every row changed by some batches in a row, in order.
+/// The newest version of each row written by a run of consecutive batches, sorted by key.
 #[derive(Debug)]
 pub(super) struct Memtable<E> {
     rows: BTreeMap<Bytes, E>,
-    /// Of the newest batch in it.
+    /// The LSN of the newest batch.
     pub(super) last: Lsn,
     /// How many batches it holds.
     pub(super) batches: u64,
-    /// What it costs, bookkeeping included.
+    /// Memory used, including overhead.
     pub(super) bytes: u64,
-    /// What its rows change of the tables' sums; none if nobody knows before they are there.
+    /// The changes to the leaf hashes, or `None` if they are unknown until the flush.
     pub(super) sums: Option<Sums>,
-    /// And of the totals; nothing if nobody knows.
+    /// The changes to the key prefix totals. Empty if unknown.
     pub(super) totals: Totals,
 }
 
@@ -101,7 +101,7 @@ impl<E> Default for Memtable<E> {
 }
 
 impl<E: Entry> Memtable<E> {
-    /// Puts a row in, in the place of its older version.
+    /// Inserts a row, replacing any older version.
     pub(super) fn put(&mut self, key: Bytes, entry: E) {
         let key_bytes = key.len() as u64;
         self.bytes += key_bytes + ENTRY_OVERHEAD_BYTES + entry.bytes();
@@ -110,7 +110,7 @@ impl<E: Entry> Memtable<E> {
         }
     }
 
-    /// It has all rows of so many more batches, up to this one.
+    /// Records that `batches` more batches, up to `last`, have been added.
     pub(super) fn reaches(&mut self, last: Lsn, batches: u64) {
         self.last = last;
         self.batches += batches;
@@ -128,7 +128,7 @@ impl<E: Entry> Memtable<E> {
         self.rows.iter()
     }
 
-    /// The rows after a key that stand in one of so many store files, in order.
+    /// Returns the rows after `after` that belong to data file `number` of `files`, in order.
     pub(super) fn of_file(
         &self,
         number: usize,
@@ -137,7 +137,7 @@ impl<E: Entry> Memtable<E> {
     ) -> impl Iterator<Item = (&Bytes, &E)> {
         let mut rows =
             self.rows.range::<[u8], _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        // In each table they stand together: what is before and behind them is skipped.
+        // A file's rows are contiguous within each table, so seek past the rest.
         std::iter::from_fn(move || {
             loop {
                 let (key, entry) = rows.next()?;
@@ -153,7 +153,7 @@ impl<E: Entry> Memtable<E> {
         })
     }
 
-    /// What a store file is to hold of them, in order.
+    /// Returns the rows in order, encoded for a data file.
     pub(super) fn encoded(&self) -> impl Iterator<Item = (&Bytes, Option<Encoded<'_>>)> {
         self.iter().map(|(key, entry)| (key, entry.encode(key)))
     }

@@ -1,4 +1,4 @@
-//! Ranges: memtables and tables merged in order, the newest version of each row.
+//! Range scans: a merging iterator over memtables and data files that yields the newest version of each row.
 
 use super::{
     RangeQuery, Slice, StoreError,
@@ -11,26 +11,26 @@ use super::{
 use bytes::Bytes;
 use std::{ops::Bound, sync::Arc};
 
-/// Everything that a slice is made of, as of one moment.
+/// A consistent snapshot of the sources of one slice.
 pub(super) struct Captured {
     /// Rows of the active memtable between the bounds, in order.
     pub(super) active: Vec<(Bytes, Option<Stored>)>,
-    /// Oldest first.
+    /// Immutable memtables not yet folded, oldest first.
     pub(super) frozen: Vec<Arc<Fresh>>,
-    /// As `active`, of those that are folded.
+    /// Rows of the folded memtable between the bounds, in order.
     pub(super) folded: Vec<(Bytes, Option<Stored>)>,
-    /// Oldest first.
+    /// Memtables being flushed, oldest first.
     pub(super) moving: Vec<Arc<Folded>>,
     pub(super) tables: Arc<Snapshots>,
-    /// If `active` or `folded` are not all there is: the last key up to which they are.
+    /// If `active` or `folded` was truncated, the last key up to which both are complete.
     pub(super) stop: Option<Bytes>,
 }
 
-/// The value of a row that has it in a place; none if it is not there any more.
+/// Resolves a value pointer. Returns `None` if the value has moved.
 pub(super) type Resolve<'a> = &'a dyn Fn(&Bytes, Place) -> Result<Option<Bytes>, StoreError>;
 
-/// Merges up to the query's budget. Shows no row beyond `captured.stop`, and is never the end then. None if what was
-/// captured is too old: a value has been written over meanwhile.
+/// Merges rows up to the query's limits. If `captured.stop` is set, the slice ends there at the latest and is not
+/// final. Returns `None` if the snapshot is stale because a value's segment was reused.
 pub(super) fn slice(
     captured: Captured,
     lower: Bound<&[u8]>,
@@ -96,13 +96,13 @@ fn next<'a>(sources: &mut [Source<'a>]) -> Result<Option<(Bytes, FoundRow<'a>)>,
     Ok(newest.map(|found| (key, found)))
 }
 
-/// A row's value where it was found; `None` is a removed row.
+/// A row's value and its source. `None` is a removed row.
 enum FoundRow<'a> {
     Memory(Option<Stored>),
     Tables(Value<'a>),
 }
 
-/// One sorted source of rows, its first row at hand.
+/// A sorted source of rows, with its next row buffered.
 struct Source<'a> {
     head: Option<(Bytes, FoundRow<'a>)>,
     rest: Rest<'a>,
@@ -130,7 +130,7 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    /// The head's value, and the source moves on.
+    /// Returns the buffered row and advances the source.
     fn take(&mut self) -> Result<(Option<Bytes>, Option<FoundRow<'a>>), StoreError> {
         let next = match &mut self.rest {
             Rest::Memory(rows) => rows.next().map(|(key, value)| (key.clone(), FoundRow::Memory(value))),

@@ -1,16 +1,16 @@
-//! What a store reports as it happens; what it can be asked for is in [`StoreStats`](super::StoreStats).
+//! Histograms of group commits. Counters and gauges are in [`StoreStats`](super::StoreStats).
 
 use metrics::Histogram;
 use std::time::Duration;
 
-/// Where a store reports each group of batches that it makes durable. The default reports nowhere.
+/// Histograms that record each group commit. The default discards the samples.
 #[derive(Debug, Clone)]
 pub struct StoreMeters {
-    /// How many batches the group has.
+    /// Batches per group.
     pub group_batches: Histogram,
-    /// The bytes that were written for it.
+    /// Bytes written per group.
     pub group_bytes: Histogram,
-    /// How long the sync (of plain redb: the whole transaction) took, in seconds.
+    /// Duration of the fsync, in seconds. For the redb backend, that of the whole transaction.
     pub sync_seconds: Histogram,
 }
 
@@ -22,7 +22,7 @@ impl Default for StoreMeters {
 }
 
 impl StoreMeters {
-    /// A group is durable.
+    /// Records a group commit.
     pub(super) fn group(&self, batches: u64, bytes: u64, sync: Duration) {
         self.group_batches.record(batches as f64);
         self.group_bytes.record(bytes as f64);

@@ -1,6 +1,6 @@
-//! The bounded pool of readers: whatever waits for the disk to read goes through it.
+//! A bounded reader pool for all blocking disk reads.
 //!
-//! No reader is idle: one is started while fewer than the bound run, takes what waits, and ends when nothing does.
+//! Readers are started on demand, up to the limit, and exit when the queue is empty.
 
 use super::{StoreError, view::View};
 use rondel_env::Env;
@@ -10,12 +10,12 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// Jobs that one reader takes at once: fewer wake-ups under load, while no job waits for many others.
+/// Maximum jobs that a reader takes at once. Batching saves wakeups; the limit bounds queueing delay.
 const JOBS_PER_TURN: usize = 8;
 
 type Job = Box<dyn FnOnce(&View) + Send>;
 
-/// Runs reads of one store.
+/// The reader pool of one store.
 pub(super) struct Readers {
     env: Env,
     view: Arc<View>,
@@ -70,12 +70,12 @@ impl Readers {
     async fn serve(self: Arc<Self>) {
         while let Some(jobs) = self.turn() {
             let view = Arc::clone(&self.view);
-            // Lost work drops its jobs, and their callers hear of it.
+            // If the work is lost, its jobs are dropped and their callers get an error.
             let _ = self.env.block(move || jobs.into_iter().for_each(|job| job(&view))).await;
         }
     }
 
-    /// The next jobs; with none, the reader is counted out.
+    /// Takes the next jobs. If there are none, deregisters the reader and returns `None`.
     fn turn(&self) -> Option<Vec<Job>> {
         let mut queue = self.lock();
         if queue.jobs.is_empty() {
@@ -85,12 +85,12 @@ impl Readers {
             }
             return None;
         }
-        // Spread over the readers: a caller should not wait behind seven others while a reader could be started.
+        // Spread jobs across readers, so that none waits behind seven others while another reader is available.
         let take = queue.jobs.len().div_ceil(self.readers_max).min(JOBS_PER_TURN);
         Some(queue.jobs.drain(..take).collect())
     }
 
-    /// Takes no more jobs and waits for those taken.
+    /// Refuses new jobs, and waits for the accepted ones.
     pub(super) async fn close(&self) {
         self.lock().closed = true;
         loop {

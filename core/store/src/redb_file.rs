@@ -1,4 +1,4 @@
-//! A redb file on the node's disk.
+//! redb storage backends over the node's disk abstraction.
 
 use super::{
     StoreError,
@@ -15,22 +15,21 @@ use std::{
     },
 };
 
-/// Pieces in which an untouched file's changes are kept.
+/// Block size of the in-memory overlay of an inspected file.
 const PIECE_BYTES: u64 = 4096;
 
-/// So much is written to a file before the disk has to take it: a sync of the log waits behind all that the disk has been
-/// given before it, and these are pages from all over the file. With an eighth of this a flush takes longer than the log has
-/// room for.
+/// Bytes written to a file before writeback is forced. An fsync of the log waits for all queued disk writes, and these
+/// are random. At an eighth of this size, the log fills up before a flush completes.
 const BURST_BYTES: u64 = 128 << 10;
 
-/// What redb writes to the files of a store.
+/// Write accounting shared by a store's data files.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Writing(Arc<Writes>);
 
 #[derive(Debug, Default)]
 struct Writes {
     bytes: AtomicU64,
-    /// Whose file the disk is taking.
+    /// Serializes writeback across files.
     turn: Mutex<()>,
 }
 
@@ -41,16 +40,16 @@ impl Writing {
     }
 }
 
-/// Whether a file has turned out to be damaged.
+/// A flag that is set once a file is known to be corrupt.
 #[derive(Debug, Default)]
 pub(super) struct Flaw(AtomicBool);
 
 impl Flaw {
-    /// Passes a result on, and remembers what it tells of the file.
+    /// Passes `result` through, and sets the flag if it shows corruption.
     pub(super) fn noted<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         match result {
             Err(StoreError::Damaged(_)) => self.0.store(true, Relaxed),
-            // redb does nothing any more with a file after a read that has failed.
+            // After a failed read, redb refuses all further operations on the file.
             Err(StoreError::Stopped) if self.is_known() => {
                 return Err(StoreError::Damaged("it could not be read before".to_owned()));
             }
@@ -64,10 +63,10 @@ impl Flaw {
     }
 }
 
-/// Passes redb's accesses to a file. The node's directory lock keeps other processes out, so redb's own is not needed.
+/// A redb storage backend for one file. redb's file lock is unnecessary, because the node locks its directory.
 ///
-/// After a failed sync, whoever has asked for it, nothing is written any more. redb, when it is closed, would lead to pages
-/// that the sync has lost.
+/// After any failed fsync, all writes are refused. Otherwise, closing redb would commit references to pages that were
+/// lost.
 #[derive(Debug, Clone)]
 pub(super) struct RedbFile(Arc<Shared>);
 
@@ -75,9 +74,9 @@ pub(super) struct RedbFile(Arc<Shared>);
 struct Shared {
     file: Arc<dyn File>,
     writing: Writing,
-    /// Bytes written since the disk last took what there was.
+    /// Bytes written since the last writeback or fsync.
     burst: AtomicU64,
-    /// Whether a sync has failed: what was written before may be gone, and another one would say nothing of it.
+    /// Whether an fsync has failed. Earlier writes may be lost, and a later fsync would not report that.
     failed: AtomicBool,
     flaw: Arc<Flaw>,
 }
@@ -88,12 +87,12 @@ impl RedbFile {
         Self(Arc::new(Shared { file, writing, burst, failed, flaw }))
     }
 
-    /// What is known of the file, by its reads or otherwise.
+    /// Returns the file's corruption flag.
     pub(super) fn flaw(&self) -> Arc<Flaw> {
         Arc::clone(&self.0.flaw)
     }
 
-    /// Has the disk take what has been written, one file of the store after the other.
+    /// Writes back dirty pages, one data file at a time.
     fn write_back(&self) -> io::Result<()> {
         let _turn = self.0.writing.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
         self.taken(|file| file.write_back())
@@ -128,7 +127,7 @@ impl StorageBackend for RedbFile {
             if !is_of_place(&error) {
                 return error;
             }
-            // Before redb knows: from then on it refuses everything, and does not say why.
+            // Set the flag first: after this error, redb refuses everything without giving the cause.
             self.0.flaw.0.store(true, Relaxed);
             io::Error::new(io::ErrorKind::InvalidData, error)
         })
@@ -152,7 +151,7 @@ impl StorageBackend for RedbFile {
     }
 }
 
-/// A file that redb may believe to write to: its changes stay in memory, and go with it.
+/// A copy-on-write overlay for inspection: redb's writes stay in memory and are discarded on drop.
 #[derive(Debug)]
 pub(super) struct Untouched {
     file: Arc<dyn File>,
@@ -163,7 +162,7 @@ pub(super) struct Untouched {
 #[derive(Debug)]
 struct Changes {
     len: u64,
-    /// Whole pieces, by their number.
+    /// Modified blocks, by number.
     pieces: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -173,7 +172,7 @@ impl Untouched {
         Ok(Self { file, file_bytes: len, changes: Mutex::new(Changes { len, pieces: BTreeMap::new() }) })
     }
 
-    /// The piece as it is now; zeroes behind the end of the file.
+    /// Returns the current contents of a block, zero-padded past the end of the file.
     fn piece(&self, changes: &Changes, number: u64) -> io::Result<Vec<u8>> {
         if let Some(piece) = changes.pieces.get(&number) {
             return Ok(piece.clone());
@@ -191,7 +190,7 @@ impl Untouched {
     }
 }
 
-/// Piece by piece: its number, where the access begins in it, and how many bytes of the access it has.
+/// Splits an access into blocks, yielding each block's number, the offset in it and the length.
 fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     let (mut at, end) = (offset, offset + len as u64);
     std::iter::from_fn(move || {
@@ -199,7 +198,7 @@ fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> 
         let step = ((number + 1) * PIECE_BYTES).min(end).saturating_sub(at);
         let begin = at % PIECE_BYTES;
         at += step;
-        // Both are at most the bytes of a piece.
+        // Both are at most the block size.
         (step > 0).then(|| (number, usize::try_from(begin).unwrap_or(0), usize::try_from(step).unwrap_or(0)))
     })
 }
@@ -233,7 +232,7 @@ impl StorageBackend for Untouched {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut changes = self.changes();
         if len < changes.len {
-            // What is cut off would be zeroes if the file grew again.
+            // Zero the truncated range, in case the file grows again.
             for number in len / PIECE_BYTES..changes.len.div_ceil(PIECE_BYTES) {
                 let mut piece = self.piece(&changes, number)?;
                 let kept = as_len(len.saturating_sub(number * PIECE_BYTES).min(PIECE_BYTES))?;
@@ -270,7 +269,7 @@ mod tests {
     use rondel_sim::Sim;
     use std::path::Path;
 
-    /// Forgets what is written to it, and knows how much of it the disk has not taken.
+    /// A file that discards writes, and counts the bytes not yet written back.
     #[derive(Debug, Default)]
     struct Counting {
         waiting: AtomicU64,

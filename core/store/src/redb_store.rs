@@ -1,8 +1,8 @@
-//! A store of one redb file, with group commit.
+//! The reference backend: a single redb file with group commit.
 //!
-//! One task commits: whatever has been applied since the last commit began goes into the next one, whole, so a lone
-//! writer waits for one sync and many writers share it. Nothing is timed. After any error of the disk the store has
-//! stopped for good: what was reported durable is, and what was applied above that may or may not be.
+//! One task commits all batches applied since the previous commit began. A lone writer waits for one fsync, concurrent
+//! writers share one, and no timer is involved. Any I/O error stops the store permanently: batches reported durable are
+//! safe, and later ones may or may not be.
 
 use super::{
     Admission, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreConfig, StoreError,
@@ -27,20 +27,20 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// Rows in one redb file, committed in groups.
+/// A store in a single redb file, with group commit.
 #[derive(Debug)]
 pub struct RedbStore {
     serving: Arc<Serving>,
-    /// There is something to commit.
+    /// Wakes the commit task.
     wake: Arc<Notify>,
     opening: Duration,
 }
 
 impl RedbStore {
-    /// Opens the store's file, or makes it.
+    /// Opens or creates the store's file.
     ///
     /// # Errors
-    /// [`OpenError`]: nothing was changed but what redb's own recovery did.
+    /// [`OpenError`]. The file is unchanged, except by redb's own recovery.
     pub async fn open(env: &Env, path: &Path, config: StoreConfig) -> Result<Self, OpenError> {
         let began = env.now();
         let (disk, at, writing) = (env.disk(), path.to_owned(), Writing::default());
@@ -51,7 +51,7 @@ impl RedbStore {
             writing: writing.clone(),
         };
         let opened = env.block(move || {
-            // A process that was killed may have given the file its name, and not have made that durable.
+            // A killed process may have renamed the file without syncing the directory.
             let failed = |source| OpenError::Io { path: at.clone(), source };
             let directory = at.parent().unwrap_or(Path::new("."));
             make_directory(&*disk, directory).and_then(|()| disk.sync_dir(directory)).map_err(failed)?;
@@ -74,7 +74,7 @@ impl RedbStore {
 /// Commits until the store is closed or fails, and then closes the file.
 async fn commit(serving: Arc<Serving>, tables: Arc<Tables>, wake: Arc<Notify>) {
     loop {
-        // Asked before the memtable is: a batch applied in between leaves its wake-up behind.
+        // Check the state before the memtable: a batch applied in between leaves a pending wakeup.
         let taking = serving.view.taking();
         if taking == Taking::Stopped {
             break;
@@ -180,7 +180,7 @@ impl Store for RedbStore {
 
 impl Drop for RedbStore {
     fn drop(&mut self) {
-        // The commit task makes what was applied durable and closes the file, if there is a node left to run it.
+        // The commit task syncs the applied batches and closes the file, if the node is still running.
         self.serving.end();
     }
 }
@@ -193,7 +193,7 @@ mod tests {
     use rondel_sim::CrashMode;
     use std::{future::Future, ops::Range};
 
-    /// Small bounds, so that rows leave memory and are read back.
+    /// Small caches, so that rows are evicted and read back.
     fn tight() -> StoreConfig {
         StoreConfig { cache_bytes: 64 << 10, page_cache_bytes: 256 << 10, ..StoreConfig::default() }
     }
@@ -289,12 +289,12 @@ mod tests {
             let store = store.unwrap();
             let view = Arc::clone(&store.serving.view);
             settle(&store, store.apply(vec![row(1, Some("old"))]).unwrap()).await;
-            // The read stands between its look at the disk and its filling of the cache …
+            // Simulate a read that has finished its disk access but not yet filled the cache.
             let since = view.last();
             settle(&store, store.apply(vec![row(1, Some("new"))]).unwrap()).await;
             view.fill(super::super::key::encode(&row(1, None).at), &row(1, Some("old")).value, since);
             assert_eq!(store.peek(&row(1, None).at), Peek::Known(row(1, Some("new")).value));
-            // … and one that began after the change does fill it.
+            // A read that started after the write does fill the cache.
             view.fill(super::super::key::encode(&row(1, None).at), &row(1, Some("new")).value, view.last());
             assert_eq!(store.peek(&row(1, None).at), Peek::Known(row(1, Some("new")).value));
         });

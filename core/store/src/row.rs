@@ -1,17 +1,17 @@
-//! Rows: the header, checksum and body of what a store keeps.
+//! The on-disk row format: header, checksum and body.
 //!
-//! A row is `tag (1) | checksum (16) | flags (1) | n_val class (1) | mine (16) | digest (8) | since (8) |
-//! body`, integers little-endian; flags say which of the three before the body it has. The checksum is over
-//! where the row stands and everything else in it, so a row that rotted, or that
-//! stands where it was not written, never decodes. It is checked before the body is looked at: an unknown tag is a
-//! newer release's row, never a damaged one (docs/protocols.md §8, "Damaged is not absent" in §2).
+//! A row is `tag (1) | checksum (16) | flags (1) | n_val class (1) | mine (16) | digest (8) | since (8) | body`, with
+//! little-endian integers. The flags say which of `mine`, `digest` and `since` are present. The checksum covers the
+//! row's full key and all other fields, so a corrupt or misplaced row never decodes. It is verified first, so an
+//! unknown tag always means a newer release, never corruption (docs/protocols.md §8, and §2 on corrupt versus absent
+//! rows).
 //!
-//! It is there for disks, not for enemies, who could write a checksum too: XXH3, which takes a twentieth of what BLAKE3
-//! does for a row of 1 KiB. What the first builds wrote has BLAKE3 under a tag of its own, and is still read.
+//! The checksum detects disk faults, not attackers, who could recompute it. It is XXH3, which is 20 times as fast as
+//! BLAKE3 for a 1 KiB row. Rows from the first builds use BLAKE3 under a separate tag, and are still readable.
 //!
-//! A *hole* is a row that is present but unknown: what it held was damaged and has not come back from a replica yet. The
-//! first copy that comes may have less than was there, so the row is *partial* until all other owners have been asked. The
-//! highest bit of its tag says so.
+//! A *hole* is a lost row: it exists, but its content was corrupt and has not been repaired from a replica yet. The
+//! first replica to respond may have less than was lost, so the row is *partial* until all other owners have been
+//! asked. The highest bit of the tag marks a partial row.
 
 use super::RowKey;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -30,27 +30,27 @@ const FLAG_HOLE: u8 = 2;
 const FLAG_DIGEST: u8 = 4;
 const FLAG_SINCE: u8 = 8;
 
-/// How a row's body is to be read. Numbers are kept on disk for ever and never used again.
+/// The format of a row's body. Tag numbers are persisted and never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RowTag(u8);
 
 impl RowTag {
-    /// The archive of the service's item, as of format level 1.
+    /// An archived service item, as of format level 1.
     pub const ITEM: Self = Self(2);
-    /// The same, as the first builds wrote it: with a BLAKE3 checksum.
+    /// An archived service item with a BLAKE3 checksum, as written by the first builds.
     pub const ITEM_OF_FIRST_BUILDS: Self = Self(1);
 
-    /// Every tag that this release can read, but for those of later layouts: see [`RowTag::of_layout`].
+    /// The tags that this release reads, apart from those of later schema versions. See [`RowTag::of_layout`].
     pub const KNOWN: &'static [Self] = &[Self::ITEM, Self::ITEM_OF_FIRST_BUILDS];
 
     const PARTIAL: u8 = 0x80;
 
-    /// A service's items can have had so many layouts after their first.
+    /// The highest schema version of a service's items. The first is 0.
     pub const LAYOUT_MAX: u8 = 63;
-    /// The tag before that of the second layout.
+    /// Schema version `n`, for `n` above 0, has the tag `LAYOUTS + n`.
     const LAYOUTS: u8 = 64;
 
-    /// The same as [`RowTag::ITEM`], in the service's layout of this number: 0 for the first.
+    /// Returns the tag for an item of schema version `number`. Version 0 is [`RowTag::ITEM`].
     ///
     /// # Panics
     /// If the number is above [`RowTag::LAYOUT_MAX`].
@@ -60,7 +60,7 @@ impl RowTag {
         if number == 0 { Self::ITEM } else { Self(Self::LAYOUTS + number) }
     }
 
-    /// The number of the layout.
+    /// Returns the schema version.
     #[must_use]
     pub const fn layout(self) -> u8 {
         self.with_partial(false).0.saturating_sub(Self::LAYOUTS)
@@ -72,38 +72,38 @@ impl RowTag {
         (of_layout || Self::KNOWN.contains(&whole)).then_some(Self(number))
     }
 
-    /// The number on disk.
+    /// Returns the tag's on-disk value.
     #[must_use]
     pub const fn number(self) -> u8 {
         self.0
     }
 
-    /// Whether the row may lack what it held before it was damaged.
+    /// Returns whether the row may lack data that it held before it was corrupted.
     #[must_use]
     pub const fn is_partial(self) -> bool {
         self.0 & Self::PARTIAL != 0
     }
 
-    /// The same kind of row, partial or whole.
+    /// Returns this tag with the partial flag set or cleared.
     #[must_use]
     pub const fn with_partial(self, partial: bool) -> Self {
         Self(self.0 & !Self::PARTIAL | if partial { Self::PARTIAL } else { 0 })
     }
 }
 
-/// What a row holds.
+/// The content of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
     /// The archive of an item.
     Item(Bytes),
-    /// Present, but unknown until a replica's copy is absorbed.
+    /// A lost row: it exists, but its content is unknown until a replica is merged.
     Hole,
 }
 
 /// A row, decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// How the body is to be read.
+    /// The format of the body.
     pub tag: RowTag,
     /// The n_val of the row's bucket when it was written.
     pub n_val: u8,
@@ -113,25 +113,25 @@ pub struct Row {
     pub body: Body,
 }
 
-/// Why the bytes of a row are of no use. Neither means that the row is absent.
+/// Why a row can't be decoded. Neither case means that the row is absent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
-    /// The bytes are not what was written at this place.
+    /// The row is corrupt, or was written under another key.
     #[error("the row is damaged: its checksum does not match; it is to be repaired from another replica")]
     Corrupt,
-    /// The row is whole, but of a kind that this release does not know.
+    /// The row is intact, but this release does not know its tag.
     #[error("the row has tag {0}, which this release does not know: run a newer one")]
     UnknownTag(u8),
 }
 
 impl Row {
-    /// The row's bytes, bound to where it stands.
+    /// Encodes the row, with a checksum that binds it to the key `at`.
     #[must_use]
     pub fn encode(&self, at: &RowKey) -> Bytes {
         self.encode_with(at, Notes::default())
     }
 
-    /// The same, with what is noted of its item.
+    /// Like `encode`, but includes the item's digest and timestamp.
     #[must_use]
     pub fn encode_with(&self, at: &RowKey, Notes { digest, since_ms }: Notes) -> Bytes {
         let (flag, body) = match &self.body {
@@ -159,10 +159,10 @@ impl Row {
         out.freeze()
     }
 
-    /// The row that stands at `at`; its body is a slice of `bytes`.
+    /// Verifies and decodes the row stored at `at`. The body is a slice of `bytes`.
     ///
     /// # Errors
-    /// [`RowError`]: the row is present, but not usable.
+    /// [`RowError`] if the row is corrupt or has an unknown tag.
     pub fn decode(at: &RowKey, bytes: &Bytes) -> Result<Self, RowError> {
         if !Self::is_sound(at, bytes) {
             return Err(RowError::Corrupt);
@@ -170,23 +170,23 @@ impl Row {
         Self::decode_sound(bytes)
     }
 
-    /// Whether the bytes are what was written at `at`.
+    /// Returns whether the checksum is valid for the key `at`.
     #[must_use]
     pub fn is_sound(at: &RowKey, bytes: &[u8]) -> bool {
         let Some((&tag, rest)) = bytes.split_first() else { return false };
         rest.split_at_checked(CHECKSUM_BYTES).is_some_and(|(sum, rest)| checksum(at, tag, rest) == *sum)
     }
 
-    /// Whether the bytes are of a row that may lack what it held before it was damaged.
+    /// Returns whether the encoded row is partial: it may lack data that it held before it was corrupted.
     #[must_use]
     pub fn is_partial(bytes: &[u8]) -> bool {
         bytes.first().is_some_and(|tag| RowTag(*tag).is_partial())
     }
 
-    /// The row of bytes that are known to be sound: see [`Row::is_sound`]. Its body is a slice of `bytes`.
+    /// Decodes a row already verified with [`Row::is_sound`]. The body is a slice of `bytes`.
     ///
     /// # Errors
-    /// [`RowError`], as far as the bytes show it without their checksum.
+    /// [`RowError`] if the row is malformed or has an unknown tag. The checksum is not verified.
     pub fn decode_sound(bytes: &Bytes) -> Result<Self, RowError> {
         let (&tag, rest) = bytes.split_first().ok_or(RowError::Corrupt)?;
         let (_, rest) = rest.split_at_checked(CHECKSUM_BYTES).ok_or(RowError::Corrupt)?;
@@ -208,39 +208,39 @@ impl Row {
     }
 }
 
-/// Set in [`Notes::since_ms`] of an item of which nothing is found any more, as of one that was deleted. Earlier releases
-/// take its time for one that is far off, and let it stand.
+/// The bit of [`Notes::since_ms`] that marks an item which reads as not found, such as a tombstone. Earlier releases
+/// interpret it as a time in the far future, and leave the item alone.
 pub const GONE: u64 = 1 << 63;
 
-/// The n_val class of a row, if something is found of its item, as its header says.
+/// Returns the `n_val` class from a row's header, or `None` for a hole or an item that reads as not found.
 pub(super) fn class_of_found(row: &[u8]) -> Option<u8> {
     let &[flags, n_val, ..] = row.get(1 + CHECKSUM_BYTES..)? else { return None };
     (flags & FLAG_HOLE == 0 && !is_gone(row)).then_some(n_val)
 }
 
-/// Whether the header of a row says that nothing is found of its item.
+/// Returns whether a row's header marks its item as not found.
 pub(super) fn is_gone(row: &[u8]) -> bool {
     Notes::of(row).since_ms.is_some_and(|since| since & GONE != 0)
 }
 
-/// What is noted of an item beside it.
+/// Optional metadata about an item, stored in the row header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Notes {
-    /// Its digest, which counts towards the sum of its cell: see [`CellSums`](super::CellSums).
+    /// The item's digest, which is added to its hash tree leaf. See [`CellSums`](super::CellSums).
     pub digest: Option<u64>,
-    /// Since when the store has held exactly this, on a clock that runs only while it is open; noted of items that become
-    /// less with time. See [`GONE`].
+    /// When the store first held this exact version, in milliseconds on a clock that runs only while the store is open.
+    /// Set for items that shrink over time. See [`GONE`].
     pub since_ms: Option<u64>,
 }
 
 impl Notes {
-    /// Since when the store has held exactly this, whether or not something is found of it.
+    /// Returns `since_ms` without the `GONE` bit.
     #[must_use]
     pub fn held_since_ms(&self) -> Option<u64> {
         self.since_ms.map(|since| since & !GONE)
     }
 
-    /// Those in the bytes of a row, whose checksum is not tried.
+    /// Reads the metadata of an encoded row, without verifying its checksum.
     #[must_use]
     pub fn of(row: &[u8]) -> Self {
         let Some(&[flags, _, ref rest @ ..]) = row.get(1 + CHECKSUM_BYTES..) else { return Self::default() };
@@ -254,11 +254,11 @@ impl Notes {
     }
 }
 
-/// What a row adds to the sum of its cell, as its header says: its checksum is not tried.
+/// A row's contribution to its hash tree leaf, read from the header without verifying the checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Share {
-    /// Nothing: there is no row, or what it held is unknown.
+    /// No contribution: the row is absent or a hole.
     Nothing,
     /// An item without its digest, as the first releases wrote it.
     Undigested,
@@ -286,8 +286,8 @@ fn split_actor(bytes: &[u8]) -> Option<(Actor, &[u8])> {
     Some((Actor { incarnation, birth: u64::from_le_bytes(*birth) }, rest))
 }
 
-/// A hash over the row's place and its fields. The key's length comes first, so that no byte can move from the key into
-/// the body unseen.
+/// Computes the checksum over the full key and the fields. The key's length is included, so that moving a byte from key
+/// to body changes it.
 fn checksum(at: &RowKey, tag: u8, fields: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut place = [0; 21];
     place[..4].copy_from_slice(&at.table.0.to_le_bytes());
@@ -301,7 +301,7 @@ fn checksum(at: &RowKey, tag: u8, fields: &[u8]) -> [u8; CHECKSUM_BYTES] {
         sum.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
         return sum;
     }
-    // Each hash is the seed of the next: the same as one over all, without a copy to put them in a row.
+    // Seed each hash with the previous one, to cover all parts without concatenating them.
     let place = xxhash3_64::Hasher::oneshot(&place);
     let key = xxhash3_64::Hasher::oneshot_with_seed(place, &at.key);
     xxhash3_128::Hasher::oneshot_with_seed(key, fields).to_le_bytes()

@@ -1,12 +1,11 @@
-//! The scrubber: reads all rows of the tables now and then, at a pace, and tries their checksums.
+//! The scrubber: periodically verifies the checksums of all rows in the data files, at a limited rate.
 //!
-//! A row that nobody reads may rot unseen until its other copies have, too. What is found is counted and logged with
-//! its place, and handed to whoever can ask the other owners for it ([`Findings`]). A file whose pages make no sense is
-//! replaced, if the store can do without it; otherwise it is a finding like any other: only a request that needs it
-//! stops the store.
+//! Without it, a row that is never read could be corrupted on every replica unnoticed. Corrupt rows are counted, logged
+//! and queued for repair from other owners ([`Findings`]). A file with corrupt pages is replaced if the store can
+//! continue without it. Otherwise it is only reported, and the store stops when a request needs it.
 //!
-//! redb tries no checksum of a page that it reads. So each key is looked up, too: where one has rotted, others can't be
-//! found any more, and would be taken for absent.
+//! redb does not verify page checksums on reads, so the scrubber also looks up each key. One corrupt key can hide
+//! others, which would then appear absent.
 
 use super::{
     RowKey, StoreError,
@@ -24,63 +23,63 @@ use std::{
     time::Duration,
 };
 
-/// Bytes of rows read at once: what a reader of the pool is busy with for some milliseconds.
+/// Bytes verified per slice, which occupies a reader for a few milliseconds.
 const SLICE_BYTES: u64 = 256 << 10;
 const SLICE_ROWS_MAX: usize = 4096;
-/// Rows that are read at a stretch, some tens of microseconds.
+/// Rows verified before yielding the CPU; some tens of microseconds of work.
 const ROWS_PER_TURN: usize = 16;
-/// Damaged rows of one round that the log tells of; further ones are only counted.
+/// Maximum corrupt rows logged per pass. Further ones are only counted.
 const LOGGED_MAX: u64 = 100;
-/// With so many damaged rows that wait to be repaired the scrubber waits, too.
+/// The scrubber pauses while this many corrupt rows await repair.
 const WAITING_MAX: usize = 4096;
-/// How often it looks whether it may go on.
+/// Polling interval while the scrubber is paused.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The damaged rows that the scrubber knows of.
+/// The known corrupt rows.
 #[derive(Default)]
 pub(super) struct Findings(Mutex<KnownDamage>);
 
 #[derive(Default)]
 struct KnownDamage {
-    /// Found in the last round, or in this one if that is more, and not repaired since.
+    /// Unrepaired rows from the previous pass or the current one, whichever found more.
     damaged: u64,
-    /// Found, and repaired, in this round.
+    /// Rows found in the current pass. `repaired` counts those repaired during it.
     in_round: u64,
     repaired: u64,
     waiting: Vec<RowKey>,
 }
 
 impl Findings {
-    /// One has been found otherwise.
+    /// Records a corrupt row found outside the scrubber.
     pub(super) fn note(&self, at: RowKey) {
         if !self.lock().waiting.contains(&at) {
             self.add(Some(at).filter(|_| !self.are_many()));
         }
     }
 
-    /// Whether as many wait to be repaired as may.
+    /// Returns whether the repair queue is full.
     fn are_many(&self) -> bool {
         self.lock().waiting.len() >= WAITING_MAX
     }
 
-    /// How many there are.
+    /// Returns the number of unrepaired corrupt rows.
     pub(super) fn damaged(&self) -> u64 {
         self.lock().damaged
     }
 
-    /// Those found since this was asked last.
+    /// Takes the rows found since the last call.
     pub(super) fn take(&self) -> Vec<RowKey> {
         std::mem::take(&mut self.lock().waiting)
     }
 
-    /// One of them can be read again.
+    /// Records that one row has been repaired.
     pub(super) fn repaired(&self) {
         let mut known = self.lock();
         known.repaired += 1;
         known.damaged = known.damaged.saturating_sub(1);
     }
 
-    /// One more has been found; gives how many that are in this round. Without a place it is only counted.
+    /// Records a finding, and returns the count for this pass. A finding without a key is counted but not queued.
     fn add(&self, at: Option<RowKey>) -> u64 {
         let mut known = self.lock();
         known.in_round += 1;
@@ -89,7 +88,7 @@ impl Findings {
         known.in_round
     }
 
-    /// What the rounds before have found may have been repaired since.
+    /// Resets the count to this pass's findings, since older ones may have been repaired.
     fn round_ends(&self) {
         let mut known = self.lock();
         known.damaged = known.in_round.saturating_sub(known.repaired);
@@ -101,12 +100,12 @@ impl Findings {
     }
 }
 
-/// How far a round has got.
+/// The scrubber's cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ScrubPlace {
-    /// The file.
+    /// The number of the data file.
     file: usize,
-    /// The last row of it that has been read.
+    /// The last key verified in that file.
     after: Option<Bytes>,
 }
 
@@ -121,27 +120,26 @@ impl ScrubPlace {
     }
 }
 
-/// What a slice came to.
+/// The result of scrubbing one slice.
 pub(super) struct Scrubbed {
     rows: u64,
     bytes: u64,
-    /// The keys of rows whose checksums do not match, or that the filter has never heard of.
+    /// Keys of rows that fail verification or are missing from the Bloom filter.
     pub(super) damaged: Vec<Bytes>,
-    /// Where to go on; none at the end.
+    /// Where to resume, or `None` at the end of the pass.
     pub(super) next: Option<ScrubPlace>,
 }
 
-/// Whether a row's value is what was written under an encoded key, as far as it has a checksum, and nothing is known to be
-/// missing from it.
+/// Returns whether a row passes its checksum and is not partial. Values of non-row tables have no checksum, and pass.
 pub(super) fn is_sound(key: &Bytes, row: &[u8]) -> bool {
     key::decode(key)
         .is_some_and(|at| !at.table.holds_rows() || (Row::is_sound(&at, row) && !Row::is_partial(row)))
 }
 
-/// The value in a place of the log, if it can be read there.
+/// Resolves a value pointer, or returns `None` if the value is unreadable.
 type ValueAt<'a> = &'a dyn Fn(&[u8], stored::Place) -> Result<Option<Bytes>, StoreError>;
 
-/// Reads some rows, and with `value_at` those that have their values in the log. Blocks.
+/// Verifies one slice of rows, resolving value pointers with `value_at`. Blocks.
 pub(super) fn scrub(
     tables: &Snapshots,
     place: ScrubPlace,
@@ -185,11 +183,11 @@ pub(super) fn scrub(
     Ok(scrubbed)
 }
 
-/// How long the first round waits: a node that starts has other things to do.
+/// Delay before the first pass, to stay out of the way of node startup.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
-/// Scrubs round after round until the store ends: what has rotted while the node was down is found soon. With something to
-/// find, the first round begins at once.
+/// Scrubs until the store closes. The first pass starts early, to find corruption from while the node was down. With
+/// `at_once`, when corruption is already known, it starts immediately.
 pub(super) async fn run(serving: Arc<Serving>, at_once: bool) {
     let (bytes_per_s, pause) = (serving.config.scrub_bytes_per_s, serving.config.scrub_pause);
     if bytes_per_s == 0 {
@@ -201,7 +199,7 @@ pub(super) async fn run(serving: Arc<Serving>, at_once: bool) {
         rest = pause;
         match round(&serving, bytes_per_s).await {
             Ok(()) | Err(StoreError::TooManyFiles(_)) => {}
-            // It has ended.
+            // The store is closed or has stopped.
             Err(_) => return,
         }
     }

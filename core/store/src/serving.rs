@@ -1,4 +1,4 @@
-//! What the stores on disk have in common: the view and its readers, progress, and stopping for good.
+//! The read path and lifecycle shared by both on-disk backends: view, reader pool, progress and fail-stop.
 
 use super::{
     OpenError, Progress, RangeQuery, RowKey, Slice, StoreConfig, StoreError, StoreStats, TableId,
@@ -24,10 +24,11 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// Look-ups at a time that may wait for a page of keys; others go to the readers.
+/// Maximum concurrent inline lookups, which may block on a page of keys. Further ones use the reader pool.
 const LOOKS_MAX: usize = 16;
 
-/// The side of a store that answers. Its tasks make batches durable and end when the view takes no more of them.
+/// The part of a store that serves requests. Background tasks make batches durable, and exit when the view stops
+/// accepting them.
 pub(super) struct Serving {
     pub(super) env: Env,
     pub(super) config: StoreConfig,
@@ -37,24 +38,24 @@ pub(super) struct Serving {
     pub(super) counts: Counts,
     pub(super) findings: Findings,
     readers: Arc<Readers>,
-    /// To the files of rows.
+    /// Counts writes to the data files.
     pub(super) writing: Writing,
-    /// What has been read that shows damage, for a store that can do without the file: see [`Serving::take_damage`].
+    /// Corruption reported by reads. `None` if the store can't replace a file. See [`Serving::take_damage`].
     damage: Option<Mutex<Option<Damage>>>,
-    /// One for each task of the store: there is something to do, or the store is to end.
+    /// One notifier per background task, signaled on new work and on shutdown.
     wakes: Vec<Arc<Notify>>,
-    /// The files are closed.
+    /// Becomes `true` once the files are closed.
     closed: watch::Sender<bool>,
-    /// The sums of the rows are to be counted anew.
+    /// Whether a recount of the leaf hashes has been requested.
     pub(super) recount: AtomicBool,
-    /// Rows that are being looked up where they are asked for.
+    /// The number of inline lookups in progress.
     looking: AtomicUsize,
 }
 
-/// Damage that a read has met.
+/// Corruption encountered by a read.
 pub(super) struct Damage {
     pub(super) error: StoreError,
-    /// Somebody needs what could not be read.
+    /// Whether a request needed the unreadable data.
     pub(super) is_needed: bool,
 }
 
@@ -107,7 +108,7 @@ impl Serving {
         })
     }
 
-    /// Blocking work of the store's own tasks.
+    /// Runs blocking work for a background task.
     pub(super) async fn block<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
@@ -115,7 +116,7 @@ impl Serving {
         self.env.block(work).await.unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Blocking work of a task that has a thread of its own.
+    /// Runs blocking work for a task that has a dedicated thread.
     pub(super) async fn block_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
@@ -133,7 +134,7 @@ impl Serving {
         });
     }
 
-    /// Stops for good.
+    /// Stops the store permanently.
     pub(super) fn fail(&self, error: StoreError) {
         self.view.stop();
         self.progress.send_if_modified(|progress| {
@@ -155,10 +156,10 @@ impl Serving {
         Box::pin(async move { this.judge(Arc::clone(&this.readers).run(move |view| view.read(&rows)).await) })
     }
 
-    /// The row as of now, if that hardly takes a disk; none if it may. What fails here fails again for the readers, who deal
-    /// with it.
+    /// Looks up a row inline, or returns `None` if that may need disk I/O. Errors also yield `None`: the reader pool
+    /// repeats the read and handles them.
     pub(super) fn look(&self, at: &RowKey) -> Option<Option<Bytes>> {
-        // Only waiting for a disk makes them so many.
+        // The limit is reached only when lookups block on the disk.
         let is_free = self.looking.fetch_add(1, Relaxed) < LOOKS_MAX;
         let found = is_free.then(|| self.view.look(at).ok()).flatten();
         self.looking.fetch_sub(1, Relaxed);
@@ -172,8 +173,8 @@ impl Serving {
         )
     }
 
-    /// Tries the checksums of some rows. Damage is for the scrubber to tell, and stops nothing; a file that the store can
-    /// do without is replaced.
+    /// Verifies one slice of rows. Corruption does not stop the store: the scrubber reports it, and the file is
+    /// replaced if possible.
     pub(super) async fn scrub(&self, place: ScrubPlace) -> Result<Scrubbed, StoreError> {
         let scrubbed = Arc::clone(&self.readers).run(move |view| view.scrub(place)).await;
         match scrubbed {
@@ -186,8 +187,8 @@ impl Serving {
         }
     }
 
-    /// An error of a read that is not of one place on the disk stops the store like one of a write: what else is lost is not
-    /// known. Damage is that of a file, and for the store's own task to deal with, if it can.
+    /// Handles a read error. An I/O error other than a bad sector stops the store, because the extent of the loss is
+    /// unknown. Corruption goes to the flush task if that can replace the file, and otherwise stops the store too.
     fn judge<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         match (&result, &self.damage) {
             (Err(error @ StoreError::Damaged(_)), Some(_)) => self.report(error, true),
@@ -197,7 +198,7 @@ impl Serving {
         result
     }
 
-    /// Has the store's task look at damage, if it can do something about it.
+    /// Reports corruption to the flush task, if this store can replace files.
     pub(super) fn report(&self, error: &StoreError, is_needed: bool) {
         let Some(damage) = &self.damage else { return };
         let mut damage = damage.lock().unwrap_or_else(PoisonError::into_inner);
@@ -207,19 +208,18 @@ impl Serving {
         self.wake_all();
     }
 
-    /// Damage that reads have met since this was asked last.
+    /// Takes the corruption reported since the last call.
     pub(super) fn take_damage(&self) -> Option<Damage> {
         self.damage.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Takes no more batches; what has been applied becomes durable.
-    /// Has the sums of the rows counted anew, in case they have rotted.
+    /// Requests a recount of the leaf hashes, in case the persisted ones are corrupt.
     pub(super) fn recount(&self) {
         self.recount.store(true, Relaxed);
         self.wake_all();
     }
 
-    /// The totals of families: see [`Store::totals`](super::Store::totals).
+    /// Returns key prefix totals. See [`Store::totals`](super::Store::totals).
     pub(super) fn totals(
         self: &Arc<Self>,
         table: TableId,
@@ -235,7 +235,7 @@ impl Serving {
         self.wake_all();
     }
 
-    /// Ends, and waits for the files to be closed.
+    /// Shuts the store down, and waits until its files are closed.
     pub(super) fn close(self: &Arc<Self>) -> BoxFuture<Result<(), StoreError>> {
         let this = Arc::clone(self);
         Box::pin(async move {
@@ -247,11 +247,12 @@ impl Serving {
         })
     }
 
-    /// Closes the files, once the last reader is done with them. The store's tasks must be done with them already.
+    /// Closes the files after the last reader finishes. Background tasks must have stopped using them.
     pub(super) async fn close_files(&self, files: impl Send + 'static) {
         self.readers.close().await;
         self.view.release_tables();
-        // Closing redb writes to the disk. Lost work means that the node is going down: its file recovers.
+        // Closing redb writes to disk. If that work is lost, the node is shutting down, and the file recovers on the
+        // next open.
         let _ = self.env.block(move || drop(files)).await;
         self.closed.send_replace(true);
     }
@@ -301,7 +302,7 @@ impl Serving {
 }
 
 impl OpenError {
-    /// Opening work that ended without a value.
+    /// Returns the error for an open whose blocking work was lost.
     pub(super) fn lost(path: &Path, lost: rondel_env::WorkLost) -> Self {
         Self::Io { path: path.to_owned(), source: std::io::Error::other(lost) }
     }

@@ -1,4 +1,4 @@
-//! Whether a store takes client writes: its backlog, and the room left on its disk.
+//! Admission control for client writes, based on the backlog and on free disk space.
 
 use super::{Admission, StoreConfig, Write, memtable::Change, view::View};
 use bytes::Bytes;
@@ -13,33 +13,32 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// After so many bytes of writes the last look at the disk is too old. A quick disk fills a small reserve in less than
-/// a second.
+/// Free space is rechecked after this many bytes of writes. A fast disk can fill a small reserve in under a second.
 const LOOK_AFTER_BYTES: u64 = 8 << 20;
 
-/// Watches the room on the disk until dropped.
+/// Monitors free disk space until dropped.
 pub(super) struct Space {
     room: Arc<Room>,
     task: TaskHandle,
 }
 
-/// What the last look at the disk allows.
+/// The write budget from the last check of free space.
 struct Room {
-    /// Bytes of writes that were taken since the store was opened.
+    /// Bytes of writes accepted since the store was opened.
     taken: AtomicU64,
-    /// So many may be taken before the reserve is touched.
+    /// The value of `taken` at which the reserve would be reached.
     full_at: AtomicU64,
-    /// From so many on it is to be looked at again.
+    /// The value of `taken` that triggers the next check.
     look_at: AtomicU64,
-    /// The reserve has hardly been touched.
+    /// Whether more than half of the reserve is free.
     last: AtomicBool,
     look: Notify,
 }
 
 impl Space {
-    /// Looks once before it returns, and then every `disk_check_every`, or sooner where much is written.
+    /// Checks free space before returning, then every `disk_check_every`, or sooner under heavy writes.
     pub(super) async fn watch(env: &Env, path: &Path, config: &StoreConfig, view: &Arc<View>) -> Self {
-        // A disk that can't be looked at is not taken for a full one.
+        // If the check fails, do not assume that the disk is full.
         let (taken, open) = (AtomicU64::new(0), || AtomicU64::new(u64::MAX));
         let last = AtomicBool::new(true);
         let room = Arc::new(Room { taken, full_at: open(), look_at: open(), last, look: Notify::new() });
@@ -62,7 +61,7 @@ impl Space {
         Self { room, task }
     }
 
-    /// Writes have been taken.
+    /// Records `bytes` of accepted writes.
     pub(super) fn took(&self, bytes: u64) {
         let taken = self.room.taken.fetch_add(bytes, Relaxed) + bytes;
         if taken >= self.room.look_at.load(Relaxed) {
@@ -70,22 +69,22 @@ impl Space {
         }
     }
 
-    /// Bytes of writes that were taken since the store was opened.
+    /// Returns the bytes of writes accepted since the store was opened.
     pub(super) fn taken_bytes(&self) -> u64 {
         self.room.taken.load(Relaxed)
     }
 
-    /// Whether no more client writes fit.
+    /// Returns whether the disk is too full for client writes.
     pub(super) fn is_full(&self) -> bool {
         self.room.taken.load(Relaxed) >= self.room.full_at.load(Relaxed)
     }
 
-    /// Whether there is room for writes that free some: they may use half of the reserve.
+    /// Returns whether writes that free space still fit. They may use half of the reserve.
     pub(super) fn has_last_room(&self) -> bool {
         self.room.last.load(Relaxed)
     }
 
-    /// Whether so much of what waits leaves room for more.
+    /// Returns the admission state for a backlog and its limit.
     pub(super) fn admission(&self, backlog_bytes: u64, backlog_bytes_max: u64) -> Admission {
         if self.is_full() {
             Admission::DiskFull
@@ -99,7 +98,7 @@ impl Space {
     }
 }
 
-/// From how much of a bound on writes are slowed down.
+/// Returns the threshold at which writes are throttled, for the limit `bound`.
 pub(super) fn slow_at(bound: u64) -> u64 {
     bound / 5 * 4
 }
@@ -121,7 +120,7 @@ pub(super) fn bytes_of(batch: &[Write]) -> u64 {
     batch.iter().map(|write| (write.at.key.len() + write.value.as_ref().map_or(0, Bytes::len)) as u64).sum()
 }
 
-/// The same, of rows whose keys are encoded.
+/// Returns the size of rows with encoded keys.
 pub(super) fn bytes_of_rows(rows: &[Change]) -> u64 {
     rows.iter().map(|(key, value)| (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64).sum()
 }
@@ -135,14 +134,14 @@ struct Look {
 }
 
 impl Look {
-    /// Whether the disk is full, which it was before or not.
+    /// Checks free space, and returns whether the disk is full. `was_full` is the previous result.
     async fn once(&self, was_full: bool) -> bool {
         let (disk, directory): (Arc<dyn Disk>, _) = (self.env.disk(), self.directory.clone());
-        // What is taken meanwhile counts twice rather than never.
+        // Read this first, so that concurrent writes are counted twice rather than missed.
         let taken = self.room.taken.load(Relaxed);
         match self.env.block(move || disk.free_bytes(&directory)).await {
             Ok(Ok(free)) => self.allow(taken, free, was_full),
-            // The disk shows its state in the next commit; a failed look changes nothing.
+            // Keep the previous state. A disk fault surfaces in the next commit.
             Ok(Err(error)) => {
                 tracing::warn!(%error, "can't tell how much room the store's disk has");
                 was_full
@@ -152,7 +151,7 @@ impl Look {
     }
 
     fn allow(&self, taken: u64, free: u64, was_full: bool) -> bool {
-        // What is in memory has yet to go into the tables; what comes goes into the log, and then there too.
+        // Memtables still have to be flushed. New writes count twice: once in the log and once in the data files.
         let left = free.saturating_sub(self.reserve).saturating_sub(self.view.memtable_bytes());
         let full = left == 0;
         self.room.last.store(free > self.reserve / 2, Relaxed);

@@ -1,47 +1,48 @@
-//! Where a row's value is: with its key, or in the log, where it was written first.
+//! Key-value separation: a row's value is stored either inline with its key or in the value log.
 //!
-//! A value of a row that is not small stays in the log's segment that made it durable, and memory and tables keep its
-//! [`Place`]: so a flush moves keys and places, which are small and many to a page, and no value is written twice unless
-//! its segment is collected ([`collector`](super::log_store)). [WiscKey]
+//! A large value stays in the log segment that made it durable, and memtables and data files hold a value pointer
+//! ([`Place`]). A flush thus writes only keys and pointers, many to a page. A value is rewritten only when its segment
+//! is garbage-collected ([`collector`](super::log_store)). [WiscKey]
 //!
-//! In a store file a value of a table of rows stands as it is, unless it begins with [`ESCAPE`], which no row's tag is:
-//! then the next byte says what follows. Other tables' values always stand as they are.
+//! In a data file, the values of a row table are stored verbatim unless they start with [`ESCAPE`], which is never a
+//! row tag. The next byte then says what follows. Values of other tables are always verbatim.
 
 use super::{TableId, row::Share};
 use bytes::Bytes;
 
-/// Begins what is not a value as it is. Never the number of a [`RowTag`](super::row::RowTag).
+/// Introduces an escaped value or a value pointer. Never the number of a [`RowTag`](super::row::RowTag).
 const ESCAPE: u8 = 0;
-/// A value that begins with [`ESCAPE`] itself follows.
+/// Followed by a value that itself starts with [`ESCAPE`].
 const VALUE: u8 = 0;
-/// A place follows: segment (8), offset (4), length (4), little-endian. It is that of an item without a digest.
+/// Followed by the value pointer of an item without a digest: segment (8), offset (4), length (4), little-endian.
 const PLACE: u8 = 1;
 const PLACE_BYTES: usize = 18;
-/// The same, and the item's n_val class (1) and digest (8); zeroes if there is no item.
+/// Followed by a value pointer, the item's `n_val` class (1) and its digest (8). The last two are zero if there is no
+/// item.
 const PLACE_AND_DIGEST: u8 = 2;
 const PLACE_AND_DIGEST_BYTES: usize = PLACE_BYTES + 9;
 
-/// A record of the log that holds a row's value.
+/// A value pointer: the location of the log record that holds a row's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
-    /// The segment's number, never used again.
+    /// The segment number, never reused.
     pub(super) segment: u64,
-    /// Where in the segment's file the record begins.
+    /// The record's byte offset in the segment file.
     pub(super) offset: u32,
-    /// How long the record is, key and header included.
+    /// The record's length, including header and key.
     pub(super) bytes: u32,
 }
 
-/// A row that is there.
+/// The stored form of an existing row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stored {
-    /// Its value.
+    /// An inline value.
     Here(Bytes),
-    /// Where its value is, and what it adds to the sum of its cell.
+    /// A value pointer, and the row's contribution to its hash tree leaf.
     There(Place, Share),
 }
 
-/// What a store file has of a row, read in place.
+/// An inline value or value pointer, borrowed from a data file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InFile<'a> {
     Here(&'a [u8]),
@@ -68,7 +69,7 @@ impl AsRef<[u8]> for Encoded<'_> {
 }
 
 impl Stored {
-    /// For the table that an encoded key names.
+    /// Encodes the row for a data file. `key` determines the table.
     pub(super) fn encode(&self, key: &[u8]) -> Encoded<'_> {
         match self {
             Self::Here(value) => encode_value(key, value),
@@ -95,7 +96,7 @@ impl Stored {
         }
     }
 
-    /// Bytes of the value that are kept with the key.
+    /// Returns the size of the inline value, or 0 for a value pointer.
     pub(super) fn bytes(&self) -> u64 {
         match self {
             Self::Here(value) => value.len() as u64,
@@ -104,7 +105,7 @@ impl Stored {
     }
 }
 
-/// A value that is kept with its key.
+/// Encodes an inline value, escaping it if necessary.
 pub(super) fn encode_value<'a>(key: &[u8], value: &'a [u8]) -> Encoded<'a> {
     if is_of_rows(key) && value.first() == Some(&ESCAPE) {
         return Encoded::Escaped([&[ESCAPE, VALUE], value].concat());
@@ -113,8 +114,7 @@ pub(super) fn encode_value<'a>(key: &[u8], value: &'a [u8]) -> Encoded<'a> {
 }
 
 impl<'a> InFile<'a> {
-    /// What stands in a store file under an encoded key. Bytes that make no sense are taken for a value, which has a
-    /// checksum of its own.
+    /// Decodes an entry of a data file. Malformed bytes are treated as an inline value, whose own checksum then fails.
     pub(super) fn decode(key: &[u8], bytes: &'a [u8]) -> Self {
         match *bytes {
             [ESCAPE, VALUE, ref value @ ..] if is_of_rows(key) => Self::Here(value),
@@ -132,7 +132,7 @@ impl<'a> InFile<'a> {
         }
     }
 
-    /// What the row adds to the sum of its cell.
+    /// Returns the row's contribution to its hash tree leaf.
     pub(super) fn share(self) -> Share {
         match self {
             Self::Here(row) => Share::of(row),
@@ -165,7 +165,7 @@ fn decode_place(bytes: &[u8]) -> Option<(Place, Share)> {
     Some((place, share))
 }
 
-/// Whether an encoded key is one of a table whose values are rows.
+/// Returns whether an encoded key belongs to a row table.
 pub(super) fn is_of_rows(key: &[u8]) -> bool {
     key.first_chunk().is_some_and(|table| TableId(u32::from_be_bytes(*table)).holds_rows())
 }

@@ -1,12 +1,12 @@
-//! Sums of the digests of items: what two replicas compare instead of their rows (docs/protocols.md §9). [Merkle]
+//! Hash tree leaves for anti-entropy, which replicas compare instead of their rows (docs/protocols.md §9). [Merkle]
 //!
-//! The ring is cut into 65,536 equal cells. A cell's sum is that of the digests of its items, for each table and n_val
-//! class. A sum changes by a difference, so whoever writes a row needs to know nothing but what the row was, and the order
-//! of writes does not matter. It wraps around; a sum that is the same by chance is as rare as a digest that is.
+//! The ring is divided into 65,536 equal leaves (cells). For each table and `n_val` class, a leaf's hash is the
+//! wrapping sum of its items' digests. A writer therefore needs only the row's previous digest to update it, and write
+//! order does not matter. Sums collide as rarely as digests do.
 //!
-//! Memtables have what their rows have changed ([`Sums`]), and a store file has the sums of its own, kept in the very
-//! transaction that changes the rows ([`KeptSums`]). So they are right after any crash, and nobody ever counts anew. What a
-//! memtable has is told by the writer, and only until its rows are in the file: the file's is found from the rows.
+//! Memtables hold deltas ([`Sums`]). Each data file holds the sums of its rows, updated in the same transaction
+//! ([`KeptSums`]), so a crash never requires a recount. Deltas are supplied by writers and last only until the flush,
+//! which derives the file's sums from the rows themselves.
 
 use super::{RowKey, TableId, row::Share};
 use redb::{Database, ReadableDatabase as _, TableDefinition};
@@ -16,37 +16,37 @@ use std::{
     sync::Arc,
 };
 
-/// By table, class and the first byte of the position: the sums of 256 cells.
+/// Groups of 256 leaf hashes, keyed by table, class and the first byte of the position.
 const SUMS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sums");
 
-/// Cells that stand together: those of a 256th of the ring, so that no two store files share any.
+/// Leaves per group. A group covers 1/256 of the ring, so it never spans two data files.
 const GROUP_CELLS: usize = 256;
-/// The bits of a position that name its cell.
+/// The leading bits of a position that select its leaf.
 const CELL_BITS: u32 = 16;
 const LAST_CELL: usize = (1 << CELL_BITS) - 1;
-/// In place of a class, the number of items without a digest.
+/// A pseudo-class that counts the items without a digest.
 const UNDIGESTED: u8 = 0;
 
 type Group = [u64; GROUP_CELLS];
 const GROUP_BYTES: usize = GROUP_CELLS * 8;
-/// A sum with the number of its cell.
+/// Size of a sparse entry: the leaf's index in its group, and its hash.
 const NUMBERED_BYTES: usize = 9;
 
-/// How a write changes a sum.
+/// A write's change to the hash of one hash tree leaf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SumChange {
     /// The table of the row.
     pub table: TableId,
-    /// Where it stands.
+    /// The row's ring position.
     pub position: Position,
-    /// Its n_val class.
+    /// The row's `n_val` class.
     pub n: u8,
-    /// What is added, around the end of the numbers.
+    /// The amount to add, with wrapping arithmetic.
     pub by: u64,
 }
 
 impl SumChange {
-    /// What a row changes that had one share and has another.
+    /// Returns the changes for a row whose contribution goes from `before` to `after`.
     #[doc(hidden)]
     pub fn of(at: &RowKey, before: Share, after: Share) -> impl Iterator<Item = Self> + use<> {
         let (table, position) = (at.table, at.position);
@@ -57,7 +57,7 @@ impl SumChange {
     }
 }
 
-/// The class that a share counts in, and what it adds there.
+/// Returns the class that a contribution counts in, and the amount it adds.
 fn place(share: Share) -> Option<(u8, u64)> {
     match share {
         Share::Nothing => None,
@@ -66,30 +66,30 @@ fn place(share: Share) -> Option<(u8, u64)> {
     }
 }
 
-/// The sums of cells in a row.
+/// The hashes of consecutive hash tree leaves.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CellSums {
-    /// The sum of each.
+    /// The hash of each leaf.
     pub sums: Vec<u64>,
-    /// How many of its items have no digest yet, which are missing in it.
+    /// For each leaf, the number of items omitted from its hash because they have no digest yet.
     pub undigested: Vec<u64>,
 }
 
-/// The cell of a position: the 65,536ths of the ring are numbered from 0 on.
+/// Returns the hash tree leaf that contains `position`, from 0 to 65,535.
 #[must_use]
 pub fn cell_of(position: Position) -> usize {
-    // 16 bits.
+    // The result has 16 bits.
     usize::try_from(position.0 >> (u64::BITS - CELL_BITS)).unwrap_or(0)
 }
 
-/// The first and the last position of a cell.
+/// Returns the first and last position of a hash tree leaf.
 #[must_use]
 pub fn range_of_cell(cell: usize) -> (Position, Position) {
     let first = (cell as u64) << (u64::BITS - CELL_BITS);
     (Position(first), Position(first | u64::MAX >> CELL_BITS))
 }
 
-/// Sums, or what has changed of them.
+/// Leaf hashes, or deltas to them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sums(BTreeMap<u64, Arc<Group>>);
 
@@ -98,7 +98,7 @@ fn group_of(table: TableId, n: u8, cell: usize) -> u64 {
 }
 
 impl Sums {
-    /// Adds to the sum of a cell; gives its group.
+    /// Applies a change to one leaf, and returns the key of its group.
     pub(super) fn change(&mut self, change: SumChange) -> u64 {
         let cell = cell_of(change.position);
         let number = group_of(change.table, change.n, cell);
@@ -108,7 +108,7 @@ impl Sums {
         number
     }
 
-    /// Adds what others have changed.
+    /// Adds the deltas in `others`.
     pub(super) fn add(&mut self, others: &Self) {
         for (number, others) in &others.0 {
             let group = self.0.entry(*number).or_insert_with(|| Arc::new([0; GROUP_CELLS]));
@@ -119,14 +119,14 @@ impl Sums {
         }
     }
 
-    /// Adds these sums to those of a range of cells, for all classes above one.
+    /// Adds these hashes to `of`, which starts at leaf `first`, for all classes greater than `above`.
     fn add_to(&self, of: &mut CellSums, table: TableId, first: usize, above: u8) {
         let mut add = |sums: fn(&mut CellSums) -> &mut Vec<u64>, n: u8| {
             let sums = sums(of);
             let last = first + sums.len() - 1;
             let groups = self.0.range(group_of(table, n, first)..=group_of(table, n, last));
             for (number, group) in groups {
-                // The low byte of a group's number is its place in the ring.
+                // The low byte of a group's key is its index on the ring.
                 let begin = usize::from(number.to_le_bytes()[0]) * GROUP_CELLS;
                 let (from, to) = (first.max(begin), last.min(begin + GROUP_CELLS - 1));
                 for cell in from..=to {
@@ -141,7 +141,8 @@ impl Sums {
         classes.into_iter().for_each(|n| add(|of| &mut of.sums, n));
     }
 
-    /// The sum of the cells between two positions, for all classes above one, and the number of items without a digest.
+    /// Returns the combined hash of a range for all classes greater than `above`, and the number of items without a
+    /// digest.
     pub(super) fn sum(&self, table: TableId, (first, last): (Position, Position), above: u8) -> (u64, u64) {
         let (first, last) = (cell_of(first), cell_of(last));
         let (mut sum, mut undigested) = (0_u64, 0);
@@ -159,7 +160,7 @@ impl Sums {
         (sum, undigested)
     }
 
-    /// The sums of the cells between two positions, for all classes above one, over several tables of sums.
+    /// Returns the leaf hashes of a range for all classes greater than `above`, summed over `all`.
     pub(super) fn of_cells<'a>(
         all: impl Iterator<Item = &'a Self>,
         table: TableId,
@@ -174,12 +175,11 @@ impl Sums {
     }
 }
 
-/// The sums of a store file, kept in step with its rows.
+/// A data file's leaf hashes, persisted in the same transactions as its rows.
 #[derive(Default)]
 pub(super) struct KeptSums {
     sums: Sums,
-    /// Groups that the next transaction has to keep, whole or part of one: closing a file makes parts durable that nothing
-    /// has followed.
+    /// Groups that the next commit must persist. That includes partial commits, which closing the file makes durable.
     changed: BTreeSet<u64>,
 }
 
@@ -191,12 +191,12 @@ impl KeptSums {
         }
     }
 
-    /// Goes on from other sums; whether they are others.
+    /// Replaces the hashes, and returns whether they changed.
     pub(super) fn replace(&mut self, sums: Sums) -> bool {
         let before = std::mem::replace(&mut self.sums, sums);
         let numbers: BTreeSet<u64> = before.0.keys().chain(self.sums.0.keys()).copied().collect();
         for number in numbers {
-            // What is gone is kept as zeroes, and goes with them.
+            // A missing group becomes all zeros, which `keep` then deletes.
             let group = self.sums.0.entry(number).or_insert_with(|| Arc::new([0; GROUP_CELLS]));
             if before.0.get(&number).map_or([0; GROUP_CELLS], |before| **before) != **group {
                 self.changed.insert(number);
@@ -242,7 +242,7 @@ impl KeptSums {
     }
 }
 
-/// All sums of a group; or, where few are not zero, these alone, each with the number of its cell before it.
+/// Encodes a group densely or, if smaller, as its non-zero hashes, each prefixed with its leaf's index.
 fn encode(group: &Group) -> Vec<u8> {
     let some = || (0u8..=u8::MAX).zip(group).filter(|(_, sum)| **sum != 0);
     if some().count() * NUMBERED_BYTES < GROUP_BYTES {
@@ -288,7 +288,7 @@ mod tests {
             for (position, n, by, first) in &changes {
                 let sums = if *first { &mut one } else { &mut other };
                 sums.change(change(*position, *n, *by));
-                // What others have does not matter.
+                // Other tables do not affect the result.
                 sums.change(SumChange { table: TableId(48), ..change(*position, *n, 7) });
             }
             let first = at >> (64 - bits.max(1)) << (64 - bits.max(1));

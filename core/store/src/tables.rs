@@ -1,9 +1,8 @@
-//! One store file: redb with the rows of a range of positions.
+//! A data file: a redb B-tree with the rows of one range of positions.
 //!
-//! A commit is durable and leaves the file ready to open at once after a crash (redb's quick repair), unless it is a
-//! part ([`Tables::begin_part`]): those become durable with the next commit that is none, all at once. redb does not
-//! check what it reads: rows carry checksums of their own. What redb reports as damaged, or panics over, is
-//! [`StoreError::Damaged`].
+//! A commit is durable, and lets the file open immediately after a crash (redb's quick repair). A partial commit
+//! ([`Tables::begin_part`]) is not: it becomes durable atomically with the next full commit. redb does not verify what
+//! it reads, so rows have their own checksums. Corruption errors and panics from redb become [`StoreError::Damaged`].
 
 mod closing;
 mod counting;
@@ -47,44 +46,44 @@ use totals::{Counted, TOTALS_MARK};
 
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
 const META: TableDefinition<'static, &str, u128> = TableDefinition::new("meta");
-/// Rows that are changed at a stretch, some tens of microseconds.
+/// Rows written before yielding the CPU; some tens of microseconds of work.
 const ROWS_PER_TURN: usize = 16;
-/// The layout of the file. An unknown one is refused.
+/// The metadata entry for the file format version. Unknown versions are refused.
 const FORMAT_KEY: &str = "format";
 const FORMAT: u128 = 4;
-/// Earlier ones: all values in the file; then BLAKE3 under every row; then no digests and sums. This release reads them as
-/// they are, and counts the sums.
+/// Earlier formats: 1 has all values inline, 2 has BLAKE3 row checksums, and 3 lacks digests and leaf hashes. This
+/// release reads them unchanged, and computes the leaf hashes.
 const EARLIER_FORMATS: [u128; 3] = [1, 2, 3];
-/// Every batch up to this number is in the file.
+/// The metadata entry for the last applied batch. The file contains all batches up to it.
 pub(super) const APPLIED_MARK: &str = "applied";
-/// Bytes of keys and values, and in the upper half the batch up to which they are counted.
+/// The metadata entry for the bytes of keys and values (lower half), as of a batch (upper half).
 const LIVE_MARK: &str = "live";
 
-/// How store files are opened.
+/// Options for opening data files.
 #[derive(Clone, Default)]
 pub(super) struct FileSetup {
     pub(super) page_cache_bytes: usize,
-    /// 0 for no filter.
+    /// Size of the Bloom filter, or 0 for none.
     pub(super) filter_bytes: usize,
     pub(super) families: Families,
-    /// What is written to them counts here.
+    /// The shared counter of bytes written.
     pub(super) writing: Writing,
 }
 
-/// An open store file.
+/// An open data file.
 pub(super) struct Tables {
     database: Closing<Database>,
-    /// None while it is only looked at.
+    /// `None` during offline inspection.
     file: Option<RedbFile>,
     filter: Option<Arc<KeptFilter>>,
-    /// Bytes of keys and values, about: what was not counted is taken in by the walk that makes the filter anew.
+    /// Approximate bytes of keys and values. If unknown, the scan that rebuilds the Bloom filter counts them.
     live_bytes: Arc<AtomicI64>,
-    /// Whether they have been counted.
+    /// Whether `live_bytes` has been counted.
     is_counted: AtomicBool,
     live_values: Arc<Mutex<LiveValues>>,
     sums: Arc<Mutex<KeptSums>>,
     families: Families,
-    /// Whether the totals are those of the rows.
+    /// Whether the persisted totals match the rows.
     knows_totals: Arc<AtomicBool>,
     flaw: Arc<Flaw>,
 }
@@ -129,7 +128,7 @@ impl Tables {
         opened.map(Some).map_err(|error| OpenError::from_store(path, error))
     }
 
-    /// Makes the file, with these numbers beside its rows from the beginning. Blocks.
+    /// Creates the file with the initial metadata `marks`. Blocks.
     pub(super) fn make(
         disk: &dyn Disk,
         path: &Path,
@@ -142,7 +141,7 @@ impl Tables {
         publish(disk, path).map_err(failed)
     }
 
-    /// Opens a file to look at it. Blocks.
+    /// Opens a file for offline inspection. Blocks.
     pub(super) fn inspect(file: Untouched) -> Result<Self, StoreError> {
         guarded(|| {
             // redb would make a new database of an empty file.
@@ -155,7 +154,7 @@ impl Tables {
         })
     }
 
-    /// Whether the checksums of all pages are right. Blocks for long.
+    /// Returns whether all page checksums are valid. Blocks for a long time.
     pub(super) fn check_pages(mut self) -> Result<bool, StoreError> {
         guarded(|| Ok(self.database.check_integrity()?))
     }
@@ -177,19 +176,20 @@ impl Tables {
         page_cache_bytes: usize,
         writing: &Writing,
     ) -> Result<Self, redb::Error> {
-        // redb would make a new database of it.
+        // redb would initialize an empty file as a new database.
         if file.len()? == 0 {
             return Err(redb::Error::Corrupted("it is empty".to_owned()));
         }
         Self::with_cache(file, page_cache_bytes, writing)
     }
 
-    /// What another release wrote is not damaged: it must not be set aside.
+    /// Checks and upgrades the format version. An unknown version is not corruption, so it must not cause the file to
+    /// be replaced.
     fn check_layout(&self) -> Result<(), StoreError> {
         match self.mark(FORMAT_KEY)? {
             Some(FORMAT) => Ok(()),
             Some(known) if EARLIER_FORMATS.contains(&known) => {
-                // Before anything is written that those builds could not read.
+                // Upgrade the version before writing anything that earlier builds can't read.
                 let transaction = self.begin()?;
                 transaction.count_sums()?;
                 transaction.mark(FORMAT_KEY, FORMAT)?;
@@ -237,7 +237,7 @@ impl Tables {
         lock(&self.live_values)
     }
 
-    /// Adds, by segment of the log, the bytes of records that rows of this file are kept in.
+    /// Adds this file's bytes of live values, by log segment, to `to`.
     pub(super) fn add_live_values(&self, to: &mut BTreeMap<u64, u64>) {
         for (segment, bytes) in self.live_values().iter() {
             *to.entry(*segment).or_default() += bytes;
@@ -249,7 +249,7 @@ impl Tables {
         let mark = self.meta(KeptFilter::MARK)?;
         let is_empty = self.database.begin_read()?.open_table(ROWS)?.is_empty()?;
         let live = self.meta(LIVE_MARK)?.filter(|live| live >> 64 == u128::from(applied));
-        // Of a file without rows they are none, and known; else the walk counts them.
+        // An empty file has zero live bytes. Otherwise, a missing count comes from the filter rebuild.
         let counted = live.map(|live| i64::try_from(live & u128::from(u64::MAX)).unwrap_or(0));
         let counted = counted.or(is_empty.then_some(0));
         self.live_bytes.store(counted.unwrap_or(0), Relaxed);
@@ -291,10 +291,10 @@ impl Tables {
         }
     }
 
-    /// Begins a part of a transaction that is too large for redb to hold in memory: it is durable once the next
-    /// transaction of [`Tables::begin`] is, and lost with it.
+    /// Begins a partial commit, for a transaction too large for redb to hold in memory. It becomes durable, or is lost,
+    /// with the next transaction from [`Tables::begin`].
     ///
-    /// redb writes a page that it has no room for, and once more when its transaction ends.
+    /// In one large transaction, redb would write a page when it is evicted and again on commit.
     pub(super) fn begin_part(&self) -> Result<Transaction, StoreError> {
         let redb = self.noted(guarded(|| {
             let mut transaction = self.database.begin_write()?;
@@ -304,7 +304,7 @@ impl Tables {
         Ok(Transaction { is_part: true, ..self.begun(redb) })
     }
 
-    /// Puts rows of a memtable on their way into the file, in parts of so many rows: see [`Tables::begin_part`]. Blocks.
+    /// Writes memtable rows in partial commits of up to `rows_max` rows. See [`Tables::begin_part`]. Blocks.
     pub(super) fn change_in_parts<'a, E: Entry + 'a>(
         &self,
         rows: impl Iterator<Item = (&'a Bytes, &'a E)>,
@@ -319,7 +319,7 @@ impl Tables {
         Ok(())
     }
 
-    /// A number kept beside the rows.
+    /// Reads the metadata entry `name`.
     pub(super) fn mark(&self, name: &str) -> Result<Option<u128>, StoreError> {
         self.noted(guarded(|| self.meta(name)))
     }
@@ -329,22 +329,23 @@ impl Tables {
         self.noted(guarded(|| self.snapshot_table()))
     }
 
-    /// Passes on what was read from a snapshot of the file, and remembers if it shows damage.
+    /// Passes a read result through, and marks the file corrupt if the result shows corruption.
     pub(super) fn noted<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         self.flaw.noted(result)
     }
 
-    /// Whether anything has shown that the file is damaged.
+    /// Returns whether the file is known to be corrupt.
     pub(super) fn is_damaged(&self) -> bool {
         self.flaw.is_known()
     }
 
-    /// What knows which rows the file does not have.
+    /// Returns the file's Bloom filter.
     pub(super) fn filter(&self) -> Option<&Arc<KeptFilter>> {
         self.filter.as_ref()
     }
 
-    /// Adds the keys of the next rows behind `after` to the filter; gives the last of them, or none at the end. Blocks.
+    /// Adds up to `rows_max` keys after `after` to the Bloom filter. Returns the last key, or `None` at the end.
+    /// Blocks.
     pub(super) fn add_to_filter(
         &self,
         after: Option<&[u8]>,
@@ -366,7 +367,7 @@ impl Tables {
         Ok(last)
     }
 
-    /// The filter has all keys: it answers from now on, and is kept. Blocks.
+    /// Enables and persists the rebuilt Bloom filter. Blocks.
     pub(super) fn finish_filter(&self) -> Result<(), StoreError> {
         let Some(filter) = &self.filter else { return Ok(()) };
         filter.finish();
@@ -379,7 +380,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Gives the filter up, to be made anew, if it is dense with keys of rows that are gone. Blocks.
+    /// Starts a rebuild of the Bloom filter if it is dense with removed keys. Blocks.
     pub(super) fn review_filter(&self) -> Result<(), StoreError> {
         let Some(filter) = &self.filter else { return Ok(()) };
         let rows = self.noted(guarded(|| Ok(self.snapshot_table()?.len()?)))?;
@@ -393,7 +394,7 @@ impl Tables {
         counted.then(|| u64::try_from(self.live_bytes.load(Relaxed)).unwrap_or(0))
     }
 
-    /// Takes over what the other file keeps beside its rows, once all of these are here, too. Blocks.
+    /// Copies the metadata of `other`, after all its rows have been copied. Blocks.
     pub(super) fn take_marks(&self, other: &Self) -> Result<(), StoreError> {
         let marks = other.noted(guarded(|| {
             let mut marks = Vec::new();
@@ -439,7 +440,7 @@ impl Tables {
     }
 }
 
-/// A new file, not yet under its name: redb does not open one whose making was cut short.
+/// Creates a file under a temporary name, because redb can't open a partially initialized file.
 fn make(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn File>> {
     make_directory(disk, path.parent().unwrap_or(Path::new(".")))?;
     let file = disk.open(&unfinished(path), true)?;
@@ -447,7 +448,7 @@ fn make(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn File>> {
     Ok(file)
 }
 
-/// Gives a new file its name.
+/// Durably renames a new file to its final name.
 fn publish(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     disk.rename(&unfinished(path), path)?;
     disk.sync_dir(path.parent().unwrap_or(Path::new(".")))
@@ -457,13 +458,13 @@ fn unfinished(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
-/// Makes a directory that is there after a power cut, too.
+/// Creates a directory and syncs its parent.
 pub(super) fn make_directory(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     disk.create_dir_all(directory)?;
     directory.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))
 }
 
-/// Changes of one store file that become durable together, or not at all.
+/// An atomic transaction on one data file.
 pub(super) struct Transaction {
     redb: Closing<redb::WriteTransaction>,
     filter: Option<Arc<KeptFilter>>,
@@ -534,7 +535,7 @@ impl Transaction {
         lock(&self.live_values)
     }
 
-    /// Everything up to this batch is in the file from this transaction on; so is what the filter knows of it.
+    /// Records that the file contains all batches up to `applied`, and persists the matching Bloom filter.
     pub(super) fn mark_applied(&self, applied: u128) -> Result<(), StoreError> {
         self.mark(APPLIED_MARK, applied)?;
         if self.counts_totals() {
@@ -549,14 +550,14 @@ impl Transaction {
         }
     }
 
-    /// Loses what was added to the filter: what a broken flush would do.
+    /// Discards the Bloom filter's pending additions. For mutation tests.
     pub(super) fn forget_added(&self) {
         if let Some(filter) = &self.filter {
             filter.forget_added();
         }
     }
 
-    /// Sets a number kept beside the rows.
+    /// Sets the metadata entry `name`.
     pub(super) fn mark(&self, name: &str, value: u128) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| {
             self.redb.open_table(META)?.insert(name, value)?;
@@ -564,7 +565,7 @@ impl Transaction {
         }))
     }
 
-    /// Makes the changes durable. Blocks.
+    /// Commits the changes, durably unless this is a partial commit. Blocks.
     pub(super) fn commit(self) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| match self.is_part {
             false => self.live_values().keep(&self.redb),
@@ -589,7 +590,7 @@ pub(super) fn get(snapshot: &Snapshot, key: &[u8]) -> Result<Option<Bytes>, Stor
     guarded(|| Ok(snapshot.get(key)?.map(|value| Bytes::copy_from_slice(value.value()))))
 }
 
-/// Whether a look-up finds the row.
+/// Returns whether a point lookup finds the row.
 pub(super) fn has(snapshot: &Snapshot, key: &[u8]) -> Result<bool, StoreError> {
     guarded(|| Ok(snapshot.get(key)?.is_some()))
 }
@@ -632,11 +633,11 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// Runs redb, which may panic over a damaged file.
+/// Runs a redb operation, and converts its errors and its panics on corrupt files.
 fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(result) => result.map_err(|error| match error {
-            // redb's words for a file that is not one of its own, or that is too short; and ours for one that can't be read.
+            // redb uses these kinds for a foreign or truncated file, and `RedbFile` for a bad sector.
             redb::Error::Io(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
                 StoreError::Damaged(error.to_string())
             }
@@ -649,7 +650,7 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreE
     }
 }
 
-/// What this release can't read, though nothing is wrong with it.
+/// Returns the error for an intact file in an unsupported format.
 fn unreadable(why: String) -> StoreError {
     StoreError::Io(Arc::new(io::Error::new(Unsupported, why)))
 }

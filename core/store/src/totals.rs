@@ -1,7 +1,7 @@
-//! How many items there are of each family, and how many bytes these take: what quotas and bills are about.
+//! Usage accounting: item and byte counts per key prefix, for quotas and billing.
 //!
-//! A family is what the keys of some items begin with, as those of one bucket do. A store file keeps the totals of its rows,
-//! in the very transaction that changes them. What memtables change of them their writers say, as with
+//! A key prefix (family) is the start that a group of keys shares, such as a bucket's. Each data file updates its
+//! totals in the same transaction as its rows. Writers supply the deltas for memtables, as they do for
 //! [`sums`](super::sums).
 
 use super::{
@@ -15,21 +15,21 @@ use super::{
 use bytes::Bytes;
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-/// How many bytes at the beginning of a key name its family; 0 if it belongs to none.
+/// Returns the length of a key's prefix in bytes, or 0 if it has none.
 pub type FamilyOf = fn(&[u8]) -> usize;
 
-/// In which tables items belong to families, and to which.
+/// Defines the key prefixes of each table that has them.
 #[derive(Debug, Clone, Default)]
 pub struct Families(Arc<BTreeMap<TableId, FamilyOf>>);
 
 impl Families {
-    /// Those of these tables.
+    /// Creates the definition from one prefix function per table.
     #[must_use]
     pub fn of(tables: impl IntoIterator<Item = (TableId, FamilyOf)>) -> Self {
         Self(Arc::new(tables.into_iter().collect()))
     }
 
-    /// The length of the name at the beginning of a key; none if the key belongs to no family.
+    /// Returns the length of the key's prefix in bytes, or `None` if it has none.
     #[must_use]
     pub fn name_bytes(&self, table: TableId, key: &[u8]) -> Option<usize> {
         Some(self.0.get(&table)?(key)).filter(|bytes| (1..=key.len()).contains(bytes))
@@ -40,17 +40,17 @@ impl Families {
     }
 }
 
-/// Items, and the bytes of their rows with their keys. Differences wrap around.
+/// A count of items and of their bytes. Deltas use wrapping arithmetic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Total {
-    /// How many items.
+    /// The number of items.
     pub items: u64,
-    /// How many bytes.
+    /// The size of their keys and rows, in bytes.
     pub bytes: u64,
 }
 
 impl Total {
-    /// Both together.
+    /// Returns the wrapping sum of two totals.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self { items: self.items.wrapping_add(other.items), bytes: self.bytes.wrapping_add(other.bytes) }
@@ -65,30 +65,31 @@ impl Total {
     }
 }
 
-/// Totals by n_val class. Items that were written before digests were count in class 0.
+/// Totals by `n_val` class. Items written before digests were introduced count in class 0.
 pub type ByClass = BTreeMap<u8, Total>;
 
-/// What a row counts for, and in which class; none if nothing is found of its item.
+/// Returns a row's `n_val` class and its contribution to the totals, or `None` for a hole or an item that reads as not
+/// found.
 #[must_use]
 pub fn weigh(key_bytes: usize, row: &[u8]) -> Option<(u8, Total)> {
     Some((class_of_found(row)?, Total { items: 1, bytes: (key_bytes + row.len()) as u64 }))
 }
 
-/// How a write changes a total.
+/// A write's change to the total of one key prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TotalChange {
     /// The table of the row.
     pub table: TableId,
-    /// The name of its family.
+    /// The row's key prefix.
     pub family: Bytes,
-    /// Its n_val class.
+    /// The row's `n_val` class.
     pub n: u8,
-    /// What is added.
+    /// The amount to add.
     pub by: Total,
 }
 
 impl TotalChange {
-    /// What a row changes that counted for one thing and counts for another.
+    /// Returns the changes for a row whose contribution goes from `before` to `after`.
     pub fn of(
         table: TableId,
         family: &Bytes,
@@ -106,16 +107,16 @@ impl TotalChange {
     }
 }
 
-/// What a batch changes of all that a store counts.
+/// A batch's changes to the leaf hashes and totals.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts<'a> {
-    /// Of the sums of digests.
+    /// Changes to the hash tree leaves.
     pub sums: &'a [SumChange],
-    /// Of the totals of families.
+    /// Changes to the key prefix totals.
     pub totals: &'a [TotalChange],
 }
 
-/// What the rows of a memtable change of the totals.
+/// A memtable's deltas to the totals.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Totals(BTreeMap<(TableId, Bytes, u8), Total>);
 
@@ -132,7 +133,7 @@ impl Totals {
         }
     }
 
-    /// Adds those of all families whose names begin so.
+    /// Adds the deltas of the key prefixes that start with `beginning`.
     pub(super) fn add_to(&self, all: &mut ByClass, table: TableId, beginning: &Bytes) {
         let from = Bound::Included((table, beginning.clone(), 0));
         let of_them = self.0.range((from, Bound::Unbounded));
@@ -144,7 +145,7 @@ impl Totals {
     }
 }
 
-/// What a row counts for as it stands in a store file.
+/// Returns the class and contribution of a row as encoded in a data file.
 pub(super) fn weigh_stored(key: &[u8], stored: &[u8]) -> Option<(u8, Total)> {
     let key_bytes = key.len().checked_sub(PREFIX_BYTES)?;
     match InFile::decode(key, stored) {
@@ -161,7 +162,8 @@ pub(super) fn weigh_stored(key: &[u8], stored: &[u8]) -> Option<(u8, Total)> {
     }
 }
 
-/// Under which key a store file keeps the total that a row counts in: `table (4) | name of the family | class (1)`.
+/// Writes the key of a row's total to `out`: `table (4) | key prefix | class (1)`. Returns `false` if the row has
+/// no prefix.
 pub(super) fn key_of_total(families: &Families, key: &[u8], n: u8, out: &mut Vec<u8>) -> bool {
     let Some((table, _)) = table_and_position(key).filter(|(table, _)| table.holds_rows()) else {
         return false;

@@ -1,16 +1,15 @@
-//! What readers see: memtables on top of the cache on top of the tables. Both stores on disk read through it.
+//! The read view of both on-disk backends: memtables over the row cache over the data files.
 //!
-//! Rows are applied to the active memtable, which is frozen when it is full. What has been frozen goes into the tables; or
-//! it is folded first, once the log has it: its keys, and the places of its values, go to the memtable of what is folded,
-//! and the values themselves only to the cache.
+//! Writes go to the active memtable, which is frozen when full. The redb backend commits a frozen memtable directly.
+//! The log backend first folds it, once it is durable: keys and value pointers move to the folded memtable, and large
+//! values only to the cache.
 //!
-//! One lock guards the memtables and the snapshot of the tables, and a memtable leaves in the same step in which a
-//! snapshot that holds its rows comes. So whoever takes the lock sees every batch applied so far, whole. The cache holds
-//! a row only in the newest version that has been folded or has left the memtables: [`View::fill`] refuses a row that was
-//! changed since its reading began.
+//! One lock guards the memtables and the snapshot of the data files. A memtable is retired atomically with the
+//! installation of a snapshot that has its rows, so a reader sees every applied batch in full. The cache holds only a
+//! row's newest folded or retired version: [`View::fill`] refuses a row that changed during its read.
 //!
-//! A place that somebody has read from a memtable or the tables may be written over before the value is read there. It is
-//! not what the row has any more, then: the row is looked up again.
+//! A segment may be reused between reading a value pointer and resolving it. The pointer is then obsolete, and the
+//! lookup is retried.
 
 mod look_up;
 
@@ -40,23 +39,23 @@ use std::{
     },
 };
 
-/// How many groups of rows remember when they were last changed. A group shared by chance only costs a row its place
-/// in the cache, or a look into memtables that do not have it.
+/// Number of hash buckets that track when their rows last changed. A collision only costs a skipped cache fill or a
+/// needless memtable lookup.
 const TOUCHED_GROUPS: usize = 1 << 16;
-/// Rows of each memtable that changes copied for one slice: a bound on how long a range holds the lock.
+/// Maximum rows copied from each mutable memtable per slice. Bounds how long a scan holds the lock.
 const CAPTURED_ROWS_MAX: usize = 1024;
-/// Rows that are looked up at a stretch.
+/// Rows looked up before yielding the CPU.
 const ROWS_PER_TURN: usize = 16;
-/// Rows folded at a time: a bound on how long that holds the lock.
+/// Rows folded per step. Bounds how long the lock is held.
 const FOLDED_ROWS: usize = 64;
 
 /// The readable state of a store.
 pub(super) struct View {
     state: RwLock<ViewState>,
     cache: RowCache,
-    /// Where values are that are in neither; none in a store without a log.
+    /// The value log, or `None` in a store without a log.
     values: Option<Values>,
-    /// Bytes of the memtables, to be asked for without the lock.
+    /// Memtable sizes, readable without the lock.
     active_bytes: AtomicU64,
     frozen_bytes: AtomicU64,
     folded_bytes: AtomicU64,
@@ -69,43 +68,43 @@ pub(super) struct View {
     looks: AtomicU64,
 }
 
-/// What the view has answered with.
+/// Read statistics of the view.
 pub(super) struct Figures {
     /// Bytes in the cache.
     pub(super) cache_bytes: u64,
-    /// Peeks that memory answered.
+    /// Peeks answered from memory.
     pub(super) hits: u64,
-    /// Those of them that the cache answered.
+    /// Hits answered by the row cache.
     pub(super) cache_hits: u64,
-    /// Those of them that the filter answered.
+    /// Hits answered by a Bloom filter negative.
     pub(super) denied: u64,
-    /// Peeks that memory did not answer.
+    /// Peeks that required a disk read.
     pub(super) misses: u64,
     /// Reads of the disk that found no row.
     pub(super) vain_reads: u64,
 }
 
 struct ViewState {
-    /// Of the newest batch.
+    /// The LSN of the newest batch.
     last: Lsn,
-    /// Bytes of records that the batches so far make.
+    /// Total bytes of log records of all batches so far.
     queued: u64,
     active: Fresh,
-    /// Oldest first.
+    /// Immutable memtables not yet folded or committed, oldest first.
     frozen: Vec<Arc<Fresh>>,
     folded: Folded,
-    /// On their way into the tables; oldest first.
+    /// Memtables being flushed, oldest first.
     moving: Vec<Arc<Folded>>,
     /// `None` once the store is closed.
     tables: Option<Arc<Snapshots>>,
-    /// By group of rows, the last batch that changed one of them.
+    /// For each hash bucket, the last batch that changed one of its rows.
     touched: Vec<Lsn>,
-    /// The last batch of which nothing is in `active` or `frozen`.
+    /// The last batch that has left `active` and `frozen`.
     folded_upto: Lsn,
     taking: Taking,
 }
 
-/// Whether batches are taken.
+/// Whether the store accepts batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taking {
     Yes,
@@ -144,9 +143,8 @@ impl View {
         }
     }
 
-    /// Makes a batch visible, with what it changes of all that is counted. `queue` is called with
-    /// its number, the bytes of records queued before it, and its changes
-    /// while no other batch can come between.
+    /// Makes a batch visible, along with its `counts`. Calls `queue` under the lock with the batch's LSN, the bytes of
+    /// records queued before it, and its changes.
     pub(super) fn apply(
         &self,
         batch: Vec<Write>,
@@ -157,8 +155,7 @@ impl View {
         self.apply_to(&mut self.write(), changes, counts, queue)
     }
 
-    /// Writes rows anew as they were when `since` was the newest batch, but for those that may have changed since; gives
-    /// the others.
+    /// Rewrites the rows that have not changed after `since`, and returns the others, which may have.
     pub(super) fn apply_unchanged(
         &self,
         rows: Vec<Change>,
@@ -210,12 +207,12 @@ impl View {
         Ok(lsn)
     }
 
-    /// Whether batches are taken.
+    /// Returns whether the store accepts batches.
     pub(super) fn taking(&self) -> Taking {
         self.read_state().taking
     }
 
-    /// Takes no more batches.
+    /// Stops accepting batches.
     pub(super) fn close(&self) {
         let mut state = self.write();
         if state.taking == Taking::Yes {
@@ -223,18 +220,18 @@ impl View {
         }
     }
 
-    /// Takes no more batches, after an error.
+    /// Stops accepting batches, after an error.
     pub(super) fn stop(&self) {
         self.write().taking = Taking::Stopped;
     }
 
-    /// Lets go of the tables, which are about to be closed. Rows on disk only can't be read any more.
+    /// Releases the snapshot before the data files are closed. Rows that are only on disk become unreadable.
     pub(super) fn release_tables(&self) {
         let released = self.write().tables.take();
         drop(released);
     }
 
-    /// Takes everything applied so far off the active memtable; it stays visible. `None` if there is nothing.
+    /// Freezes the active memtable, which stays visible. Returns `None` if it is empty.
     pub(super) fn freeze(&self) -> Option<Arc<Fresh>> {
         let mut state = self.write();
         if state.active.is_empty() {
@@ -247,7 +244,7 @@ impl View {
         Some(frozen)
     }
 
-    /// Shows what an earlier opening has left: before any batch is taken.
+    /// Makes the rows from recovery visible. Must be called before the first batch.
     pub(super) fn take_back(&self, mut left: Folded) -> Arc<Folded> {
         left.sums = None;
         let left = Arc::new(left);
@@ -256,9 +253,10 @@ impl View {
         left
     }
 
-    /// Lets go of the values of the oldest frozen memtable. `stored` says what is to be kept of a row; one fold at a time.
+    /// Folds the oldest frozen memtable, replacing each row with the result of `stored`. Folds must not run
+    /// concurrently.
     pub(super) fn fold(&self, frozen: &Arc<Fresh>, stored: impl Fn(&[u8], &Whole) -> Option<Stored>) {
-        // Into the cache before they leave the frozen memtable, which is looked at first. A removed row leaves the cache.
+        // Update the cache before rows leave the frozen memtable, which readers check first. Removed rows are evicted.
         let mut rows = frozen.iter();
         loop {
             let some: Vec<_> = rows.by_ref().take(FOLDED_ROWS).collect();
@@ -287,7 +285,8 @@ impl View {
         self.frozen_bytes.fetch_sub(frozen.bytes, Relaxed);
     }
 
-    /// Takes everything folded so far off its memtable; it stays visible. `None` if there is nothing. Not during a fold.
+    /// Freezes the folded memtable, which stays visible. Returns `None` if it is empty. Must not be called during a
+    /// fold.
     pub(super) fn freeze_folded(&self) -> Option<Arc<Folded>> {
         let mut state = self.write();
         if state.folded.is_empty() {
@@ -300,10 +299,10 @@ impl View {
         Some(moving)
     }
 
-    /// Lets go of the oldest frozen memtable, whose rows `tables` now holds.
+    /// Retires the oldest frozen memtable, whose rows are now in `tables`.
     pub(super) fn retire(&self, frozen: &Arc<Fresh>, tables: Snapshots) {
-        // Into the cache before they leave the memtables: in between they are found in both, and never in neither. Removed
-        // rows leave the cache: that they are absent is known from the tables.
+        // Update the cache before rows leave the memtable, so that they are always in at least one. Removed rows are
+        // evicted: the data files show their absence.
         for (key, Whole { value, .. }) in frozen.iter() {
             self.cache.replace(key, value.as_ref());
         }
@@ -313,7 +312,7 @@ impl View {
         });
     }
 
-    /// Lets go of the oldest memtable on its way into the tables: `tables` now holds its rows.
+    /// Retires the oldest flushed memtable, whose rows are now in `tables`.
     pub(super) fn retire_folded(&self, moved: &Arc<Folded>, tables: Snapshots) {
         self.replace_tables(tables, |state| {
             state.moving.retain(|other| !Arc::ptr_eq(other, moved));
@@ -321,39 +320,39 @@ impl View {
         });
     }
 
-    /// Gives back memory that the cache does not need.
+    /// Releases memory that the cache does not need.
     pub(super) fn tidy_up(&self) {
         self.cache.tidy_up();
     }
 
-    /// Lets go of files of the log that have been removed.
+    /// Closes cached handles of log files, so that deleted ones release their space.
     pub(super) fn close_removed_files(&self) {
         if let Some(values) = &self.values {
             values.close_files();
         }
     }
 
-    /// Reads from other files, which hold the same.
+    /// Installs a new snapshot of the data files, without retiring a memtable.
     pub(super) fn exchange_tables(&self, tables: Snapshots) {
         self.replace_tables(tables, |_| {});
     }
 
-    /// Reads from these tables from the moment on in which `leave` lets go of what they hold.
+    /// Installs `tables`, atomically with `leave`, which retires the memtables that they cover.
     fn replace_tables(&self, tables: Snapshots, leave: impl FnOnce(&mut ViewState)) {
         let tables = Arc::new(tables);
         let mut state = self.write();
         leave(&mut state);
         let before = state.tables.replace(tables);
         drop(state);
-        // Closing a file waits for the disk: not under the lock.
+        // Closing a file blocks on the disk, so do it outside the lock.
         drop(before);
     }
 
-    /// Tries the checksums of some rows of the tables. Blocks.
+    /// Verifies one slice of the data files. Blocks.
     pub(super) fn scrub(&self, place: scrub::ScrubPlace) -> Result<Scrubbed, StoreError> {
         let tables = self.read_state().tables.clone().ok_or(StoreError::Closed)?;
         let mut scrubbed = scrub::scrub(&tables, place, &|key, place| self.value_at(key, place))?;
-        // What has been repaired gets into the tables with the next flush; and a value may have moved meanwhile.
+        // Recheck each finding: a repair may not be flushed yet, or the value may have moved.
         let mut damaged = Vec::new();
         for key in std::mem::take(&mut scrubbed.damaged) {
             let is_unheard_of = tables.deny(&key);
@@ -364,7 +363,7 @@ impl View {
             if in_memory {
                 continue;
             }
-            // Nobody has written a row of this key, and it is there: it was another one's, which is hidden now.
+            // The key exists but was never written, so it is a corrupted key that hides another row.
             if is_unheard_of && now.get(&key)?.is_some() {
                 return Err(now.blame(&key, "it has a key that was never written"));
             }
@@ -379,9 +378,9 @@ impl View {
         Ok(scrubbed)
     }
 
-    /// Which of some rows still have their values in these places, as of the batch that comes with them. Blocks.
+    /// Returns the indexes of the rows whose value pointers are still current, and the LSN at which that held. Blocks.
     pub(super) fn still_there(&self, rows: &[(Bytes, Place)]) -> Result<(Vec<usize>, Lsn), StoreError> {
-        // All as of one moment: what leaves the memtables after it is not in these tables.
+        // Capture everything under one lock: rows that leave the memtables later are not in this snapshot.
         let (in_memtables, tables, since) = {
             let state = self.read_state();
             let in_memtables: Vec<_> = rows.iter().map(|(key, _)| state.memtables(key)).collect();
@@ -405,8 +404,8 @@ impl View {
     }
 
     pub(super) fn peek(&self, at: &RowKey) -> Peek {
-        // In this order: a row that is folded is in the cache before, unless it was removed, and one that leaves the
-        // memtables is in the filter too.
+        // The order matters: a row enters the cache before it is folded (unless removed), and the Bloom filter before
+        // it leaves the memtables.
         let known = key::with_encoded(at, |key| {
             let fresh = self.read_state().fresh(key).map(|whole| whole.value.clone());
             fresh.or_else(|| self.cached(key)).or_else(|| {
@@ -436,16 +435,16 @@ impl View {
         cached
     }
 
-    /// Whether the tables certainly have no such row. Asked after the memtables.
+    /// Returns whether the Bloom filter rules out the key. Call this after checking the memtables.
     fn denies(&self, key: &[u8]) -> bool {
         let denied = self.read_state().tables.as_ref().is_some_and(|tables| tables.deny(key));
         self.denied.fetch_add(u64::from(denied), Relaxed);
         denied
     }
 
-    /// Caches a row as it was when `since` was the newest batch, unless it may have changed.
+    /// Caches a row read at LSN `since`, unless it may have changed after that.
     pub(super) fn fill(&self, key: Bytes, row: &Option<Bytes>, since: Lsn) {
-        // The lock is held over the insertion: no batch can be applied, and then retired, in between.
+        // Hold the lock during the insert, so that no batch is applied and retired in between.
         let state = self.read_state();
         if state.touched[group(&key)] <= since {
             self.cache.put(key, row.clone());
@@ -465,19 +464,20 @@ impl View {
             let slice = merge::slice(captured, lower.as_ref().map(Bytes::as_ref), upper, query, &resolve)?;
             let Some(slice) = slice else { continue };
             match stop {
-                // Only removed rows so far: the caller could not tell where to go on.
+                // The slice covered only removed rows. Continue, because an empty slice gives the caller no key to
+                // resume from.
                 Some(stop) if slice.rows.is_empty() && !slice.end => lower = Bound::Excluded(stop),
                 _ => return Ok(slice),
             }
         }
     }
 
-    /// The sums of the cells between two positions; none while nobody knows them.
+    /// Returns the leaf hashes of a range, or `None` while they are unknown.
     pub(super) fn sums(&self, table: TableId, range: (Position, Position), above: u8) -> Option<CellSums> {
         self.with_sums(|all| Sums::of_cells(all.iter().copied(), table, range, above))
     }
 
-    /// Their sum, and how many items are missing in it.
+    /// Returns the combined hash of a range, and the number of items without a digest.
     pub(super) fn sum(&self, table: TableId, range: (Position, Position), above: u8) -> Option<(u64, u64)> {
         self.with_sums(|all| {
             let each = all.iter().map(|sums| sums.sum(table, range, above));
@@ -485,15 +485,15 @@ impl View {
         })
     }
 
-    /// The totals of all families of a table whose names begin so, for each of these beginnings; none while nobody
-    /// knows them. Blocks.
+    /// Returns, for each of `beginnings`, the totals of the key prefixes that start with it, or `None` while they are
+    /// unknown. Blocks.
     pub(super) fn totals(
         &self,
         table: TableId,
         beginnings: &[Bytes],
     ) -> Result<Option<Vec<ByClass>>, StoreError> {
         let mut all = vec![ByClass::new(); beginnings.len()];
-        // As of one moment: what leaves the memtables after it is not in these tables.
+        // Capture everything under one lock: rows that leave the memtables later are not in this snapshot.
         let tables = {
             let state = self.read_state();
             let fresh = state.frozen.iter().map(|table| &**table).chain([&state.active]);
@@ -550,22 +550,22 @@ impl View {
             + self.moving_bytes.load(Relaxed)
     }
 
-    /// Bytes of rows in the memtables that are on their way into the tables.
+    /// Returns the size of the immutable memtables, in bytes.
     pub(super) fn frozen_bytes(&self) -> u64 {
         self.frozen_bytes.load(Relaxed) + self.moving_bytes.load(Relaxed)
     }
 
-    /// Bytes of rows that the log has, and that are not yet on their way into the tables.
+    /// Returns the size of the folded memtable, in bytes.
     pub(super) fn folded_bytes(&self) -> u64 {
         self.folded_bytes.load(Relaxed)
     }
 
-    /// Bytes of rows in the memtable that takes batches.
+    /// Returns the size of the active memtable, in bytes.
     pub(super) fn active_bytes(&self) -> u64 {
         self.active_bytes.load(Relaxed)
     }
 
-    /// The newest batch.
+    /// Returns the LSN of the newest batch.
     pub(super) fn last(&self) -> Lsn {
         self.read_state().last
     }
@@ -590,14 +590,14 @@ impl View {
     }
 }
 
-/// What a row is answered with whose value can't be read: it is there, and no checksum is right for it.
+/// The value returned for a row whose value is unreadable. The row counts as present, and always fails its checksum.
 const UNREADABLE: Bytes = Bytes::from_static(b"");
 
-/// What the memtables have of a row.
+/// The result of a memtable lookup.
 enum InMemory {
-    /// The row, or that it has been removed.
+    /// The value, or `None` if the row was removed.
     Row(Option<Bytes>),
-    /// Where its value is.
+    /// A value pointer.
     Elsewhere(Place),
 }
 
@@ -611,7 +611,7 @@ impl ViewState {
         self.active.get(key).or_else(frozen)
     }
 
-    /// Lets go of the oldest frozen memtable.
+    /// Removes the oldest frozen memtable.
     fn let_go(&mut self, frozen: &Arc<Fresh>) {
         self.frozen.retain(|other| !Arc::ptr_eq(other, frozen));
         self.folded_upto = frozen.last;

@@ -1,7 +1,7 @@
-//! A store in a process of its own that is killed under load, again and again: what it acknowledged is there.
+//! Durability test with real processes: acknowledged writes survive repeated kills under load.
 //!
-//! The child is this program, run for one test that does nothing unless it is told where its store is. It says on its
-//! standard output what has become durable; whatever it had said when it was killed must be found by the next opening.
+//! The child is this test binary, running one test that does nothing unless it is given a store directory. It prints
+//! each durable write to standard output. Everything printed before the kill must be present after recovery.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 #![expect(clippy::print_stdout, reason = "how the child tells what is durable")]
@@ -21,13 +21,13 @@ use std::{
 const DIRECTORY: &str = "RONDEL_TEST_KILLED_DIRECTORY";
 const SEED: &str = "RONDEL_TEST_KILLED_SEED";
 const KEYS: u64 = 500;
-/// Far longer than a store is open here, in the child or in the test: past this it hangs.
+/// Timeout for detecting a hang. Far longer than the child or the test keeps a store open.
 const OPEN_MAX: Duration = Duration::from_secs(120);
-/// Before a line of the child's that says what is durable.
+/// Prefix of the child's lines that report a durable write.
 const MARK: &str = "durable: ";
 
 fn config() -> StoreConfig {
-    // Small bounds: memtables are flushed and segments written over while it is killed.
+    // Small limits, so that kills land during flushes and segment reuse.
     let log = LogConfig {
         segment_bytes: 256 << 10,
         log_bytes_max: 1 << 20,
@@ -54,13 +54,13 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let done = runtime.block_on(async { Env::production().timeout(OPEN_MAX, work).await });
     done.unwrap_or_else(|_| {
-        // Dropped, it would wait for what hangs.
+        // Dropping the runtime would wait for the hung task.
         runtime.shutdown_background();
         panic!("not done within {OPEN_MAX:?}")
     })
 }
 
-/// The version of every row that is there; each value says which it is, and fills the rest with it.
+/// Returns the version of each existing row. A value consists of its version, repeated.
 async fn versions(store: &LogStore) -> BTreeMap<u64, u64> {
     let rows = store.read((0..KEYS).map(key).collect()).await.unwrap();
     let version = |(number, row): (u64, Option<Bytes>)| {
@@ -73,7 +73,7 @@ async fn versions(store: &LogStore) -> BTreeMap<u64, u64> {
     (0..).zip(rows).filter_map(version).collect()
 }
 
-/// The child: writes for ever, two rows of one version at a time.
+/// The child process: writes forever, two rows per version.
 #[test]
 #[ignore = "only for the test that kills it"]
 fn child() {
@@ -124,7 +124,7 @@ fn rounds(count: u64) {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        // Some are killed while they open.
+        // Some children are killed during recovery.
         let lines_until_killed = if rng.chance(0.1) { 0 } else { rng.below(600) };
         let mut seen = 0;
         let mut killed = lines_until_killed == 0;
@@ -135,7 +135,7 @@ fn rounds(count: u64) {
             let line = line.unwrap();
             let Some(line) = line.strip_prefix(MARK) else { continue };
             let numbers: Vec<u64> = line.split(' ').filter_map(|number| number.parse().ok()).collect();
-            // The last line may be cut.
+            // The last line may be truncated.
             let [one, other, version] = numbers[..] else { continue };
             seen += 1;
             for number in [one, other] {
@@ -162,7 +162,7 @@ fn rounds(count: u64) {
                     "round {round}: row {number} is of version {there}, and {version} was durable"
                 );
             }
-            // What was found counts from now on: it may not go away again.
+            // Recovered rows count as acknowledged from now on.
             acknowledged = found;
             store.close().await.unwrap();
         });

@@ -30,8 +30,7 @@ fn config() -> StoreConfig {
     }
 }
 
-/// A store with rows in its tables, which have their values in the log, and rows that are in its log only. The process is
-/// gone.
+/// Creates a store with flushed rows whose values are in the log, and with unflushed rows. The process then ends.
 fn filled(sim: &Sim) -> Env {
     filled_with(sim, config())
 }
@@ -138,7 +137,7 @@ fn what_an_opening_has_left_in_the_log_is_shown_with_what_it_wrote_itself() {
     let sim = Sim::new(7);
     let env = filled(&sim);
     sim.run_until(async {
-        // Slice by slice, with a pause after each: the flush has long to go.
+        // Tiny slices, each followed by a pause, keep the flush from finishing.
         let slow = StoreConfig { log: LogConfig { flush_slice_bytes: 1, ..config().log }, ..config() };
         let store = LogStore::open(&env, Path::new("/data/store"), slow).await.unwrap();
         settle(&store, store.apply(vec![row(1)]).unwrap()).await;
@@ -155,7 +154,7 @@ fn what_an_opening_has_left_in_the_log_is_shown_with_what_it_wrote_itself() {
         })
     };
     let summary = look_through(&mut last).unwrap();
-    // Of its one batch: a row, and the seal of its group.
+    // The extra batch adds a row and a seal.
     assert_eq!((summary.records, summary.last, summary.loss), (ROWS * 3 + 2, Some(2 * ROWS + 1), None));
     assert_eq!(last, 2 * ROWS + 1);
     env.disk().remove(&summary.end.unwrap().0).unwrap();
@@ -176,7 +175,7 @@ fn a_flipped_bit_is_found_in_every_kind_of_file() {
     let mut config = config();
     config.log.value_bytes_min = usize::MAX;
     let env = filled_with(&sim, config);
-    // A row's value, found by what every value holds. Flipped back before the next.
+    // Locate a value by the bytes common to all values. Each flip is undone before the next.
     let rows = Path::new("/data/store/rows-001.redb");
     let offset = find(&bytes_of(&env, rows), &[0x5a; 100]) + 50;
     flip(&env, rows, offset);

@@ -1,11 +1,12 @@
-//! The collector: clears segments away that are kept though few rows have their values in them still.
+//! Log garbage collection: frees value log segments that hold few live values.
 //!
-//! It writes those rows anew as they are, like anybody who writes, but only where nobody has changed the row since it was
-//! looked at. A segment is free when the flush has moved the new places into the tables, which then count no value in it
-//! any more: the count alone decides, and is in the same transaction as the rows.
+//! The collector rewrites a segment's live rows as ordinary writes, skipping any row that changed after it was checked.
+//! The segment becomes free when a flush has stored the new value pointers and its live byte count is zero. That count
+//! alone decides, and it commits in the same transaction as the rows.
 //!
-//! The segment with the least left is taken first, which costs least for what it gives. [LFS §3.5] It waits until garbage
-//! is much, and for the flush that comes anyhow; on a full disk, and in a store at rest, for neither.
+//! The segment with the lowest live share goes first, since it frees the most for the least work [LFS §3.5]. The
+//! collector normally waits for enough garbage and for the next regular flush. On a full disk or an idle store, it
+//! waits for neither.
 
 use super::{Log, Taking, flush::FREE_MAX_WHEN_FULL};
 use crate::{
@@ -20,56 +21,56 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Rows looked up, and written anew, at a time: a bound on how long that holds the view's lock.
+/// Rows checked and rewritten per step. Bounds how long the view's lock is held.
 const ROWS_AT_ONCE: usize = 64;
 /// Rows looked up between two pauses.
 const ROWS_LOOKED_UP: usize = 512;
-/// Bytes of rows that may be in the log's queue whatever others write.
+/// Bytes that the collector may queue per group commit, however little other writers queue.
 const QUEUED_BYTES_MIN: u64 = 64 << 10;
-/// How often rows of a segment are looked up again that somebody may have changed just then.
+/// Maximum passes over a segment, to retry rows that may have changed concurrently.
 const PASSES_MAX: usize = 8;
-/// How long it waits while memory is full.
+/// Polling interval while the memtables are full.
 const FULL_PAUSE: Duration = Duration::from_millis(2);
-/// On a full disk a segment is collected though garbage is not much, if at most one part in so many of it is needed still.
+/// On a full disk, a segment is collected if at most `1 / NEEDED_WHEN_FULL` of it is live, regardless of total garbage.
 const NEEDED_WHEN_FULL: u64 = 2;
-/// The same of a store at rest, for which it is to be little work.
+/// On an idle store, a segment is collected if at most `1 / NEEDED_AT_REST` of it is live, which keeps the work small.
 const NEEDED_AT_REST: u64 = 16;
-/// How often a segment is tried in which rows are left: they can't be read, or change all the time.
+/// Maximum attempts on a segment that keeps live rows because they are unreadable or change constantly.
 const TRIES_MAX: u32 = 3;
 
-/// A store rests that was given fewer bytes than this for so long. What it has in memory then goes into the tables,
-/// which frees the log, and room in memory and on the disk.
+/// A store is idle if it receives at most this many bytes in `REST_AFTER`. It then flushes its memtables, which frees
+/// memory and log space.
 const REST_BYTES_MAX: u64 = 1 << 20;
 const REST_AFTER: Duration = Duration::from_secs(30);
-/// Unless it is less than this share of what memory may hold.
+/// An idle store skips the flush if its memtables hold at most `1 / REST_SHARE` of their limit.
 const REST_SHARE: u64 = 128;
-/// Files of the log that a store at rest keeps to write over: the next one that it needs is there.
+/// Free log files that an idle store keeps: just the next one it will need.
 const FREE_MAX_AT_REST: usize = 1;
 
-/// Since when a store has been given next to nothing.
+/// Tracks how long a store has been idle.
 struct Rest {
     taken_bytes: u64,
     since: Instant,
-    /// Its rows are in the tables, and the cache has been tidied up.
+    /// Whether the memtables have been flushed and the cache trimmed.
     is_tidy: bool,
 }
 
-/// What the collector goes by.
+/// The state of log garbage collection.
 pub(super) struct Collector(Mutex<CollectorState>);
 
 struct CollectorState {
-    /// As of the last flush, which has moved all batches up to this one.
+    /// Live value bytes as of the last flush, which covered all batches up to `flushed`.
     live: LiveValues,
     flushed: Lsn,
-    /// Segments whose rows have been written anew: by batches up to which one, and how often.
+    /// For each collected segment, the last batch that rewrote its rows and the number of attempts.
     collected: BTreeMap<u64, (Lsn, u32)>,
 }
 
-/// What there is to do.
+/// The collector's pending work.
 #[derive(Default)]
 struct Outlook {
     victim: Option<Victim>,
-    /// Bytes of segments that have been collected, and that the next flush frees.
+    /// Bytes of collected segments that the next flush will free.
     waiting_bytes: u64,
 }
 
@@ -93,14 +94,14 @@ impl Collector {
         Self(Mutex::new(CollectorState { live, flushed: Lsn(0), collected: BTreeMap::new() }))
     }
 
-    /// The tables have all batches up to `last`, and these values.
+    /// Records a flush of all batches up to `last`, and the resulting live value bytes.
     pub(super) fn flushed(&self, last: Lsn, live: LiveValues) {
         let mut state = self.lock();
         state.collected.retain(|segment, _| live.contains_key(segment));
         (state.live, state.flushed) = (live, last);
     }
 
-    /// Bytes of values that rows have in the log, as of the last flush.
+    /// Returns the bytes of live values in the log, as of the last flush.
     pub(super) fn live_bytes(&self) -> u64 {
         self.lock().live.values().sum()
     }
@@ -111,7 +112,7 @@ impl Collector {
 }
 
 impl Log {
-    /// Collects as long as there is a segment that is worth it.
+    /// Runs log garbage collection until the store closes.
     pub(super) async fn collect(self: Arc<Self>) {
         let mut rest = Rest { taken_bytes: 0, since: self.serving.env.now(), is_tidy: false };
         while self.serving.view.taking() == Taking::Yes {
@@ -122,14 +123,14 @@ impl Log {
             let needed =
                 if is_full { Some(NEEDED_WHEN_FULL) } else { rest.is_tidy.then_some(NEEDED_AT_REST) };
             let Outlook { victim, waiting_bytes } = self.outlook(needed);
-            // On a full disk one after the other: what is written anew takes room before it gives any.
+            // On a full disk, collect one segment at a time: rewriting uses space before it frees any.
             let Some(victim) = victim.filter(|_| !is_full || waiting_bytes == 0) else {
                 let worth = if needed.is_some() { 1 } else { self.serving.config.log.garbage_bytes_min };
                 if waiting_bytes >= worth {
                     self.flush_asked.store(true, Relaxed);
                     self.flush.notify_one();
                 }
-                // The disk may be full by then, without anything having been flushed.
+                // Poll as well, because the disk can fill up without a flush.
                 let every = self.serving.config.disk_check_every;
                 let _ = self.serving.env.timeout(every, self.collect.notified()).await;
                 if let Err(error) = self.tidy_up_at_rest(&mut rest).await {
@@ -144,19 +145,19 @@ impl Log {
                 Ok(()) => {
                     self.serving.counts.collected_segments.fetch_add(1, Relaxed);
                 }
-                // A file of rows, which is replaced; the segment's turn comes again.
+                // A data file is corrupt and will be replaced. The segment is retried later.
                 Err(error @ StoreError::Damaged(_)) => self.serving.report(&error, false),
                 Err(StoreError::TooManyFiles(_)) => {
                     self.serving.env.sleep(self.serving.config.disk_check_every).await;
                     continue;
                 }
                 Err(error @ StoreError::Io(_)) => return self.serving.fail(error),
-                // It is closed, or has stopped.
+                // The store is closed or has stopped.
                 Err(_) => return,
             }
             let last = self.serving.view.last();
             let mut state = self.collector.lock();
-            // What an earlier opening has left may yet be flushed before anything is written.
+            // Recovered rows may be flushed before any new batch is written.
             let last = last.max(Lsn(state.flushed.0 + 1));
             let (collected, tries) = state.collected.entry(number).or_default();
             (*collected, *tries) = (last, *tries + 1);
@@ -169,7 +170,7 @@ impl Log {
             *rest = Rest { taken_bytes, since: now, is_tidy: false };
         } else if now.saturating_duration_since(rest.since) >= REST_AFTER {
             if self.serving.view.memtable_bytes() <= self.serving.config.backlog_bytes_max / REST_SHARE {
-                // Once: who reads all the time shall find there what was read before.
+                // Trim only once, so that a read-only workload keeps its cache.
                 if !std::mem::replace(&mut rest.is_tidy, true) {
                     self.serving.view.tidy_up();
                 }
@@ -181,16 +182,17 @@ impl Log {
         Ok(())
     }
 
-    /// The segment with the least left, if there is too much garbage, or if at most one part in so many of it is needed.
+    /// Picks the segment with the lowest live share, if there is too much garbage or at most `1 / needed` of it is
+    /// live.
     fn outlook(&self, needed: Option<u64>) -> Outlook {
         let state = self.collector.lock();
         let segments = self.segments();
         let (mut live_bytes, mut garbage_bytes, mut waiting_bytes) = (0, 0, 0);
         let mut best = None::<Victim>;
-        // Of a segment that can't be read nothing is written anew, so there may be nothing to flush.
+        // An unreadable segment has no rows to rewrite, so there may be nothing to flush.
         let flush_comes = self.serving.view.memtable_bytes() > 0;
         for (number, kept) in segments.kept() {
-            // Of one without any there is nothing to collect.
+            // A segment without live values needs no collection.
             let Some(&live) = state.live.get(number) else { continue };
             live_bytes += live;
             match state.collected.get(number) {
@@ -245,7 +247,7 @@ impl Log {
                         }
                     }
                 }
-                // What it writes goes to the log: it must not hurry because that is nearly full.
+                // Pace by memory only: rewrites grow the log, so a nearly full log must not speed them up.
                 self.pause(self.serving.env.now() - began, self.room_in_memory()).await;
             }
             left = changing;
@@ -253,13 +255,14 @@ impl Log {
         Ok(())
     }
 
-    /// Bytes of rows that may go to the log at a time: as many as others have had in the last group, which keeps up with the
-    /// garbage that they make, and no more, for whose batches would wait longer by it.
+    /// Returns the bytes to queue per group commit: about as many as other writers had in the last group. That keeps up
+    /// with their garbage, and more would delay their batches.
     fn room_in_queue(&self) -> u64 {
         (self.group_bytes.load(Relaxed) / 2).max(QUEUED_BYTES_MIN)
     }
 
-    /// Those of some rows of a segment that still have their values there, in groups of one moment each. Blocks.
+    /// Returns those of the rows `some` that are still live, in chunks, each with the LSN at which it was checked.
+    /// Blocks.
     fn still_there(&self, content: &Content, some: &[usize]) -> Result<Vec<(Vec<usize>, Lsn)>, StoreError> {
         let look = |some: &[usize]| {
             let rows: Vec<_> = some.iter().map(|index| content.place(*index)).collect();
@@ -269,7 +272,7 @@ impl Log {
         some.chunks(ROWS_AT_ONCE).map(look).collect()
     }
 
-    /// Writes rows of a segment anew; gives those that somebody may have changed since.
+    /// Rewrites live rows, and returns those skipped because they may have changed after `since`.
     fn rewrite(&self, content: &Content, there: &[usize], since: Lsn) -> Result<Vec<usize>, StoreError> {
         let rows: Vec<_> = there.iter().map(|index| content.copy(*index)).collect();
         let blind = self.serving.config.log.breaks(Mutant::BlindCollector);
@@ -289,7 +292,7 @@ impl Log {
         Ok(there.iter().copied().filter(is_changing).collect())
     }
 
-    /// Waits while memory is full.
+    /// Waits until the memtables are below their limit.
     async fn until_room(&self) -> Result<(), StoreError> {
         while self.serving.view.memtable_bytes() >= self.serving.config.backlog_bytes_max {
             if self.serving.view.taking() != Taking::Yes {

@@ -1,4 +1,4 @@
-//! The flush task: what is folded goes into the tables.
+//! Memtable flush: writes folded memtables to the data files.
 
 use super::{Log, Taking, upkeep::Upkeep};
 use crate::{
@@ -23,19 +23,19 @@ use std::{
     time::Duration,
 };
 
-/// What is folded is moved into the tables when it is so much of the bound: see `FRESH_SHARE`.
+/// A flush starts when the folded memtable reaches `1 / FOLDED_SHARE` of the memory limit. See `FRESH_SHARE`.
 const FOLDED_SHARE: u64 = 3;
-/// Files of the log that wait to be written over while the disk is full: the log goes on without making one.
+/// Free log files kept on a full disk, so that the log can continue without creating one.
 pub(super) const FREE_MAX_WHEN_FULL: usize = 2;
-/// Files that are flushed at the same time: one changes pages while the disk takes those of the other.
+/// Data files flushed concurrently: one updates pages while the disk writes the other's.
 const FLUSHES_AT_ONCE: usize = 2;
-/// Shorter pauses are put together: a timer takes a millisecond at least.
+/// Shorter pauses are accumulated, because a timer takes at least a millisecond.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The longest pause between two slices of a flush.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 impl Log {
-    /// `left` is what an earlier opening has left.
+    /// Runs the flush task. `left` holds the rows that recovery deferred.
     pub(super) async fn flush(self: Arc<Self>, files: Arc<StoreFiles>, mut left: Option<Arc<Folded>>) {
         let (mut files, mut upkeep) = (files, Upkeep::default());
         loop {
@@ -44,7 +44,7 @@ impl Log {
                 break;
             }
             if let Some(Damage { error, is_needed }) = self.serving.take_damage() {
-                // Of a file that has been replaced meanwhile somebody may still have read.
+                // The error may come from a read of a file that has since been replaced.
                 if files.is_damaged()
                     && let Err(error) = self.mend(&mut files, &mut upkeep, error).await
                     && is_needed
@@ -85,9 +85,9 @@ impl Log {
                 break;
             }
         }
-        // What the collector has begun reads from the files. It ends as soon as it sees that nothing is taken any more.
+        // Wait for the collector, which reads the files. It exits once it sees that the store is closed.
         let _collecting = self.collecting.lock().await;
-        // Lost work means that the node is going down: the next start does it.
+        // A failure means that the node is shutting down. The next start cleans up.
         let _ = self.put_down(&files, upkeep).await;
         self.serving.close_files(files).await;
     }
@@ -100,7 +100,7 @@ impl Log {
     ) -> Result<(), StoreError> {
         self.flush_whatever_breaks(files, upkeep, &moving).await?;
         self.follow(files, upkeep, &moving).await?;
-        // It takes long to let go of so many rows.
+        // Dropping this many rows is slow, so do it on a blocking thread.
         let let_go = move || {
             drop(moving);
             Ok(())
@@ -108,7 +108,7 @@ impl Log {
         self.serving.block(let_go).await
     }
 
-    /// Flushes, as often as that shows a file to be damaged that the store can do without.
+    /// Flushes a memtable, retrying after each corrupt data file that can be replaced.
     async fn flush_whatever_breaks(
         &self,
         files: &mut Arc<StoreFiles>,
@@ -129,16 +129,16 @@ impl Log {
     }
 
     async fn flush_memtable(&self, files: &Arc<StoreFiles>, moving: &Arc<Folded>) -> Result<(), StoreError> {
-        // What is folded is durable in the log: the tables are never ahead of it.
+        // Folded rows are durable in the log, so the data files are never ahead of it.
         let applied = self.base + moving.last.0;
         let first_needed = self.segments().first_needed(applied);
         if self.serving.config.log.breaks(Mutant::EarlyTrim) {
             self.trim(first_needed, files.live_values()).await?;
         }
-        // Each says which segments are needed; the oldest that any of them names counts, for all.
+        // Every file records the checkpoint. Recovery uses the oldest.
         let mark = self.segments().mark_from(first_needed);
         let flush = |number| self.flush_file(files, number, moving, applied, mark);
-        // All of them to their end, even if one fails: what goes on behind the next flush would bring old rows back.
+        // Await all files even if one fails: a write that outlived the next flush would resurrect old rows.
         let numbers = futures_util::stream::iter(0..files.all().len());
         let flushed: Vec<_> = numbers.map(flush).buffer_unordered(FLUSHES_AT_ONCE).collect().await;
         flushed.into_iter().collect::<Result<(), _>>()?;
@@ -151,14 +151,14 @@ impl Log {
         let file_bytes = self.serving.block(retire).await?;
         self.serving.counts.file_bytes.store(file_bytes, Relaxed);
         let live = files.live_values();
-        // First, so that it takes nothing that the trim keeps for garbage.
+        // Update the collector first, so that it does not mistake newly retained segments for garbage.
         self.collector.flushed(moving.last, live.clone());
         self.trim(first_needed, live).await?;
         self.collect.notify_one();
         Ok(())
     }
 
-    /// Lets segments be written over that neither an opening nor a row needs any more.
+    /// Frees the segments that recovery does not need and that hold no live values.
     async fn trim(&self, first_needed: u64, live: LiveValues) -> Result<(), StoreError> {
         let (segments, disk) = (Arc::clone(&self.segments), self.serving.env.disk());
         let view = Arc::clone(&self.serving.view);
@@ -175,8 +175,8 @@ impl Log {
         self.serving.block(trim).await
     }
 
-    /// Gives back the room of files that wait to be written over, but for `free_max`. The next flush, which would do it,
-    /// may never come while nobody writes.
+    /// Deletes the free log files beyond `free_max`. A flush would also do this, but without writes there may never be
+    /// one.
     pub(super) async fn remove_surplus(&self, free_max: usize) -> Result<(), StoreError> {
         let surplus = self.segments().take_surplus(free_max);
         if surplus.is_empty() {
@@ -187,7 +187,7 @@ impl Log {
         self.serving.block(move || remove_all(&*disk, &view, &surplus)).await
     }
 
-    /// Moves the rows of one file, and its marks, in one transaction.
+    /// Flushes one file's rows and metadata in a single transaction.
     async fn flush_file(
         &self,
         files: &Arc<StoreFiles>,
@@ -230,8 +230,8 @@ impl Log {
         self.serving.block(finish).await
     }
 
-    /// Leaves the processors to requests: twice as long as the work took while there is all `room`, in percent, not at all
-    /// when there is none, or the store is to end.
+    /// Yields the CPU to requests. Sleeps for twice `work` at 100% `room`, and proportionally less down to no pause at
+    /// 0%. Does not sleep while the store is closing.
     pub(super) async fn pause(&self, work: Duration, room: u32) {
         if self.serving.view.taking() != Taking::Yes || room == 0 {
             return;
@@ -244,12 +244,12 @@ impl Log {
         }
     }
 
-    /// How much room there is until writes are slowed down, in memory or in the log, whichever has less: in percent.
+    /// Returns the headroom before writes are throttled, in percent: the lower of memory and log.
     pub(super) fn room(&self) -> u32 {
         self.room_in_memory().min(percent_left(self.log_bytes(), self.log_bytes_max()))
     }
 
-    /// The same, in memory alone.
+    /// Returns the memory headroom before writes are throttled, in percent.
     pub(super) fn room_in_memory(&self) -> u32 {
         percent_left(self.serving.view.memtable_bytes(), self.serving.config.backlog_bytes_max)
     }
@@ -259,7 +259,7 @@ impl Log {
     }
 
     pub(super) fn log_bytes_max(&self) -> u64 {
-        // Below a few segments the bound could never be met: the newest one is always needed.
+        // The newest segment is always needed, so a limit below a few segments could never be met.
         self.serving.config.log.log_bytes_max.max(self.serving.config.log.segment_bytes * 4)
     }
 }
@@ -289,7 +289,7 @@ struct FlushSlice {
 }
 
 impl FlushSlice {
-    /// Puts the slice's rows into the file; gives the key after which to go on, or none at the end.
+    /// Writes the slice to the file. Returns the key to resume after, or `None` at the end.
     fn change(self) -> Result<Option<Bytes>, StoreError> {
         let transaction = self.files.all()[self.number].begin_part()?;
         let (mut bytes, mut last) = (0, None);

@@ -1,4 +1,5 @@
-//! The fold task: what the log has durably leaves memory, but for keys and places.
+//! Key-value separation in memory: the fold task replaces durable values in a memtable with value pointers into the
+//! log.
 
 use super::{Log, Taking};
 use crate::{
@@ -14,15 +15,15 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-/// Memtables are folded when they are so much of the bound: two of them, and two of what is moved into the tables at a
-/// time, fit below the point where writes are slowed down.
+/// The active memtable is folded at `1 / FRESH_SHARE` of the memory limit. Two such memtables and two folded ones fit
+/// below the throttling threshold.
 const FRESH_SHARE: u64 = 16;
 
 impl Log {
     pub(super) async fn fold(self: Arc<Self>) {
         loop {
             if self.serving.view.taking() != Taking::Yes {
-                // What is left is folded by the flush.
+                // The flush task folds the remainder.
                 return;
             }
             if !self.is_fold_due() {
@@ -45,10 +46,10 @@ impl Log {
         self.serving.view.active_bytes() >= (self.serving.config.backlog_bytes_max / FRESH_SHARE).max(1)
     }
 
-    /// Everything applied so far, folded.
+    /// Folds everything applied so far, and freezes the result for a flush.
     pub(super) async fn take_folded(&self) -> Result<Option<Arc<Folded>>, StoreError> {
         let _folding = self.folding.lock().await;
-        // A fold that was cut off has left rows that must not be passed over.
+        // An interrupted fold has left rows behind, which a flush must not skip.
         if self.serving.view.taking() == Taking::Stopped {
             return Err(StoreError::Stopped);
         }
@@ -78,14 +79,14 @@ impl Log {
         };
         let last = self.serving.block(fold).await?;
         let mut runs = self.runs();
-        // The last run of these rows may hold others, which came after.
+        // Keep the last run of these rows, which may also hold later ones.
         while runs.get(1).zip(last).is_some_and(|(next, last)| next.queued <= last) {
             runs.pop_front();
         }
         Ok(())
     }
 
-    /// Waits for the log. Not on the progress that others watch: whom that wakes first differs from run to run.
+    /// Waits until `lsn` is durable. Avoids the public progress channel, whose wakeup order is not deterministic.
     pub(super) async fn until_durable(&self, lsn: Lsn) -> Result<(), StoreError> {
         loop {
             let written = self.written.notified();
@@ -100,7 +101,7 @@ impl Log {
     }
 }
 
-/// Where the log has a row of which it is known how much had been queued before it.
+/// Returns a row's value pointer, given the bytes of records queued before it.
 fn place_in(runs: &VecDeque<Run>, key: &[u8], value: &Bytes, queued: u64) -> Option<Place> {
     let run = runs.get(runs.partition_point(|run| run.queued <= queued).checked_sub(1)?)?;
     let offset = u32::try_from(run.at + (queued - run.queued)).ok()?;

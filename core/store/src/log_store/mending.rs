@@ -1,10 +1,8 @@
-//! What becomes of damage that the store can't undo by itself.
+//! Corruption handling: replaces corrupt data files and persists lost ranges.
 //!
-//! Losing one file: the store goes on without what it held, and notes what has come back.
-//!
-//! Everything that is not yet in the tables is in the memtables and in the log, so an empty file in the place of one
-//! that is damaged lacks what was in that file and nothing else. Until its gaps are filled, nobody takes what is absent
-//! there for absent; so they are known before the empty file can be read from.
+//! Unflushed rows are still in the memtables and the log, so an empty replacement lacks only what the corrupt file
+//! held. Until that range is rebuilt, an absent row in it must be treated as unknown. The range is therefore marked
+//! lost before the empty file becomes readable.
 
 use super::upkeep::Upkeep;
 use super::{Filled, Log, LogStore};
@@ -22,14 +20,14 @@ use bytes::Bytes;
 use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
 
 impl LogStore {
-    /// Gives up what damaged rows have lost: those that can't be read are removed, and the others are whole from now on.
-    /// Answers how many there were.
+    /// Accepts the loss in all corrupt rows: removes unreadable rows, and marks partial rows as complete. Returns their
+    /// number.
     pub(crate) async fn give_up_damaged(&self) -> Result<u64, StoreError> {
         let (mut place, mut given_up) = (Some(ScrubPlace::default()), 0);
         while let Some(at) = place.take() {
             let file = at.file();
             let Scrubbed { damaged, next, .. } = match self.log.serving.scrub(at).await {
-                // The next start replaces it.
+                // The next start replaces this file.
                 Err(StoreError::Damaged(_)) => {
                     place = Some(ScrubPlace::of_file(file + 1));
                     continue;
@@ -54,17 +52,17 @@ impl LogStore {
     }
 }
 
-/// A row that may lack something, as if it did not; none if it can't be read.
+/// Re-encodes a row without its partial flag. Returns `None` if it can't be decoded.
 fn as_whole(at: &RowKey, bytes: &Bytes) -> Option<Bytes> {
     let row = Row::decode(at, bytes).ok()?;
     Some(Row { tag: row.tag.with_partial(false), ..row }.encode_with(at, Notes::of(bytes)))
 }
 
 impl Log {
-    /// Replaces the file that an error is about.
+    /// Replaces the corrupt data file that caused `error`.
     ///
     /// # Errors
-    /// The error itself, if the store can't go on like this.
+    /// `error` itself, if replacing a file does not let the store continue.
     pub(super) async fn mend(
         &self,
         files: &mut Arc<StoreFiles>,
@@ -86,7 +84,7 @@ impl Log {
             Ok(files)
         };
         let before = std::mem::replace(files, Arc::new(self.serving.block(replace).await?));
-        // Closing a file waits for the disk.
+        // Closing a file blocks on the disk.
         let close = move || {
             drop(before);
             Ok(())
@@ -97,7 +95,7 @@ impl Log {
         Ok(())
     }
 
-    /// Notes in all files that everything may be lost, if somebody has said so; whether somebody has.
+    /// Persists pending `lose_all` requests in every data file. Returns whether there were any.
     pub(super) async fn note_lost(&self, files: &Arc<StoreFiles>) -> Result<bool, StoreError> {
         let losers = std::mem::take(&mut *self.losers.lock().unwrap_or_else(PoisonError::into_inner));
         if losers.is_empty() {
@@ -124,7 +122,7 @@ impl Log {
         Ok(())
     }
 
-    /// Notes in their files that gaps are filled; whether there were any.
+    /// Durably clears the rebuilt ranges in their data files. Returns whether there were any.
     pub(super) async fn note_filled(&self, files: &Arc<StoreFiles>) -> Result<bool, StoreError> {
         let filled = std::mem::take(&mut *self.filled.lock().unwrap_or_else(PoisonError::into_inner));
         if filled.is_empty() {
@@ -136,7 +134,7 @@ impl Log {
             self.keep_gaps(file, number, left).await?;
         }
         for Filled { noted, .. } in filled {
-            // Whoever does not wait does not need to know.
+            // The caller may have stopped waiting.
             let _ = noted.send(Ok(()));
         }
         Ok(true)

@@ -1,37 +1,37 @@
-//! Batches on their way to the log, and when they go.
+//! The group commit queue, which decides when batches are written to the log.
 //!
-//! The log writes as soon as somebody waits for a batch: alone that is one sync without a pause, and under load each
-//! sync takes along whatever has come during the one before, and what others bring who are let by once. Nothing is timed,
-//! so nobody pays for others who may not come. Batches that nobody waits for rest until a batch is waited for, until they
-//! are many, or until their time is up, whichever comes first: they never cost a sync of their own while others do.
+//! The log writes as soon as a writer waits for a batch, so a lone writer pays for one fsync and no delay. Under load,
+//! each group holds the batches that arrived during the previous fsync, plus any added while the log task yields once.
+//! No timer waits for more writers. Lazy batches stay queued until a writer waits, they fill a group, or their deadline
+//! passes, so under load they need no fsync of their own.
 
 use crate::log::writer::Batch;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 
-/// Bytes of rows in one group: a bound on the log's buffer, and on what one sync may lose.
+/// Bytes of rows per group. Bounds the log's buffer, and the data at risk in one fsync.
 const GROUP_BYTES_MAX: usize = 4 << 20;
-/// The longest rest: well below the time after which a coordinator takes a replica that is silent for one that hangs.
+/// Maximum delay of a lazy batch. Well below the time after which a coordinator considers a silent replica hung.
 pub(super) const REST_MAX: Duration = Duration::from_millis(500);
 
-/// What the log is to write, in order.
+/// Batches waiting to be written, in order.
 #[derive(Default)]
 pub(super) struct Queue {
     batches: Vec<Batch>,
-    /// Somebody waits for one of them.
+    /// Whether a writer waits for any queued batch.
     waited: bool,
-    /// When the first that nobody waits for came, and how many bytes have come since.
+    /// When the oldest lazy batch arrived, and the bytes of lazy batches queued.
     resting: Option<(Instant, usize)>,
 }
 
 impl Queue {
-    /// Puts a batch in that somebody waits for.
+    /// Enqueues a batch that a writer waits for.
     pub(super) fn push(&mut self, batch: Batch) {
         self.batches.push(batch);
         self.waited = true;
     }
 
-    /// Puts a batch in that nobody waits for. Says whether the log should look after it now.
+    /// Enqueues a lazy batch. Returns whether to wake the log task.
     pub(super) fn push_lazily(&mut self, batch: Batch, now: Instant) -> bool {
         let (since, before) = self.resting.unwrap_or((now, 0));
         let bytes = before + bytes_of(&batch);
@@ -40,24 +40,24 @@ impl Queue {
         before == 0 || (before < GROUP_BYTES_MAX && bytes >= GROUP_BYTES_MAX)
     }
 
-    /// Somebody waits for whatever is in. Says whether anything is.
+    /// Marks all queued batches as awaited. Returns whether there are any.
     pub(super) fn hurry(&mut self) -> bool {
         self.waited |= !self.batches.is_empty();
         self.waited
     }
 
-    /// Until when all that is in may rest.
+    /// Returns the deadline for the next write, if it can be delayed.
     pub(super) fn rests_until(&self, rest: Duration) -> Option<Instant> {
         let (since, bytes) = self.resting.filter(|_| !self.waited)?;
         (bytes < GROUP_BYTES_MAX).then_some(since + rest.min(REST_MAX))
     }
 
-    /// How many rows are in.
+    /// Returns the number of queued rows.
     pub(super) fn rows(&self) -> usize {
         self.batches.iter().map(|batch| batch.changes.len()).sum()
     }
 
-    /// The next group: all that is in, or as much as one sync may take along.
+    /// Takes the next group: all queued batches, up to the group size limit.
     pub(super) fn take_group(&mut self) -> Vec<Batch> {
         let mut bytes = 0;
         let fits = |batch: &Batch| {
@@ -67,7 +67,7 @@ impl Queue {
         };
         let end = self.batches.iter().map(fits).take_while(|fits| *fits).count();
         if end < self.batches.len() {
-            // Whether somebody waits for what is left is not known any more.
+            // Assume that a writer waits for the remainder, since that is not tracked per batch.
             self.waited = true;
             return self.batches.drain(..end).collect();
         }

@@ -16,7 +16,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-/// Small bounds: memtables are moved, segments begun and written over within a short history.
+/// Small limits, so that a short history flushes memtables, and starts and reuses segments.
 fn tight(store_files: u32) -> StoreConfig {
     let log = LogConfig {
         segment_bytes: 24 << 10,
@@ -30,7 +30,7 @@ fn tight(store_files: u32) -> StoreConfig {
     StoreConfig {
         cache_bytes: 64 << 10,
         page_cache_bytes: 1 << 20,
-        // Small: it is kept whole after a few flushes, and stale before long.
+        // A small filter is persisted in full after a few flushes, and soon becomes stale.
         filter_bytes: 256 << (store_files - 1).min(2),
         backlog_bytes_max: 40 << 10,
         log,
@@ -38,7 +38,7 @@ fn tight(store_files: u32) -> StoreConfig {
     }
 }
 
-/// The same, with all values in the files of rows.
+/// Like `tight`, with all values inline in the data files.
 fn with_values_in_files(store_files: u32) -> StoreConfig {
     let mut config = tight(store_files);
     config.log.value_bytes_min = usize::MAX;
@@ -120,7 +120,7 @@ fn crash_in_every_mode(seeds: Range<u64>, mutant: Option<Mutant>) -> CrashReport
     .fold(CrashReport::default(), CrashReport::and)
 }
 
-/// The first seed whose run fails with this rule broken.
+/// Returns the first seed whose run fails with this mutant.
 fn caught(mutant: Mutant, seeds: Range<u64>) -> Option<u64> {
     seeds.into_iter().find(|seed| {
         catch_unwind(AssertUnwindSafe(|| crash_in_every_mode(*seed..seed + 1, Some(mutant)))).is_err()
@@ -129,7 +129,7 @@ fn caught(mutant: Mutant, seeds: Range<u64>) -> Option<u64> {
 
 #[test]
 fn each_broken_rule_is_caught() {
-    // By tests of recovery, and of the collector.
+    // The recovery and collector tests catch these.
     let elsewhere =
         [Mutant::UnseededChecksum, Mutant::AppendToCut, Mutant::UnprovenTail, Mutant::BlindCollector];
     for mutant in Mutant::ALL.iter().filter(|mutant| !elsewhere.contains(mutant)) {
@@ -158,7 +158,7 @@ fn a_killed_store_serves_before_its_rows_are_in_the_tables_again() {
         assert!(store.stats().backlog_bytes > 0 && store.stats().log_bytes > 0, "{:?}", store.stats());
         assert_eq!(not_denied(&store, 0..300), 300);
         settle(&store, store.apply(vec![numbered(7, None)]).unwrap()).await;
-        // What it has left goes into the tables though it is not much; what came after it does not yet.
+        // Recovered rows are flushed however few they are. Later rows are not flushed yet.
         while store.stats().backlog_bytes > 1000 {
             sim.sleep(Duration::from_millis(1)).await;
         }
@@ -229,13 +229,13 @@ fn a_full_disk_closes_admission_until_there_is_room() {
     });
 }
 
-/// Something else has filled the disk to the last byte, or taken all files that may be open.
+/// Another process has filled the disk completely, or used up all file descriptors.
 #[test]
 fn a_log_that_finds_no_room_goes_on_as_soon_as_there_is_some() {
     let sim = Sim::new(18);
     let env = sim.node_env(0);
     sim.run_until(async {
-        // Files of the log that grow, so that each group needs room.
+        // Use growing log files, so that every group needs new space.
         let mut config = tight(1);
         config.log.segment_bytes = 64 << 10;
         let store = LogStore::open(&env, Path::new("/data"), config.clone()).await.unwrap();
@@ -270,7 +270,7 @@ fn a_lone_writer_has_each_sync_at_once_and_many_share_one() {
     let sim = Sim::new(17);
     let env = sim.node_env(0);
     sim.run_until(async {
-        // Without a flush in between, whose work on the disk the simulator puts on whoever comes next.
+        // Avoid a flush, whose disk time the simulator would charge to the next operation.
         let config = StoreConfig { backlog_bytes_max: 4 << 20, ..tight(1) };
         let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
         let write = async |numbers: Range<u64>| {
@@ -352,7 +352,7 @@ fn the_log_stays_bounded_while_one_row_is_written_over_and_over() {
             }
             assert!(store.stats().log_bytes <= 96 << 10, "round {round}: {:?}", store.stats());
         }
-        // Written: a megabyte and more. The memtable was never full.
+        // Over a megabyte was written without filling the memtable.
         assert!(store.stats().written_bytes > 1 << 20);
         let files = env.disk().list(Path::new("/data/log")).unwrap();
         assert!(files.len() <= 12, "{} files", files.len());
@@ -367,7 +367,7 @@ fn a_flush_has_no_time_while_the_log_is_nearly_full_though_memory_is_empty() {
     sim.run_until(async {
         let store = LogStore::open(&env, Path::new("/data"), tight(1)).await.unwrap();
         assert_eq!(store.log.room(), 100);
-        // In a segment of its own, which a flush leaves in use: it is the newest.
+        // This row gets its own segment, which a flush does not free because it is the newest.
         let at = numbered(1, None).at;
         let lsn = store.apply(vec![Write { at, value: Some(vec![1; 90 << 10].into()) }]).unwrap();
         settle(&store, lsn).await;
@@ -391,7 +391,7 @@ fn sound(number: u64) -> Write {
     sound_with(number, number)
 }
 
-/// The same with a text of its own.
+/// Like `sound`, with a value derived from `text`.
 fn sound_with(number: u64, text: u64) -> Write {
     let at = numbered(number, None).at;
     let item = Bytes::from(format!("{text:0300}"));
@@ -399,7 +399,7 @@ fn sound_with(number: u64, text: u64) -> Write {
     Write { value: Some(row.encode(&at)), at }
 }
 
-/// How many of these rows memory does not know to be absent.
+/// Counts the rows that `peek` does not report as absent.
 fn not_denied(store: &LogStore, numbers: Range<u64>) -> usize {
     numbers.filter(|number| store.peek(&numbered(*number, None).at) != Peek::Known(None)).count()
 }
@@ -410,7 +410,7 @@ mod room;
 mod scrubber;
 mod values;
 
-/// Totals are those of the rows, whatever is in memory, in the tables, or was there before the store was opened.
+/// Totals match the rows, whether those are in memtables, in data files or from an earlier incarnation.
 #[test]
 fn totals_are_those_of_what_is_there() {
     const TABLE: TableId = TableId(16);
@@ -464,7 +464,7 @@ fn totals_are_those_of_what_is_there() {
             let totals = loop {
                 match store.totals(TABLE, beginnings.clone()).await.unwrap() {
                     Some(totals) => break totals,
-                    // What the log brought back is on its way into the tables.
+                    // The recovered rows are still being flushed.
                     None => env.sleep(Duration::from_millis(1)).await,
                 }
             };

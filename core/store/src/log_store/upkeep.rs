@@ -1,5 +1,5 @@
-//! What the flush task does while no flush is due: it notes gaps that are filled, fills filters, and compacts files that
-//! are mostly free.
+//! Background maintenance between flushes: persists lost ranges, rebuilds Bloom filters, recounts leaf hashes and
+//! compacts data files.
 
 use super::Log;
 use crate::{
@@ -13,22 +13,22 @@ use crate::{
 use bytes::Bytes;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-/// Rows whose keys are added to a filter at a time.
+/// Keys added per step of a Bloom filter rebuild.
 const FILTER_ROWS: usize = 4096;
 
-/// How far it has got.
+/// The progress of background maintenance.
 #[derive(Default)]
 pub(super) struct Upkeep {
-    /// The file whose filter is being filled, and the last row that is in it.
+    /// The file whose Bloom filter is being rebuilt, and the last key added.
     filling: Option<(Arc<Tables>, Bytes)>,
     compaction: Option<Compaction>,
-    /// The file whose sums are counted next.
+    /// The next file to recount.
     counting: Option<usize>,
-    /// By file: what the last compaction has shown.
+    /// The outcome of each file's last compaction.
     last: Vec<Last>,
 }
 
-/// A file is not compacted again before it is larger, or has fewer rows.
+/// A compacted file is not compacted again until it has grown or its live data has shrunk.
 #[derive(Debug, Clone, Copy)]
 struct Last {
     file_bytes_min: u64,
@@ -43,8 +43,8 @@ impl Last {
 }
 
 impl Upkeep {
-    /// A file is gone; gives what has been begun with it. What there is of its successor is removed before there can be
-    /// another.
+    /// Abandons maintenance of a lost file, and returns the state for the caller to drop. Any partial compaction output
+    /// is deleted before the next compaction starts.
     pub(super) fn forget(&mut self, number: usize) -> impl Send + use<> {
         self.last.clear();
         (self.filling.take(), self.compaction.take_if(|compaction| compaction.number == number))
@@ -52,7 +52,7 @@ impl Upkeep {
 }
 
 impl Log {
-    /// One step; whether there was something to do. An error is one of the store's own files.
+    /// Performs one maintenance step, and returns whether there was work. Errors concern the store's live files.
     pub(super) async fn keep_up(
         &self,
         files: &mut Arc<StoreFiles>,
@@ -65,7 +65,7 @@ impl Log {
             || self.compact(files, upkeep).await?)
     }
 
-    /// Adds some keys to a filter that is not complete, while no flush is due; whether there was something to do.
+    /// Performs one step of a Bloom filter rebuild. Returns whether there was work.
     async fn fill_filter(
         &self,
         files: &StoreFiles,
@@ -93,8 +93,8 @@ impl Log {
         Ok(true)
     }
 
-    /// Counts the rows of one file anew, after each round of the scrubber and where that has never been done; whether
-    /// there was something to do.
+    /// Recounts one file's leaf hashes and totals, after each scrubber pass or if they were never counted. Returns
+    /// whether there was work.
     async fn count_sums(
         &self,
         files: &Arc<StoreFiles>,
@@ -124,14 +124,14 @@ impl Log {
         Ok(true)
     }
 
-    /// Copies some rows of a file that is mostly free.
+    /// Performs one step of a compaction.
     async fn compact(&self, files: &mut Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
         let never = Last { file_bytes_min: self.serving.config.log.compact_file_bytes_min, live_bytes: 0 };
         upkeep.last.resize(files.all().len(), never);
         let Some(mut compaction) = upkeep.compaction.take() else { return self.begin(files, upkeep).await };
         let number = compaction.number;
         let (rows_max, bytes_max) = (files.part_rows(), self.serving.config.log.flush_slice_bytes);
-        // Flushes wait for it, so it does not wait for others.
+        // Charge the rate limit without waiting for it, because flushes wait for this task.
         self.serving.config.background.charge(&self.serving.env, bytes_max);
         let began = self.serving.env.now();
         let step = move || {
@@ -147,7 +147,7 @@ impl Log {
         Ok(true)
     }
 
-    /// Begins with the first file for which it is worth it; whether there is one.
+    /// Starts compacting the first eligible file. Returns whether a compaction started.
     async fn begin(&self, files: &Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
         let bytes_min = self.serving.config.log.compact_file_bytes_min;
         let worth = |number: &usize| upkeep.last[*number].allows(&files.all()[*number], bytes_min);
@@ -161,7 +161,7 @@ impl Log {
         Ok(upkeep.compaction.is_some())
     }
 
-    /// The new file takes the place of the old one.
+    /// Replaces the old file with the compacted one.
     async fn exchange(
         &self,
         files: &mut Arc<StoreFiles>,
@@ -177,7 +177,7 @@ impl Log {
         };
         let (before, after) = (files.all()[number].file_bytes(), new.file_bytes());
         let (disk, of, view) = (self.serving.env.disk(), Arc::clone(files), Arc::clone(&self.serving.view));
-        // From the rename on, which of the two an opening would find is not known before the names are durable.
+        // Between the rename and the directory sync, recovery could find either file.
         let exchange = move || {
             let files = of.succeed(&*disk, number, new).map_err(io_error)?;
             view.exchange_tables(files.snapshots()?);
@@ -196,7 +196,7 @@ impl Log {
         Ok(())
     }
 
-    /// What a flush has changed is changed in the new file, too.
+    /// Applies a flushed memtable to the running compaction's output.
     pub(super) async fn follow(
         &self,
         files: &Arc<StoreFiles>,
@@ -216,7 +216,7 @@ impl Log {
         Ok(())
     }
 
-    /// Nothing rests on the new file: without it the store goes on as before, only larger.
+    /// Abandons a compaction. Nothing depends on its output, so the only cost is disk space.
     async fn give_up(
         &self,
         files: &Arc<StoreFiles>,
@@ -229,14 +229,14 @@ impl Log {
         self.remove_unfinished(files, number, || ()).await
     }
 
-    /// Ends what is under way: the store is closed.
+    /// Cancels any running compaction when the store closes.
     pub(super) async fn put_down(&self, files: &Arc<StoreFiles>, upkeep: Upkeep) -> Result<(), StoreError> {
         let Some(compaction) = upkeep.compaction else { return Ok(()) };
         // Closing the new file writes to it.
         self.remove_unfinished(files, compaction.number, || drop(compaction)).await
     }
 
-    /// Removes what there is of a new file, once it is closed.
+    /// Closes and deletes a partial compaction output.
     async fn remove_unfinished(
         &self,
         files: &Arc<StoreFiles>,

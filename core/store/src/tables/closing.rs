@@ -1,10 +1,10 @@
-//! Letting go of what is redb's.
+//! Panic-safe dropping of redb handles.
 
 use super::guarded;
 use crate::StoreError;
 use std::ops::{Deref, DerefMut};
 
-/// What of redb's is let go as it is used: redb may panic over a damaged file then, too.
+/// Wraps a redb handle and catches panics from dropping it, which a corrupt file can cause.
 pub(super) struct Closing<T>(Option<T>);
 
 impl<T> Closing<T> {
@@ -12,7 +12,7 @@ impl<T> Closing<T> {
         Self(Some(held))
     }
 
-    /// For what ends it by itself.
+    /// Returns the handle, for an operation that consumes it.
     pub(super) fn into_inner(mut self) -> T {
         self.0.take().expect(HELD)
     }

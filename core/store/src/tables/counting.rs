@@ -1,4 +1,4 @@
-//! The sums of a store file's rows, kept in step with them.
+//! Recounting: derives a data file's leaf hashes and key prefix totals from its rows.
 
 use super::{Counted, ROWS, ROWS_PER_TURN, Rows, Tables, Transaction, guarded, lock};
 use crate::{
@@ -12,33 +12,33 @@ use redb::ReadableTable as _;
 use rondel_env::give_way;
 use std::{ops::Bound, sync::atomic::Ordering::Relaxed};
 
-/// What a recount has shown.
+/// The result of a recount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Recounted {
-    /// What was kept was not that of the rows.
+    /// The persisted values did not match the rows.
     pub(crate) were_wrong: bool,
-    /// What is kept now was not before.
+    /// The persisted values have changed.
     pub(crate) are_new: bool,
 }
 
 impl Tables {
-    /// The sums of the rows that are in the file.
+    /// Returns the file's leaf hashes.
     pub(crate) fn sums(&self) -> Sums {
         lock(&self.sums).get().clone()
     }
 
-    /// Whether the rows have to be counted before their totals are known.
+    /// Returns whether the totals are unknown until the next recount.
     pub(crate) fn lacks_totals(&self) -> bool {
         !self.families.is_empty() && !self.knows_totals.load(Relaxed)
     }
 
-    /// Counts the rows if that has never been done. Blocks for long.
+    /// Counts the rows if the totals are unknown. Blocks for a long time.
     pub(crate) fn count_if_unknown(&self) -> Result<(), StoreError> {
         if self.lacks_totals() { self.recount().map(drop) } else { Ok(()) }
     }
 
-    /// Finds sums and totals from the rows, in case those that are kept have rotted. Nothing may change the file meanwhile.
-    /// Blocks for long.
+    /// Recomputes leaf hashes and totals from the rows, in case the persisted ones are corrupt. The file must not be
+    /// modified meanwhile. Blocks for a long time.
     pub(crate) fn recount(&self) -> Result<Recounted, StoreError> {
         let (snapshot, mut counted) = (self.snapshot()?, Sums::default());
         let mut totals = Counted::new(&self.families);
@@ -68,7 +68,7 @@ impl Tables {
 }
 
 impl Transaction {
-    /// Counts the sums of all rows, of which there are none yet.
+    /// Computes the leaf hashes of a file that has none yet.
     pub(super) fn count_sums(&self) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| {
             let rows = self.redb.open_table(ROWS)?;
@@ -81,7 +81,7 @@ impl Transaction {
     }
 }
 
-/// What a row adds to the sums.
+/// Returns a row's contribution to the leaf hashes.
 pub(super) fn share_of(key: &[u8], stored: &[u8]) -> impl Iterator<Item = SumChange> + use<> {
     let share = InFile::decode(key, stored).share();
     let place = key::table_and_position(key).filter(|(table, _)| table.holds_rows());

@@ -1,21 +1,21 @@
-//! What of the log a store file needs, kept in step with its rows.
+//! Value log accounting: a data file's live bytes per segment, persisted in the same transactions as its rows.
 
 use redb::{Database, ReadableDatabase as _, TableDefinition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By segment of the log, bytes of records in it.
+/// Bytes of live value records, by segment.
 const LIVE_VALUES: TableDefinition<'static, u64, u64> = TableDefinition::new("values");
-/// What the parts of a transaction that has not come to its end have changed of these: segments, each with its bytes.
+/// Updates from partial commits since the last full commit, as pairs of segment and live bytes.
 const LIVE_VALUES_OF_PARTS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("values of parts");
 
-/// Bytes of records that rows of the file have their values in, by segment of the log.
+/// Bytes of log records that the file's value pointers refer to, by segment.
 #[derive(Default)]
 pub(super) struct LiveValues {
     bytes: BTreeMap<u64, u64>,
-    /// Those that the next durable transaction has to keep, and of them those that the next part of one has to.
+    /// Segments to persist in the next full commit. `changed_in_part` is the subset for the next partial commit.
     changed: BTreeSet<u64>,
     changed_in_part: BTreeSet<u64>,
-    /// How many parts keep theirs beside the others.
+    /// The number of partial commits with an entry in `LIVE_VALUES_OF_PARTS`.
     parts: u64,
 }
 
@@ -45,7 +45,7 @@ impl LiveValues {
         self.bytes.get(&segment).copied().unwrap_or(0)
     }
 
-    /// With a durable transaction.
+    /// Persists the changes in a full commit.
     pub(super) fn keep(&mut self, transaction: &redb::WriteTransaction) -> Result<(), redb::Error> {
         self.changed_in_part.clear();
         if self.changed.is_empty() {
@@ -64,8 +64,8 @@ impl LiveValues {
         Ok(())
     }
 
-    /// With a part of one: in one row, as parts are many. It must not be left out, as closing the file makes parts durable
-    /// that no transaction has followed.
+    /// Persists the changes in a partial commit, as a single entry because partial commits are frequent. This can't be
+    /// skipped: closing the file makes partial commits durable.
     pub(super) fn keep_of_part(&mut self, transaction: &redb::WriteTransaction) -> Result<(), redb::Error> {
         let changed = std::mem::take(&mut self.changed_in_part);
         if changed.is_empty() {

@@ -11,9 +11,9 @@ fn setup(page_cache_bytes: usize) -> FileSetup {
     FileSetup { page_cache_bytes, filter_bytes: 1 << 10, ..FileSetup::default() }
 }
 
-/// Closing a file makes parts durable that no transaction has followed: what they say of the log's segments must be
-/// there, too, or a segment would be written over that rows have their values in. (Seed 127 of the long run: the disk
-/// fails during a flush, the store stops and closes its files, and the next flush frees the segment.)
+/// Closing a file makes partial commits durable, so their live value counts must be durable too. Otherwise a segment
+/// with live values could be reused. (Seed 127 of the long run: the disk fails during a flush, the store stops and
+/// closes its files, and the next flush frees the segment.)
 #[test]
 fn what_a_part_says_of_the_log_is_as_durable_as_its_rows() {
     let sim = Sim::new(1);
@@ -50,22 +50,22 @@ fn what_a_part_says_of_the_log_is_as_durable_as_its_rows() {
     let file = open(&env);
     assert!(get(&file.snapshot().unwrap(), &key(3)).unwrap().is_some());
     assert_eq!(live(&file), [(5, 10), (7, 20)]);
-    // What parts have kept goes into the whole with the next transaction.
+    // The next full commit merges the counts from partial commits.
     put(&file, &[(2, 7)], false);
     put(&file, &[(2, 8)], true);
     drop(file);
     assert_eq!(live(&open(&env)), [(7, 20), (8, 10)]);
 }
 
-/// A sync that fails may lose what was written before it, and closing would make durable what leads there: parts that
-/// no transaction has followed. (Seed 491 of the long run.)
+/// A failed fsync may lose earlier writes. Closing must not then make partial commits durable that refer to them. (Seed
+/// 491 of the long run.)
 #[test]
 fn after_a_sync_that_failed_closing_writes_nothing() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         let mut env = sim.node_env(0);
         let open = |env: &rondel_env::Env| {
-            // Without room in memory for what it writes.
+            // No page cache, so that redb can't buffer its writes.
             Tables::open(&*env.disk(), Path::new("/data/rows"), &setup(0))
         };
         let key = |number: u64| Bytes::from([[0, 0, 0, 17].as_slice(), &number.to_be_bytes()].concat());

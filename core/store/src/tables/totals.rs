@@ -1,4 +1,4 @@
-//! The totals of a store file's rows, kept in step with them.
+//! Key prefix totals of a data file, persisted in the same transactions as its rows.
 
 use super::{APPLIED_MARK, Tables, Transaction, guarded};
 use crate::{
@@ -9,14 +9,14 @@ use redb::{ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, TableDefini
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 const TOTALS: TableDefinition<'static, &[u8], (u64, u64)> = TableDefinition::new("totals");
-/// The batch up to which the totals are those of the rows. An earlier release changes rows without them.
+/// The metadata entry for the last batch that the totals cover. An earlier release writes rows without updating them.
 pub(super) const TOTALS_MARK: &str = "totals";
 
-/// What some rows change of the totals, or all that they come to.
+/// An accumulator for totals, or for deltas to them.
 pub(super) struct Counted<'a> {
     families: &'a Families,
     by: BTreeMap<Vec<u8>, Total>,
-    /// Of the total at hand, so that none is made for each row.
+    /// A reusable buffer for the key of a total.
     key: Vec<u8>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> Counted<'a> {
         Self { families, by: BTreeMap::new(), key: Vec::new() }
     }
 
-    /// Adds what a row counts for, or takes it away.
+    /// Adds or subtracts a row's contribution.
     pub(super) fn count(&mut self, key: &[u8], stored: &[u8], is_added: bool) {
         let Some((n, total)) = weigh_stored(key, stored) else { return };
         if !key_of_total(self.families, key, n, &mut self.key) {
@@ -60,7 +60,7 @@ impl<'a> Counted<'a> {
 pub(crate) struct KeptTotals(Option<ReadOnlyTable<&'static [u8], (u64, u64)>>);
 
 impl KeptTotals {
-    /// Adds those of all families of a table whose names begin so. Blocks.
+    /// Adds the totals of the key prefixes in `table` that start with `beginning`. Blocks.
     pub(crate) fn add_to(
         &self,
         all: &mut ByClass,
@@ -95,13 +95,13 @@ impl KeptTotals {
 }
 
 impl Tables {
-    /// Whether the totals that it had when it was opened are those of its rows.
+    /// Returns whether the totals found on open match the rows.
     pub(super) fn has_totals(&self, is_empty: bool) -> Result<bool, redb::Error> {
         let counted = self.meta(TOTALS_MARK)?;
         Ok(is_empty || (counted.is_some() && counted == self.meta(APPLIED_MARK)?))
     }
 
-    /// The totals of the rows that are in the file; none if they have not been counted.
+    /// Returns the file's totals, or `None` if they have not been counted.
     pub(crate) fn totals(&self) -> Result<Option<KeptTotals>, StoreError> {
         if !self.knows_totals.load(Relaxed) {
             return Ok(None);
@@ -113,7 +113,8 @@ impl Tables {
         Ok(Some(KeptTotals(self.noted(kept)?)))
     }
 
-    /// Keeps what was counted from the rows, unless that is known; whether it was known, and whether other totals were.
+    /// Persists recounted totals unless they match the stored ones. Returns whether totals were known before, and
+    /// whether they were wrong.
     pub(super) fn settle_totals(&self, counted: Counted<'_>) -> Result<(bool, bool), StoreError> {
         let counted_all: BTreeMap<_, _> = counted
             .by

@@ -1,4 +1,4 @@
-//! Looking up single rows, in memory and where they are stored.
+//! Point lookups through the memtables, row cache, data files and value log.
 
 use super::{InMemory, UNREADABLE, View};
 use crate::{
@@ -12,11 +12,11 @@ use crate::{
 use bytes::Bytes;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// One in so many rows that were looked up where they were asked for goes to the cache.
+/// One in this many inline lookups fills the cache.
 const LOOKS_TO_CACHE: u64 = 8;
 
 impl View {
-    /// The rows as of now, from the disk if need be. Blocks.
+    /// Reads the current rows, from disk if necessary. Blocks.
     pub(crate) fn read(&self, rows: &[RowKey]) -> Result<Vec<Option<Bytes>>, StoreError> {
         rows.iter().map(|at| self.read_one(at)).collect()
     }
@@ -32,14 +32,15 @@ impl View {
         let Some((since, row)) = self.stored_row(&key, |place| self.value_at(&key, place))? else {
             return Ok(None);
         };
-        // What memory holds is trusted. A damaged row is read anew each time, and fails each time.
+        // Cached rows are trusted, so never cache a corrupt one. It fails again on every read.
         if !at.table.holds_rows() || Row::is_sound(at, &row) {
             self.fill(key, &Some(row.clone()), since);
         }
         Ok(Some(row))
     }
 
-    /// The row as of now, if the operating system has it in memory. It may wait for a page of keys, and never for a value.
+    /// Reads the current row if its value is in the page cache. May block on a page of keys, but never on the value
+    /// log.
     pub(crate) fn look(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
         let (key, values) = (key::encode(at), self.values.as_ref().ok_or(NotNow)?);
         let Some((since, row)) = self.stored_row(&key, |place| values.read_now(&key, place))? else {
@@ -48,21 +49,21 @@ impl View {
         if at.table.holds_rows() && !Row::is_sound(at, &row) {
             return Err(NotNow);
         }
-        // Rows that are asked for again and again are soon there, and others push little out.
+        // Sampling caches hot rows quickly, while cold rows evict little.
         if self.looks.fetch_add(1, Relaxed).is_multiple_of(LOOKS_TO_CACHE) {
             self.fill(key, &Some(row.clone()), since);
         }
         Ok(Some(row))
     }
 
-    /// The row as of now, wherever it is, and a batch since which it has not changed. Blocks.
+    /// Returns the current row, and the LSN as of which it was read. Blocks.
     pub(super) fn stored_row<E: From<StoreError>>(
         &self,
         key: &Bytes,
         value_at: impl Fn(Place) -> Result<Option<Bytes>, E>,
     ) -> Result<Option<(Lsn, Bytes)>, E> {
         let mut before = None;
-        // Each turn but the first means that the row has been written anew meanwhile.
+        // Each retry means that the row was rewritten concurrently.
         loop {
             let (found, tables, since) = {
                 let state = self.read_state();
@@ -95,7 +96,7 @@ impl View {
         }
     }
 
-    /// The value that a row had in a place; none if it is not there any more.
+    /// Resolves a value pointer captured by a scan. Returns `None` if the pointer is obsolete.
     pub(super) fn value_of_captured(&self, key: &Bytes, place: Place) -> Result<Option<Bytes>, StoreError> {
         if let Some(value) = self.value_at(key, place)? {
             return Ok(Some(value));

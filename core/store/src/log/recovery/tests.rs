@@ -1,4 +1,4 @@
-//! Schedules that random crashes rarely meet, on files that are damaged by hand.
+//! Recovery tests for schedules that random crashes rarely produce, using deliberately corrupted files.
 
 use super::*;
 use crate::{
@@ -15,7 +15,7 @@ use rondel_proto::id::Position;
 use rondel_sim::{CrashMode, Sim};
 use std::{path::PathBuf, sync::Mutex};
 
-/// Bytes that a seal takes: a batch whose row is shorter by this ends, with its seal, where the other's row did.
+/// Size of a seal. A row shorter by this much ends, with its seal, where a full-length row ended.
 const SEAL: usize = 25;
 const ROW: usize = 60;
 
@@ -23,11 +23,11 @@ struct Machine {
     sim: Sim,
     env: Env,
     config: LogConfig,
-    /// Bytes of rows that an opening may leave to the flush.
+    /// Bytes of rows that recovery may defer to a flush.
     backlog_bytes_max: u64,
 }
 
-/// One opening of the log.
+/// One incarnation of the log.
 struct Life {
     files: StoreFiles,
     recovery: Recovery,
@@ -66,13 +66,13 @@ impl Machine {
         Ok(Life { files, recovery, left, writer, segments, next: last + 1 })
     }
 
-    /// Ends the process, and begins another.
+    /// Ends the process and starts a new one.
     fn restart(&mut self, end: impl FnOnce(&Self)) {
         end(self);
         self.env = self.sim.node_env(0);
     }
 
-    /// The log's files, as they were made.
+    /// The log's files, in creation order.
     fn log_files(&self) -> Vec<PathBuf> {
         self.env.disk().list(Path::new("/data/log")).unwrap()
     }
@@ -101,7 +101,7 @@ impl Life {
         self.writer.append(&batches).unwrap();
     }
 
-    /// The names and lengths of the rows, from the tables and from what was left.
+    /// Returns the names and lengths of the rows, both flushed and deferred.
     fn rows(&self) -> Vec<(char, usize)> {
         let tables = self.files.snapshots().unwrap();
         let row = |name: u8| match self.left.get(&key(name)) {
@@ -118,21 +118,21 @@ impl Life {
     }
 }
 
-/// With openings that leave rows to the flush, and with openings that leave none.
+/// Runs a test twice: with recovery deferring rows to a flush, and with it writing them itself.
 fn both_ways(test: impl Fn(Machine)) {
     for backlog_bytes_max in [1 << 20, 0] {
         test(Machine { backlog_bytes_max, ..Machine::new(None) });
     }
 }
 
-/// Sets a row, named by a letter, to so many bytes of that letter's capital.
+/// Returns a batch that sets the row `name` to `len` copies of that letter in upper case.
 fn batch(number: u64, name: u8, len: usize) -> Batch {
     let value = vec![name.to_ascii_uppercase(); len];
     Batch { number, queued: 0, changes: vec![(key(name), Some(value.into()))] }
 }
 
 fn key(name: u8) -> Bytes {
-    // Odd letters stand in the upper half of the ring.
+    // Odd letters map to the upper half of the ring.
     let (position, key) = (Position(u64::from(name) << 63), Bytes::copy_from_slice(&[name]));
     key::encode(&RowKey { table: TableId(1), position, key })
 }
@@ -148,7 +148,7 @@ fn whole_groups_are_taken_once_and_in_order() {
     assert_eq!(life.recovery, Recovery { batches: 3, segments: 1, ..Recovery::default() });
     assert_eq!(life.rows(), [('a', 3), ('b', 2)]);
     drop(life);
-    // Cut off before the flush, it has left them in the log; the next puts them into the tables.
+    // The crash came before the flush, so the next recovery writes the rows to the data files.
     let life = machine.open();
     assert_eq!(life.recovery, Recovery { batches: 3, segments: 2, ..Recovery::default() });
     assert!(life.left.is_empty());
@@ -226,7 +226,7 @@ fn a_torn_tail_is_cut_without_a_loss() {
         machine.damage(0, tail);
         let mut life = machine.open();
         assert_eq!((life.rows(), life.loss()), (vec![('a', ROW)], None));
-        // The numbers of what was cut are given out again.
+        // The numbers of the discarded batches are reused.
         life.append(&[(b'd', ROW)]);
         drop(life);
         let life = machine.open();
@@ -294,7 +294,7 @@ fn after_a_loss_everything_is_a_gap_and_what_is_left_of_the_log_is_kept() {
     });
 }
 
-/// They noted it and did not start with it.
+/// The first builds recorded a loss and refused to start.
 #[test]
 fn a_loss_that_one_of_the_first_builds_has_found_is_mended() {
     both_ways(|machine| {
@@ -314,8 +314,8 @@ fn a_loss_that_one_of_the_first_builds_has_found_is_mended() {
     });
 }
 
-/// A flush has brought the newest group to one file, and was cut off before the next one; then the group rots. Nothing
-/// behind it calls it durable.
+/// A flush writes the newest group to one file and is interrupted before the next. The group is then corrupted, and no
+/// later seal shows that it was durable.
 #[test]
 fn a_group_that_a_store_file_has_and_the_log_has_not_is_a_loss() {
     let machine = Machine::new(None);
@@ -422,7 +422,7 @@ fn a_file_with_everything_does_not_take_older_versions_again() {
         machine.config.store_files = 2;
         let mut life = machine.open();
         life.append(&[(b'a', 1), (b'b', 1)]);
-        // A flush that reached the second file and not the first: its row is ahead of what can be read back.
+        // A flush reached only the second file, which is now ahead of the readable log.
         let ahead = life.files.of(&key(b'a'));
         assert_eq!(ahead, 1);
         let file = &life.files.all()[ahead];
@@ -440,8 +440,8 @@ fn page_row() -> usize {
     PAGE_BYTES - usize::try_from(record_bytes(key(b'a').len(), 0)).unwrap()
 }
 
-/// The first group of a life is torn so that its second batch can still be read, and a later life writes a batch and
-/// seal that end just where that second batch begins, which is where a page does.
+/// Tears an incarnation's first group but leaves its second batch readable. A later incarnation then writes a batch and
+/// seal that end exactly where that batch starts, on a page boundary.
 fn older_tail(mutant: Option<Mutant>, lives_between: usize) -> Vec<(char, usize)> {
     let machine = Machine::new(mutant);
     let mut life = machine.open();
@@ -465,13 +465,13 @@ fn a_segment_that_was_cut_is_not_appended_to() {
 
 #[test]
 fn records_of_a_segment_that_was_written_over_do_not_come_back() {
-    // With one life in between, the file of the first is written over by the third.
+    // With one incarnation in between, the third reuses the first one's file.
     assert_eq!(older_tail(None, 1), [('c', page_row() - SEAL)]);
     assert_eq!(older_tail(Some(Mutant::UnseededChecksum), 1), [('b', ROW), ('c', page_row() - SEAL)]);
 }
 
-/// A process is killed before its sync, the next one loses power within its opening, at every point of it: do both
-/// rows of the batch share their fate, without a loss?
+/// Kills a process before its fsync, then cuts power at each step of the next recovery. Returns whether the batch
+/// always stays atomic, with no loss reported.
 fn is_whole_after_a_cut_opening(mutant: Option<Mutant>, backlog_bytes_max: u64) -> bool {
     (0..80).all(|operations| {
         let mut machine = Machine { backlog_bytes_max, ..Machine::new(mutant) };
@@ -501,8 +501,7 @@ fn an_opening_makes_durable_what_it_read_before_it_relies_on_it() {
     }
 }
 
-/// What an earlier user of the file has left in it: a page that the page cache does not hold would be read before a part of
-/// it is written.
+/// A partial write to an uncached page of a reused file would first read the page's old contents.
 #[test]
 fn a_page_that_a_group_begins_is_written_whole() {
     let machine = Machine::new(None);
@@ -545,8 +544,8 @@ fn a_file_that_grows_is_left_for_one_that_was_prepared() {
     assert_eq!((life.rows().len(), life.loss()), (4, None));
 }
 
-/// A store of two files, of which a flush has reached the first: that one names the segments of opening 2, and the other
-/// those of opening 1, too. The first segment has so many bytes of records.
+/// Creates a store of two files, only the first of them flushed. Its checkpoint covers incarnation 2, and the other's
+/// also covers incarnation 1. The first segment has `bytes` of records.
 fn half_flushed(bytes: usize) -> Machine {
     let mut machine = Machine::new(None);
     machine.config.store_files = 2;
@@ -562,7 +561,7 @@ fn half_flushed(bytes: usize) -> Machine {
 }
 
 impl Machine {
-    /// Loses power after so many operations of an opening; whether it came to its end.
+    /// Cuts power after `operations` disk operations of a recovery. Returns whether the recovery completed.
     fn cut_opening(&mut self, operations: u64) -> bool {
         self.sim.cut_power_after(0, operations, CrashMode::LoseAll);
         let is_done = self.try_open().is_ok();
@@ -571,7 +570,7 @@ impl Machine {
         is_done
     }
 
-    /// By store file, the first segment that it names.
+    /// Returns the first segment in each data file's checkpoint.
     fn named(&self) -> Vec<u64> {
         let disk = self.env.disk();
         let config = StoreConfig { log: self.config.clone(), ..StoreConfig::default() };
@@ -585,12 +584,12 @@ impl Machine {
     }
 }
 
-/// Opening 3 puts what it reads into the tables. Cut off between its two files, it leaves one that names its segment,
-/// and one that names those of opening 2: opening 4 leaves what these have to the flush, and may choose another file for
-/// the segment that it begins. Were it numbered as opening 3's, the log would have two of that number.
+/// Incarnation 3 crashes while writing recovered rows, so one file's checkpoint has its segment and the other has those
+/// of incarnation 2. Incarnation 4 defers its rows to a flush, and may pick another file for its segment. Reusing the
+/// number 3 would give two segments the same number.
 #[test]
 fn the_number_of_an_opening_that_was_cut_off_is_not_used_again() {
-    // The file of the first segment is as long as those that are prepared, and preferred, or not.
+    // The first segment's file either has the preallocated size, and is preferred, or does not.
     for (bytes, lost) in
         [ROW, 16 << 10].into_iter().flat_map(|bytes| [None, Some(0), Some(1)].map(|lost| (bytes, lost)))
     {
@@ -611,7 +610,7 @@ fn the_number_of_an_opening_that_was_cut_off_is_not_used_again() {
     }
 }
 
-/// What one file names is needed if the other is lost.
+/// Each file's checkpoint must stay valid, in case the other file is lost.
 #[test]
 fn an_opening_that_is_cut_off_has_written_over_nothing_that_any_file_names() {
     let cut = |operations| {
@@ -630,7 +629,7 @@ fn an_opening_that_is_cut_off_has_written_over_nothing_that_any_file_names() {
     }
 }
 
-/// An opening that finds the newest segment to be gone must not begin one of its number.
+/// A recovery that finds the newest segment missing must not reuse its number.
 #[test]
 fn a_loss_is_found_again_after_an_opening_that_was_cut_off() {
     for operations in 0.. {
@@ -645,7 +644,7 @@ fn a_loss_is_found_again_after_an_opening_that_was_cut_off() {
     }
 }
 
-/// Process 1 is killed between making a file for the log and syncing its name, and process 2 finds the file.
+/// Process 1 is killed between creating a log file and syncing the directory. Process 2 finds the file.
 #[test]
 fn a_file_that_a_killed_process_has_made_does_not_go_with_the_power() {
     let mut machine = Machine::new(None);
@@ -675,8 +674,8 @@ fn only_what_no_store_file_needs_is_written_over() {
     assert!(!segments.wants_spare());
 }
 
-/// A segment is begun for a group whose sync is under way when a flush ends that has moved all batches before it: the
-/// power may go before its header is there. (Seed 292 of the long run.)
+/// A flush of all earlier batches completes while the first group of a new segment is being synced. A power loss could
+/// then leave the segment without a header. (Seed 292 of the long run.)
 #[test]
 fn a_segment_is_not_named_before_it_is_certainly_there() {
     let machine = Machine::new(None);

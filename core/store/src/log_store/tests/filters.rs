@@ -1,8 +1,8 @@
-//! Filters: which reads they spare, and when they are made anew.
+//! Bloom filter tests: which reads the filters avoid, and when they are rebuilt.
 
 use super::*;
 
-/// Waits until the filters answer.
+/// Waits until the Bloom filters are ready.
 async fn until_filters_answer(sim: &Sim, store: &LogStore) {
     for _ in 0..1000 {
         if not_denied(store, 1_000_000..1_000_100) < 20 {
@@ -71,7 +71,7 @@ fn a_filter_that_is_dense_with_removed_rows_is_made_anew() {
     let env = sim.node_env(0);
     sim.run_until(async {
         let store = LogStore::open(&env, Path::new("/data"), with_filter(1, 1 << 10)).await.unwrap();
-        // So many keys that a filter with all of them would deny nothing; it grows dense again and again.
+        // Write enough keys to saturate a filter that kept them all. It becomes dense repeatedly.
         let answers = || not_denied(&store, 1_000_000..1_000_100) < 20;
         let mut first = 0;
         while first < 20_000 || (first < 60_000 && !answers()) {
@@ -79,7 +79,7 @@ fn a_filter_that_is_dense_with_removed_rows_is_made_anew() {
             let went =
                 (first.saturating_sub(100)..first.saturating_sub(50)).map(|number| numbered(number, None));
             settle(&store, store.apply(came.chain(went).collect()).unwrap()).await;
-            // A filter is filled while no flush is due.
+            // Filters are rebuilt while no flush is due.
             sim.sleep(Duration::from_millis(5)).await;
             first += 50;
         }

@@ -1,4 +1,4 @@
-//! Files of rows that are lost: the store goes on without them.
+//! Tests that the store survives the loss of a data file.
 
 use super::*;
 use rondel_sim::SimDisk;
@@ -8,7 +8,7 @@ fn is_file(number: u32) -> impl Fn(&Path) -> bool {
     move |path| path.file_name().is_some_and(|file| file == name.as_str())
 }
 
-/// Rows all over the ring.
+/// Writes rows across the whole ring.
 async fn fill_evenly(store: &LogStore, value: &'static str) {
     for number in 0..40 {
         let lsn = store.apply(vec![numbered(number, Some(value))]).unwrap();
@@ -16,7 +16,7 @@ async fn fill_evenly(store: &LogStore, value: &'static str) {
     }
 }
 
-/// The numbers of the rows that have this value, and of those that are absent where nothing is lacking.
+/// Returns the rows that have `value`, and those that are absent outside any lost range.
 async fn look(store: &LogStore, value: &str) -> (Vec<u64>, Vec<u64>) {
     let (mut held, mut absent) = (Vec::new(), Vec::new());
     for number in 0..40 {
@@ -46,7 +46,7 @@ fn any_file_can_be_lost_and_what_the_log_has_of_it_is_there_at_once() {
             fill_evenly(&store, "old").await;
             store.close().await.unwrap();
             env = restart();
-            // What the log has is of the opening before.
+            // The log holds batches of the previous incarnation.
             let store = open(&env).await;
             settle(&store, store.apply(vec![numbered(3, Some("new"))]).unwrap()).await;
             env = restart();
@@ -86,7 +86,7 @@ fn a_store_that_has_no_whole_file_left_does_not_open() {
             env = sim.node_env(0);
             sim.disk(0).spoil(Spoil::Cut, is_file(file));
             let opened = LogStore::open(&env, Path::new("/data"), tight(2)).await;
-            // The first is all gaps when the second is lost.
+            // The first file is still one lost range when the second is lost.
             assert_eq!(opened.is_ok(), file == 0, "{:?}", opened.err());
         }
         let names = env.disk().list(Path::new("/data")).unwrap();
@@ -114,7 +114,7 @@ fn a_file_of_another_store_is_no_file_of_this_one() {
     });
 }
 
-/// Nothing of what is acknowledged after the loss depends on the file.
+/// No write acknowledged after the loss depends on the lost file.
 #[test]
 fn a_file_that_breaks_while_it_is_in_use_is_replaced() {
     replace_in_use(|disk| disk.spoil(Spoil::Garble, is_file(2)));
@@ -134,7 +134,7 @@ fn replace_in_use(break_file: fn(SimDisk) -> Vec<PathBuf>) {
         let open =
             async |env: &Env| LogStore::open(env, Path::new("/data"), forgetful.clone()).await.unwrap();
         let store = open(&env).await;
-        // More than one page of each file: the topmost one is in memory.
+        // Fill more than one page of each file, because the root page is cached.
         let (old, new) = (&*"old".repeat(900).leak(), &*"new".repeat(900).leak());
         fill_evenly(&store, old).await;
         store.close().await.unwrap();
@@ -177,7 +177,7 @@ fn a_file_that_the_disk_can_not_read_at_a_start_is_replaced() {
     });
 }
 
-/// redb finds a row by halving, and believes the keys that it meets on its way.
+/// redb finds rows by binary search, and trusts the keys on the search path.
 #[test]
 fn a_rotten_key_that_hides_sound_rows_costs_its_file() {
     let sim = Sim::new(27);

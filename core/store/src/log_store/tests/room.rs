@@ -1,4 +1,4 @@
-//! Room that is given back, in memory and on the disk.
+//! Tests for reclaiming memory and disk space.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn a_store_at_rest_gives_back_what_it_has_in_memory_and_in_the_log() {
     let env = sim.node_env(0);
     sim.run_until(async {
         let mut config = with_values_in_files(1);
-        // Nothing is due.
+        // Raise the limits, so that no flush is due.
         (config.backlog_bytes_max, config.log.log_bytes_max) = (8 << 20, 64 << 20);
         let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
         let value = Bytes::from(vec![7; 1000]);
@@ -74,7 +74,7 @@ fn the_room_of_removed_rows_is_given_back_while_writes_go_on() {
             let full = store.stats().file_bytes;
             let mut round = 0;
             while store.stats().compactions < u64::from(files) || round < 200 {
-                // One in twenty stays; it is written over and over meanwhile.
+                // One row in twenty survives, and is overwritten repeatedly meanwhile.
                 let at = round * 20 % 4000;
                 let gone = (at + 1..at + 20).map(|number| numbered(number, None));
                 settle(&store, store.apply(gone.chain([put(at)]).collect()).unwrap()).await;
@@ -82,7 +82,7 @@ fn the_room_of_removed_rows_is_given_back_while_writes_go_on() {
                 assert!(round < 20_000, "the files are never compacted: {:?}", store.stats());
             }
             let stats = store.stats();
-            // Of two files it may be one that has been compacted, twice.
+            // One of the two files may have been compacted twice.
             assert!(stats.file_bytes * 4 < full * 3 && stats.compacted_bytes > 0, "{full}, {stats:?}");
             let check = async |store: &LogStore| {
                 let rows =
@@ -94,7 +94,7 @@ fn the_room_of_removed_rows_is_given_back_while_writes_go_on() {
             check(&store).await;
             store.close().await.unwrap();
             drop(store);
-            // What a compaction under way had left is gone.
+            // The output of an interrupted compaction has been deleted.
             config.log.compact_file_bytes_min = u64::MAX;
             let store = open(&config).await.unwrap();
             check(&store).await;

@@ -1,4 +1,4 @@
-//! What the scrubber finds.
+//! Scrubber tests.
 
 use super::*;
 
@@ -41,7 +41,7 @@ fn the_scrubber_finds_a_row_that_has_rotted_and_the_store_goes_on() {
             let store = LogStore::open(&env, Path::new("/data"), config.clone()).await.unwrap();
             let stats = rounds(&store, 1).await;
             assert_eq!((stats.scrubbed_rows, stats.damaged_rows), (3000, 1));
-            // Written anew, as a repair does, it is sound again.
+            // Rewriting the row, as a repair does, makes it valid again.
             settle(&store, store.apply(vec![row(1234)]).unwrap()).await;
             store.close().await.unwrap();
             drop(store);
@@ -52,7 +52,7 @@ fn the_scrubber_finds_a_row_that_has_rotted_and_the_store_goes_on() {
     }
 }
 
-/// However slowly they are repaired: who repairs them has them all after one round.
+/// One pass reports every corrupt row, however slowly they are repaired.
 #[test]
 fn the_scrubber_leaves_no_damaged_row_to_the_next_round() {
     const ROWS: u64 = 10_000;
@@ -61,7 +61,7 @@ fn the_scrubber_leaves_no_damaged_row_to_the_next_round() {
     sim.run_until(async {
         let store = LogStore::open(&env, Path::new("/data"), with_values_in_files(1)).await.unwrap();
         for first in (0..ROWS).step_by(100) {
-            // Without a checksum.
+            // These values have no checksum.
             let rows = (first..first + 100).map(|number| numbered(number, Some("a value")));
             settle(&store, store.apply(rows.collect()).unwrap()).await;
         }
@@ -70,7 +70,7 @@ fn the_scrubber_leaves_no_damaged_row_to_the_next_round() {
             sim.sleep(Duration::from_secs(20)).await;
             found.extend(store.found_damaged().into_iter().map(|at| at.key));
         }
-        // The last ones may have been in memory when it came by.
+        // The last rows may still have been in a memtable during the pass.
         let scrubbed = store.stats().scrubbed_rows;
         assert!(scrubbed > ROWS - 200, "{scrubbed}");
         assert_eq!(found.len() as u64, scrubbed);

@@ -1,22 +1,22 @@
-//! Values that stay in the log, and the collector that clears away what they leave.
+//! Tests for the value log and its garbage collection.
 
 use super::*;
 use std::collections::BTreeMap;
 
-/// A few hundred rows are written over and over, and now and then removed, while the collector clears away what they leave:
-/// how a row differs from what was written last, or the figures of the store.
+/// Repeatedly overwrites and sometimes removes a few hundred rows during log garbage collection. Returns the store's
+/// statistics, or an error if a row differs from its last write.
 fn churn(seed: u64, mutant: Option<Mutant>) -> Result<StoreStats, String> {
     let sim = Sim::new(seed);
     let mut env = sim.node_env(0);
     sim.run_until(async {
-        // Looking a row up takes its time.
+        // Disable the caches, so that lookups take time.
         let mut config = StoreConfig { cache_bytes: 0, page_cache_bytes: 0, ..tight(2) };
         config.log.mutant = mutant;
         let open = async |env: &Env| LogStore::open(env, Path::new("/data"), config.clone()).await.unwrap();
         let store = open(&env).await;
         let (mut rng, mut model, mut at_once) = (sim.rng("churn"), BTreeMap::new(), 0);
         for round in 0..4000_u64 {
-            // Some often, the others seldom: they are what a segment still has when it is cleared away.
+            // Mix hot and cold rows. The cold ones are still live when their segment is collected.
             let number = if rng.chance(0.5) { rng.below(20) } else { rng.below(300) };
             let value = sound_with(number, round).value.filter(|_| !rng.chance(0.1));
             model.insert(number, value.clone());
@@ -61,7 +61,7 @@ fn churn(seed: u64, mutant: Option<Mutant>) -> Result<StoreStats, String> {
 fn garbage_is_cleared_away_while_the_same_rows_are_written() {
     for seed in 0..10 {
         let stats = churn(seed, None).unwrap();
-        // A megabyte was written, of rows that are some 100 KiB.
+        // A megabyte of writes, for about 100 KiB of live rows.
         assert!(stats.applied_bytes > 1 << 20 && stats.collected_segments > 10, "{stats:?}");
         assert!(stats.kept_bytes < 400 << 10, "{stats:?}");
     }
@@ -85,7 +85,7 @@ fn a_kept_segment_that_is_gone_takes_its_rows_and_no_others_and_they_are_found_a
         store.close().await.unwrap();
         sim.kill(0);
         env = sim.node_env(0);
-        // One that the next opening does not read: the second of many.
+        // Remove the second of many segments, which recovery does not read.
         env.disk().remove(Path::new("/data/log/log-000001")).unwrap();
         let store = open(&env).await;
         assert_eq!((store.recovery().loss, store.recovery().lost_values), (None, 1));
@@ -104,7 +104,7 @@ fn a_kept_segment_that_is_gone_takes_its_rows_and_no_others_and_they_are_found_a
         }
         assert_eq!(store.stats().damaged_rows, damaged.len() as u64);
         assert_eq!(store.found_damaged().len(), damaged.len());
-        // Written anew, as a repair does.
+        // Rewrite the rows, as a repair does.
         settle(&store, store.apply(damaged.into_iter().map(sound).collect()).unwrap()).await;
         store.close().await.unwrap();
         sim.kill(0);
@@ -116,7 +116,7 @@ fn a_kept_segment_that_is_gone_takes_its_rows_and_no_others_and_they_are_found_a
     });
 }
 
-/// Rows that stay in the log, in segments that no opening needs, after a restart.
+/// Returns a restarted store whose values are in segments that recovery no longer needs.
 async fn with_kept_segments(sim: &Sim) -> LogStore {
     let config = StoreConfig { cache_bytes: 0, ..tight(2) };
     for _ in 0..2 {
@@ -175,7 +175,7 @@ fn too_many_open_files_fail_a_read_and_not_the_store() {
     });
 }
 
-/// Waits until the store takes writes like this.
+/// Waits until the store reaches this admission state.
 async fn until_admission(sim: &Sim, store: &LogStore, admission: Admission) {
     for _ in 0..1000 {
         if store.admission() == admission {
@@ -186,14 +186,14 @@ async fn until_admission(sim: &Sim, store: &LogStore, admission: Admission) {
     panic!("it is never {admission:?}: {:?}", store.stats());
 }
 
-/// Leaves so many bytes too little beside the reserve.
+/// Sets the free disk space to `lacking_bytes` below the reserve.
 fn fill_disk(sim: &Sim, env: &Env, config: &StoreConfig, lacking_bytes: u64) {
     sim.disk(0).set_capacity(1 << 40);
     let used = (1 << 40) - env.disk().free_bytes(Path::new("/data")).unwrap();
     sim.disk(0).set_capacity(used + config.disk_reserve_bytes - lacking_bytes);
 }
 
-/// Nobody may write, so nothing brings a flush.
+/// Writes are refused, so nothing triggers a flush.
 #[test]
 fn on_a_full_disk_files_of_the_log_that_nothing_needs_are_removed() {
     let sim = Sim::new(28);
@@ -216,7 +216,7 @@ fn on_a_full_disk_files_of_the_log_that_nothing_needs_are_removed() {
     });
 }
 
-/// Nobody may write, and nothing but garbage can make room.
+/// Writes are refused, so only garbage collection can free space.
 #[test]
 fn on_a_full_disk_garbage_is_cleared_away_however_little_it_is() {
     clear_full_disk(false);
@@ -238,7 +238,7 @@ fn clear_full_disk(some_are_unreadable: bool) {
             value: Some(Bytes::from(format!("{number} {round:0300}"))),
             ..numbered(number, None)
         };
-        // Nine of ten rows are written over: of each segment there is a little that is needed still.
+        // Nine of ten rows are overwritten, which leaves a few live values in each segment.
         let number_in = |round: u64, nth: u64| if nth == 0 { 10 + round } else { nth };
         for round in 0..200 {
             for nth in 0..10 {
@@ -255,8 +255,7 @@ fn clear_full_disk(some_are_unreadable: bool) {
                 sim.disk(0).spoil(Spoil::Garble, |path| path.starts_with("/data/log") && is_even(path));
             assert!(spoilt.len() > 5);
         }
-        // More is taken of the reserve than a few segments give back.
-        // The scrubber has read the segments: their files are open.
+        // The shortfall exceeds what a few segments free. The scrubber has read the segments, so their files are open.
         fill_disk(&sim, &env, &config, 200 << 10);
         for _ in 0..1000 {
             if store.stats().kept_bytes + (100 << 10) < kept {
@@ -293,7 +292,7 @@ fn a_store_at_rest_keeps_no_segment_for_a_few_rows() {
         let kept = store.stats().kept_bytes;
         assert!(kept > 5 * config.log.segment_bytes, "{kept}");
         sim.sleep(Duration::from_secs(120)).await;
-        // Their values, which have been written anew, and perhaps what was written just before them.
+        // Only the rewritten values remain, and perhaps those written just before them.
         let stats = store.stats();
         assert!(stats.kept_bytes < 16 * stats.value_bytes && stats.damaged_rows == 0, "{stats:?}");
         assert!(kept > 20 * stats.value_bytes, "{kept}");
