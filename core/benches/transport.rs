@@ -1,4 +1,4 @@
-//! What a request costs on loopback: CPU of both ends, throughput and latency by concurrency.
+//! Transport benchmark on loopback: CPU time of both ends, throughput and latency, by concurrency.
 //!
 //! `cargo bench -p rondel-core --bench transport [-- <seconds per row>]`
 

@@ -1,4 +1,4 @@
-//! Bytes from a peer: every message of core is refused or read, and the machines that read it survive what it says.
+//! Malformed peer input: every message of core is rejected or decoded, and the state machines survive its contents.
 
 use rondel_core::{
     env::Rng,

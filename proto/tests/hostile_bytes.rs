@@ -1,4 +1,4 @@
-//! Whatever bytes come from outside, the decoders give a value or an error.
+//! Malformed input: the decoders return a value or an error for any bytes.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Runs cargo in the workspace's root, showing what is run; a failing command is an error that names it.
+//! Runs cargo in the workspace root. Each command is printed, and named in the error if it fails.
 
 use crate::ends::Ends;
 use anyhow::{Context, bail};

@@ -1,4 +1,4 @@
-//! The documentation, built so that a broken link or a missing page is an error.
+//! Builds the API documentation, treating broken links and missing pages as errors.
 
 use clap::Args;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The ways in which a user ends a task that has to end other processes before it does.
+//! Signal handling for tasks that must stop child processes before they exit.
 
 use anyhow::Context;
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};

@@ -1,4 +1,4 @@
-//! Formats, and applies the repairs that clippy is sure of.
+//! Formats the code and applies clippy's automatic fixes.
 
 use xtask::cargo::{cargo, run as run_cargo};
 

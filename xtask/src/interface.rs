@@ -1,8 +1,8 @@
-//! `interface.lock`: the public items of all crates, as the releases have them. Programs written against a release keep
-//! building, so whatever stands there stays.
+//! API compatibility check. `interface.lock` lists the released public items of all crates. None may be removed, so
+//! that programs written against a release keep building.
 //!
-//! The sources are read, not compiled: the listing is the same with every toolchain. `unreachable_pub` sees to it that an
-//! item is `pub` only if others can reach it.
+//! The sources are parsed, not compiled, so the listing is the same with every toolchain. The `unreachable_pub` lint
+//! ensures that every `pub` item is reachable from outside its crate.
 
 use anyhow::{Context, ensure};
 use clap::Args;

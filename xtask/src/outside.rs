@@ -1,5 +1,5 @@
-//! A program of somebody else's: `rondel new` makes it outside of this checkout, and it is built and tested there, once from
-//! the git repository and once from the packages that are published.
+//! Tests a downstream project. `rondel new` generates it outside this checkout, where it is built and tested against
+//! the git repository and against the packaged crates.
 
 use anyhow::{Context, ensure};
 use clap::Args;

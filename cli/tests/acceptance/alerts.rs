@@ -1,4 +1,5 @@
-//! Faults are caused, and Debian's Prometheus, with the rules of `deploy/`, fires the alert for each, and no other one.
+//! Alerting rules: for each injected fault, Debian's Prometheus with the rules of `deploy/` fires exactly the expected
+//! alert.
 
 use crate::harness::{
     Authority, Dev, Http, Node, Running, eventually, finds, free_ports, json, look_for, skipped,

@@ -1,5 +1,4 @@
-//! Backups as operators meet them: taken while the cluster is written and a node fails, and brought back into an empty
-//! one.
+//! Backup and restore: a backup is taken during writes and a node failure, and restored into an empty cluster.
 
 use crate::harness::{Dev, RONDEL, Running, eventually, json, rondel};
 use std::{

@@ -1,4 +1,4 @@
-//! Starts and other commands that can't be: what is told, and that nothing is left behind.
+//! Invalid starts and commands report their cause and leave nothing behind.
 
 use crate::harness::{Node, RONDEL, Running, free_ports, on_own_file_system, rondel};
 use std::{

@@ -1,4 +1,4 @@
-//! A local cluster in daily use.
+//! Everyday use of a local cluster.
 
 use crate::harness::{Dev, eventually, json, member, rondel};
 use std::{collections::BTreeSet, path::Path};

@@ -1,4 +1,4 @@
-//! Objects from the command line: their ends, their changes, and many commands in one go.
+//! Object commands: TTLs, updates, and batches of commands.
 
 use crate::harness::{Node, RONDEL, Running, eventually, json, rondel};
 use std::{io::Write as _, process::Command};

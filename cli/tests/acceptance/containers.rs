@@ -1,4 +1,4 @@
-//! How a container finds its cluster: `deploy/container/rondel-member`, with a `rondel` that answers as a cluster would.
+//! Cluster discovery in containers: `deploy/container/rondel-member`, run against a mock `rondel`.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 

@@ -1,4 +1,4 @@
-//! How many copies a bucket asks for, against how many nodes there are, and against how many its objects were written with.
+//! Replication factor: `n_val` relative to the number of nodes, and to the `n_val` that objects were written with.
 
 use crate::harness::{Dev, Http, SHORT_DEADLINES, eventually, rondel};
 

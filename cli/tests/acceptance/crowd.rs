@@ -1,4 +1,4 @@
-//! Ten thousand clients at once, and not all of them are polite.
+//! Ten thousand concurrent clients, some of which misbehave.
 
 use crate::harness::{Client, Http, Node, eventually, skipped};
 use bytes::BytesMut;

@@ -1,4 +1,4 @@
-//! Data directories that are not what they were: each is told apart and kept out, and the others go on.
+//! Damaged, replaced or outdated data directories are detected and refused, while the other nodes keep serving.
 
 use crate::alerts::Prometheus;
 use crate::harness::{

@@ -1,4 +1,4 @@
-//! Data types over HTTP, and that they are the same ones as over Protocol Buffers.
+//! CRDTs over HTTP, and their equivalence with those over Protocol Buffers.
 
 use crate::harness::{Answer, Client, Http, Node, rondel};
 use rondel_proto::riak::messages::*;

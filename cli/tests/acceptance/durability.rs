@@ -1,4 +1,4 @@
-//! What was acknowledged is there, whatever happens to the nodes.
+//! Durability: acknowledged writes survive node failures.
 
 use crate::{
     alerts::Prometheus,

@@ -1,5 +1,5 @@
-//! The failures of `docs/operations.md` befall a cluster one after the other. `rondel doctor` and the page name each, one
-//! alert fires for it, and what the manual says mends it.
+//! The failures of `docs/operations.md`, injected in turn. `rondel doctor` and the dashboard report each, one alert
+//! fires, and the documented remedy fixes it.
 
 use crate::{
     alerts::Prometheus,

@@ -1,4 +1,4 @@
-//! What a node says of its health.
+//! A node's health checks.
 
 use crate::harness::{Dev, Http, Node, RONDEL, Running, eventually, json, records as records_of, rondel};
 use nix::sys::signal::Signal;

@@ -1,7 +1,6 @@
-//! Damaged requests over both interfaces: whatever bytes a client sends, the node answers them or hangs up, and no part of it
-//! panics.
+//! Malformed requests over both interfaces: the node responds or closes the connection, and never panics.
 //!
-//! `cargo xtask fuzz node` runs this for as long as it is told.
+//! `cargo xtask fuzz node` runs this for a given duration.
 
 use crate::harness::{Client, Http, Node, PATIENCE, rondel};
 use bytes::BytesMut;

@@ -1,4 +1,4 @@
-//! What HTTP clients send and expect, bytes over a socket.
+//! The HTTP API, tested with raw requests.
 
 use crate::harness::{Client, Http, Node};
 use bytes::Bytes;

@@ -1,5 +1,4 @@
-//! Two clusters that are linked, as their operators and clients meet them: of different sizes, full on both sides, while a
-//! node fails.
+//! Cross-cluster replication between two clusters of different sizes that both hold data, while a node fails.
 
 use crate::{
     backup::{Objects, objects},

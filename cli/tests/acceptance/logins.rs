@@ -1,5 +1,5 @@
-//! Security while others are busy: it is turned on under programs that go on, strangers try what they can, and the node's
-//! certificate changes. Whoever has a login notices nothing.
+//! Security under load: it is enabled while clients run, unauthenticated clients are refused, and the node's
+//! certificate is replaced. Authenticated clients are unaffected.
 
 use crate::harness::{Authority, Dev, Http, Node, PATIENCE, begin_tls, eventually, member, rondel};
 use base64::{Engine as _, prelude::BASE64_STANDARD};

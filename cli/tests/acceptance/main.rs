@@ -1,7 +1,7 @@
-//! The binary as people use it: real processes, sockets and disks, and what only they can show.
+//! Acceptance tests of the binary, for behaviour that needs real processes, sockets and disks.
 //!
-//! Every test has clusters, folders and ports of its own, waits for what it needs instead of for a time, and leaves no
-//! process behind. The rules of the system itself are tried in simulation, under far more faults.
+//! Every test has its own clusters, directories and ports, waits for conditions instead of sleeping, and leaves no
+//! process behind. The protocols are tested in simulation, under far more faults.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! A cluster that gets a node and gives one away, by the commands for it.
+//! Membership commands: adding and decommissioning a node.
 
 use crate::harness::{Dev, json};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! What a node tells Prometheus.
+//! A node's Prometheus metrics.
 
 use crate::harness::{Node, eventually, rondel};
 

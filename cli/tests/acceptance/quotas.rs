@@ -1,4 +1,4 @@
-//! Quotas as the users of a cluster meet them.
+//! Quotas and rate limits, as clients see them.
 
 use crate::harness::{Dev, Http, eventually, rondel};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! The procedures for an operator's worst day, with real processes: ending a fork of the cluster state, and rebuilding one
-//! of two linked clusters.
+//! Disaster recovery with real processes: resolving a fork of the cluster state, and rebuilding one of two linked
+//! clusters.
 
 use crate::{
     backup::objects,

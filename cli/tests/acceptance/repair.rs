@@ -1,4 +1,4 @@
-//! Replicas that become equal again though nobody reads, and deletes that leave nothing behind.
+//! Anti-entropy and tombstone garbage collection: replicas converge without reads, and deletes leave nothing behind.
 
 use crate::harness::{Client, Dev, SHORT_DEADLINES, copy_dir, eventually, json, rondel};
 use rondel_proto::riak::messages::{RpbGetReq, RpbGetResp};

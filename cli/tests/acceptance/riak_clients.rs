@@ -1,4 +1,4 @@
-//! What Riak's clients send and expect, bytes over a socket.
+//! Compatibility with Riak's clients, tested with raw requests.
 
 use crate::harness::{Client, Node};
 use bytes::Bytes;

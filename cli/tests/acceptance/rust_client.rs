@@ -1,4 +1,4 @@
-//! `rondel-client` as programs use it, against a cluster.
+//! `rondel-client` against a real cluster.
 
 use crate::harness::{Dev, rondel};
 use rondel_client::{Client, Context, Error, MapChange, Object, Terms, Value};

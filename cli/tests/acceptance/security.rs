@@ -1,4 +1,4 @@
-//! Security as its users meet it: who may, who may not, on every interface of a real node.
+//! Authentication and authorization on every interface of a real node.
 
 use crate::harness::{Http, Node, rondel, skipped};
 use std::{fs, path::Path, process::Command};

@@ -1,4 +1,4 @@
-//! A local cluster that is steered from another terminal, and that goes with the process that started it.
+//! A local cluster is controlled from another terminal, and stops with the process that started it.
 
 use crate::harness::{Dev, eventually, member, rondel};
 use nix::sys::signal::Signal;

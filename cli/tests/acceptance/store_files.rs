@@ -1,4 +1,4 @@
-//! What the files of a node hold, seen while no node runs on them.
+//! Offline inspection of a node's files.
 
 use crate::{
     alerts::Prometheus,

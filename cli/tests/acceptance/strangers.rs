@@ -1,5 +1,4 @@
-//! Bytes, certificates and tokens that nobody should be taken in by: what strangers are told, and that the cluster goes
-//! on.
+//! Invalid bytes, certificates and tokens are rejected, and the cluster keeps serving.
 
 use crate::harness::{Node, Running, eventually, free_addresses, free_ports, start};
 use nix::sys::signal::Signal;

@@ -1,4 +1,4 @@
-//! Whole buckets, in and out: over the failure of a node, and over Ctrl-C.
+//! Import and export of whole buckets, across a node failure and Ctrl-C.
 
 use crate::harness::{Dev, RONDEL, Running, eventually, records, rondel};
 use nix::sys::signal::Signal;

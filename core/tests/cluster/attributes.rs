@@ -1,4 +1,4 @@
-//! Services that are written with `#[table]` and `#[vnode]`, on three nodes of which some fail.
+//! Services defined with `#[table]` and `#[vnode]`, on three nodes with failures.
 
 use rondel_core::{
     prelude::*,

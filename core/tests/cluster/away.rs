@@ -1,4 +1,5 @@
-//! What one node took while the others were away is found through every node, also before it has been handed over.
+//! Writes that one node accepted while the others were down are readable through every node, even before hinted
+//! handoff.
 
 use crate::counter::{Add, Count, Total};
 use futures_util::future::join_all;

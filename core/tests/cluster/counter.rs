@@ -1,4 +1,4 @@
-//! A counter that merges: what each actor has counted.
+//! A counter CRDT with one count per actor.
 
 use rondel_core::{
     message,

@@ -1,4 +1,4 @@
-//! How durable what an update waits for is: memory answers at once and promises nothing, a durable answer is kept.
+//! Durability levels: an in-memory write is acknowledged at once without a guarantee, and a durable one survives.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 

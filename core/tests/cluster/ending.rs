@@ -1,4 +1,4 @@
-//! Entries that end: they read as if they had never been, begin anew, and leave the disks.
+//! Expiry: expired entries read as absent, start afresh when updated, and are removed from disk.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

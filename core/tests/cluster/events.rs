@@ -1,4 +1,4 @@
-//! What a program is told of the members.
+//! Membership events that an application receives.
 
 use crate::counter::Count;
 use rondel_core::{

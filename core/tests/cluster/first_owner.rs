@@ -1,4 +1,4 @@
-//! Updates by the first owner: a queue gives out each job once.
+//! Updates coordinated by the first owner: a queue hands out each job once.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

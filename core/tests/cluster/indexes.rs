@@ -1,4 +1,4 @@
-//! Finding entries by what they say: pages are exact while entries change, nodes die and slots move.
+//! Secondary indexes: pages are exact while entries change, nodes die and slots move.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! An application whose items change their layout from one release to the next.
+//! Schema versions: an application whose item format changes between releases.
 
 use rondel_core::{
     Cluster,

@@ -1,4 +1,4 @@
-//! Whole nodes in simulation, with the smallest application there is: a counter table.
+//! Simulation tests of whole nodes, with a counter table as the minimal application.
 
 mod attributes;
 mod away;

@@ -1,4 +1,4 @@
-//! Messages of an application of its own, sent in each of the ways that a service offers.
+//! Application-defined messages, sent in each way that a service offers.
 
 use rondel_core::{
     message,

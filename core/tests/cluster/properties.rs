@@ -1,4 +1,4 @@
-//! Property sets: what members agree on by name, each service for itself.
+//! Property sets: named, per-service values that all members agree on.
 
 use crate::counter::Count;
 use rondel_core::{

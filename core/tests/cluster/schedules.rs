@@ -1,5 +1,4 @@
-//! What a node forgets, it does not count over: schedules on which increments are lost as soon as one rule of who issues
-//! under which name is broken.
+//! Actor rules: a node never reuses dots that it has forgotten. Each schedule loses increments if one rule is broken.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 

@@ -1,4 +1,4 @@
-//! One node: what it acknowledges is there after a restart.
+//! A single node: acknowledged writes survive a restart.
 
 use crate::counter::{Add, Count, Total};
 use rondel_core::{

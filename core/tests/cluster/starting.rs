@@ -1,4 +1,4 @@
-//! A start is one course of steps, whatever the node learns meanwhile.
+//! Startup follows one sequence of steps, whatever the node learns meanwhile.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

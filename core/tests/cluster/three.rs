@@ -1,4 +1,4 @@
-//! Three nodes: a write goes on while one is down, and the one that was down gets what it missed.
+//! Three nodes: writes succeed while one is down, and it catches up afterwards.
 
 use crate::counter::{Add, Count, Total};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! Keys that are woken: once where nothing happens, and at least once whatever does.
+//! Per-key timers fire exactly once without faults, and at least once with them.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! Mistakes that are easily made on core, and what it says of them.
+//! Common mistakes of applications on core, and the errors that they produce.
 
 use super::counter::{Add, Count, Total};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! Programs that watch keys: whatever befalls the nodes, each sees the last value.
+//! Watches: despite node failures, each watcher sees the latest value.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

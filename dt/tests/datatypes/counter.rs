@@ -1,4 +1,4 @@
-//! Counters on simulated clusters: what was acknowledged is counted once, and what is unknown at most once.
+//! Counters on simulated clusters: an acknowledged increment counts once, and one with an unknown outcome at most once.
 
 #![expect(deprecated, reason = "the deprecated counters keep working")]
 

@@ -1,4 +1,4 @@
-//! Data types on simulated clusters that split and lose nodes: in the end all replicas have what was acknowledged, once.
+//! CRDTs under network partitions and node loss: all replicas converge, with each acknowledged update applied once.
 
 use rondel_core::{
     env::Rng,

@@ -1,4 +1,4 @@
-//! Data types on simulated clusters, and the example as a real process.
+//! CRDTs on simulated clusters, and the example as a real process.
 
 #![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
 

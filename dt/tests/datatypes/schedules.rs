@@ -1,5 +1,5 @@
-//! Faults that data types are known for, as schedules. Where a rule of core prevents one, the schedule is also run with the
-//! rule broken: then something must be lost.
+//! Known CRDT anomalies, as fault schedules. Where a rule of core prevents one, the schedule also runs with the rule
+//! broken, and must then lose data.
 
 use rondel_core::vnode::Vnode as _;
 use rondel_core::{

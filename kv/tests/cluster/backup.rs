@@ -1,4 +1,4 @@
-//! What an incremental backup asks for: everything that has come since the one before.
+//! The scan of an incremental backup returns everything that arrived since the previous backup.
 
 use crate::{
     harness::{FAR, Nodes, with_clusters, with_nodes},

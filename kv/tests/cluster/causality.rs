@@ -1,5 +1,5 @@
-//! Schedules on which stores have lost acknowledged writes: whatever a node forgets, a put without a context never
-//! takes anything away (Riak's kv679 family, as far as it goes without moving partitions).
+//! Causality: whatever a node forgets, a put without a context never removes a value. These schedules have lost
+//! acknowledged writes in other stores (Riak's kv679 family, except the cases that move partitions).
 
 use crate::harness::{bucket, get, insist, put, read, texts, with_mutants, with_nodes};
 use rondel_core::{

@@ -1,5 +1,5 @@
-//! Tombstones in linked clusters: they go in all of them together, and nothing that was deleted returns, whoever was away
-//! meanwhile (docs/protocols.md §12). Each schedule shows it as soon as a rule is broken.
+//! Tombstone garbage collection across linked clusters: all collect together, and no deleted value is resurrected,
+//! whichever nodes were down (docs/protocols.md §12). Each schedule fails if a rule is broken.
 
 use crate::{
     harness::{FAR, Nodes, bucket, with_clusters},

@@ -1,5 +1,5 @@
-//! What the rules of docs/protocols.md §6 and §9 are good for: schedules after which something is back that was deleted, or
-//! missing that was written, as soon as one of them is broken.
+//! The rules of docs/protocols.md §6 and §9: each schedule resurrects a deleted value or loses a write if one rule is
+//! broken.
 
 use crate::{
     harness::{Nodes, bucket, with_all},

@@ -1,4 +1,4 @@
-//! Starts nodes with the service in simulation, and finds their clients again after a restart.
+//! Starts simulated nodes with the service, and looks up their clients after a restart.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, future::join_all};

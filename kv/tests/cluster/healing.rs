@@ -1,4 +1,4 @@
-//! Replicas that become equal though nobody reads, and what is deleted for good once they are.
+//! Anti-entropy and tombstone garbage collection: replicas converge without reads, and tombstones are then removed.
 
 use crate::harness::{Nodes, alone_texts, bucket, get, put, read, texts, with_config};
 use rondel_core::vnode::Vnode as _;

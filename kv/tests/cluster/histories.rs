@@ -1,5 +1,4 @@
-//! What a key that is written all the time remembers of nodes that have started anew since, and when it may forget it
-//! (docs/protocols.md §1).
+//! Version vector pruning: when a frequently written key may drop the actors of restarted nodes (docs/protocols.md §1).
 
 use crate::harness::{Nodes, alone_texts, bucket, insist, read, with_all};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! Objects are found by their indexes, whatever becomes of them and of the nodes.
+//! Secondary index queries stay correct across updates and node failures.
 
 use crate::{
     harness::{all, bucket, with_nodes},

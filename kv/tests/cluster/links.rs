@@ -1,4 +1,4 @@
-//! Two clusters in one world, with a link between them: what travels.
+//! Cross-cluster replication between two simulated clusters.
 
 use crate::harness::{FAR, Nodes, bucket, with_clusters};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! Most owners of a key are lost at once: what reads and writes are told until it is known, and after that.
+//! Loss of most owners of a key: the results of reads and writes before and after it is detected.
 
 use crate::harness::{Nodes, alone_texts, bucket, get, put, read, texts, with_nodes};
 use futures_util::future::join;

@@ -1,5 +1,4 @@
-//! Files of rows that are lost: what they held is unknown until it has come back from the other owners, and never "not
-//! found".
+//! Lost data files: their keys are unknown, never "not found", until they are rebuilt from the other owners.
 
 use crate::harness::{Nodes, all, alone_texts, bucket, put, texts, with_mutants, with_stores};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! The service on whole nodes in simulation.
+//! Simulation tests of the key-value service on whole nodes.
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 

@@ -1,5 +1,4 @@
-//! Data directories that are older than what their nodes have acknowledged since: they look whole, and only the other
-//! members know better.
+//! Rolled-back data directories: they lack acknowledged writes but look intact, so only other members can detect them.
 
 use crate::{
     harness::{Nodes, texts, with_nodes, with_stores},

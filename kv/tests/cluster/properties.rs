@@ -1,4 +1,4 @@
-//! Bucket types and the properties of buckets, on several nodes: what one node is told holds on all.
+//! Bucket types and bucket properties: a change through one node applies on all.
 
 use crate::harness::{Nodes, all, texts, with_nodes};
 use rondel_core::{

@@ -1,5 +1,5 @@
-//! The schedules that a rule is there for, one by one: each keeps everything that was acknowledged, and loses some of it
-//! as soon as its rule is broken. The random faults of `cargo xtask sim` meet them only by chance.
+//! One schedule per protocol rule. Each keeps all acknowledged writes, and loses some if its rule is broken. The random
+//! faults of `cargo xtask sim` hit these schedules only by chance.
 
 use crate::harness::{
     Nodes, all, all_texts, alone_texts, bucket, get, insist, put, texts, try_put, with_mutants, with_shape,

@@ -1,5 +1,5 @@
-//! Clusters whose partitions have more slots than their keys need, or more than there are nodes: an owner of a slot that
-//! does not hold a key has no part in it.
+//! Partitions with more slots than N, or than there are nodes: an owner whose slot does not hold a key takes no part in
+//! its requests.
 
 use crate::harness::{Nodes, all, bucket, with_shape};
 use rondel_core::{

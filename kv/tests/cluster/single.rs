@@ -1,4 +1,4 @@
-//! One node: what the operations mean.
+//! The semantics of each operation, on a single node.
 
 use crate::harness::{all, bucket, get, put, texts, with_nodes, with_stores};
 use futures_util::future::join_all;

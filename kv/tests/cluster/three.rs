@@ -1,4 +1,4 @@
-//! Three nodes: writes and reads go on while one is down, and copies become equal again.
+//! Three nodes: reads and writes succeed while one is down, and replicas converge afterwards.
 
 use crate::harness::{Nodes, all, bucket, get, put, texts, with_nodes};
 use rondel_kv::{

@@ -1,4 +1,4 @@
-//! How much a bucket holds is known, whatever becomes of its objects and of the nodes.
+//! Bucket totals stay correct across updates and node failures.
 
 use crate::harness::{Nodes, bucket, with_nodes};
 use rondel_core::request::Total;

@@ -1,4 +1,4 @@
-//! A cluster whose members don't all know the service yet, as while it is upgraded node by node.
+//! A rolling upgrade in which some members do not have the service yet.
 
 use crate::harness::{all, bucket, put};
 use rondel_core::{

@@ -1,5 +1,4 @@
-//! etcd's protocol, as far as a put and a get need it: `etcdserverpb.KV` over gRPC. A get is linearizable unless it says
-//! otherwise.
+//! A minimal etcd client: put and get of `etcdserverpb.KV` over gRPC. Gets are linearizable by default.
 
 use anyhow::{Context, bail, ensure};
 use bytes::{BufMut as _, Bytes, BytesMut};

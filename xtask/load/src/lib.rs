@@ -1,7 +1,6 @@
-//! The load of `rondel bench`, for stores that speak other protocols: each connection sends its next request when it has
-//! its answer.
+//! The closed-loop load of `rondel bench`, for stores with other protocols.
 //!
-//! A crate of its own, so that it is optimised where `xtask` is not: the client shares the processors with the nodes.
+//! This is a separate crate so that it is optimised while `xtask` is not: the client shares the CPUs with the nodes.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::disallowed_methods, reason = "a load runs in the real world")]

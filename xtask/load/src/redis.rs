@@ -1,4 +1,4 @@
-//! Redis' protocol (RESP), as far as SET and GET need it.
+//! A minimal Redis client: SET and GET over RESP.
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};

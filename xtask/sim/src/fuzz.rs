@@ -1,8 +1,8 @@
-//! Tries the decoders of rondel-proto on hostile bytes, and a whole node that clients send them to, each for a bounded time.
+//! Fuzzes the decoders of rondel-proto and a whole node, each for a bounded time.
 //!
-//! Without options it needs nothing but this workspace: damaged copies of valid inputs, from a printed seed. With
-//! `--coverage` the same laws run under cargo-fuzz (`proto/fuzz`), which finds its way deeper and needs a nightly
-//! compiler. An input that breaks a law is kept in `proto/fuzz/artifacts`, and `--replay` tries it again.
+//! By default it needs only this workspace, and mutates valid inputs from a printed seed. With `--coverage` the same
+//! properties are checked under cargo-fuzz (`proto/fuzz`), which is coverage-guided and needs a nightly compiler. A
+//! failing input is saved in `proto/fuzz/artifacts`, and `--replay` runs it again.
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;

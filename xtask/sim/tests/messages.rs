@@ -1,4 +1,4 @@
-//! `proto/messages.lock`: every message and every file's record, with its schema hashes, as the releases have them.
+//! Checks `proto/messages.lock`, which lists the released schema hashes of every message and stored record.
 
 #![expect(deprecated, reason = "released nodes may still run the deprecated counter table")]
 

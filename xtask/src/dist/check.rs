@@ -1,4 +1,4 @@
-//! Tries the package as its users will: in a fresh Debian, run by systemd.
+//! Tests the package in a fresh Debian system under systemd.
 
 use super::needs;
 use anyhow::Context;

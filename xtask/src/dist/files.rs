@@ -1,4 +1,4 @@
-//! The files of a package, where they belong in a system.
+//! The files of a package and their installation paths.
 
 use super::{Package, answer, program::Program};
 use anyhow::Context;

@@ -1,7 +1,7 @@
-//! What users install: a Debian package, an archive of the same files for other systems, and their SHA-256 sums; or an
-//! archive with a static program, for any Linux.
+//! Release packaging: a Debian package, an archive of the same files for other systems, and their SHA-256 sums; or an
+//! archive with a static binary for any Linux.
 //!
-//! The manual and the completions come from the program itself. The rest is under `deploy/`.
+//! The binary generates the man pages and shell completions. The other files are under `deploy/`.
 
 mod check;
 mod files;

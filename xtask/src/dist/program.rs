@@ -1,4 +1,4 @@
-//! The program that is packaged: for this machine, or static and for another one.
+//! Builds the binary to package: native, or static for a given target.
 
 use super::answer;
 use anyhow::Context;

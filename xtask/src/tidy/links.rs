@@ -1,4 +1,4 @@
-//! Links between the documents: a relative link leads to a file, and a heading, that exists.
+//! Checks that relative links in the documents point to existing files and headings.
 
 use super::Finding;
 use std::{fs, path::Path};

@@ -1,4 +1,4 @@
-//! I2 in the manifests: who may depend on whom inside the workspace.
+//! Checks invariant I2 in the manifests: the allowed dependencies between workspace crates.
 
 use super::Finding;
 use anyhow::Context;

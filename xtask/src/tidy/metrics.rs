@@ -1,4 +1,4 @@
-//! Every metric that the code reports is on the page for operators.
+//! Checks that every exported metric is documented.
 
 use super::{Finding, source::Source};
 

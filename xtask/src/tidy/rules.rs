@@ -1,4 +1,4 @@
-//! The rules for one Rust file. Comments never break a rule; test code breaks only those of form.
+//! The rules for one Rust file. Comments are exempt, and only the formatting rules apply to test code.
 
 use super::{
     Finding,

@@ -1,4 +1,4 @@
-//! A Rust file as the rules see it: its words with their lines, without comments, and its tests apart.
+//! Tokenizes a Rust file for the rules: words with line numbers, without comments, and with test code kept separate.
 
 use anyhow::Context;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};

@@ -1,4 +1,4 @@
-//! Certificates of one's own, made for a test.
+//! An external CA that issues certificates for tests.
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::{

@@ -1,4 +1,4 @@
-//! A client of the Protocol Buffers listener that shows what is on the wire.
+//! A raw Protocol Buffers client.
 
 use super::PATIENCE;
 use bytes::BytesMut;

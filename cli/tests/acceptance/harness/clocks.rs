@@ -1,4 +1,4 @@
-//! Processes whose calendar clocks are wrong.
+//! Runs processes with a skewed wall clock.
 
 use std::{fs, path::PathBuf, process::Command};
 use tempfile::TempDir;

@@ -1,4 +1,4 @@
-//! A client of the HTTP listener that shows what is on the wire.
+//! A raw HTTP client.
 
 use super::PATIENCE;
 use rondel_client::tls::client_config;

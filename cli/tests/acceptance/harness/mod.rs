@@ -1,4 +1,4 @@
-//! Processes that are ended when a test ends, however it ends.
+//! Test harness: child processes that are stopped when a test ends, even if it fails.
 
 mod authority;
 mod client;

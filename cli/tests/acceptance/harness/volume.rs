@@ -1,8 +1,8 @@
-//! A disk of its own for a folder, which can fail as real ones do.
+//! A separate volume for a directory, for injecting real disk failures.
 //!
-//! It is an image of ext4, mounted in the mount namespace of the processes that use it: it goes when they end, however
-//! they end. That takes a user who may mount, and a kernel that lets a file system fail: another image shows beforehand
-//! whether it is possible.
+//! It is an ext4 image, mounted in the mount namespace of the processes that use it, so it disappears when they exit.
+//! This needs permission to mount, and a kernel that can force a file system to fail. A probe with another image checks
+//! both first.
 
 use super::{Running, eventually};
 use std::{

@@ -1,12 +1,12 @@
-//! What released builds have left on disk, read by the build of today.
+//! On-disk compatibility: the current build reads the data of released builds.
 //!
-//! Each archive has the folder of a cluster (`c/`), and `expect.json`, what must be in it. For each key of the bucket `old`
-//! that is the SHA-256 of its values, none if it was deleted; among them are siblings and a value of 3 MiB. In
-//! `c30bbff.tar.zst` are three nodes with hints for one that was killed, and logs that were not in the tables yet. In
-//! `f49355a.tar.zst` are four, killed while slots moved to the fourth; data types, indexes, properties and objects of other
-//! bucket types are named by their paths over HTTP. `cfab08f.tar.zst` has the same kinds of data, and also a user, a
-//! quota, the cluster's CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`.
-//! Its two files name a value once where two siblings are equal.
+//! Each archive holds a cluster directory (`c/`) and its expected contents (`expect.json`). For each key of the bucket
+//! `old`, that is the SHA-256 of its values, or none if it was deleted. They include siblings and a value of 3 MiB.
+//! `c30bbff.tar.zst` has three nodes, with hints for one that was killed and with unflushed logs. `f49355a.tar.zst` has
+//! four, killed during ownership handoff to the fourth; its CRDTs, indexes, properties and objects of other bucket
+//! types are listed by HTTP path. `cfab08f.tar.zst` has the same kinds of data, and also a user, a quota, the cluster's
+//! CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`. Its two files list
+//! equal siblings once.
 
 use crate::harness::{Client, Dev, Http, eventually, json, rondel};
 use base64::{Engine as _, prelude::BASE64_STANDARD};

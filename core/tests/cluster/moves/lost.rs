@@ -1,4 +1,4 @@
-//! Members that lose their disks, are replaced, or are taken out of the cluster although nobody hears from them.
+//! Members that lose their disks, are replaced, or are removed while unreachable.
 
 use super::{add, assert_totals, counters};
 use crate::counter::{Add, Count, Total};

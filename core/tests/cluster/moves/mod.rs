@@ -1,4 +1,4 @@
-//! Members that come and go while the cluster serves: no acknowledged write is lost, and every slot reaches its owner.
+//! Ownership handoff: while members join and leave, no acknowledged write is lost and every slot reaches its owner.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! What the rules of moves are good for: schedules after which something is missing as soon as one of them is broken.
+//! The rules of ownership handoff: each schedule loses data if one rule is broken.
 
 use crate::counter::{Add, Count};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! Slots that move while clients write: every acknowledged update counts, once, whatever befalls the nodes meanwhile.
+//! Ownership handoff under load and faults: every acknowledged update counts exactly once.
 
 use super::counters;
 use crate::counter::{Add, Count, Total};

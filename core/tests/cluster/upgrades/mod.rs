@@ -1,4 +1,4 @@
-//! An application whose items get a new layout while its nodes are upgraded one by one, and serve.
+//! Rolling upgrade of an application to a new schema version, while it serves.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

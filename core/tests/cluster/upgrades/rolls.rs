@@ -1,5 +1,4 @@
-//! Rolls drawn from seeds: nodes get their new program in any order, and some the old one again, while faults befall them
-//! and programs write.
+//! Seeded rolling upgrades: nodes are upgraded in any order, and some rolled back, during faults and writes.
 
 use super::{Balance, Own, Owner, Roll, raise};
 use futures_util::future::join_all;

@@ -1,4 +1,4 @@
-//! What is measured: this store, plain redb, fjall, and a log that does nothing but append and sync.
+//! The benchmarked engines: Rondel's store, plain redb, fjall, and a bare log that only appends and syncs.
 
 use bytes::Bytes;
 use fjall::PersistMode;

@@ -1,4 +1,4 @@
-//! Writers in a closed loop, and what they came to.
+//! The closed-loop write load and its results.
 
 use crate::engine::Engine;
 use bytes::Bytes;

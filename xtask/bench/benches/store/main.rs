@@ -1,13 +1,13 @@
-//! What one store takes, and what it costs, beside a bare log and other stores.
+//! Storage engine benchmark: the throughput and cost of one store, compared with a bare log and other engines.
 //!
 //! `cargo xtask bench store` runs this program once for each row of its table: `run ENGINE WRITERS VALUE_BYTES SECONDS
 //! KEYS DIRECTORY` measures durable puts, `fill ENGINE ROWS DIRECTORY` writes rows of 1 KiB until it is killed, and
 //! `open DIRECTORY` times an opening. Each prints one line of JSON. `cargo bench -p xtask-bench --bench store` runs all
 //! engines for a moment.
 //!
-//! Writers are a closed loop: each has one put on its way, of a random key. They share a lane, as vnodes do, and one
-//! task watches what has become durable for all of them. Processor time, memory and bytes are those of the whole process,
-//! writers included, until everything is at rest.
+//! Writers run in a closed loop, each with one put of a random key in flight. They share a lane, as vnodes do, and one
+//! task tracks durability for all of them. CPU time, memory and bytes written cover the whole process until it is idle,
+//! including the writers.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 #![expect(clippy::unwrap_used, reason = "a benchmark ends at the first error")]

@@ -1,7 +1,6 @@
-//! `cargo xtask bench backup`: how fast a cluster is copied and brought back, and what its clients notice of that.
+//! `cargo xtask bench backup`: the speed of backup and restore, and their effect on client latency.
 //!
-//! The same number of bytes is copied from file to file on the same disk: nothing can be faster than that. A run rewrites
-//! the table in `docs/benchmarks.md`.
+//! The baseline is a file copy of the same size on the same disk. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{
     WARMUP,

@@ -1,4 +1,4 @@
-//! One run of `rondel bench`: which load it makes, and what it says.
+//! One run of `rondel bench`: its load and its report.
 
 use anyhow::{Context, bail};
 use serde::Deserialize;

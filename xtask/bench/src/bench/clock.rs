@@ -1,4 +1,4 @@
-//! The real clock: a development task is not simulated.
+//! The system clock. Development tasks are not simulated.
 
 #![expect(clippy::disallowed_methods, reason = "a development task runs in the real world")]
 

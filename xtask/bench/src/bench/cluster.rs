@@ -1,7 +1,7 @@
-//! A local cluster for a benchmark: `rondel dev` in a folder that is removed afterwards, ended in any case.
+//! A local benchmark cluster: `rondel dev` in a temporary directory.
 //!
-//! `rondel dev` ends its nodes when it is told to, and a node ends when `rondel dev` is gone, so nothing is left behind
-//! whatever ends this process.
+//! `rondel dev` stops its nodes on a signal, and a node exits when `rondel dev` is gone. So no process is left behind,
+//! however this one exits.
 
 use anyhow::{Context, bail};
 use nix::{

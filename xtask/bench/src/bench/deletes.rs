@@ -1,7 +1,8 @@
-//! `cargo xtask bench deletes`: what is left of a million objects that were deleted while a node was down.
+//! `cargo xtask bench deletes`: tombstone garbage collection of a million objects that were deleted while a node was
+//! down.
 //!
-//! The node returns with all of them. None may come back, and once they have been removed for good, disks and memory
-//! are to be what they were. A run rewrites the table in `docs/benchmarks.md`.
+//! The node returns with all of them. None may be resurrected, and after garbage collection, disk and memory use should
+//! be back at their initial level. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{
     clock,

@@ -1,8 +1,8 @@
-//! `cargo xtask bench lists`: what it takes to look through a large bucket.
+//! `cargo xtask bench lists`: index queries, listings and exports of a large bucket.
 //!
-//! Each of its objects has a term of its own in one index. Pages of that index and of the keys are asked for at random
-//! places; then `rondel kv` lists the bucket and exports it, and nodes and client must not grow with it. A run rewrites the
-//! table in `docs/benchmarks.md`.
+//! Each object has a unique term in one secondary index. The benchmark fetches pages of that index and of the keys from
+//! random starting points. Then `rondel kv` lists and exports the bucket, during which the memory of nodes and client
+//! must not grow with its size. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{
     clock,

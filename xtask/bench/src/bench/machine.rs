@@ -1,4 +1,4 @@
-//! What figures were measured on, and with: without it they say little.
+//! Describes the hardware, commit and date of a measurement.
 
 use super::{clock, process::labelled, spread::three_digits};
 use anyhow::{Context, bail};

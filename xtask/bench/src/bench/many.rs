@@ -1,4 +1,4 @@
-//! Doing something for each of a great many objects, as fast as the nodes can.
+//! Runs an operation on many objects, as fast as the nodes allow.
 
 use super::{clock, spread::three_digits};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

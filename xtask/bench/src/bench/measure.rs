@@ -1,4 +1,4 @@
-//! One run against one cluster: the load, what it cost until the nodes came to rest, and how long its answers took.
+//! One run against one cluster: its throughput, its latency, and its cost until the nodes are idle.
 
 use super::{
     client::{Latency, Load, Report, Run},

@@ -1,4 +1,4 @@
-//! What a local cluster's nodes count.
+//! Reads the metrics of a local cluster's nodes.
 
 use anyhow::Context as _;
 use std::{

@@ -1,9 +1,8 @@
-//! `cargo xtask bench`: what an operation costs on this machine, and whether that is what it may.
+//! `cargo xtask bench`: measures the cost of operations on this machine, and compares it with the targets.
 //!
-//! A cluster of real processes is driven by `rondel bench`; the nodes' processor time is the kernel's account of them,
-//! so it says what an operation costs even where other work slows it down. Rounds run all loads one after the other, so
-//! that a machine that grows slower or faster shows in the spread of every row rather than in the difference of two.
-//! A run of everything rewrites the tables in `docs/benchmarks.md`.
+//! `rondel bench` drives a cluster of real processes. The nodes' CPU time comes from the kernel's accounting, so it
+//! stays meaningful when other processes slow them down. Each round runs all loads in turn, so a drift in the machine's
+//! speed widens the spread of every row instead of biasing one. A full run rewrites the tables in `docs/benchmarks.md`.
 
 mod backup;
 pub(crate) mod client;

@@ -1,4 +1,4 @@
-//! What processes have used, as the kernel accounts for it in `/proc`.
+//! Resource usage of processes, from `/proc`.
 
 use anyhow::Context;
 use std::{fs, time::Duration};

@@ -1,7 +1,7 @@
-//! `cargo xtask bench repairs`: what it costs to find that replicas are equal.
+//! `cargo xtask bench repairs`: the cost of anti-entropy on equal replicas.
 //!
-//! The nodes of a cluster at rest compare all partitions again and again. What they use meanwhile, less what they use
-//! without that, is divided by the comparisons. A run rewrites the table in `docs/benchmarks.md`.
+//! An idle cluster compares all partitions repeatedly. Its CPU time, minus its idle CPU time, is divided by the number
+//! of comparisons. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{
     clock,

@@ -1,4 +1,4 @@
-//! Which loads are measured, and what their figures must reach.
+//! The benchmark's loads and their targets.
 
 use super::{measure::Figures, spread::Spread};
 

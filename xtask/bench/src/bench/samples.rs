@@ -1,7 +1,7 @@
-//! What the processes had used at any moment of a run, from samples that are taken all the while.
+//! Samples the resource usage of the processes throughout a run.
 //!
-//! The client says afterwards from when on it measured; what the processes used before, to fill the store and to warm
-//! up, is not a part of what an operation costs. What they still do after the last answer is.
+//! The client reports afterwards when its measurement began. Usage before that, for filling the store and warming up,
+//! does not count as the cost of an operation. Work after the last response does.
 
 use super::process::{self, Usage};
 use std::time::Duration;

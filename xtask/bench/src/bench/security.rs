@@ -1,8 +1,8 @@
-//! `cargo xtask bench security`: what permissions and TLS cost the nodes, and what a user notices of another one who asks
-//! for as much as he can.
+//! `cargo xtask bench security`: the CPU cost of authorization and TLS, and one user's latency while another overloads
+//! the cluster.
 //!
-//! The same load runs without security, with it closed, and over TLS, one after the other and again in each round, so that a
-//! machine that grows slower does not show as a cost. A run rewrites the table in `docs/benchmarks.md`.
+//! Each round runs the same load without security, in enforcing mode and over TLS, so that a drift in the machine's
+//! speed does not appear as a cost. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{
     WARMUP,

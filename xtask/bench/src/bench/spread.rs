@@ -1,4 +1,4 @@
-//! The same figure of several runs: its median, and how far the runs lie apart.
+//! The median, minimum and maximum of a figure over several runs.
 
 use std::fmt;
 

@@ -1,8 +1,7 @@
-//! `cargo xtask bench store`: what one store takes and costs, beside a log that only appends and syncs.
+//! `cargo xtask bench store`: the throughput and cost of one store, compared with a log that only appends and syncs.
 //!
-//! Every row is a process of its own: `xtask/bench/benches/store`. The engines of one load run one after the other, the bare log
-//! first, so that ratios are of the same minutes of this machine. A run of everything rewrites the table in
-//! `docs/benchmarks.md`.
+//! Each row is a separate process of `xtask/bench/benches/store`. The engines of one load run consecutively, the bare
+//! log first, so that their ratios are comparable. A full run rewrites the table in `docs/benchmarks.md`.
 
 use super::{machine, process::Usage, spread::three_digits, table::replace_section};
 use anyhow::{Context, bail, ensure};

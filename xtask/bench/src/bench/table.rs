@@ -1,4 +1,4 @@
-//! The figures as Markdown, and where they stand in the documents.
+//! Formats results as Markdown, and writes them into the benchmarks page.
 
 use super::{
     client::{CONNECTIONS, Latency, VALUE_BYTES},

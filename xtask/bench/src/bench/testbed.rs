@@ -1,5 +1,4 @@
-//! What the parts of the benchmark have in common that measure a cluster of three: what runs, where, and what is written of
-//! it.
+//! Options, setup and reporting that the three-node benchmarks share.
 
 use super::{
     DOCUMENT, build,

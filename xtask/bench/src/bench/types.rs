@@ -1,7 +1,7 @@
-//! `cargo xtask bench types`: what a change of a data type costs, as a multiple of a put.
+//! `cargo xtask bench types`: the cost of CRDT updates, relative to a put.
 //!
-//! A put and the changes run one after the other on one cluster, so that the multiples are of the same minutes of this
-//! machine. A run rewrites the table in `docs/benchmarks.md`.
+//! The put and the updates run consecutively on one cluster, so that they are comparable. A run rewrites the table in
+//! `docs/benchmarks.md`.
 
 use super::{
     WARMUP,

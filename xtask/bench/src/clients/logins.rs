@@ -1,7 +1,7 @@
-//! Programs that log in to a cluster with security, by a client and over HTTPS.
+//! Test programs that authenticate to a secured cluster, with a Riak client and over HTTPS.
 //!
-//! They write lines `passed NAME` and `failed NAME`. They are told where the node is by `RIAK_HOST`, `RIAK_PORT` and
-//! `RIAK_HTTP_PORT`, and by `RIAK_CACERT` which certificate vouches for it.
+//! They print lines `passed NAME` and `failed NAME`. `RIAK_HOST`, `RIAK_PORT` and `RIAK_HTTP_PORT` give the node's
+//! address, and `RIAK_CACERT` its CA certificate.
 
 use super::suite::{Outcome, Suite, Verdict};
 use crate::bench::cluster::Cluster;

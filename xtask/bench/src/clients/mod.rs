@@ -1,9 +1,8 @@
-//! `cargo xtask clients`: the test suites of Riak's clients for Go, Node.js and Erlang, each against a new cluster, and
-//! then a program of ours that logs in with the client, once the cluster has security.
+//! `cargo xtask clients`: runs the test suites of Riak's Go, Node.js and Erlang clients, each against a new cluster. It
+//! then enables security and tests authentication with each client.
 //!
-//! The suites are no part of this repository. They are fetched from GitHub at fixed commits, into `target/clients`, and
-//! run there as they are, but for tests that are left out: what Rondel does not serve, and whatever connects to another
-//! machine.
+//! The suites are fetched from GitHub at pinned commits into `target/clients`, and run unmodified. Tests are skipped if
+//! they need a feature that Rondel lacks, or connect to another machine.
 
 mod erlang;
 mod go;

@@ -1,4 +1,4 @@
-//! Sources of others, at fixed commits.
+//! Fetches third-party sources at pinned commits.
 
 use anyhow::Context;
 use std::{fs, path::Path, process::Command};

@@ -1,4 +1,4 @@
-//! A suite that is ready to run: the command, and what its lines mean.
+//! A runnable test suite: its command, and how to parse its output.
 
 use anyhow::{Context, ensure};
 use std::{

@@ -1,4 +1,4 @@
-//! What the clients know: which writes were acknowledged, which may have been done, and how long answers took.
+//! The clients' history: acknowledged writes, writes with an unknown outcome, and latencies.
 
 use std::{
     collections::BTreeMap,

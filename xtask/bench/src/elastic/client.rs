@@ -1,4 +1,4 @@
-//! Clients that read, change and delete keys of their own, and remember what was acknowledged.
+//! Clients that read, update and delete their own keys, and record what was acknowledged.
 
 use super::book::{Book, Key};
 use bytes::BytesMut;

@@ -1,7 +1,7 @@
-//! `cargo xtask bench moves`: how fast a node takes its share of the data, and what clients notice of it.
+//! `cargo xtask bench moves`: the speed of ownership handoff, and its effect on client latency.
 //!
-//! Three nodes hold so many objects. A fourth joins and leaves while nobody asks for anything, then under load; in the end
-//! one is killed. A run rewrites the table in `docs/benchmarks.md`.
+//! A fourth node joins three that hold data and leaves again, first without load and then under load. Finally one node
+//! is killed. A run rewrites the table in `docs/benchmarks.md`.
 
 use super::{Options as LoadOptions, Script, Step, book::Summary, play_for, rest};
 use crate::bench::{

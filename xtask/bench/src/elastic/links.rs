@@ -1,9 +1,10 @@
-//! `cargo xtask links`: two clusters of real processes that are linked, with a proxy between them that delays and cuts.
+//! `cargo xtask links`: tests cross-cluster replication between real processes, through a proxy that delays and drops
+//! traffic.
 //!
-//! Each cluster has clients of its own, which change and check keys of their own all the time. Meanwhile nodes die,
-//! join and leave, the link is cut, and a third of the keys is deleted. Then the clients of each cluster go on with the
-//! keys of the other one. In the end both have every key as it was acknowledged, and still do when they have forgotten
-//! the deletes; a copy of one of them, restored into a third cluster, has them, too.
+//! Each cluster has its own clients, which continuously update and verify their own keys. Meanwhile nodes die, join and
+//! leave, the link is cut, and a third of the keys are deleted. Then each cluster's clients take over the other's keys.
+//! In the end both clusters must hold every key as acknowledged, also after tombstone garbage collection. So must a
+//! third cluster that is restored from a backup of one of them.
 
 use super::{
     Script,

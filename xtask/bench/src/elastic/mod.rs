@@ -1,9 +1,9 @@
-//! `cargo xtask elastic`: a cluster of real processes that grows and shrinks under load, while nodes are killed, frozen and
+//! `cargo xtask elastic`: tests membership changes on real processes under load, while nodes are killed, frozen and
 //! wiped.
 //!
-//! Clients read and write all the time and check what they read; in the end every key is read once more. Nothing that was
-//! acknowledged may be lost, nothing deleted may come back, and no request may fail but those that a client had under way with
-//! the very node that was killed, stood still, or ended as it had left.
+//! Clients continuously write and verify keys, and read every key again at the end. No acknowledged write may be lost,
+//! and no deleted key resurrected. A request may fail only if it was in flight to a node that was killed, was frozen,
+//! or exited after leaving.
 
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 

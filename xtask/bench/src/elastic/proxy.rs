@@ -1,4 +1,4 @@
-//! What stands between two clusters: datagrams take their time, and none passes while the way is cut.
+//! A UDP proxy between two clusters. It delays datagrams, and drops all of them while the link is cut.
 
 use anyhow::Context;
 use std::{

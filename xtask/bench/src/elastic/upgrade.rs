@@ -1,7 +1,7 @@
-//! `cargo xtask upgrade`: a cluster of an earlier release is upgraded node by node, under load.
+//! `cargo xtask upgrade`: tests a rolling upgrade from an earlier release, under load.
 //!
-//! Old and new nodes serve side by side in between, and no client notices but those that a node sends away as it ends. Then
-//! the cluster is changed, which no release before could do.
+//! Old and new nodes serve side by side. Only the clients that a stopping node disconnects may notice. Afterwards the
+//! test changes the membership, which earlier releases could not do.
 
 use super::{Loss, Script, play};
 use crate::bench::cluster::{Cluster, Plan, with_cluster};

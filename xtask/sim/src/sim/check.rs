@@ -1,8 +1,8 @@
-//! What must hold of a run: pure functions of what the clients saw and of what the nodes keep at the end.
+//! The invariants of a run, as pure functions of the clients' history and the nodes' final state.
 //!
-//! A write supersedes what its context was read with, and whatever that had superseded; and tombstones that it finds, if it
-//! was made without a context or is one itself. So for each set of siblings it is known which writes they stand for
-//! ([`Story::told_by`]), and every other acknowledged write must be beside them.
+//! A write supersedes the values that were read with its context, and transitively what those superseded. If it has no
+//! context or is a delete, it also supersedes the tombstones that it finds. So each set of siblings accounts for a
+//! known set of writes ([`Story::told_by`]), and every acknowledged write must be accounted for.
 
 use super::{
     history::{Key, Operation, Outcome, Seen, What, WriteId, ids},

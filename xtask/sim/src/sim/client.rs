@@ -1,4 +1,5 @@
-//! The clients of a run: each asks random nodes, remembers what it read, and writes with that as context, or without.
+//! Simulated clients. Each sends requests to random nodes, and writes with the causal context of its last read or
+//! without one.
 
 use super::{
     history::{Key, Operation, Outcome, Seen, What, WriteId},

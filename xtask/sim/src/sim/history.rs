@@ -1,4 +1,4 @@
-//! What the clients of a run did and saw, as the checkers need it.
+//! The history of client operations that the checkers examine.
 
 use rondel_kv::Need;
 use std::{collections::BTreeSet, fmt, time::Duration};

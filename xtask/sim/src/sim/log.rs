@@ -1,4 +1,4 @@
-//! The trace of one run as a file: the simulator's events, and between them what the nodes' own logs say.
+//! Writes the trace of one run to a file: simulator events interleaved with the nodes' logs.
 
 use anyhow::Context;
 use std::{

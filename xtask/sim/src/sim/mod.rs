@@ -1,9 +1,9 @@
-//! The key-value store and data types under simulated faults: one seed with its trace, a sweep over many, the planted
-//! mistakes.
+//! Deterministic simulation of the key-value store and CRDTs under faults: one traced seed, a sweep over many seeds, or
+//! the mutants (planted bugs).
 //!
-//! A run is production code in virtual time ([`mod@run`]): a cluster, clients ([`client`]), a minute of faults drawn from
-//! the seed ([`plan`]), healing, and then the checks ([`check`], [`tally`]). A seed that fails prints its faults and the
-//! command that repeats it, and is run a second time: taking another course would be a fault of the simulator.
+//! A run executes production code in virtual time ([`mod@run`]): a cluster, clients ([`client`]), a minute of faults
+//! drawn from the seed ([`plan`]), healing, and then the checks ([`check`], [`tally`]). A failing seed prints its
+//! faults and the command that reproduces it. It then runs again to verify that the simulator is deterministic.
 
 mod check;
 mod client;

@@ -1,4 +1,4 @@
-//! An operator who changes the members while clients work and faults happen.
+//! A simulated operator that changes the membership during client load and faults.
 
 use super::plan::{FAULTS, Plan, small};
 use rondel_core::{

@@ -1,4 +1,4 @@
-//! What a seed draws: the cluster, its links, the faults, and what the clients do.
+//! The plan that a seed generates: cluster, network, faults and client workload.
 
 use super::{
     linked::Linked,

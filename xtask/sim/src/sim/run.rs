@@ -1,4 +1,4 @@
-//! One run: a cluster is formed, clients work while faults happen, everything is healed, and the checkers look.
+//! Drives one run: forms a cluster, runs clients during faults, heals the faults, and checks the invariants.
 
 use super::{
     check::{self, Evidence, FinalRow, Violation},

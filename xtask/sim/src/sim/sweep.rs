@@ -1,4 +1,4 @@
-//! Many seeds, on as many threads as there are cores.
+//! Runs many seeds, on one thread per CPU.
 
 use super::{
     pairs::Table,

@@ -1,8 +1,8 @@
-//! Data types under the same faults: clients that change maps, and what these must say in the end.
+//! CRDT workload under the same faults: clients that update maps, and the checks of the final values.
 //!
-//! An update counts in a counter and adds its number to two sets, all at once. From one of the sets numbers are removed
-//! again, by clients that have read them. So the other set names every update that was made, and the counter is exactly
-//! their sum, whatever the clients were told of each.
+//! An update atomically increments a counter and adds its number to two sets. Clients remove numbers that they have
+//! read from one of the sets. So the other set lists every applied update, and the counter must equal their sum,
+//! whatever responses the clients received.
 
 use super::{check::Violation, client::at_node};
 use rondel_core::{

@@ -1,5 +1,5 @@
-//! Troubles of a kind: faults that mean little one by one and that a draw of one by one rarely brings together, with
-//! clients that notice them. Half of all seeds have one.
+//! Themes: combinations of faults that are harmless alone and rarely drawn together, with a workload that exposes them.
+//! Half of all seeds have a theme.
 
 use super::plan::{Mix, Plan, small};
 use rondel_core::{

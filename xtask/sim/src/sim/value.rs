@@ -1,5 +1,5 @@
-//! The values of a run: each write is named by its request, and every byte of its value follows from that, so that a
-//! damaged one is told from one that nobody wrote.
+//! Self-verifying values. Every byte derives from the id of the write, so a corrupt value can be told from one that was
+//! never written.
 
 use super::history::{Seen, WriteId};
 use rondel_core::{env::Rng, proto::id::RequestId};

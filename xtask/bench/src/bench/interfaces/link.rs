@@ -1,4 +1,4 @@
-//! A connection over either interface for one request at a time, with as little client around it as there can be.
+//! A minimal client for either interface, with one request in flight.
 
 use crate::bench::client::VALUE_BYTES;
 use anyhow::{Context, bail, ensure};

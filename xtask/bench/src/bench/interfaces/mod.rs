@@ -1,8 +1,7 @@
-//! `cargo xtask bench interfaces`: what gets and puts over HTTP cost the nodes, as a multiple of the same over Protocol
-//! Buffers.
+//! `cargo xtask bench interfaces`: the CPU cost of gets and puts over HTTP, relative to Protocol Buffers.
 //!
-//! One loop asks for the same keys over either interface, one run after the other on one cluster, so that the multiples are
-//! of the same minutes of this machine. A run rewrites the table in `docs/benchmarks.md`.
+//! One loop requests the same keys over each interface in consecutive runs on one cluster, so that the runs are
+//! comparable. A run rewrites the table in `docs/benchmarks.md`.
 
 mod link;
 

@@ -1,7 +1,7 @@
-//! `cargo xtask bench peers`: what gets and puts cost three nodes of Rondel, of Redis and of etcd.
+//! `cargo xtask bench peers`: the cost of gets and puts on three nodes of Rondel, Redis and etcd.
 //!
-//! Each round measures all stores one after the other, with the same loads, so that their differences are not those of
-//! the hour. A run rewrites the table in `docs/benchmarks.md`.
+//! Each round runs the same loads on all stores in turn, so that a drift in the machine's speed affects all alike. A
+//! run rewrites the table in `docs/benchmarks.md`.
 
 mod report;
 mod servers;

@@ -1,4 +1,4 @@
-//! What another store answers, reported as `rondel bench` does.
+//! Reports another store's results in the format of `rondel bench`.
 
 use crate::bench::client::{Asked, Latency, Load, Measured, Report, VALUE_BYTES};
 use std::{collections::BTreeMap, time::Duration};

@@ -1,5 +1,4 @@
-//! Three nodes of Redis or etcd on free ports of the loopback interface, in a folder that is removed afterwards, ended in
-//! any case.
+//! Three nodes of Redis or etcd on free loopback ports, in a temporary directory. They are always stopped afterwards.
 
 use crate::bench::{clock, process::Usage, testbed::NODES};
 use anyhow::{Context, bail, ensure};

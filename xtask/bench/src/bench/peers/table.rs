@@ -1,4 +1,4 @@
-//! The figures as Markdown: the stores of each load one below the other.
+//! Formats the results as Markdown, grouped by load.
 
 use super::{KEYS, ROWS, Runs, Store};
 use crate::bench::{

@@ -1,4 +1,5 @@
-//! Keys that clients of several clusters write and delete: each write knows which it had seen, so what may be left follows.
+//! A model of keys that clients of several clusters write and delete. Each write records which writes it has seen,
+//! which determines the valid final values.
 
 use crate::sim::client::at_node;
 use rondel_core::{

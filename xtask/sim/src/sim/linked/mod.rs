@@ -1,8 +1,8 @@
-//! Runs with several clusters in one world, and links between them: two, or three in a chain or a ring.
+//! Simulation of cross-cluster replication: two linked clusters, or three in a chain or a ring.
 //!
-//! Clients of every cluster write and delete the same keys and count in the same maps, while nodes die and links are cut
-//! or paused. In the end every node of every cluster says the same, and what that may be follows from what the clients were
-//! told ([`keys`]). In some runs the trouble lasts for longer than deletes are remembered by a cluster alone.
+//! Clients of every cluster write and delete the same keys and increment counters in the same maps, while nodes die and
+//! links are cut or paused. In the end all nodes must converge on a state that the clients' responses allow ([`keys`]).
+//! In some runs the faults last longer than an unlinked cluster keeps tombstones.
 
 mod keys;
 mod play;

@@ -1,5 +1,5 @@
-//! How such a run goes: clusters are formed and linked, clients work while the trouble lasts, all is healed, and everybody
-//! is asked.
+//! Drives a multi-cluster run: forms and links the clusters, runs clients during the faults, heals, and reads from
+//! every node.
 
 use super::{
     FAR, Kind, Linked, Trouble,

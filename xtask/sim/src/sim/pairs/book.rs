@@ -1,9 +1,9 @@
-//! What was written to each key of a pair run, and what may be said of it: a pure model.
+//! A pure model of the writes to each key in a pair run, and of the responses that are valid.
 //!
-//! Each key has one writer, whose writes follow each other, so a key has few versions and it is known which of them each
-//! one replaced. An answer must tell of every write that was acknowledged before it was asked for, as long as somebody who
-//! has the write can be heard: a write that was acknowledged with d copies may be out of sight only if d of the nodes that
-//! can have it are away, or have lost their disks since (docs/protocols.md, the fault model).
+//! Each key has one sequential writer, so it has few versions, and the model knows which ones each write replaced. A
+//! response must reflect every write that was acknowledged before the request, as long as a node with that write is
+//! reachable. A write acknowledged by d replicas may be missing only if d of the nodes that can hold it are unreachable
+//! or have since lost their disks (docs/protocols.md, the fault model).
 
 use super::few::Few;
 use crate::sim::history::Seen;

@@ -1,4 +1,4 @@
-//! Sets of small numbers: of the nodes of a cluster, of the writes of a key.
+//! Sets of small integers, for the nodes of a cluster or the writes of a key.
 
 use std::{
     fmt,

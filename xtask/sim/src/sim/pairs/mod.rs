@@ -1,8 +1,8 @@
-//! Runs in which two troubles meet: each seed has a pair of kinds, and brings them together on purpose.
+//! Pairwise fault simulation: each seed picks two kinds of fault and makes them overlap.
 //!
-//! Nodes are away for minutes, and miss thousands of writes. Each key has one writer, so it is known what may be said of it
-//! ([`book`]). Every key, the list of keys and the terms of an index are read through every node: while the troubles last,
-//! from the first moment after them, and when all is at rest ([`mod@play`]).
+//! Nodes are down for minutes and miss thousands of writes. Each key has one writer, so its valid values are known
+//! ([`book`]). Every key, the key listing and the terms of an index are read through every node: during the faults,
+//! immediately after them, and when the cluster is idle ([`mod@play`]).
 
 mod book;
 mod few;

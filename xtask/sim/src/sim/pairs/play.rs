@@ -1,5 +1,5 @@
-//! How a pair run goes: keys are written, two troubles meet, thousands of writes are missed, and everything is read through
-//! every node until all is at rest, and once more then.
+//! Drives a pair run: writes keys, overlaps two faults during thousands of writes, and reads everything through every
+//! node until the cluster is idle, and once more then.
 
 use super::{
     Pair, Spell, Trouble,

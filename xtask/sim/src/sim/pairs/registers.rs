@@ -1,5 +1,5 @@
-//! Keys that keep no siblings, and whose writers read nothing before they write: of two writes that do not know of each other
-//! the later one wins, if the clocks of the nodes are right.
+//! Last-write-wins keys with blind writes. Of two concurrent writes the later one wins, if the nodes' clocks are
+//! correct.
 
 use super::{
     book::{Book, Key, Told},

@@ -1,4 +1,4 @@
-//! Which troubles have met, in how many seeds.
+//! Coverage table: how many seeds combined each pair of faults.
 
 use super::Trouble;
 use std::{collections::BTreeMap, fmt};

@@ -1,4 +1,4 @@
-//! The kinds of trouble of which two meet, and how a seed brings two of them together.
+//! The kinds of fault in a pair run, and how a seed schedules two of them.
 
 use crate::sim::{
     operator::{Change, Kind},

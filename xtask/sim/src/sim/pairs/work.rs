@@ -1,4 +1,4 @@
-//! Clients of a pair run: what they write and read through which node, and what is wrong with the answers.
+//! The clients of a pair run: their requests, and the checks of the responses.
 
 use super::{
     book::{Book, Key, Listed, Look, Told},

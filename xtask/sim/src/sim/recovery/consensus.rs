@@ -1,7 +1,7 @@
-//! Episodes that endanger the decided cluster state: voter rollback, and recovery from the loss of most voters.
+//! Episodes that endanger the cluster state: voter rollback, and recovery from the loss of most voters.
 //!
-//! Each episode decides *markers*, which are property sets with unique names. The markers that a node has show which branch
-//! of the state it follows. In the end all nodes must have the same, and may lack only those of a dropped branch.
+//! Each episode commits *markers*, which are property sets with unique names. A node's markers show which branch of the
+//! state it follows. In the end all nodes must have the same markers, and may lack only those of a dropped branch.
 
 use super::{
     driver::Driver,
