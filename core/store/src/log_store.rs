@@ -532,7 +532,7 @@ impl Store for LogStore {
 impl Drop for LogStore {
     fn drop(&mut self) {
         self.scrubber.abort();
-        // The tasks make what was applied durable and close the files, if there is a node left to run them.
+        // The background tasks sync the applied batches and close the files, if the node is still running.
         self.log.serving.end();
     }
 }

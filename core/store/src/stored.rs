@@ -49,7 +49,7 @@ pub(super) enum InFile<'a> {
     There(Place, Share),
 }
 
-/// The bytes for a store file.
+/// An entry encoded for a data file.
 pub(super) enum Encoded<'a> {
     Plain(&'a [u8]),
     Escaped(Vec<u8>),

@@ -60,7 +60,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     })
 }
 
-/// Returns the version of each existing row. A value consists of its version, repeated.
+/// Returns the version of each existing row. A value is its version, padded with the version's low byte.
 async fn versions(store: &LogStore) -> BTreeMap<u64, u64> {
     let rows = store.read((0..KEYS).map(key).collect()).await.unwrap();
     let version = |(number, row): (u64, Option<Bytes>)| {

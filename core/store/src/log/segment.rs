@@ -325,7 +325,7 @@ impl Segments {
             None => self.make()?,
         };
         let make_room = || match file.bytes.len()? {
-            // It has held a group larger than a segment.
+            // The file grew to hold a group larger than a segment.
             len if len > self.segment_bytes => file.bytes.set_len(self.segment_bytes),
             len if len < RECORDS_AT => file.bytes.write_at(0, &[0; 2 * PAGE_BYTES]),
             _ => Ok(()),
