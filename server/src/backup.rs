@@ -309,7 +309,7 @@ impl Backups {
     }
 
     /// Returns the rows of a backup: first those written since `since_ms` (milliseconds since 1970) in services with
-    /// incremental backups, such as objects; then all rows of the other services, such as data types. Deleted keys are
+    /// incremental backups, such as objects; then all rows of the other services, such as CRDTs. Deleted keys are
     /// included.
     #[must_use]
     pub fn rows(&self, since_ms: u64) -> Rows {

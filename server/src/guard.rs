@@ -61,7 +61,7 @@ impl Guard {
     }
 
     /// Makes listings, quotas and billing cover all services of `registry`, on every listener that is opened with the
-    /// returned guard. By default they cover objects and data types.
+    /// returned guard. By default they cover objects and CRDTs.
     ///
     /// Call this before the first listener is opened: quotas and billing keep the services that it was opened with.
     #[must_use]

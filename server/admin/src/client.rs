@@ -370,7 +370,7 @@ async fn converse(
     tokio::select! {
         biased;
         answer = &mut answered => answer,
-        // The connection may end just before its last answer has been taken.
+        // The connection may close just before its last response is read.
         _ = connection => answered.await,
     }
 }
@@ -403,7 +403,7 @@ mod tests {
         thread,
     };
 
-    /// As if the machine of the node had lost its power: the connection stays, and nothing more comes.
+    /// Simulates a power loss: the connection stays open, and nothing more arrives.
     #[test]
     fn a_node_that_falls_silent_in_the_middle_is_given_up() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

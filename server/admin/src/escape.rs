@@ -16,7 +16,7 @@ pub fn visible(bytes: &[u8]) -> String {
     text
 }
 
-/// Whether a character shows nothing and changes the order of those around it: a name could pass for another one.
+/// Whether a character is an invisible bidirectional control, with which one name could pass for another.
 fn turns(character: char) -> bool {
     matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -7,11 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Requests that a node coordinated since its start, by how long they took.
+/// The latency histogram of the requests that a node has coordinated since its start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Histogram {
     failed: u64,
-    /// How many succeeded within so many microseconds.
+    /// Cumulative counts of successful requests, by upper bound in microseconds.
     within: BTreeMap<u64, u64>,
 }
 
@@ -19,7 +19,7 @@ struct Histogram {
 #[derive(Debug, Clone)]
 pub struct Sample {
     at: Instant,
-    /// Another process counts anew.
+    /// Identifies the process, since a restart resets the counters.
     run: String,
     reads: Histogram,
     writes: Histogram,
@@ -53,7 +53,7 @@ impl Sample {
         }
     }
 
-    /// What lies between two looks.
+    /// Returns the seconds between two samples.
     pub(crate) fn seconds_since(&self, before: &Self) -> f64 {
         self.at.saturating_duration_since(before.at).as_secs_f64()
     }
@@ -83,7 +83,7 @@ impl Histogram {
             let held = |of: &Self| of.within.get(&le).copied().unwrap_or(0);
             held(self).saturating_sub(held(before))
         };
-        // The last bound is none: it has all.
+        // The last bucket is unbounded, so it counts all requests.
         let all = self.within.keys().next_back().map_or(0, |last| new(*last));
         let bound = |share: f64| {
             let enough = |le: &&u64| new(**le) as f64 >= all as f64 * share;

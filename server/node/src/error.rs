@@ -1,4 +1,4 @@
-//! Why a node does not start.
+//! Startup errors of a node.
 
 use rondel_core::{membership::token::TokenError, node::StartError, ring::BitsError};
 use rondel_kv::PropsError;
@@ -66,7 +66,7 @@ pub enum NodeError {
         /// The port of `listen.bulk`.
         bulk_port: u16,
     },
-    /// The data directory holds no member, and the configuration says neither to found a cluster nor to join one.
+    /// The data directory holds no member, and the configuration says neither to bootstrap a cluster nor to join one.
     #[error("there is no node in {}, and nothing says whether to start a cluster or to join one", dir.display())]
     NoOrigin {
         /// The data directory.
@@ -93,7 +93,7 @@ pub enum NodeError {
         /// The cause.
         source: Box<StartError>,
     },
-    /// The join token for the other founders can't be saved.
+    /// The join token for the other initial members can't be saved.
     #[error("cannot write {}", path.display())]
     TokenUnwritable {
         /// The file.

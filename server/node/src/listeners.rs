@@ -57,7 +57,7 @@ pub(crate) fn listen(
     open().map_err(|source| NodeError::Listen { key, address, source })
 }
 
-/// What clients call this node, for a certificate of its own.
+/// Returns the names by which clients reach this node, for a certificate that it issues itself.
 pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) -> Vec<String> {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     let addresses =
@@ -71,11 +71,11 @@ pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) 
     names
 }
 
-/// Files that a node needs at the most, however many clients there are: its store, its other listeners, logs.
+/// The file descriptors reserved for the node itself: its store, its other listeners and its logs.
 const OWN_FILES_MAX: u64 = 512;
 
-/// How many clients may be connected to each of so many listeners, so that their sockets leave the store the files that it
-/// needs. First the process gets as many as it may have.
+/// Raises the process's limit on open files, and returns a connection limit for each of `listeners` that leaves the
+/// store enough file descriptors.
 pub(crate) fn connections_max(listeners: usize) -> usize {
     let of_all = PbLimits::default().connections_max;
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return of_all };

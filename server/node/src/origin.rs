@@ -1,4 +1,4 @@
-//! Decides whether a new node founds a cluster or joins one, and refuses configurations that would isolate it.
+//! Bootstrap or join: decides how a new node enters a cluster, and refuses configurations that would isolate it.
 
 use crate::{
     NodeError,
@@ -36,7 +36,8 @@ pub(crate) fn origin(config: &Config, read_text: ReadText) -> Result<Origin, Nod
     Ok(Origin::Join(token))
 }
 
-/// On a loopback address a new node reaches nobody on another machine, and would knock for ever.
+/// Refuses a loopback address if members are on other machines: the node could never reach them, and would retry for
+/// ever.
 fn refuse_to_hide<'a>(config: &Config, members: impl IntoIterator<Item = &'a str>) -> Result<(), NodeError> {
     let own = [config.advertise, config.cluster.ip(), config.bulk.ip()];
     let hidden = own.iter().find(|ip| ip.is_loopback());
@@ -53,8 +54,8 @@ fn refuse_to_hide<'a>(config: &Config, members: impl IntoIterator<Item = &'a str
     })
 }
 
-/// An empty directory may be that of a member whose disk is not mounted. A cluster of its own would take writes that the
-/// others never see. So a node that others can reach starts one only if it was told to.
+/// An empty directory may be a member's unmounted disk, and a new cluster there would take writes that the other
+/// members never see. So a node that others can reach bootstraps a cluster only if it is configured to.
 fn refuse_to_guess(config: &Config) -> Result<(), NodeError> {
     if config.advertise.is_loopback() || !guesses(config) {
         return Ok(());
@@ -62,8 +63,8 @@ fn refuse_to_guess(config: &Config) -> Result<(), NodeError> {
     Err(NodeError::NoOrigin { dir: config.dir.clone() })
 }
 
-/// Whether nothing says that the node is to start a cluster but a directory in which no node has been a member yet. It
-/// need not be empty: a new disk has a folder `lost+found`, and an attempt to join leaves files.
+/// Whether the node would bootstrap a cluster only because its directory has never held a member. The directory need
+/// not be empty: a new disk has `lost+found`, and an attempt to join leaves files.
 pub(crate) fn guesses(config: &Config) -> bool {
     !config.dir.join(DECIDED_FILE).exists() && config.join.is_none() && !config.founders_said
 }

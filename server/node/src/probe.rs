@@ -1,32 +1,33 @@
-//! Probes, before a node founds a cluster by default, whether an existing cluster expects a member at its address.
+//! Bootstrap probe: before a node bootstraps a cluster by default, it checks whether an existing cluster expects a
+//! member at its address.
 //!
-//! On a loopback address a node with an empty directory starts a cluster of its own without being told to. If the
-//! directory was lost, that cluster would answer clients as if nothing had ever been written, and take writes that the
-//! others never see. But these keep knocking at the address of a member that is down.
+//! On a loopback address, a node with an empty directory bootstraps a cluster by default. If a member's directory was
+//! lost, that cluster would look empty to clients, and take writes that the other members never see. Those members keep
+//! dialing the address of a member that is down, which the probe detects.
 
 use crate::{NodeError, config::Config};
 use rondel_core::env::Env;
 use std::{net::SocketAddr, time::Duration};
 use tokio::net::UdpSocket;
 
-/// How long to listen: members knock every other second.
+/// How long to listen. Members redial every two seconds.
 const LISTEN_FOR: Duration = Duration::from_secs(4);
 /// The least bytes of a datagram that begins a connection (RFC 9000 §14.1).
 const INITIAL_BYTES_MIN: usize = 1200;
 
-/// Refuses to start a cluster at the address of another one's member.
+/// Refuses to bootstrap a cluster at the address of another cluster's member.
 pub(crate) async fn refuse(env: &Env, config: &Config) -> Result<(), NodeError> {
     tracing::info!(at = %config.cluster, "this node is to start a cluster; first it listens whether others look for a member here");
     match env.timeout(LISTEN_FOR, knock(config.cluster)).await {
         Ok(Some(peer)) => {
             Err(NodeError::MemberExpected { dir: config.dir.clone(), peer, address: config.cluster })
         }
-        // Who can't listen there is told so when the node tries to.
+        // If the address can't be bound, the node's own attempt reports that.
         Ok(None) | Err(_) => Ok(()),
     }
 }
 
-/// Who tries to reach a node at this address, as soon as somebody does; none if nobody can listen there.
+/// Waits for a peer to dial this address, and returns the peer's. Returns `None` if the address can't be bound.
 async fn knock(at: SocketAddr) -> Option<SocketAddr> {
     let socket = UdpSocket::bind(at).await.ok()?;
     let mut datagram = [0; INITIAL_BYTES_MIN];
@@ -55,7 +56,7 @@ mod tests {
             let visitor = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let visits = async {
                 for datagram in [&b"anybody there?"[..], &[0; 1300], &initial].iter().cycle() {
-                    // Refused until somebody listens.
+                    // The send fails until the probe listens.
                     let _ = visitor.send_to(datagram, at).await;
                     tokio::task::yield_now().await;
                 }

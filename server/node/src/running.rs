@@ -28,11 +28,11 @@ pub struct Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StopReason {
-    /// The caller has asked for it.
+    /// The caller has requested it.
     Requested,
     /// The node has handed off all its slots, and leaves its cluster.
     Left,
-    /// The node has withdrawn for lack of disk space or file descriptors, and the shortage is over: start it again.
+    /// The node went out of service for lack of disk space or file descriptors, and the shortage is over: restart it.
     Restart,
 }
 

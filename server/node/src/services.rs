@@ -23,7 +23,7 @@ pub(crate) fn add_vnodes(builder: Builder, status: StatusCache) -> Builder {
 /// Starts the services' background work on a started node. Returns its key-value client and its service registry.
 pub(crate) fn start(cluster: &Cluster, config: &Config) -> (Client, ServiceRegistry) {
     let client = Client::new(cluster, kv_config(config));
-    // A new registry has objects and data types. Further services are added with `ServiceRegistry::with`.
+    // A new registry has objects and CRDTs. Further services are added with `ServiceRegistry::with`.
     let registry = ServiceRegistry::new(cluster, client.clone());
     cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
     cluster.reach_for_links(config.advertise_links);

@@ -12,7 +12,7 @@ use rondel_core::{
 use rondel_kv::Props;
 use std::{net::SocketAddr, time::Duration};
 
-/// Returns the settings of core, with the cluster to found or join.
+/// Returns the settings of core, with the cluster to bootstrap or join.
 pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeConfig, NodeError> {
     let advertised = |listen: SocketAddr| SocketAddr::new(config.advertise, listen.port());
     let any_port = |listen: SocketAddr| listen.port() == 0;

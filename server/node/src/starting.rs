@@ -26,9 +26,9 @@ use rondel_server::{Guard, audit::Audit, interfaces, tls::Tls};
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
 
-/// The file in the data directory where a founding node saves the token with which the other founders join.
+/// The file in the data directory where a bootstrapping node saves the join token for the other initial members.
 pub const TOKEN_FILE: &str = "join-token";
-/// How long early clients wait for a starting node before it answers them with the reason why it does not serve.
+/// How long early clients wait for a starting node before it tells them why it is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node whose ports are bound and whose admin listener answers, but whose data directory is not open yet.
@@ -94,7 +94,7 @@ impl StartingNode {
         self.builder.phase()
     }
 
-    /// Opens the data directory, founds or joins the cluster, and begins to serve clients.
+    /// Opens the data directory, bootstraps or joins the cluster, and begins to serve clients.
     ///
     /// A joining node waits until its cluster answers. Drop the future to abandon the start.
     ///

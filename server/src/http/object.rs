@@ -101,7 +101,7 @@ async fn fetch(
     }
 }
 
-/// Redirects a plain read to the data type that the key holds. As in Riak, the `Location` of a new data type has the form of
+/// Redirects an object read to the CRDT that the key holds. As in Riak, the `Location` of a new CRDT has the form of
 /// an object's path, from which clients parse the key.
 fn to_data_type(asked: &Asked<'_>, path: &BucketPath, key: &[u8]) -> Refusal {
     let location = path.of_data_type(key) + &asked.query.to_suffix();
@@ -252,7 +252,7 @@ async fn seen(asked: &Asked<'_>, bucket: &Bucket, key: &Bytes) -> Result<Option<
                 let is_unmodified = known.is_none_or(|known| known.has_seen_the_same(&found.context));
                 (siblings::validators(&found), found.context.to_bytes(), is_unmodified)
             }
-            // A data type has neither an entity tag nor a modification time.
+            // A CRDT has neither an entity tag nor a modification time.
             FoundValue::DataType(found) => {
                 let context = found.context.to_bytes();
                 let is_unmodified = known.is_none_or(|known| known == context);

@@ -194,8 +194,7 @@ impl Reader {
         Ok(Some((RpbIndexObject { key, object }, Some(held))))
     }
 
-    /// Returns the entry for a key that holds a counter, if those are wanted. A listing includes every key that it has
-    /// found.
+    /// Returns the entry for a key that holds a counter, if those are wanted. A keys-only request skips the read.
     async fn counter(&self, key: Bytes) -> Result<Option<Held>, RiakError> {
         let object = RpbIndexObject { key: key.clone(), ..RpbIndexObject::default() };
         if self.only_keys {

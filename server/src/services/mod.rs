@@ -2,7 +2,7 @@
 //!
 //! A service implements [`BucketService`] and is added to the node's [`ServiceRegistry`]. Listings, totals, quotas,
 //! backups, cross-cluster replication and `n_val` changes iterate over the registry, so they include the service from
-//! then on. Objects (`rondel-kv`) and data types (`rondel-dt`) are always registered. Reads and writes of single keys do
+//! then on. Objects (`rondel-kv`) and CRDTs (`rondel-dt`) are always registered. Reads and writes of single keys do
 //! not pass through the registry.
 
 mod data_types;

@@ -31,7 +31,7 @@ pub(crate) struct Registered {
 }
 
 impl ServiceRegistry {
-    /// Returns a registry of objects and data types. `kv` also provides the bucket properties of all services.
+    /// Returns a registry of objects and CRDTs. `kv` also provides the bucket properties of all services.
     ///
     /// # Panics
     /// If the cluster's builder was not given `DtVnode`.

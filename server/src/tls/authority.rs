@@ -51,7 +51,7 @@ pub fn found(cluster: &str, now: Duration) -> Result<Authority, rcgen::Error> {
 /// Issues a certificate with which a user logs in until it expires or is revoked.
 ///
 /// # Errors
-/// The authority is corrupt, or the operating system gives no randomness.
+/// The CA is corrupt, or the operating system gives no randomness.
 pub fn issue_stamped(
     authority: &Authority,
     user: &str,
@@ -65,18 +65,18 @@ pub fn issue_stamped(
 /// revoked all at once.
 ///
 /// # Errors
-/// The authority is corrupt, or the operating system gives no randomness.
+/// The CA is corrupt, or the operating system gives no randomness.
 pub fn issue_for_user(authority: &Authority, user: &str, now: Duration) -> Result<Issued, rcgen::Error> {
     issue(Some(authority), &For::User(user, None), now)
 }
 
-/// Returns the identifier of an authority's key, which every certificate that it issues repeats.
+/// Returns the identifier of a CA's key, which every certificate that it issues repeats.
 pub(super) fn key_id(authority: &Authority) -> Option<Vec<u8>> {
     let file = PemFile::parse(authority.certificate.as_bytes()).ok()?;
     CertificateInfo::parse(file.certificates().ok()?.first()?).ok()?.key_id
 }
 
-/// Classifies a verified certificate by whether the authority with `key_id` has issued it.
+/// Classifies a verified certificate by whether the CA with `key_id` has issued it.
 pub(super) fn issuer_of(leaf: &CertificateInfo, key_id: Option<&[u8]>) -> Origin {
     if key_id.is_none() || leaf.issuer_key_id.as_deref() != key_id {
         return Origin::External;

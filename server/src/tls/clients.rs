@@ -68,7 +68,7 @@ impl ClientCertificates {
         let mut due = Vec::new();
         lock(&self.0).retain(|_, entry| {
             let Some(certificate) = entry.certificate.upgrade() else { return false };
-            // A connection that was opened before the node knew the cluster's authority would evade its revocations.
+            // A connection that was opened before the node knew the cluster's CA would evade its revocations.
             if entry.issuer != issuer_of(&entry.leaf, current.authority_key_id.as_deref()) {
                 certificate.set_trusted(false);
                 return false;

@@ -30,9 +30,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 pub struct TlsFiles {
     /// The node's certificate chain and its private key. Without them, the node issues its own certificate.
     pub own: Option<(PathBuf, PathBuf)>,
-    /// The authorities of clients' certificates. Without this file, the node trusts the cluster's authority.
+    /// The CAs of clients' certificates. Without this file, the node trusts the cluster's CA.
     pub client_ca: Option<PathBuf>,
-    /// The revocation lists of those authorities.
+    /// The revocation lists of those CAs.
     pub client_crl: Option<PathBuf>,
 }
 
@@ -147,7 +147,7 @@ impl Identity {
     }
 }
 
-/// The authorities and revocation lists that clients' certificates are verified against.
+/// The CAs and revocation lists that clients' certificates are verified against.
 #[derive(Clone)]
 pub(super) struct Trust {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
@@ -190,7 +190,7 @@ impl Trust {
         let file = authorities.parse()?;
         let roots =
             file.certificates().and_then(rondel_pki::root_store).map_err(|error| authorities.error(error))?;
-        // OpenSSL's users keep lists in the file of the authorities.
+        // OpenSSL's users keep lists in the file of the CAs.
         parsed.push(file);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             .with_crls(rondel_pki::revocation_lists(&parsed).map_err(|error| authorities.error(error))?)

@@ -46,7 +46,7 @@ impl Line {
         matches!(self.0, Kind::Tls(_))
     }
 
-    /// Returns the client's certificate, if it has presented one with a common name. A trusted authority has issued it.
+    /// Returns the client's certificate, if it has presented one with a common name. A trusted CA has issued it.
     #[must_use]
     pub fn client_certificate(&self) -> Option<&Arc<ClientCertificate>> {
         self.1.as_ref()

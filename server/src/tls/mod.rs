@@ -1,7 +1,7 @@
 //! TLS for clients, on the same port as plain text.
 //!
 //! A node presents the certificate that its configuration names, or one that it issues itself: signed by the cluster's
-//! authority once there is one, and self-signed before that. It reloads its files without a restart. If new files can't
+//! CA once there is one, and self-signed before that. It reloads its files without a restart. If new files can't
 //! be used, the old ones stay in effect, and the log, a metric and `doctor` report it.
 
 mod authority;
@@ -47,7 +47,7 @@ struct Shared {
     files: TlsFiles,
     /// The names by which clients reach this node.
     names: Vec<String>,
-    /// The cluster's authority, once known. A reload holds this lock, so that reloads do not overtake each other.
+    /// The cluster's CA, once known. A reload holds this lock, so that reloads do not overtake each other.
     authority: Mutex<Option<Authority>>,
     current: Mutex<Option<Arc<Current>>>,
     clients: ClientCertificates,
@@ -68,7 +68,7 @@ struct Current {
     acceptor: TlsAcceptor,
     identity: Identity,
     trust: Trust,
-    /// The key identifier of the cluster's authority, by which its certificates are recognized.
+    /// The key identifier of the cluster's CA, by which its certificates are recognized.
     authority_key_id: Option<Vec<u8>>,
 }
 
@@ -112,10 +112,10 @@ impl Tls {
         if self.0.files == TlsFiles::default() { Ok(()) } else { self.reload(None) }
     }
 
-    /// Makes the cluster's authority known at once, ahead of [`keep`](Self::keep).
+    /// Makes the cluster's CA known at once, ahead of [`keep`](Self::keep).
     ///
     /// # Errors
-    /// A file can't be used. The authority is known all the same.
+    /// A file can't be used. The CA is known all the same.
     pub fn trust(&self, authority: &Authority) -> Result<(), TlsError> {
         self.reload(Some(authority))
     }
@@ -143,7 +143,7 @@ impl Tls {
                 let not_after = Duration::from_secs(current.identity.leaf.not_after_s);
                 self.0.expires.set(not_after.as_secs_f64() - self.0.env.unix_time().as_secs_f64());
             }
-            // A change may bring the cluster's authority.
+            // A change may bring the cluster's CA.
             let _ = self.0.env.timeout(RELOAD_INTERVAL, changes.changed()).await;
         }
     }

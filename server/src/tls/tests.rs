@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// An external authority, and a node that is configured with its files.
+/// An external CA, and a node that is configured with its files.
 struct Fixture {
     sim: Sim,
     env: Env,

@@ -65,7 +65,7 @@ pub struct Since {
     pub since_ms: u64,
 }
 
-/// Rows that arrived long after they were written: `GET /v1/backup/belated`.
+/// Late writes, which arrived long after they were made: `GET /v1/backup/belated`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Belated {
     /// The write time of the oldest such row, in milliseconds since 1970; none if there is no such row.

@@ -11,7 +11,7 @@ pub const CAPACITY_MAX: u32 = 1_000_000;
 #[serde(tag = "change", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Wish {
-    /// A member hands off its slots and leaves.
+    /// Decommissions a member: it hands off its slots and leaves.
     Leave {
         /// The member's name.
         node: String,
@@ -43,7 +43,7 @@ pub enum Wish {
         /// The new zone.
         zone: String,
     },
-    /// The cluster keeps more replicas.
+    /// Raises the cluster's replication factor.
     Replicas {
         /// The new number of replicas of each partition.
         replicas: u8,
@@ -128,11 +128,11 @@ pub struct Plan {
     pub bytes: u64,
     /// The estimated duration of the transfers.
     pub seconds: u64,
-    /// Copies of each partition afterwards.
+    /// The number of replicas of each partition afterwards.
     pub replicas: u8,
-    /// Partitions that will have fewer distinct owners than copies.
+    /// Partitions that will have fewer distinct owners than replicas.
     pub under_replicated: u64,
-    /// Partitions that will have two copies in one zone, though there are zones enough.
+    /// Partitions that will have two replicas in one zone, although there are enough zones.
     pub sharing_zones: u64,
 }
 

@@ -22,7 +22,7 @@ pub struct ForkResolution {
     pub dry_run: bool,
     /// The branches that are dropped.
     pub dropped: Vec<DroppedBranch>,
-    /// Members that have withdrawn from service, and must be started again.
+    /// Members that are out of service, and must be restarted.
     pub to_restart: Vec<String>,
     /// Members that do not have the kept state yet. They adopt it when they reach a node that has it.
     pub pending: Vec<String>,
@@ -34,9 +34,9 @@ pub struct ForkResolution {
 pub struct DroppedBranch {
     /// The nodes that were on it.
     pub nodes: Vec<String>,
-    /// The number of consensus entries that it had decided since the fork.
+    /// The number of consensus entries that it had committed since the fork.
     pub entries: u64,
-    /// What it had otherwise than the kept branch.
+    /// How it differed from the kept branch.
     pub differences: Vec<Difference>,
 }
 

@@ -52,12 +52,12 @@ pub struct Link {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Direction {
-    /// Each cluster gets what the other one has.
+    /// Bidirectional replication.
     #[default]
     BothWays,
-    /// The other cluster gets what this one has.
+    /// Outbound only: this cluster replicates to the other.
     Gives,
-    /// This cluster takes what the other one has.
+    /// Inbound only: the other cluster replicates to this one.
     Takes,
 }
 
@@ -80,9 +80,9 @@ pub enum State {
     Offered,
     /// The clusters are being compared for the first time.
     Comparing,
-    /// Rows are being copied.
+    /// Rows are being replicated.
     Copying,
-    /// The last comparison has found nothing to copy.
+    /// The last comparison found no differences.
     Equal,
     /// Some comparisons fail: see [`Link::errors`].
     HeldUp,

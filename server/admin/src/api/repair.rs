@@ -58,11 +58,11 @@ pub struct RepairScope {
 /// The body of `POST /v1/repair/set-aside`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AsideFate {
-    /// Whether to restore the items that were set aside. Otherwise they are discarded.
+    /// Whether to restore the quarantined items. Otherwise they are discarded.
     pub restore: bool,
 }
 
-/// Items that were set aside because a data directory predates garbage collection: `GET /v1/repair/set-aside`.
+/// Items that were quarantined because a data directory predates garbage collection: `GET /v1/repair/set-aside`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SetAside {

@@ -11,17 +11,17 @@ use std::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Security {
-    /// `off`, `open` or `closed`.
+    /// `off`, `open` (permissive) or `closed` (enforcing).
     pub security: String,
     /// The name of the node that answered.
     pub node: String,
     /// The names of all members.
     pub members: BTreeSet<String>,
-    /// What this node has served lately, and would refuse if security were closed.
+    /// Requests that this node has served recently, and that enforcing mode would refuse.
     pub would_refuse: Vec<UngrantedAccess>,
 }
 
-/// A kind of request that was served without a grant, and that closed security would refuse.
+/// A kind of request that was served without a grant, and that enforcing mode would refuse.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UngrantedAccess {
@@ -156,15 +156,15 @@ pub struct Source {
     pub proof: Option<String>,
 }
 
-/// Turns security on or off: `POST /v1/security/switch`.
+/// Sets the security mode: `POST /v1/security/switch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Switch {
-    /// `off`, `open` or `closed`.
+    /// `off`, `open` (permissive) or `closed` (enforcing).
     pub to: String,
-    /// Whether to close security even if recent requests would be refused.
+    /// Whether to switch to enforcing mode even if recent requests would be refused.
     #[serde(default)]
     pub anyway: bool,
-    /// Whether to refuse closing security that is off while a member is down, despite `anyway`.
+    /// Whether to refuse a switch from `off` to enforcing mode while a member is down, despite `anyway`.
     #[serde(default)]
     pub unless_down: bool,
 }
@@ -181,15 +181,15 @@ pub struct CertificateRequest {
 pub struct RevokeCertificate {
     /// The user whom the certificates identify.
     pub user: String,
-    /// One certificate of any authority, as DER in Base64.
+    /// One certificate of any CA, as DER in Base64.
     #[serde(default)]
     pub certificate: Option<String>,
-    /// Whether to revoke every certificate that the cluster's authority has issued to the user.
+    /// Whether to revoke every certificate that the cluster's CA has issued to the user.
     #[serde(default)]
     pub all: bool,
 }
 
-/// The certificate of the cluster's authority (`POST /v1/security/ca`) or of a user.
+/// The certificate of the cluster's CA (`POST /v1/security/ca`) or of a user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Certificate {

@@ -39,9 +39,9 @@ pub struct NodeStatus {
     pub release: String,
     /// The node's process ID.
     pub pid: u32,
-    /// Whether the node serves clients.
+    /// Whether the node is ready for clients.
     pub serving: bool,
-    /// Why the node does not serve.
+    /// Why the node is not ready.
     pub reason: Option<String>,
     /// The node's store.
     pub store: StoreStatus,
@@ -49,7 +49,7 @@ pub struct NodeStatus {
     pub hints: Vec<HintsFor>,
     /// The node's connections to the other members.
     pub connections: Vec<Connection>,
-    /// Configured settings that the cluster has decided differently, one sentence each.
+    /// Configured settings that the cluster state overrides, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overruled: Vec<String>,
     /// Set while the node knows of a fork of the cluster's state: the members that it has found on other branches.
@@ -126,7 +126,7 @@ pub struct StoreStatus {
     /// Corrupt rows that the scrubber found in its last round.
     #[serde(default)]
     pub damaged_rows: u64,
-    /// The share of the ring, in millionths, that was lost with a file and is not refilled yet.
+    /// The share of the ring, in millionths, that was lost with a file and is not rebuilt yet.
     #[serde(default)]
     pub lacking_ppm: u64,
     /// Corrupt files that were moved out of the store.
@@ -138,15 +138,15 @@ pub struct StoreStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// The cluster's name; none until it is formed.
+    /// The cluster's name; none before bootstrap.
     pub name: Option<String>,
-    /// The ID of the cluster's consensus history; none until it is formed.
+    /// The ID of the cluster's consensus log; none before bootstrap.
     pub lineage: Option<String>,
     /// The length of the consensus log, as far as the node knows.
     pub epoch: Option<u64>,
     /// Members that have joined.
     pub present: u64,
-    /// Members needed to form the cluster; none once it is formed.
+    /// Members needed to bootstrap the cluster; none afterwards.
     pub needed: Option<u64>,
     /// The number of partitions in the ring.
     pub partitions: u64,
@@ -162,7 +162,8 @@ pub struct ClusterStatus {
     /// Changes that are staged and not planned yet.
     #[serde(default)]
     pub staged: u64,
-    /// Items from a stale data directory that may have been deleted since, and await an operator's decision.
+    /// Quarantined items from a stale data directory, which may have been deleted since and await an operator's
+    /// decision.
     #[serde(default)]
     pub set_aside_items: u64,
 }
@@ -186,12 +187,12 @@ pub struct MemberStatus {
     pub down_ms: Option<u64>,
     /// Whether the member answers slowly.
     pub slow: bool,
-    /// Whether the member may still lack writes from while it was down.
+    /// Whether the member is catching up on writes from while it was down.
     pub behind: bool,
     /// Whether the member avoids coordinating updates, after frequent restarts or with a skewed clock.
     #[serde(default)]
     pub reluctant: bool,
-    /// The share of the ring, in millionths, that the member has lost and not refilled yet.
+    /// The share of the ring, in millionths, that the member has lost and not rebuilt yet.
     #[serde(default)]
     pub lacking_ppm: u64,
     /// Whether the member has joined and no plan has given it slots yet.
@@ -206,22 +207,22 @@ pub struct MemberStatus {
     pub trouble: Option<String>,
 }
 
-/// The state of a member that does not answer, or does not serve.
+/// The state of a member that does not answer, or is not ready.
 pub const DOWN: &str = "down";
 
 /// A node's health: `GET /health`, with status 200 or 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// Whether the node serves clients.
+    /// Whether the node is ready for clients.
     pub serving: bool,
-    /// Why the node does not serve.
+    /// Why the node is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Whether the node has withdrawn from service until an operator acts.
+    /// Whether the node is out of service until an operator acts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
-    /// Whether the node waits to join a cluster, or for the other founders.
+    /// Whether the node waits to join a cluster, or for the other initial members.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forming: bool,
     /// Problems that need attention but do not stop the node from serving.

@@ -17,9 +17,9 @@ pub struct Vitals {
     pub reads: Option<Rate>,
     /// Writes and deletes coordinated in the last seconds; none until there are two samples.
     pub writes: Option<Rate>,
-    /// Processors available to the node.
+    /// CPUs available to the node.
     pub processors: u64,
-    /// The node's CPU usage, in processors.
+    /// The node's CPU usage, in CPUs.
     pub processors_busy: f64,
     /// The resident memory of the process.
     pub memory_bytes: u64,
@@ -66,7 +66,7 @@ pub struct RecentEvents {
     pub turned_away: u64,
     /// Connections refused at the connection limit in the last minute; none from older releases.
     pub turned_away_now: Option<u64>,
-    /// Copies received in the last hour with writes that bear this node's ID but are unknown to it.
+    /// Replicas received in the last hour with writes that bear this node's ID but are unknown to it.
     pub unknown_writes: u64,
     /// Whether anti-entropy has kept finding missing items for an hour.
     pub lacks_items: bool,

@@ -1,4 +1,4 @@
-//! What is wrong with the cluster as a whole.
+//! Diagnostic rules for the cluster as a whole.
 
 use super::{
     Finding, MAJORITY_DOWN, STATE_FORKED,
@@ -32,7 +32,7 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
     if let Some(trouble) = &cluster.trouble {
         found.push(Finding::new(
             (Critical, MAJORITY_DOWN),
-            // What follows is the remedy, which stands below.
+            // Only the first sentence: the rest is the remedy, which is given below.
             trouble.split(". ").next().unwrap_or(trouble),
             "Data is served, and no member, bucket type or user can be changed.",
             "start the nodes that are down; if they are gone for good: `rondel cluster recover --unsafe`",
@@ -85,7 +85,7 @@ fn fork(speaking: &[&NodeStatus]) -> Option<Finding> {
     ))
 }
 
-/// A change that somebody has begun.
+/// Detects a membership change that was begun and not committed.
 fn unfinished(status: &Status) -> Option<Finding> {
     let idle: Vec<&str> =
         status.members.iter().filter(|member| member.idle).map(|member| member.name.as_str()).collect();

@@ -1,4 +1,4 @@
-//! What is wrong with a member, as any node sees it.
+//! Diagnostic rules for a member, based on what any node knows about it.
 
 use super::{
     Finding,
@@ -11,10 +11,10 @@ use crate::{
 };
 use rondel_core::node::is_disk_failure;
 
-/// A clock that differs by more than this from the others is wrong: core then has others coordinate updates.
+/// The clock skew beyond which a node avoids coordinating updates.
 const CLOCK_OFF_MS: u64 = 1_000;
 
-/// `own` is what the node says of itself, if it does; `speaking` are all that do.
+/// `own` is the member's own report, if it has answered. `speaking` holds the reports of all nodes that have.
 pub(super) fn findings(
     member: &MemberStatus,
     own: Option<&NodeStatus>,
@@ -72,7 +72,7 @@ fn other_lineage(name: &str) -> Finding {
     )
 }
 
-/// Its process may run, and be as sound as ever.
+/// The finding for a member at whose address another node answers. The member's own process may be healthy.
 fn address_taken(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
     Finding::new(
         (Critical, "address-taken"),
@@ -83,8 +83,8 @@ fn address_taken(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
     )
 }
 
-/// Others reach it for requests and not for transfers. Who reaches fewer than those that miss it is the one to blame; where
-/// two miss only each other it may be either.
+/// Detects a member that peers reach for requests but not for bulk transfers. Of two nodes, the one that more peers
+/// fail to reach is blamed. On a tie, either may be at fault.
 fn transfers_blocked(name: &str, speaking: &[&NodeStatus]) -> Option<Finding> {
     let times = |name: &str| speaking.iter().filter(|by| missed_at(by, name).is_some()).count();
     let mut misses = speaking.iter().filter_map(|by| Some((*by, missed_at(by, name)?)));
@@ -92,7 +92,7 @@ fn transfers_blocked(name: &str, speaking: &[&NodeStatus]) -> Option<Finding> {
     let own = speaking.iter().find(|node| node.name == name);
     let back = own.and_then(|own| missed_at(own, &by.name)).filter(|_| times(&by.name) == times(name));
     if back.is_some() && *by.name < *name {
-        return None; // That is told of the other one.
+        return None; // The finding about the other node covers this pair.
     }
     let what = match back {
         Some(back) => {
@@ -152,7 +152,7 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus]) -> Vec<Finding> {
         .collect()
 }
 
-/// Why it leaves coordinating updates to others, or soon will.
+/// Detects why a member avoids coordinating updates, or soon will.
 fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding> {
     let (name, vitals) = (&member.name, own.and_then(|own| own.vitals.as_ref()));
     let behind_ms = vitals.map_or(0, |vitals| vitals.clock_behind_ms);

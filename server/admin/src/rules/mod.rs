@@ -10,7 +10,7 @@ use crate::api::status::{NodeStatus, Status};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The rule that finds that nobody can change the cluster.
+/// The rule that detects that a majority of the voters is down.
 pub(crate) const MAJORITY_DOWN: &str = "majority-down";
 /// The rule that finds that members disagree on the cluster's state.
 pub(crate) const STATE_FORKED: &str = "state-forked";
@@ -84,7 +84,7 @@ impl Finding {
     }
 }
 
-/// All that is wrong, the worst first.
+/// Evaluates all rules, and returns the findings, most severe first.
 pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     let speaking: Vec<&NodeStatus> = std::iter::once(&status.node).chain(&status.others).collect();
     let of = |name: &str| speaking.iter().find(|node| node.name == name).copied();
@@ -96,7 +96,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found
 }
 
-/// With a capital letter and a full stop.
+/// Capitalizes a text and ends it with a full stop.
 fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     let text: String = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
@@ -330,7 +330,7 @@ mod tests {
         );
     }
 
-    /// Every name of a rule stands behind its severity in these sources.
+    /// Relies on each rule's name following its severity in the source files.
     #[test]
     fn the_manual_lists_every_rule() {
         let manual = include_str!("../../../../docs/operations.md");

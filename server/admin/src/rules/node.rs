@@ -1,4 +1,4 @@
-//! What is wrong with a node that only the node itself knows.
+//! Diagnostic rules for a node, based on its own report.
 
 use super::{
     Finding, LINK_LAG_MAX_S_DEFAULT,
@@ -12,21 +12,21 @@ use crate::{
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use std::time::Duration;
 
-/// Fewer writes than this wait for a node now and then, and are gone in a moment.
+/// Smaller backlogs of hints are normal, and drain quickly.
 const HINTS_MIN: u64 = 1_000;
-/// A node that may open fewer files takes fewer connections than it could.
+/// A lower limit on open files reduces the node's connection limit.
 const FILES_MIN: u64 = 10_000;
-/// A certificate that ends sooner should have been renewed. Nodes renew their own ones by themselves, long before.
+/// A certificate that expires sooner should have been renewed. Nodes renew the ones that they issue long before.
 const CERTIFICATE_ENDS_S: u64 = 14 * 24 * 3600;
-/// Less than so much of a disk is little: the store needs room for what it has overwritten.
+/// Less free disk space is a finding: the store needs room for overwritten data.
 const DISK_FREE_PERCENT: u64 = 3;
-/// A process that has so much of its machine's memory may soon be killed.
+/// A process that uses this share of its machine's memory may soon be killed.
 const MEMORY_PERCENT: u64 = 90;
-/// A single failure says nothing, nor does one among many.
+/// Failed requests are a finding only if both their number and their share are significant.
 const FAILED_MIN: u64 = 10;
 const FAILED_PERCENT: u64 = 1;
 
-/// `speaking` are all nodes that say something of themselves.
+/// `speaking` holds the reports of all nodes that have answered.
 pub(super) fn findings(
     node: &NodeStatus,
     members: &[MemberStatus],
@@ -114,7 +114,7 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
     found
 }
 
-/// A disk that will be full soon.
+/// Detects a disk that is nearly full.
 fn of_disk(name: &str, vitals: &Vitals) -> Option<Finding> {
     let is_little = vitals.disk_free_bytes * 100 < vitals.disk_bytes * DISK_FREE_PERCENT;
     is_little.then(|| {
@@ -129,7 +129,7 @@ fn of_disk(name: &str, vitals: &Vitals) -> Option<Finding> {
 
 fn of_hints(node: &NodeStatus, members: &[MemberStatus], speaking: &[&NodeStatus]) -> Vec<Finding> {
     let member = |name: &String| members.iter().find(|member| member.name == *name);
-    // Of a member that is down or has no room it is told already, and nothing else helps.
+    // A member that is down or has a full disk has its own finding, whose remedy is the only one.
     let is_told = |name: &String| {
         member(name).is_some_and(|member| member.state == DOWN)
             || speaking.iter().any(|other| other.name == *name && is_full(other))
@@ -156,7 +156,7 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
     let mut add = |rule: (Severity, &str), what: String, why: &str, remedy: &str| {
         found.push(Finding::new(rule, what, why, remedy));
     };
-    // What has ended is told for a while: who has mended something sees that it helped.
+    // A problem that has ended is still reported for a while, so that the operator sees that the fix worked.
     let is_over = |now: Option<u64>| now == Some(0);
     if lately.failed >= FAILED_MIN && lately.failed * 100 > lately.requests * FAILED_PERCENT {
         let (rule, when) = match is_over(lately.failed_now) {

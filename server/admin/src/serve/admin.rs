@@ -1,6 +1,8 @@
-//! The admin listener: a versioned JSON API that the command line itself uses, metrics for Prometheus, health.
+//! The admin listener's core routes: status, health checks and Prometheus metrics. The CLI uses the same versioned JSON
+//! API.
 //!
-//! Until security is on, whoever reaches it can change the cluster (see [`super::cluster`] and [`super::authorization`]).
+//! While security is off, any client that reaches it can change the cluster (see [`super::cluster`] and
+//! [`super::authorization`]).
 
 use super::{
     authorization::{Authorizer, Caller, Resources},
@@ -21,19 +23,19 @@ use serde_json::json;
 use std::{fmt, future::Future, io, sync::Arc};
 use tokio::sync::watch;
 
-/// What the listener asks its node.
+/// The node, as the core routes see it.
 pub(crate) trait AdminService: Send + Sync + 'static {
-    /// The cluster as the node sees it, or as all nodes do; or how far its start has got.
+    /// Returns the cluster's status from this node or from all nodes. The error describes the progress of the start.
     fn status(&self, of_all: bool) -> impl Future<Output = Result<Status, String>> + Send;
 
-    /// Whether the node serves.
+    /// Returns the node's health.
     fn health(&self) -> Health;
 
-    /// Every metric, as Prometheus reads it.
+    /// Renders all metrics in Prometheus' text format.
     fn metrics(&self) -> String;
 }
 
-/// What programs can read; from the fifth on they are of [`super::cluster`] and [`super::bucket_types`].
+/// The paths that the index lists. From the fifth on, they belong to [`super::cluster`] and [`super::bucket_types`].
 const RESOURCES: [&str; 11] = [
     "/health",
     "/live",
@@ -47,10 +49,10 @@ const RESOURCES: [&str; 11] = [
     "/v1/object",
     "/v1/bucket-types",
 ];
-/// The format of Prometheus' text, as it wants to be called.
+/// The media type of Prometheus' text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Serves until `stop` turns true, or its sender is gone, and then until the requests at hand are answered.
+/// Serves until `stop` turns true or its sender is dropped, then completes the requests in progress.
 ///
 /// # Errors
 /// The listener is broken.
@@ -64,14 +66,14 @@ where
     Caller: for<'a> Connected<IncomingStream<'a, L>>,
 {
     let stopped = async move {
-        // A sender that is gone ends the listener too.
+        // A dropped sender stops the listener too.
         let _ = stop.wait_for(|stop| *stop).await;
     };
     let service = resources.into_make_service_with_connect_info::<Caller>();
     axum::serve(listener, service).with_graceful_shutdown(stopped).await
 }
 
-/// What every node tells, whether or not it has started.
+/// Returns the routes that work even before the node has started.
 pub(crate) fn router<S: AdminService>(authorizer: &Authorizer, service: Arc<S>) -> Router {
     Resources::of_start(authorizer)
         .route_for_users("/", get(index))
@@ -85,7 +87,7 @@ pub(crate) fn router<S: AdminService>(authorizer: &Authorizer, service: Arc<S>) 
         .fallback(unknown)
 }
 
-/// The page for people, the resources for programs.
+/// Serves the dashboard to browsers, and the list of resources to other clients.
 async fn index(headers: HeaderMap) -> Response {
     let answer = match page::is_preferred(&headers) {
         true => page::html().await,
@@ -100,7 +102,7 @@ async fn health<S: AdminService>(State(service): State<Arc<S>>) -> Response {
     (status, Json(health)).into_response()
 }
 
-/// Whether the process answers. One that does not serve is not helped by another start.
+/// The liveness check. It succeeds even if the node is not ready, since a restart would not help then.
 async fn live() -> Response {
     Json(json!({ "live": true })).into_response()
 }
@@ -109,7 +111,7 @@ async fn metrics<S: AdminService>(State(service): State<Arc<S>>) -> Response {
     ([(header::CONTENT_TYPE, METRICS_TYPE)], service.metrics()).into_response()
 }
 
-/// What a status is of, if not of the node alone.
+/// The query of `GET /v1/status`: which nodes to ask.
 #[derive(Deserialize)]
 struct Of {
     of: Option<String>,

@@ -1,5 +1,4 @@
-//! Who may use the admin listener. Each of its resources names the permission that it needs, or that it is for everybody:
-//! there is no other way to add one.
+//! Authorization on the admin listener. A route can be added only by naming its permission, or by declaring it public.
 
 use super::cluster::Refused;
 use axum::{
@@ -20,10 +19,11 @@ use rondel_server::{Guard, Who, audit::Event};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
-/// What a client who is refused reads of the socket on which the owner of the machine needs no password.
+/// The response header that tells a refused client the name of the local socket, where the machine's owner needs no
+/// password.
 pub(crate) const SOCKET_HEADER: &str = "rondel-socket";
 
-/// Lets clients of the admin listener in. Cheap to clone.
+/// Authenticates and authorizes the clients of the admin listener. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Authorizer(Arc<Inner>);
 
@@ -31,11 +31,11 @@ struct Inner {
     env: Env,
     guard: OnceLock<Guard>,
     socket: OnceLock<String>,
-    /// Nobody but the owner of the machine is served before the node knows its users.
+    /// Whether only the machine's owner is served until the node has loaded its users.
     is_required: bool,
 }
 
-/// A client, as its connection shows it.
+/// A client's identity as established by its connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
     pub(crate) guest: Who,
@@ -48,12 +48,12 @@ impl Authorizer {
         Self(Arc::new(Inner { env: env.clone(), guard, socket, is_required }))
     }
 
-    /// The node knows its users from now on.
+    /// Installs the guard, once the node has loaded its users.
     pub(crate) fn guard_with(&self, guard: Guard) {
         let _ = self.0.guard.set(guard);
     }
 
-    /// Where the owner of the machine needs no password.
+    /// Records the name of the local socket.
     pub(crate) fn has_socket(&self, name: String) {
         let _ = self.0.socket.set(name);
     }
@@ -67,7 +67,7 @@ impl Authorizer {
         self.0.guard.get()
     }
 
-    /// Whether somebody may read what is in a bucket.
+    /// Checks that a client may read a bucket.
     pub(super) fn may_read(&self, who: &Who, bucket: &Bucket) -> Result<(), Refused> {
         let Some(guard) = self.guard() else { return Ok(()) };
         guard.may_on(who, &[Permission::Get], On::Bucket(bucket)).map_err(|denied| Refused {
@@ -77,13 +77,14 @@ impl Authorizer {
         })
     }
 
-    /// Whether somebody may see the cluster, for a resource that has something for others, too.
+    /// Whether a client may view the cluster, for routes that also serve clients that may not.
     pub(super) fn shows_cluster(&self, who: &Who) -> bool {
         let access = self.guard().and_then(Guard::access);
         access.is_none_or(|access| access.may(who, &[Permission::View], On::Cluster).is_ok())
     }
 
-    /// Whether somebody may know which buckets of a type there are; with [`On::Cluster`], all names, those of users too.
+    /// Whether a client may see the bucket names of a type. With [`On::Cluster`], whether it may see all names,
+    /// including those of users.
     pub(super) fn shows_names(&self, who: &Who, on: On<'_>) -> bool {
         let access = self.guard().and_then(Guard::access);
         let may = |access: &Access, permission, on| access.may(who, &[permission], on).is_ok();
@@ -92,11 +93,13 @@ impl Authorizer {
         })
     }
 
-    /// Lets somebody in who has the permission; if none is needed, whoever has logged in or may see the cluster.
+    /// Admits a client that has the needed permission. If none is needed, admits any client that has logged in or may
+    /// view the cluster.
     async fn admit(&self, caller: &Caller, said: Option<&[u8]>, needs: Needs) -> Result<Who, Refused> {
         let Needs { permission: needs, tells_of_start } = needs;
         let Some(guard) = self.0.guard.get() else {
-            // Nobody asks for the permission again: the node may serve before the body of the request is there.
+            // Only routes that report the start admit guests now: the node may become ready before the request's body
+            // arrives.
             let is_for_guests = tells_of_start && !self.0.is_required;
             if !is_for_guests && caller.guest.login.is_none() {
                 return Err(Refused {
@@ -142,7 +145,7 @@ impl Authorizer {
 }
 
 impl Authorizer {
-    /// Whoever is refused is told where the machine's owner needs no login.
+    /// Builds a refusal that names the local socket.
     fn refuse(&self, refused: Refused) -> Response {
         let status = refused.status;
         let mut response = refused.into_response();
@@ -161,22 +164,21 @@ impl Authorizer {
 const LOG_IN: &str = "give RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, or run the command on the machine of a node, as the \
                       user that the node runs as";
 
-/// What changes something is none that a browser sends: a page from elsewhere could make one send it to a listener on this
-/// machine.
+/// Whether a browser has sent a modifying request. Those are refused, because any web page could forge one (CSRF).
 fn is_of_a_browser(request: &Request) -> bool {
     request.method() != Method::GET && request.headers().contains_key(header::ORIGIN)
 }
 
-/// What a resource asks of its clients.
+/// The access requirements of a route.
 #[derive(Debug, Clone, Copy)]
 struct Needs {
-    /// None where all users are served.
+    /// `None` if every user is admitted.
     permission: Option<Permission>,
-    /// It tells how far the node has got, also before that knows its users.
+    /// Whether the route reports the progress of the start, and so is served before the node has loaded its users.
     tells_of_start: bool,
 }
 
-/// Serves a request in a task of its own: a client that hangs up ends nothing half-way, neither a login nor a change.
+/// Authorizes and serves a request in its own task, so that a disconnect cancels neither a login nor a change midway.
 async fn check(
     State((authorizer, needs)): State<(Authorizer, Needs)>,
     request: Request,
@@ -231,7 +233,7 @@ fn while_permitted(body: Body, guard: Guard, who: Who, needed: Permission) -> Bo
     }))
 }
 
-/// Resources with what they need.
+/// A router in which every route declares its permission.
 pub(crate) struct Resources<S> {
     authorizer: Authorizer,
     tells_of_start: bool,
@@ -243,17 +245,18 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
         Self { authorizer: authorizer.clone(), tells_of_start: false, router: Router::new() }
     }
 
-    /// Those that tell how far a node has got: they are served before it knows its users, too.
+    /// Returns a router for routes that report the progress of the start. They are served before the node has loaded
+    /// its users.
     pub(crate) fn of_start(authorizer: &Authorizer) -> Self {
         Self { tells_of_start: true, ..Self::new(authorizer) }
     }
 
-    /// Adds one for those who may do this.
+    /// Adds a route that needs a permission.
     pub(crate) fn route(self, needs: Permission, path: &str, methods: MethodRouter<S>) -> Self {
         self.route_checked(Some(needs), path, methods)
     }
 
-    /// Adds one for all users: what it says to each is its own matter.
+    /// Adds a route for all users. Its handler must filter what each may see.
     pub(crate) fn route_for_users(self, path: &str, methods: MethodRouter<S>) -> Self {
         self.route_checked(None, path, methods)
     }
@@ -264,7 +267,7 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
         Self { router: self.router.route(path, methods), ..self }
     }
 
-    /// Adds one for everybody.
+    /// Adds a public route.
     pub(crate) fn route_for_everybody(self, path: &str, methods: MethodRouter<S>) -> Self {
         Self { router: self.router.route(path, methods), ..self }
     }
@@ -273,7 +276,7 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
         Self { router: self.router.merge(other.router), ..self }
     }
 
-    /// The resources, to be served.
+    /// Returns the finished router.
     pub(crate) fn with_state(self, state: S) -> Router {
         self.router.with_state(state)
     }
@@ -302,7 +305,7 @@ mod tests {
         sync::{Notify, mpsc, watch},
     };
 
-    /// Has a listener with these resources while a test runs, until all connections have ended.
+    /// Runs a test against a listener with these routes, and waits until all connections have ended.
     async fn with_listener<T>(resources: Router, test: impl AsyncFnOnce(&str) -> T) -> T {
         let env = Env::production();
         let listener = env.listen("127.0.0.1:0".parse().unwrap()).unwrap();

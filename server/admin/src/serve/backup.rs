@@ -1,5 +1,5 @@
-//! Backups through the admin listener. A backup has everything, the hashes of passwords included: so it is for
-//! administrators.
+//! Admin routes for backup and restore. They are for administrators only, since a backup includes all data and the
+//! password hashes.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -26,14 +26,14 @@ use rondel_server::{
 };
 use std::{io, sync::Arc, time::Duration};
 
-/// Rows leave in pieces of about this.
+/// Rows are sent in chunks of about this size.
 const PIECE_BYTES: usize = 256 << 10;
-/// And so often, rows or not: whoever waits can tell a long search from a node that is gone.
+/// A chunk is sent at least this often, even without rows, so that the client can tell a long scan from a dead node.
 const PIECE_EVERY: Duration = Duration::from_secs(5);
-/// The most bytes of rows that are brought back in one request; a single row may have more.
+/// The most bytes of rows in one restore request. A single row may be larger.
 const REQUEST_BYTES_MAX: usize = 96 << 20;
 
-/// The resources.
+/// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(Administer, "/v1/backup/settings", get(settings))
@@ -103,7 +103,7 @@ async fn members(
     Ok(Json(Members { members, away: away.iter().map(ToString::to_string).collect() }))
 }
 
-/// All rows, and the end; without that, the node has given up.
+/// Streams all rows and an end marker. A stream without the marker has failed.
 async fn rows(
     State(node): State<Arc<NodeAdmin>>,
     Query(RowsQuery { since_ms, notices }): Query<RowsQuery>,
@@ -128,7 +128,7 @@ async fn rows(
     Ok(Body::from_stream(Box::pin(pieces)).into_response())
 }
 
-/// Rows on their way to whoever keeps them.
+/// A backup stream in progress.
 struct Sending {
     rows: Rows,
     /// Whether the client understands a [`Notice`].
@@ -138,11 +138,11 @@ struct Sending {
 }
 
 impl Sending {
-    /// The next piece, and whether others follow.
+    /// Returns the next chunk, and whether more follow.
     async fn piece(&mut self) -> Result<(Bytes, bool), RequestError> {
         let mut out = BytesMut::with_capacity(2 * PIECE_BYTES);
         let until = self.env.now() + PIECE_EVERY;
-        // Pages without rows may follow each other for long.
+        // The scan may return empty pages for a long time.
         while out.len() < PIECE_BYTES && self.env.now() < until {
             let Ok(page) = self.env.timeout_at(until, self.rows.next()).await else { break };
             let Some(page) = page else {

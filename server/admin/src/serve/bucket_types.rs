@@ -1,4 +1,4 @@
-//! Bucket types through the admin listener.
+//! Admin routes for bucket types.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -17,7 +17,7 @@ use rondel_kv::{Client, NameError, PropsChange, PropsError};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The resources.
+/// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(View, "/v1/bucket-types", get(types))

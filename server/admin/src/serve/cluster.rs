@@ -1,4 +1,4 @@
-//! Changing the cluster through the admin listener, and what is on its way.
+//! Admin routes for membership changes, the ring and ownership handoff.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -29,11 +29,11 @@ use rondel_proto::id::NodeId;
 use serde_json::json;
 use std::sync::Arc;
 
-/// What to do while nothing can be decided.
+/// The advice for a cluster without a majority of its voters.
 const WITHOUT_A_MAJORITY: &str = "start the nodes that are down, and try again; if most of those that vote are gone for good, \
                                   `rondel cluster recover` lets the others decide";
 
-/// The resources.
+/// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(View, "/v1/cluster", get(members))
@@ -41,7 +41,7 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Operate, "/v1/cluster/clear", post(clear))
         .route(Operate, "/v1/cluster/plan", post(plan))
         .route(Operate, "/v1/cluster/commit", post(commit))
-        // Whoever has it can have a node of his own join, which members trust with everything.
+        // A join token lets its holder add a node, and members trust each other with everything.
         .route(Administer, "/v1/cluster/token", post(token))
         .route(Operate, "/v1/cluster/forget", post(forget))
         .route(Operate, "/v1/cluster/recover", post(recover))
@@ -55,7 +55,7 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .with_state(node)
 }
 
-/// Why something was not done, as every command reads it.
+/// An error response, in the form that every command parses.
 pub(super) struct Refused {
     pub(super) status: StatusCode,
     pub(super) message: String,
@@ -184,7 +184,7 @@ async fn commit(
     Ok(Json(json!({})))
 }
 
-/// While nothing can be decided, that is what to know, whatever else is in the way.
+/// Maps a failed change. The loss of the majority takes precedence over any other cause.
 fn refused(cluster: &Cluster, error: ChangeError) -> Refused {
     let trouble = warnings::majority_lost(cluster);
     trouble.map_or_else(|| error.into(), |why| ChangeError::Undecided(why).into())
@@ -297,7 +297,7 @@ async fn limit(
     Ok(Json(json!({})))
 }
 
-/// The members' names, which people use, and their identities, which core does.
+/// Maps between members' names, which operators use, and their IDs, which core uses.
 pub(super) struct Names(Vec<sequence::Member>);
 
 impl Names {

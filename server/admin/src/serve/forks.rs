@@ -1,4 +1,5 @@
-//! Resolves a fork of the cluster's state. Keeping a branch may bring back removed users, so this is for administrators.
+//! The admin route that resolves a fork of the cluster state. It is for administrators only, since keeping a branch may
+//! bring back removed users.
 
 use super::{
     cluster::{Answer, Names, running},
@@ -12,7 +13,7 @@ use axum::{
 use rondel_core::sequence;
 use std::sync::Arc;
 
-/// The beginnings of the names of the state's parts, and what operators call those parts.
+/// Name prefixes of the parts of the cluster state, with their labels for operators.
 const KINDS: [(&str, &str); 5] = [
     ("access/role/", "user or group "),
     ("kv/type/", "bucket type "),

@@ -1,4 +1,4 @@
-//! How fast a node hands over the writes that it keeps for others, and so how long that will take.
+//! The delivery rate of hinted handoff, from which its remaining time is estimated.
 
 use rondel_core::Cluster;
 use rondel_proto::id::NodeId;
@@ -10,10 +10,10 @@ use std::{
 
 /// How often hints are counted.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
-/// Rates are of so many counts: what came and went a minute ago says little of the next one.
+/// The number of samples that a rate covers. Older ones predict little.
 const COUNTS_MAX: usize = 11;
 
-/// What has been counted lately.
+/// Recent samples of the hint backlog.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Rates(Arc<Mutex<VecDeque<Count>>>);
 
@@ -24,7 +24,7 @@ struct Count {
 }
 
 impl Rates {
-    /// Counts for as long as the node runs.
+    /// Samples the backlog for as long as the node runs.
     pub(super) async fn keep(self, cluster: Cluster) {
         let env = cluster.env().clone();
         loop {
@@ -41,7 +41,7 @@ impl Rates {
         }
     }
 
-    /// By how many a second the hints for a node have become fewer since there were most of them; 0 if they have not.
+    /// Returns the hints per second by which the backlog for a node has shrunk since its peak; 0 if it has not.
     pub(super) fn per_s(&self, node: NodeId) -> u64 {
         let counts = self.lock();
         let hints = |count: &Count| count.hints.get(&node).copied().unwrap_or(0);

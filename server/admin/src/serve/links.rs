@@ -1,5 +1,5 @@
-//! Links to other clusters through the admin listener. Whoever may make one can copy everything: so it is for
-//! administrators.
+//! Admin routes for cross-cluster replication. Creating a link is for administrators only, since it can replicate all
+//! data.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -22,7 +22,7 @@ use rondel_server::links::has_type;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The resources.
+/// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(View, "/v1/links", get(links))

@@ -1,5 +1,6 @@
-//! Where administrators connect: over the network, plain or with TLS; and through a socket of this machine, which tells
-//! the node who asks: the user that it runs as, and root, need no password there.
+//! The admin listener's sockets: TCP, plain or with TLS, and a local Unix socket.
+//!
+//! The local socket identifies its peer, so root and the node's own user need no password there.
 
 use super::authorization::Caller;
 use axum::{
@@ -17,18 +18,18 @@ use tokio::{
     sync::{Semaphore, mpsc},
 };
 
-/// After the operating system refused to accept, it is asked again after this.
+/// The pause after a failed `accept`.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Clients of whom nothing has come yet. More wait until the operating system lets them in.
+/// The most connections that have sent nothing yet. Further ones wait in the listen queue.
 const SILENT_MAX: usize = 256;
-/// How long a client may say nothing.
+/// How long a new connection may stay silent.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The listener on the network.
+/// The TCP listener.
 pub(crate) struct AdminListener(mpsc::Receiver<(Line, Caller)>);
 
 impl AdminListener {
-    /// Takes clients for as long as this is held.
+    /// Accepts clients until the result is dropped.
     pub(crate) fn new(env: &Env, mut listener: Listener, tls: Tls) -> Self {
         let (met, arrivals) = mpsc::channel(1);
         let env_of_task = env.clone();
@@ -53,7 +54,7 @@ impl AdminListener {
                     let Ok(Ok(line)) = line else { return };
                     let guest = Who { from: Some(from), is_private: line.is_tls(), login: None };
                     let certificate = line.client_certificate().cloned();
-                    // Nobody is there any more once the node stops.
+                    // The receiver is gone once the node stops.
                     let _ = met.send((line, Caller { guest, certificate })).await;
                 });
             }

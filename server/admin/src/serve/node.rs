@@ -1,4 +1,4 @@
-//! What the admin listener tells of a node of core.
+//! A node's status, health and metrics, as the admin listener reports them.
 
 use super::{
     admin::AdminService,
@@ -34,20 +34,21 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How often the samples of histograms are counted. Until then each takes memory, whether or not anybody asks for metrics.
+/// How often histogram samples are folded into buckets. Until then each takes memory, even if nothing scrapes the
+/// metrics.
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// How often members are asked for items that they have set aside, and how long that may take.
+/// How often members are asked for their number of quarantined items, and the timeout of that request.
 const ASIDE_EVERY: Duration = Duration::from_secs(60);
 const ASIDE_WITHIN: Duration = Duration::from_secs(1);
 
-/// How much processor time the process has used.
+/// The CPU time of the process.
 const CPU: &str = "process_cpu_seconds_total";
-/// How many of the nodes that decide changes of the cluster are down.
+/// The number of voters that are down.
 const VOTERS_DOWN: &str = "rondel_voters_down";
-/// Whether the node serves clients.
+/// Whether the node is ready for clients.
 const SERVING: &str = "rondel_serving";
-/// Whether clients' writes are refused for want of room.
+/// Whether client writes are refused because the disk is full.
 const DISK_FULL: &str = "rondel_disk_full";
 /// How many hints this node keeps for each of the others.
 const HINTS: &str = "rondel_hints_kept";
@@ -62,7 +63,7 @@ pub(crate) struct NodeAdmin {
     rates: Rates,
     watch: Watch,
     aside: Mutex<Option<(Instant, u64)>>,
-    /// The members of which it was told how many hints there are for them.
+    /// The members for which a hints gauge has been published.
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
     metrics: PrometheusHandle,
@@ -70,7 +71,7 @@ pub(crate) struct NodeAdmin {
 }
 
 impl NodeAdmin {
-    /// Tells of a node that is being started.
+    /// Returns the admin state of a node that is starting.
     pub(crate) fn new(
         env: &Env,
         phase: watch::Receiver<StartPhase>,
@@ -119,7 +120,7 @@ impl NodeAdmin {
         self.registry.get()
     }
 
-    /// Tells of the node from now on, and of what its configuration says that is not so. Its data is in `dir`.
+    /// Attaches the started node, with its configured settings and its data directory `dir`.
     pub(crate) fn started(
         &self,
         cluster: Cluster,
@@ -139,7 +140,7 @@ impl NodeAdmin {
         let _ = self.said.set(said);
         let _ = self.client.set(client);
         let _ = self.registry.set(registry);
-        // There is one start; a second node would be a mistake of this process, and the first one stays.
+        // A process attaches one node. If it attaches a second by mistake, the first one stays.
         let _ = self.cluster.set(cluster);
     }
 }
@@ -190,12 +191,12 @@ impl NodeAdmin {
         told
     }
 
-    /// How this node has fared.
+    /// Returns this node's load history.
     pub(super) fn past(&self) -> NodeHistory {
         self.watch.past()
     }
 
-    /// How all nodes have fared that answer.
+    /// Returns the load history of all nodes that answer.
     pub(super) async fn history(&self, cluster: &Cluster) -> History {
         let names = Names::of_members(cluster);
         let others = status_rpc::of_others::<NodeHistory, _>(cluster, AskPast {}).await;
@@ -203,7 +204,7 @@ impl NodeAdmin {
         History { nodes: others.chain([(names.of(cluster.node()), self.past())]).collect() }
     }
 
-    /// How many items are set aside on all members, as of a minute ago: to ask takes a while.
+    /// Returns the number of quarantined items on all members. It is cached for a minute, because the query is slow.
     async fn items_set_aside(&self, cluster: &Cluster) -> u64 {
         let now = cluster.env().now();
         let known = *self.aside.lock().unwrap_or_else(PoisonError::into_inner);
@@ -218,7 +219,7 @@ impl NodeAdmin {
         items
     }
 
-    /// What an operator is to be woken for.
+    /// Updates the gauges that alerts are based on.
     fn publish(&self) {
         let is_true = |holds: bool| f64::from(u8::from(holds));
         let serves = |cluster: &Cluster| health(&cluster.state().borrow()).serving;
@@ -234,8 +235,8 @@ impl NodeAdmin {
     }
 }
 
-/// Tells how many hints there are for each member. One that has none is told, too, and once it has left as well: it may
-/// have had some at the last scrape, and a gauge keeps what it was.
+/// Publishes the number of hints for each member. Members without hints, including former members, are set to 0,
+/// because a gauge keeps its last value.
 fn tell_hints(told: &Mutex<BTreeSet<String>>, hints: BTreeMap<String, u64>) {
     let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
     for gone in told.iter().filter(|member| !hints.contains_key(*member)) {
@@ -287,7 +288,8 @@ impl AdminService for NodeAdmin {
     }
 }
 
-/// Counters are whole numbers here, and a rate of processor time is often less than one.
+/// Substitutes the exact CPU time. The recorder's counters are integers, which is too coarse for a rate that is often below
+/// one.
 fn with_exact_cpu(metrics: &str) -> String {
     let Ok(used) = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID) else { return metrics.to_owned() };
     let exact = format!("{CPU} {}", Duration::from(used).as_secs_f64());
@@ -450,14 +452,14 @@ mod tests {
         let (_phase, phase) = watch::channel(StartPhase::Joining { last: None });
         let admin = NodeAdmin::new(&sim.node_env(0), phase, recorder.clone());
         metrics::with_local_recorder(&*recorder, || metrics::histogram!("waited").record(0.5));
-        // Counted samples are in a distribution, which bears the name; before, they lie in the registry.
+        // Folded samples are in a distribution, whose debug output has this name. Until then they are in the registry.
         let counted = || format!("{:?}", admin.metrics).matches("Summary(").count();
         assert_eq!(counted(), 0);
         sim.run_for(2 * UPKEEP_EVERY);
         assert_eq!(counted(), 1);
     }
 
-    /// One that was taken out by force may have had many, and an alert would go on.
+    /// A forcibly removed member may have had many hints, and a stale gauge would keep an alert firing.
     #[test]
     fn no_hints_wait_for_a_member_that_has_left() {
         let recorder = PrometheusBuilder::new().build_recorder();

@@ -1,5 +1,5 @@
-//! One key, with its siblings and where each copy is: `GET /v1/object`. For people who look into a cluster. Whoever may
-//! read the bucket sees the siblings; whoever may see the cluster, too, sees the copies.
+//! Key inspection: `GET /v1/object` returns a key's siblings and the state of its replicas. A client that may read the
+//! bucket sees the siblings, and one that may also view the cluster sees the replicas.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -21,19 +21,19 @@ use rondel_kv::{Bucket, CopyAt, DEFAULT_TYPE, GetError, GetOptions, HeldCopy, Si
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
-/// So much of a value is shown.
+/// Values are truncated to this length.
 const VALUE_BYTES_SHOWN: usize = 4 << 10;
-/// A reader waits no longer for it.
+/// The timeout of the read.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
-/// The resource.
+/// Returns the route.
 pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
     let gate_of_bucket = authorizer.clone();
     let object = move |node, who, asked| look_up(gate_of_bucket.clone(), node, who, asked);
     Resources::new(authorizer).route_for_users("/v1/object", get(object))
 }
 
-/// What is looked up. A name that is no text comes in Base64.
+/// The key to look up. A name that is not text is given in Base64.
 #[derive(Deserialize)]
 struct Asked {
     #[serde(rename = "type")]
@@ -44,21 +44,21 @@ struct Asked {
     key_base64: Option<String>,
 }
 
-/// What a key holds, and where.
+/// A key's siblings and replicas.
 #[derive(Serialize)]
 struct Object {
-    /// Its partition; none until the cluster is formed.
+    /// The key's partition; `None` before bootstrap.
     partition: Option<u16>,
-    /// What a reader sees, the newest first.
+    /// The siblings that a read returns, newest first.
     siblings: Vec<Shown>,
-    /// None for who may not see the cluster.
+    /// Empty for a client that may not view the cluster.
     copies: Vec<Copy>,
 }
 
-/// A sibling as people can look at it: what is no text is spelt out.
+/// A sibling for display, with binary data escaped.
 #[derive(Serialize)]
 struct Shown {
-    /// The beginning, if it is long.
+    /// The value, truncated if it is long.
     value: String,
     bytes: usize,
     is_whole: bool,
@@ -70,13 +70,13 @@ struct Shown {
     indexes: Vec<[String; 2]>,
 }
 
-/// What one of the nodes holds that serve the key.
+/// The state of one replica.
 #[derive(Serialize)]
 struct Copy {
     node: String,
-    /// If not, it stands in for an owner.
+    /// False for a fallback.
     is_owner: bool,
-    /// whole: as most copies are; differs; absent; damaged; silent; down.
+    /// `whole` (equal to most replicas), `differs`, `absent`, `damaged`, `silent` or `down`.
     state: &'static str,
     siblings: Option<u32>,
     bytes: Option<u64>,
@@ -101,7 +101,7 @@ async fn look_up(
     let bucket = Bucket::typed(kind, name).map_err(|error| wrong(error.to_string()))?;
     authorizer.may_read(&who, &bucket)?;
     let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
-    // First the copies: the read mends those that differ.
+    // Inspect the replicas first, because the read triggers read repair.
     let copies = client.copies(&bucket, &key).await.map_err(refused)?;
     let fetched = client.get(&bucket, &key, options).await.map_err(refused)?;
     Ok(Json(Object {
@@ -168,7 +168,7 @@ impl Shown {
     }
 }
 
-/// The owners in whose place others stand.
+/// Returns the owners that fallbacks have replaced.
 fn away(cluster: &Cluster, copies: &[CopyAt]) -> Vec<Copy> {
     let (names, ring) = (Names::of_members(cluster), cluster.ring());
     let Some((ring, first)) = ring.as_ref().zip(copies.first()) else { return Vec::new() };
@@ -186,7 +186,7 @@ fn away(cluster: &Cluster, copies: &[CopyAt]) -> Vec<Copy> {
     .collect()
 }
 
-/// The copy that most nodes hold is the whole one; of several that are as frequent, the first owner's.
+/// Classifies the replicas. The most common version counts as `whole`; on a tie, the first owner's does.
 fn shown(copies: &[CopyAt]) -> Vec<Copy> {
     let digest = |copy: &CopyAt| match copy.held {
         Some(HeldCopy::Object { digest, .. }) => Some(digest),
@@ -205,7 +205,7 @@ fn shown(copies: &[CopyAt]) -> Vec<Copy> {
         };
         Copy { node: copy.slot.name.clone(), is_owner: copy.slot.is_owner, state, siblings, bytes }
     };
-    // An owner that stands in for another has one copy all the same.
+    // An owner that is also a fallback still has only one replica.
     let is_told = |at: usize| copies[..at].iter().any(|other| other.slot.node == copies[at].slot.node);
     copies.iter().enumerate().filter(|(at, _)| !is_told(*at)).map(|(_, copy)| one(copy)).collect()
 }

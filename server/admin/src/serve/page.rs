@@ -1,4 +1,4 @@
-//! The page for people at `/` of the admin listener. It asks the same listener for its JSON and metrics, and no one else.
+//! The dashboard at `/` of the admin listener. It fetches JSON and metrics from the same listener only.
 
 use axum::{
     http::{HeaderMap, header},
@@ -6,22 +6,22 @@ use axum::{
 };
 use rondel_server::accept;
 
-/// The page.
+/// Serves the HTML.
 pub(super) async fn html() -> Response {
     part("text/html; charset=utf-8", include_str!("page/index.html"))
 }
 
-/// Its looks.
+/// Serves the style sheet.
 pub(super) async fn css() -> Response {
     part("text/css; charset=utf-8", include_str!("page/page.css"))
 }
 
-/// What it does.
+/// Serves the script.
 pub(super) async fn js() -> Response {
     part("text/javascript; charset=utf-8", SCRIPT)
 }
 
-/// Whether a client would rather have HTML than JSON. Browsers would; `curl` and most libraries take anything.
+/// Whether the client prefers HTML to JSON. Browsers do; `curl` and most libraries accept anything.
 pub(super) fn is_preferred(headers: &HeaderMap) -> bool {
     accept::prefers(headers, "text/html", "application/json")
 }
@@ -35,7 +35,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/page.js"),
 );
 
-/// Nothing from elsewhere, nothing inline, and no text that is taken for HTML.
+/// The Content Security Policy: no other origins, no inline code, and no strings parsed as HTML.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -45,13 +45,13 @@ fn part(media_type: &'static str, text: &'static str) -> Response {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // Another release may answer next time.
+        // The node may be upgraded before the next request.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers, text).into_response()
 }
 
-/// The paths that the page refers to, from where it is.
+/// Returns the relative paths that the dashboard requests.
 #[cfg(test)]
 pub(super) fn asks_for() -> Vec<&'static str> {
     let after = |text: &'static str, mark: &'static str| {

@@ -1,4 +1,4 @@
-//! Quotas, and what is kept, through the admin listener.
+//! Admin routes for quotas and usage.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -25,7 +25,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, sync::Arc};
 
-/// The resources.
+/// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(View, "/v1/quotas", get(quotas))
@@ -50,7 +50,7 @@ fn kept(total: Total) -> Totals {
     Totals { objects: total.items, bytes: total.bytes }
 }
 
-/// Quotas name users and buckets: those that somebody may not know are left out.
+/// Lists the quotas, without those of users and buckets whose names the client may not see.
 async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Answer<Quotas> {
     let all = node.access()?.quotas();
     let is_shown = |of: &Limited| match of {
@@ -59,7 +59,7 @@ async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Ans
         Limited::User(_) => node.authorizer.shows_names(&who, On::Cluster),
     };
     let targets: Vec<Target> = all.keys().filter_map(target).cloned().collect();
-    // Nobody may have counted yet: the limits are known anyway.
+    // The limits are returned even if the usage is unavailable.
     let totals = usage_of(&node.node)?.of(&targets).await.ok();
     let used = |of: &Limited| {
         let place = targets.iter().position(|target| Some(target) == self::target(of))?;

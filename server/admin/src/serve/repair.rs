@@ -1,4 +1,4 @@
-//! How alike the replicas are, through the admin listener.
+//! Admin routes for anti-entropy and quarantined items.
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -17,7 +17,7 @@ use rondel_core::node::{self, Cluster};
 use rondel_proto::id::NodeId;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The resources.
+/// Returns the routes.
 pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
     Resources::new(authorizer)
         .route(View, "/v1/repair", get(status))

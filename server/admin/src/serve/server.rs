@@ -47,7 +47,7 @@ pub struct StartedNode {
     pub guard: Guard,
     /// The cache with which the node's [`StatusVnode`](super::StatusVnode) was registered.
     pub status: StatusCache,
-    /// Explicitly configured keys and their values, for settings that the cluster may have decided differently.
+    /// Explicitly configured keys and their values, for settings that the cluster state may override.
     pub configured: Vec<(&'static str, serde_json::Value)>,
     /// The data directory, whose free space is monitored.
     pub dir: PathBuf,

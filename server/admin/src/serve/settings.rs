@@ -1,16 +1,16 @@
-//! What the configuration of a node says, and the cluster has decided otherwise: that holds, and somebody should know.
+//! Configuration drift: reports the settings of a node that the cluster state overrides.
 
 use rondel_core::Cluster;
 use rondel_kv::{Client, DEFAULT_TYPE};
 use serde_json::Value;
 
-/// Before the properties of the default bucket type.
+/// The prefix of the configuration keys for the default bucket type's properties.
 const OF_DEFAULT_TYPE: &str = "buckets.default.";
 
-/// A key of the configuration that somebody has set, and its value.
+/// An explicitly configured key and its value.
 pub(crate) type Said = (&'static str, Value);
 
-/// What differs, each in a sentence without its end. Nothing does until the cluster is formed.
+/// Describes each overridden setting in a sentence without a full stop. Empty before bootstrap.
 pub(super) fn differing(said: &[Said], cluster: &Cluster, client: &Client) -> Vec<String> {
     let (status, members) = (cluster.status(), cluster.members().borrow().clone());
     let Some(me) = members.members.iter().find(|member| member.node == cluster.node()) else {
@@ -32,7 +32,7 @@ pub(super) fn differing(said: &[Said], cluster: &Cluster, client: &Client) -> Ve
     }
 }
 
-/// Logs once what differs, as soon as the node serves.
+/// Logs the overridden settings once, when the node is ready.
 pub(super) async fn warn(said: Vec<Said>, cluster: Cluster, client: Client) {
     if cluster.serving().await.is_ok() {
         differing(&said, &cluster, &client).iter().for_each(|differs| tracing::warn!("{differs}"));

@@ -1,7 +1,7 @@
-//! What each node says of itself reaches every other one: a service without state, whose vnodes answer with what their node
-//! has prepared. So any admin listener tells of the whole cluster, though it may be the only one that can be reached.
+//! Status RPC between nodes: a stateless service whose vnodes answer with their node's cached report. So any one
+//! reachable admin listener can report on the whole cluster.
 //!
-//! Nodes tell JSON, as their admin listeners do: fields are only ever added.
+//! Reports are the JSON of the admin API, to which releases only add fields.
 
 use super::node::NodeAdmin;
 use futures_util::future::join_all;
@@ -21,9 +21,9 @@ use std::{
     time::Duration,
 };
 
-/// How often a node prepares what it tells.
+/// How often a node refreshes its cached report.
 const PREPARE_EVERY: Duration = Duration::from_secs(2);
-/// A node that takes longer to answer is shown without its word.
+/// A node that takes longer to answer is shown without its own report.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// A node's status and history, serialized for its peers. Clones share the content.
@@ -45,7 +45,7 @@ pub struct StatusVnode(StatusCache);
 #[derive(Copy)]
 pub(crate) struct AskStatus {}
 
-/// Asks a node how it has fared for an hour.
+/// Asks a node for its load history of the last hour.
 #[message(id = 2, reply = String, released = none)]
 #[derive(Copy)]
 pub(crate) struct AskPast {}
@@ -64,7 +64,7 @@ impl Vnode for StatusVnode {
         on.on::<AskStatus>().on::<AskPast>();
     }
 
-    /// A key is a position: it names a partition, and so its owners.
+    /// The key encodes a ring position, which selects a partition and thus its owners.
     fn position(key: &[u8]) -> Position {
         Position(key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)))
     }
@@ -83,10 +83,10 @@ impl Handle<AskPast> for StatusVnode {
 }
 
 impl StatusCache {
-    /// Keeps it up to date for as long as the node runs.
+    /// Refreshes the cache for as long as the node runs.
     pub(crate) async fn keep(self, node: Arc<NodeAdmin>, cluster: Cluster) {
         loop {
-            // What can't be written as JSON is left out, which the types exclude.
+            // Serializing these types can't fail.
             let status = serde_json::to_string(&node.told(&cluster).node).unwrap_or_default();
             let past = serde_json::to_string(&node.past()).unwrap_or_default();
             *self.lock() = Texts { status, past };
@@ -99,7 +99,7 @@ impl StatusCache {
     }
 }
 
-/// What the other members say that are up; those that do not answer in time, or run an older release, are missing.
+/// Asks the other members that are up. Those that time out or run an older release are missing from the result.
 pub(super) async fn of_others<T, M>(cluster: &Cluster, ask: M) -> BTreeMap<NodeId, T>
 where
     T: DeserializeOwned,
@@ -117,7 +117,8 @@ where
     answers.into_iter().flatten().filter_map(read).collect()
 }
 
-/// A slot of each owner, the first in its partition if it has one: a key, and how many slots to ask.
+/// Returns a route to each owner: a position, and the number of slots to ask. It prefers a partition in which the owner
+/// is first.
 fn places(cluster: &Cluster) -> BTreeMap<NodeId, (Position, u8)> {
     let partitions = cluster.ring().map(|ring| ring.partitions).unwrap_or_default();
     let width_bits = u64::BITS - partitions.len().trailing_zeros();
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
     use rondel_core::testing::schemas_of;
 
-    /// Nodes of other releases ask and are asked: what changes gets a new number.
+    /// Nodes of other releases exchange these messages, so a changed message needs a new id.
     #[test]
     fn released_messages_stay_what_they_are() {
         let known = schemas_of::<StatusVnode>(StatusCache::default());

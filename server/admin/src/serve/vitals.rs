@@ -1,4 +1,4 @@
-//! A node watches itself: it reads its own metrics every few seconds, and remembers an hour.
+//! Self-monitoring: a node samples its own metrics every few seconds, and keeps an hour of history.
 
 use crate::{
     api::vitals::{NodeHistory, RecentEvents, Vitals},
@@ -20,19 +20,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Between two looks; rates are of the last two of them.
+/// The sampling interval. Current rates come from the latest samples.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// So many looks make a point of the history.
+/// The number of samples in one point of the history.
 const LOOKS_PER_POINT: usize = 3;
-/// An hour.
+/// One hour of points.
 const POINTS_MAX: usize = 240;
 const POINTS_PER_MINUTE: usize = 4;
-/// For so long it is told that a node was started often.
+/// How long frequent restarts are reported.
 const STARTS_TOLD: Duration = Duration::from_hours(1);
-/// One request of a hundred should not take longer.
+/// The p99 latency above which a node counts as slow.
 const SLOW_US: u64 = 100_000;
 
-/// A series of the history: its name, and its figure of some seconds.
+/// A series of the history: its name, and how to read its value from a point.
 type Series = (&'static str, fn(&Point) -> Option<f64>);
 
 const SERIES: [Series; 13] = [
@@ -51,13 +51,13 @@ const SERIES: [Series; 13] = [
     ("writes_p999_us", |point| point.writes.p999_us.map(|us| us as f64)),
 ];
 
-/// What a node knows of itself. Cheap to clone.
+/// A node's current vitals and history. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Watch(Arc<Mutex<Seen>>);
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// The last looks, as many as a point needs.
+    /// The latest samples, as many as a point needs.
     looks: VecDeque<Look>,
     points: VecDeque<Point>,
     vitals: Vitals,
@@ -70,7 +70,7 @@ struct Look {
     processor_time: Duration,
 }
 
-/// What is kept of some seconds.
+/// One point of the history.
 #[derive(Debug, Clone, Default)]
 struct Point {
     reads: Rate,
@@ -80,7 +80,7 @@ struct Point {
     memory_bytes: u64,
     disk_used_bytes: u64,
     hints: u64,
-    /// Of the whole life of the process.
+    /// Counted since the process started.
     turned_away: u64,
     unknown_writes: u64,
     lacked_items: u64,
@@ -92,7 +92,7 @@ impl Watch {
         self.lock().vitals.clone()
     }
 
-    /// The last hour, series by series.
+    /// Returns the history of the last hour, by series.
     pub(super) fn past(&self) -> NodeHistory {
         let seen = self.lock();
         let figures = SERIES.iter().map(|(name, of)| {
@@ -107,7 +107,7 @@ impl Watch {
         }
     }
 
-    /// Looks for as long as the node runs.
+    /// Samples the metrics for as long as the node runs.
     pub(super) async fn keep(
         self,
         cluster: Cluster,
@@ -159,7 +159,7 @@ impl Seen {
         }
     }
 
-    /// Brings what is told up to date.
+    /// Takes a sample, and updates the vitals.
     fn take(&mut self, metrics: &MetricsSnapshot<'_>, at: Instant, machine: &Machine) {
         let sample = Sample::new(metrics, String::new(), at);
         self.looks.push_back(Look { sample, processor_time: machine.processor_time });
@@ -190,7 +190,7 @@ impl Seen {
         };
     }
 
-    /// Rates, and processors that were busy, since one of the last looks.
+    /// Returns the request rates and the CPU usage since the sample at index `before`.
     fn since(&self, before: usize) -> (Option<[Rate; 2]>, f64) {
         let (Some(before), Some(now)) = (self.looks.get(before), self.looks.back()) else {
             return (None, 0.0);
@@ -200,7 +200,7 @@ impl Seen {
         (now.sample.since(&before.sample), if seconds > 0.0 { used / seconds } else { 0.0 })
     }
 
-    /// Adds a point to the history, and says what has happened lately.
+    /// Adds a point to the history, and updates the recent events.
     fn note(&mut self, metrics: &MetricsSnapshot<'_>, hints: u64, machine: &Machine) {
         let (rates, processors_busy) = self.since(0);
         let [reads, writes] = rates.unwrap_or_default();
@@ -232,7 +232,7 @@ impl Seen {
 
 fn lately(points: &VecDeque<Point>) -> RecentEvents {
     let last = |minutes: usize| points.range(points.len().saturating_sub(minutes * POINTS_PER_MINUTE)..);
-    // What was counted before the first point is older than that, unless the process is.
+    // Counts from before the first point are outside the window, unless the process is younger than the window.
     let grown = |of: fn(&Point) -> u64, minutes: usize| {
         let behind = points.len().checked_sub(minutes * POINTS_PER_MINUTE + 1);
         let before = behind.and_then(|at| points.get(at)).map_or(0, of);
@@ -267,7 +267,7 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
     }
 }
 
-/// What the operating system says.
+/// Resource figures from the operating system.
 #[derive(Debug, Default)]
 struct Machine {
     processor_time: Duration,
@@ -290,18 +290,18 @@ impl Machine {
     }
 }
 
-/// The size of a file system, and what is free there.
+/// Returns the size and the free space of a file system.
 fn space(dir: &Path) -> (u64, u64) {
     (fs4::total_space(dir).unwrap_or(0), fs4::available_space(dir).unwrap_or(0))
 }
 
-/// What a container lets the process have.
+/// Returns the memory limit of the process's cgroup.
 fn memory_max() -> u64 {
     let text = fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
     text.trim().parse().unwrap_or(u64::MAX)
 }
 
-/// A line of such a file; 0 where there is none, as on macOS.
+/// Reads a field of a file such as `/proc/meminfo`. Returns 0 if there is none, as on macOS.
 fn kibibytes(file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));

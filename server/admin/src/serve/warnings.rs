@@ -1,4 +1,4 @@
-//! What an operator should look at though the node serves.
+//! Health check warnings: problems that need an operator although the node is ready.
 
 use crate::{
     api::status::Status,
@@ -10,8 +10,8 @@ use rondel_core::{
     proto::id::NodeId,
 };
 
-/// What there is to say, each in a sentence without its end: what rules find about this node, and that nobody can change the
-/// cluster. A probe of one node need not know of the others.
+/// Returns the findings about this node, and those that block changes of the cluster, each as a sentence without a full
+/// stop. Findings about other nodes are left to their own health checks.
 pub(super) fn of(told: &Status) -> Vec<String> {
     let concerns = |finding: &Finding| {
         finding
@@ -23,7 +23,7 @@ pub(super) fn of(told: &Status) -> Vec<String> {
     findings.map(|Finding { what, why, .. }| format!("{what}: {}", why.trim_end_matches('.'))).collect()
 }
 
-/// What is said while most of those that decide changes of the cluster, the `voters`, are down.
+/// Returns the warning for a cluster in which a majority of the voters is down.
 pub(super) fn majority_lost(cluster: &Cluster) -> Option<String> {
     // The missing voters may run, on another branch. A recovery would only add a third.
     if cluster.fork().is_some() || !cluster.on_other_lineage().is_empty() {
@@ -47,7 +47,7 @@ pub(super) fn majority_lost(cluster: &Cluster) -> Option<String> {
     })
 }
 
-/// Those that decide changes of the cluster and are down.
+/// Returns the voters that are down.
 pub(super) fn voters_down(status: &NodeStatus, voters: &[NodeId]) -> Vec<NodeId> {
     let down = status.members.iter().filter(|member| member.state == MemberState::Down);
     down.map(|member| member.node).filter(|node| voters.contains(node)).collect()

@@ -1,5 +1,5 @@
-//! Every key of the configuration: its kind, default and meaning. The one list behind the parser, the checks,
-//! `rondel config describe` and the documentation.
+//! Configuration keys, each with its kind, default and help text. The parser, the validation, `rondel config describe`
+//! and the documentation all use this list.
 
 use super::value::Kind;
 use rondel_admin::api::cluster::CAPACITY_MAX;
@@ -352,12 +352,12 @@ pub const KEYS: &[Key] = &[
     },
 ];
 
-/// The key of this name.
+/// Returns the key with this name.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
-/// The known key whose name is most like this one, if any is like it at all.
+/// Returns the known key with the most similar name, if any is similar enough.
 pub(crate) fn nearest(name: &str) -> Option<&'static Key> {
     const LIKENESS_MIN: f64 = 0.75;
     let likeness = |key: &&Key| strsim::jaro_winkler(&name.to_lowercase(), key.name);

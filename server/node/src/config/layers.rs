@@ -1,5 +1,5 @@
-//! Reads the configuration in layers: defaults, then the file, then the environment, then flags. The last that sets
-//! a key wins; every problem of every layer is collected, with its place, before anything is refused.
+//! Configuration layers: defaults, then the file, then the environment, then flags. The last layer that sets a key
+//! wins. The problems of all layers are collected, each with its source, before the configuration is refused.
 
 use super::{
     keys::{KEYS, Key, find, nearest},

@@ -30,78 +30,78 @@ use std::{
 /// A validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// What people call the node.
+    /// The node's name.
     pub(crate) name: String,
     /// The data directory.
     pub(crate) dir: PathBuf,
-    /// What the node shares its fate with.
+    /// The node's failure zone.
     pub(crate) zone: String,
-    /// How much of the data it takes.
+    /// The node's relative share of the data.
     pub(crate) capacity: u32,
-    /// How many threads run its partitions.
+    /// The number of lanes: the threads that run vnodes.
     pub(crate) lanes: usize,
     /// The number of threads that the async runtime should have.
     pub workers: usize,
-    /// Where clients connect, by each interface.
+    /// The listener of each client interface.
     pub(crate) clients: Vec<ClientListener>,
-    /// Where administrators and Prometheus connect.
+    /// The address of the admin listener.
     pub(crate) admin: SocketAddr,
-    /// Where nodes connect for requests and gossip.
+    /// The address for requests and gossip between nodes.
     pub(crate) cluster: SocketAddr,
-    /// Where nodes connect for handoff and repair.
+    /// The address for handoff and anti-entropy.
     pub(crate) bulk: SocketAddr,
-    /// Under which address the other nodes reach this one.
+    /// The address at which other nodes reach this one.
     pub(crate) advertise: IpAddr,
     pub(crate) advertise_links: Option<IpAddr>,
     /// The cluster to join.
     pub(crate) join: Option<Join>,
     /// The name of a new cluster.
     pub(crate) cluster_name: String,
-    /// Members that a new cluster is formed of.
+    /// The number of initial members of a new cluster.
     pub(crate) founders: u16,
-    /// Whether somebody has said so, and not only the default.
+    /// Whether `founders` was set explicitly.
     pub(crate) founders_said: bool,
     /// Partitions of a new cluster.
     pub(crate) partitions: u32,
-    /// Copies that a new cluster keeps.
+    /// The replication factor of a new cluster.
     pub(crate) replicas: u8,
     /// The longest deadline of a request, in seconds.
     pub(crate) deadline_max_s: u64,
-    /// What somebody has said, and not only the defaults, of what the cluster decides: its keys and values.
+    /// The explicitly configured keys that the cluster state may override, with their values.
     pub(crate) said_of_cluster: Vec<(&'static str, serde_json::Value)>,
-    /// What keeps the rows.
+    /// The storage backend.
     pub(crate) store_backend: Backend,
-    /// Files for the rows of a new directory.
+    /// The number of data files in a new data directory.
     pub(crate) store_files: u32,
-    /// What is fetched in a second in place of rows that were lost.
+    /// The rate limit for rebuilding lost rows.
     pub(crate) store_refill_bytes_per_s: u64,
-    /// Seconds after which tombstones and expired values are removed for good.
+    /// Seconds after which tombstones and expired values are garbage collected.
     pub(crate) store_reap_after_s: u64,
-    /// Memory for rows.
+    /// The size of the row cache.
     pub(crate) store_cache_bytes: u64,
-    /// Memory for pages.
+    /// The size of the page cache.
     pub(crate) store_page_cache_bytes: usize,
-    /// Memory for what knows which rows the tables do not have; 0 for none.
+    /// The memory for the Bloom filters of the data files; 0 disables them.
     pub(crate) store_filter_bytes: usize,
-    /// What the scrubber reads in a second; 0 for none.
+    /// The scrubber's read rate; 0 disables it.
     pub(crate) store_scrub_bytes_per_s: u64,
-    /// Bytes that may wait for the disk.
+    /// The most bytes that may wait to be flushed.
     pub(crate) store_backlog_bytes_max: u64,
-    /// Room on the disk that clients leave alone.
+    /// The free disk space below which client writes are refused.
     pub(crate) store_disk_reserve_bytes: u64,
-    /// Which copies of a write must be on disk when it is acknowledged.
+    /// Which replicas must have a write on disk before it is acknowledged.
     pub(crate) sync_on_write: SyncOnWrite,
-    /// What the default bucket type of a new cluster has.
+    /// The properties of the default bucket type in a new cluster.
     pub(crate) default_type: PropsChange,
-    /// Certificates for clients.
+    /// The TLS files for client connections.
     pub(crate) tls: TlsFiles,
-    /// By which clients reach this node, besides its addresses.
+    /// Host names for the node's certificate, besides its addresses.
     pub(crate) tls_names: Vec<String>,
-    /// From where users may log in without TLS.
+    /// The networks from which users may log in without TLS.
     pub(crate) plain_from: Vec<IpNet>,
-    /// Whether this node serves nobody unchecked.
+    /// Whether this node enforces grants regardless of the cluster's security mode.
     pub(crate) security_required: bool,
-    /// Where the audit log goes, if not to the node's.
+    /// The file of the audit log; `None` for the node's log.
     pub(crate) audit_file: Option<PathBuf>,
     /// The replication lag, in seconds, above which the doctor warns about this node.
     pub(crate) link_lag_max_s: u64,
@@ -124,7 +124,7 @@ pub enum LogFormat {
 /// Reads a text file. The caller decides which encodings it accepts.
 pub type ReadText = fn(&Path) -> io::Result<String>;
 
-/// Where the token of the cluster to join is. It is read only when it is needed.
+/// The source of the join token, which is read only when it is needed.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Join {
     /// The token itself.
@@ -143,7 +143,7 @@ impl fmt::Debug for Join {
 }
 
 impl Join {
-    /// The token.
+    /// Returns the token.
     ///
     /// # Errors
     /// The file can't be read.
@@ -248,13 +248,13 @@ impl Config {
     }
 }
 
-/// Where an interface for clients listens.
+/// The listener of a client interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClientListener {
     /// The key of the [`Interface`].
     pub(crate) key: &'static str,
     pub(crate) address: SocketAddr,
-    /// Somebody has said so. A default that can also be `none` yields to whoever has the port.
+    /// Whether the address is required. An optional listener on its default address is skipped if the port is taken.
     pub(crate) is_meant: bool,
 }
 
@@ -269,7 +269,7 @@ fn is_meant(layers: &Layers, name: &str) -> bool {
     is_said(layers, name) || !KEYS.iter().any(|key| key.name == name && key.kind == Kind::AddressOrNone)
 }
 
-/// The listeners, with the transport that two of them may not share a port of.
+/// Returns the listeners' keys, each with its transport. Two listeners of one transport can't share a port.
 fn listeners() -> impl Iterator<Item = (&'static str, &'static str)> {
     let of_nodes = [("listen.admin", "TCP"), ("listen.cluster", "UDP"), ("listen.bulk", "UDP")];
     interfaces::all().iter().map(|interface| (interface.key, "TCP")).chain(of_nodes)
@@ -331,7 +331,8 @@ fn default_type(layers: &Layers) -> PropsChange {
     change
 }
 
-/// What only counts when a node joins or starts a cluster, which may decide otherwise later; and the properties.
+/// The keys that apply only when a node joins or bootstraps a cluster. The cluster state may later override them, like
+/// the default bucket properties.
 const OF_CLUSTER: [&str; 6] =
     ["node.name", "node.zone", "node.capacity", "cluster.name", "cluster.partitions", "cluster.replicas"];
 
@@ -394,7 +395,7 @@ fn maybe_address(layers: &Layers, name: &str) -> Option<SocketAddr> {
     }
 }
 
-/// Whether a key has more than its default.
+/// Whether a key was set explicitly.
 fn is_said(layers: &Layers, name: &str) -> bool {
     layers.get(name).is_some_and(|(_, place)| *place != ConfigPlace::Default)
 }
@@ -411,7 +412,7 @@ fn maybe_number<N: TryFrom<u64>>(layers: &Layers, name: &str) -> Option<N> {
     }
 }
 
-/// More lanes or workers than this compete with each other and win nothing.
+/// More lanes or workers than this only compete with each other.
 const THREADS_DEFAULT_MAX: usize = 8;
 
 /// Returns the default number of lanes and workers: the machine's cores, at most 8.

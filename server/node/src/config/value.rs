@@ -1,4 +1,4 @@
-//! The kinds of configuration values, and how each is read from text.
+//! Configuration values: their kinds, and how each is parsed.
 
 use super::check_filter;
 use rondel_admin::api::security::networks;
@@ -72,13 +72,13 @@ pub enum Value {
     Number(u64),
 }
 
-/// What stands in the place of an address if there is to be none.
+/// The word that disables a listener, in place of its address.
 const NONE: &str = "none";
-/// Bytes that a name may have: it appears in logs, labels and tables.
+/// The longest name. Names appear in logs, labels and tables.
 const NAME_BYTES_MAX: usize = 64;
 
 impl Kind {
-    /// The value that `text` means.
+    /// Parses a value of this kind.
     ///
     /// # Errors
     /// What is wrong with it, as the end of a sentence that begins with the key's name.
@@ -134,12 +134,12 @@ impl Kind {
         }
     }
 
-    /// Whether a file may give it as a number, though it need not.
+    /// Whether a file may give the value as a number instead of a string.
     pub(crate) fn may_be_number(self) -> bool {
         matches!(self, Self::Bytes { .. } | Self::Property(_))
     }
 
-    /// Whether a file may give it as a truth, though it need not.
+    /// Whether a file may give the value as a boolean instead of a string.
     pub(crate) fn may_be_truth(self) -> bool {
         matches!(self, Self::Property(_)) || matches!(self, Self::Choice(words) if words.contains(&"true"))
     }
@@ -183,12 +183,12 @@ impl fmt::Display for Value {
     }
 }
 
-/// The names of a list.
+/// Splits a comma-separated list of host names.
 pub(crate) fn hosts(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty())
 }
 
-/// Whether a certificate can have the name. The first part may be `*`, for any.
+/// Whether a name is valid in a certificate. The first label may be the wildcard `*`.
 fn is_host(name: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_part = |part: &str| (1..=63).contains(&part.len()) && part.bytes().all(fits);

@@ -1,4 +1,4 @@
-//! The cluster's certificate authority, and the issue and revocation of users' certificates.
+//! Admin routes for the cluster's CA, and for issuing and revoking users' certificates.
 
 use super::{Node, Said, bad};
 use crate::{
@@ -70,7 +70,7 @@ pub(super) async fn revoke(State(node): State<Node>, wanted: Said<RevokeCertific
     Ok(Json(node.with_members_down(Outcome { unchanged: None, warnings: older.map(warning).collect() })))
 }
 
-/// Returns the cluster's authority, which is founded when it is first needed.
+/// Returns the cluster's CA, which is created on first use.
 async fn authority(node: &Node) -> Result<Authority, Refused> {
     let (access, cluster) = (node.access()?, running(&node.node)?);
     if let Some(authority) = access.authority() {

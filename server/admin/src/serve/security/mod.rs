@@ -1,4 +1,4 @@
-//! Users, groups, grants and security itself, through the admin listener.
+//! Admin routes for users, groups, grants and the security mode.
 
 mod certificates;
 mod grants;
@@ -21,14 +21,14 @@ use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, 
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A node, and who may ask it for what.
+/// The state of these routes: the node and its authorizer.
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) authorizer: Authorizer,
     pub(super) node: Arc<NodeAdmin>,
 }
 
-/// The resources. All are for administrators: a name tells whom to attack.
+/// Returns the routes. All are for administrators only, since even user names help an attacker.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(Administer, "/v1/security", get(status))
