@@ -43,7 +43,7 @@ pub(crate) struct Watches {
 #[derive(Default)]
 struct Watched {
     followers: FxHashMap<What, Arc<Followed>>,
-    tellers: BTreeMap<Teller, Told>,
+    tellers: BTreeMap<Teller, Subscriptions>,
     last_number: u64,
     bytes: usize,
 }
@@ -54,14 +54,14 @@ pub(crate) struct Followed {
     number: u64,
     key: Bytes,
     /// The value that the watchers see.
-    pub(crate) shown: watch::Sender<Shown>,
-    heard: Mutex<Heard>,
+    pub(crate) shown: watch::Sender<WatchedValue>,
+    heard: Mutex<FollowerState>,
     /// Wakes the follower when the key may have to be read again.
     pub(crate) news: Notify,
 }
 
 /// What a follower knows of its key's replicas.
-struct Heard {
+struct FollowerState {
     /// Number of reads begun.
     reads: u64,
     /// The digest that the last read found; `None` while a read is in flight.
@@ -73,7 +73,7 @@ struct Heard {
 
 /// What a key's watchers see.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shown {
+pub(crate) struct WatchedValue {
     /// The number of the read that found the item.
     pub(crate) read: u64,
     pub(crate) item: Option<Bytes>,
@@ -81,7 +81,7 @@ pub(crate) struct Shown {
 
 /// The subscriptions at one node.
 #[derive(Default)]
-struct Told {
+struct Subscriptions {
     followers: BTreeMap<u64, Arc<Followed>>,
     /// Subscriptions to add at the node; `less` has those to cancel.
     more: BTreeSet<u64>,
@@ -156,7 +156,7 @@ impl Followed {
         self.news.notify_one();
     }
 
-    fn heard(&self) -> MutexGuard<'_, Heard> {
+    fn heard(&self) -> MutexGuard<'_, FollowerState> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -164,7 +164,7 @@ impl Followed {
 impl Watches {
     /// Returns the key's follower, a receiver for its values, and whether it is new, in which case the caller must
     /// start its task. Returns `None` if too many keys are watched.
-    pub(crate) fn follow(&self, what: &What) -> Option<(Arc<Followed>, watch::Receiver<Shown>, bool)> {
+    pub(crate) fn follow(&self, what: &What) -> Option<(Arc<Followed>, watch::Receiver<WatchedValue>, bool)> {
         let mut watched = self.lock();
         if let Some(followed) = watched.followers.get(what) {
             return Some((followed.clone(), followed.shown.subscribe(), false));
@@ -174,12 +174,12 @@ impl Watches {
         }
         watched.bytes += cost(&what.key);
         watched.last_number += 1;
-        let (shown, watcher) = watch::channel(Shown::default());
+        let (shown, watcher) = watch::channel(WatchedValue::default());
         let followed = Arc::new(Followed {
             number: watched.last_number,
             key: what.key.clone(),
             shown,
-            heard: Mutex::new(Heard { reads: 0, found: None, unseen: BTreeSet::from([UNKNOWN]) }),
+            heard: Mutex::new(FollowerState { reads: 0, found: None, unseen: BTreeSet::from([UNKNOWN]) }),
             news: Notify::new(),
         });
         watched.followers.insert(what.clone(), followed.clone());

@@ -12,7 +12,7 @@ use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Shared,
     handoff::{
-        refill::slice::{self, Copy, Wanted},
+        refill::slice::{self, Copy, SliceRange},
         transfer,
     },
     mutant::HealMutant,
@@ -114,7 +114,7 @@ async fn sift_slice(
     for ((at, item, _), _) in held.into_iter().zip(is_elsewhere).filter(|(_, there)| !there) {
         let (mut is_replaced, mut is_known) = (false, false);
         for owner in &owners {
-            let wanted = Wanted { service, partition, first: at.position, last: at.position, slot: 0 };
+            let wanted = SliceRange { service, partition, first: at.position, last: at.position, slot: 0 };
             let source = Source::owner(&topology, partition, *owner);
             let copies = slice::ask(shared, &topology, source, wanted, None).await?.copies;
             let theirs = copies.into_iter().find(|copy| copy.key == at.key);

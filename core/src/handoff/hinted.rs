@@ -11,7 +11,7 @@ mod strays;
 
 pub(super) use strays::look_again;
 
-use super::refill::slice::{self, Wanted};
+use super::refill::slice::{self, SliceRange};
 use crate::{
     anti_entropy::compare::Source,
     dispatch::{Outgoing, Reach, Shared},
@@ -250,7 +250,7 @@ impl HintWalk {
     /// Fetches an item that belongs in `slot`, with its n_val, from another owner.
     async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Option<Copy> {
         let (service, partition) = (self.service, self.topology.partition(at.position));
-        let wanted = Wanted { service, partition, first: at.position, last: at.position, slot };
+        let wanted = SliceRange { service, partition, first: at.position, last: at.position, slot };
         let owners = self.topology.slots(partition).slots.iter().flat_map(|entry| entry.write_set());
         for of in owners.filter(|of| *of != self.topology.me()) {
             let of = Source::owner(&self.topology, partition, of);

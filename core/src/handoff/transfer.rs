@@ -4,7 +4,7 @@
 use super::{
     refill::{
         self,
-        slice::{self, Copy, Slice, Wanted},
+        slice::{self, Copy, Slice, SliceRange},
     },
     turn,
 };
@@ -126,7 +126,7 @@ impl Transfer<'_> {
         }
         let slice = if self.why == Why::Refill {
             let Part { service, partition, slot } = self.part;
-            let wanted = Wanted { service, partition, first: self.first, last: self.last, slot };
+            let wanted = SliceRange { service, partition, first: self.first, last: self.last, slot };
             // A cursor before the range is redundant.
             let after = after.filter(|(position, _)| *position >= self.first);
             let Slice { copies, next } = slice::ask(shared, topology, self.from, wanted, after).await?;

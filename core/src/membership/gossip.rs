@@ -77,9 +77,9 @@ pub struct Gossip {
     me: NodeId,
     members: BTreeSet<NodeId>,
     /// The facts of the members, always including this node's.
-    known: BTreeMap<NodeId, Known>,
+    known: BTreeMap<NodeId, NodeRecord>,
     /// For each member with two runs of one boot number, the run that was seen second.
-    rivals: BTreeMap<NodeId, Known>,
+    rivals: BTreeMap<NodeId, NodeRecord>,
     /// The last clash reported of each node, so that each is reported once.
     clashes: BTreeMap<NodeId, (u64, u64)>,
     /// The last node whose entry was sent. A truncated message continues after it.
@@ -92,7 +92,7 @@ pub struct Gossip {
 }
 
 #[derive(Debug)]
-struct Known {
+struct NodeRecord {
     stamp: Stamp,
     facts: Facts,
     bytes: usize,
@@ -104,7 +104,7 @@ impl Gossip {
     /// # Errors
     /// [`FactsTooLong`].
     pub fn new(me: NodeId, facts: Facts) -> Result<Self, FactsTooLong> {
-        let own = Known::new(1, facts)?;
+        let own = NodeRecord::new(1, facts)?;
         Ok(Self {
             me,
             members: BTreeSet::new(),
@@ -144,7 +144,7 @@ impl Gossip {
     pub fn set_own_at(&mut self, facts: Facts, batches: u64) -> Result<(), FactsTooLong> {
         let (own, reached) = (self.own(), batches.min(BATCHES_UNKNOWN) << CHANGE_BITS);
         if own.facts != facts || own.stamp.version < reached {
-            let new = Known::new(own.stamp.version.saturating_add(1).max(reached), facts)?;
+            let new = NodeRecord::new(own.stamp.version.saturating_add(1).max(reached), facts)?;
             self.known.insert(self.me, new);
         }
         Ok(())
@@ -217,7 +217,7 @@ impl Gossip {
         for (node, stamp) in &theirs {
             self.look_for_clash(*node, *stamp);
         }
-        let lacks = |(node, known): (&NodeId, &Known)| {
+        let lacks = |(node, known): (&NodeId, &NodeRecord)| {
             let has = theirs.get(node).copied().unwrap_or_default();
             (known.stamp > has || known.stamp.clashes_with(has)).then_some(*node)
         };
@@ -255,7 +255,7 @@ impl Gossip {
         self.absorb(delta.entries);
     }
 
-    fn own(&self) -> &Known {
+    fn own(&self) -> &NodeRecord {
         self.known.get(&self.me).expect("a node knows itself from the start")
     }
 
@@ -289,7 +289,7 @@ impl Gossip {
             if !self.is_news(node, stamp) || !self.members.contains(&node) {
                 continue;
             }
-            let Ok(news) = Known::new(entry.version, entry.facts) else { continue };
+            let Ok(news) = NodeRecord::new(entry.version, entry.facts) else { continue };
             if self.known.get(&node).is_some_and(|known| known.stamp.clashes_with(stamp)) {
                 self.rivals.insert(node, news);
             } else {
@@ -304,7 +304,7 @@ impl Gossip {
 
     /// Whether a stamp is newer than what is known. Of clashing runs, the first is kept, with one other beside it.
     fn is_news(&self, node: NodeId, stamp: Stamp) -> bool {
-        let newer = |known: Option<&Known>| known.is_none_or(|known| stamp > known.stamp);
+        let newer = |known: Option<&NodeRecord>| known.is_none_or(|known| stamp > known.stamp);
         match self.known.get(&node) {
             Some(known) if known.stamp.clashes_with(stamp) => {
                 let rival = self.rivals.get(&node);
@@ -335,7 +335,7 @@ impl Gossip {
     }
 }
 
-impl Known {
+impl NodeRecord {
     fn new(version: u64, facts: Facts) -> Result<Self, FactsTooLong> {
         let bytes = facts.encode().len();
         if bytes > FACTS_BYTES_MAX {

@@ -5,7 +5,7 @@
 
 use super::{
     Node, NodeState, handlers,
-    health::{GOSSIP_PERIOD, Wanted},
+    health::{GOSSIP_PERIOD, HealthEffects},
     life::MEETING_STEP,
     voting::{UnanimousAccept, UnanimousPrepare},
 };
@@ -69,7 +69,7 @@ impl Node {
     }
 
     /// Sends the state machines' messages, handles identity clashes, and pulls log entries from a peer that is ahead.
-    pub(super) fn carry_out(self: &Arc<Self>, wanted: Wanted) {
+    pub(super) fn carry_out(self: &Arc<Self>, wanted: HealthEffects) {
         for (to, message) in wanted.messages {
             self.send_liveness(to, message);
         }

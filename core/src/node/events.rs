@@ -49,7 +49,7 @@ pub struct MemberEvents {
     members: watch::Receiver<Members>,
     peers: watch::Receiver<()>,
     state: watch::Receiver<NodeState>,
-    told: Told,
+    told: ReportedMembers,
 }
 
 impl fmt::Debug for MemberEvents {
@@ -72,7 +72,7 @@ impl Cluster {
             peers: shared.peers.changed.subscribe(),
             state: self.state(),
             shared,
-            told: Told::default(),
+            told: ReportedMembers::default(),
         }
     }
 }
@@ -98,7 +98,7 @@ impl MemberEvents {
         }
     }
 
-    fn seen_now(&mut self) -> BTreeMap<NodeId, Seen> {
+    fn seen_now(&mut self) -> BTreeMap<NodeId, MemberView> {
         let (peers, serves) = (self.shared.peers(), self.state.borrow().answers_members());
         let members = self.members.borrow_and_update();
         let seen = |member: &crate::sequence::Member| {
@@ -108,7 +108,7 @@ impl MemberEvents {
                 Some(peer) => peer.presence(),
                 None => Presence::Unknown,
             };
-            (member.node, Seen { name: member.name.clone(), store: member.store, is })
+            (member.node, MemberView { name: member.name.clone(), store: member.store, is })
         };
         members.members.iter().map(seen).collect()
     }
@@ -116,7 +116,7 @@ impl MemberEvents {
 
 /// A member, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct MemberView {
     name: String,
     store: StoreId,
     is: Presence,
@@ -124,20 +124,20 @@ struct Seen {
 
 /// The members as last reported to one subscriber.
 #[derive(Debug, Default)]
-struct Told(BTreeMap<NodeId, Seen>);
+struct ReportedMembers(BTreeMap<NodeId, MemberView>);
 
-impl Told {
+impl ReportedMembers {
     /// Returns the next event that brings the subscriber closer to `now`.
-    fn next(&mut self, now: &BTreeMap<NodeId, Seen>) -> Option<MemberEvent> {
+    fn next(&mut self, now: &BTreeMap<NodeId, MemberView>) -> Option<MemberEvent> {
         let is_there =
-            |node: &NodeId, told: &Seen| now.get(node).is_some_and(|seen| seen.store == told.store);
+            |node: &NodeId, told: &MemberView| now.get(node).is_some_and(|seen| seen.store == told.store);
         if let Some(node) = self.0.iter().find(|(node, told)| !is_there(node, told)).map(|(node, _)| *node) {
-            return self.0.remove(&node).map(|Seen { name, .. }| MemberEvent::Left { node, name });
+            return self.0.remove(&node).map(|MemberView { name, .. }| MemberEvent::Left { node, name });
         }
         now.iter().find_map(|(node, seen)| {
             let (node, name) = (*node, seen.name.clone());
             let Some(told) = self.0.get_mut(&node) else {
-                self.0.insert(node, Seen { is: Presence::Unknown, ..seen.clone() });
+                self.0.insert(node, MemberView { is: Presence::Unknown, ..seen.clone() });
                 return Some(MemberEvent::Joined { node, name });
             };
             match (told.is, seen.is) {
@@ -163,9 +163,9 @@ mod tests {
     use std::time::Duration;
 
     /// Returns all pending events for a subscriber, given the current members.
-    fn told(reader: &mut Told, members: &[(u128, u128, Presence)]) -> Vec<String> {
+    fn told(reader: &mut ReportedMembers, members: &[(u128, u128, Presence)]) -> Vec<String> {
         let seen = |(node, store, is): &(u128, u128, Presence)| {
-            (NodeId(*node), Seen { name: format!("n{node}"), store: StoreId(*store), is: *is })
+            (NodeId(*node), MemberView { name: format!("n{node}"), store: StoreId(*store), is: *is })
         };
         let now = members.iter().map(seen).collect();
         let short = |event| match event {
@@ -181,7 +181,7 @@ mod tests {
     fn a_reader_is_told_what_is_so_and_then_what_has_changed() {
         let start = crate::testing::Sim::new(1).node_env(0).now();
         let (first, later) = (Presence::Up(None), Presence::Up(Some(start + Duration::from_secs(1))));
-        let mut reader = Told::default();
+        let mut reader = ReportedMembers::default();
         let began = told(&mut reader, &[(1, 1, first), (2, 1, Presence::Down), (3, 1, Presence::Unknown)]);
         assert_eq!(began, ["n1 joined", "n1 up", "n2 joined", "n2 down", "n3 joined"]);
         let heard = told(&mut reader, &[(1, 1, first), (2, 1, later), (3, 1, first)]);

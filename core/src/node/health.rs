@@ -40,7 +40,7 @@ struct Machines {
 
 /// The effects of one step of the state machines.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(super) struct HealthEffects {
     pub(super) messages: Vec<(NodeId, Message)>,
     /// A member whose cluster state is newer than this node's.
     pub(super) behind: Option<NodeId>,
@@ -78,7 +78,7 @@ impl Health {
         self.lock().liveness.deadline()
     }
 
-    pub(super) fn tick(&self, shared: &Shared) -> Wanted {
+    pub(super) fn tick(&self, shared: &Shared) -> HealthEffects {
         self.with(shared, |machines, now| {
             machines.time_peers(shared, now);
             machines.leave_passed(shared, now);
@@ -86,19 +86,19 @@ impl Health {
         })
     }
 
-    pub(super) fn heard(&self, shared: &Shared, from: NodeId, message: Message) -> Wanted {
+    pub(super) fn heard(&self, shared: &Shared, from: NodeId, message: Message) -> HealthEffects {
         self.with(shared, |machines, now| machines.liveness.handle(from, message, now))
     }
 
-    pub(super) fn contact(&self, shared: &Shared, node: NodeId) -> Wanted {
+    pub(super) fn contact(&self, shared: &Shared, node: NodeId) -> HealthEffects {
         self.with(shared, |machines, now| machines.liveness.report_contact(node, now))
     }
 
-    pub(super) fn refused(&self, shared: &Shared, node: NodeId) -> Wanted {
+    pub(super) fn refused(&self, shared: &Shared, node: NodeId) -> HealthEffects {
         self.with(shared, |machines, now| machines.liveness.report_refusal(node, now))
     }
 
-    pub(super) fn unreachable(&self, shared: &Shared, node: NodeId) -> Wanted {
+    pub(super) fn unreachable(&self, shared: &Shared, node: NodeId) -> HealthEffects {
         self.with(shared, |machines, now| machines.liveness.report_unreachable(node, now))
     }
 
@@ -131,7 +131,7 @@ impl Health {
         self.lock().gossip.batches_before()
     }
 
-    pub(super) fn on_digest(&self, shared: &Shared, from: NodeId, digest: &Digest) -> (Answer, Wanted) {
+    pub(super) fn on_digest(&self, shared: &Shared, from: NodeId, digest: &Digest) -> (Answer, HealthEffects) {
         let (mut answer, clock_ms) = (None, shared.env.unix_ms());
         let wanted = self.with(shared, |machines, now| {
             answer = Some(machines.gossip.handle_digest(digest, clock_ms));
@@ -142,14 +142,14 @@ impl Health {
         (answer.expect("set by the closure, which runs"), wanted)
     }
 
-    pub(super) fn on_answer(&self, shared: &Shared, answer: Answer) -> (Option<Delta>, Wanted) {
+    pub(super) fn on_answer(&self, shared: &Shared, answer: Answer) -> (Option<Delta>, HealthEffects) {
         let mut delta = None;
         hear_reached(shared, &answer.delta);
         let wanted = self.with(shared, |machines, _| delta = machines.gossip.handle_answer(answer));
         (delta, wanted)
     }
 
-    pub(super) fn on_delta(&self, shared: &Shared, delta: Delta) -> Wanted {
+    pub(super) fn on_delta(&self, shared: &Shared, delta: Delta) -> HealthEffects {
         hear_reached(shared, &delta.entries);
         self.with(shared, |machines, _| machines.gossip.handle_delta(delta))
     }
@@ -177,7 +177,7 @@ impl Health {
         self.lock().liveness.statuses().collect()
     }
 
-    fn with(&self, shared: &Shared, step: impl FnOnce(&mut Machines, Instant)) -> Wanted {
+    fn with(&self, shared: &Shared, step: impl FnOnce(&mut Machines, Instant)) -> HealthEffects {
         let now = shared.env.now();
         let mut machines = self.lock();
         step(&mut machines, now);
@@ -190,8 +190,8 @@ impl Health {
 }
 
 impl Machines {
-    fn drain(&mut self, shared: &Shared, now: Instant) -> Wanted {
-        let mut wanted = Wanted::default();
+    fn drain(&mut self, shared: &Shared, now: Instant) -> HealthEffects {
+        let mut wanted = HealthEffects::default();
         let mut changed = false;
         while let Some(output) = self.liveness.poll() {
             match output {
@@ -259,7 +259,7 @@ impl Machines {
         }
     }
 
-    fn learnt(&mut self, shared: &Shared, node: NodeId, now: Instant, wanted: &mut Wanted) {
+    fn learnt(&mut self, shared: &Shared, node: NodeId, now: Instant, wanted: &mut HealthEffects) {
         let Some(facts) = self.gossip.facts(node) else { return };
         let peer = self.peers.entry(node).or_default();
         peer.services = Some(facts.services.clone());

@@ -13,7 +13,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     sequence::{
         AnyDelta, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, LearnError, Record, Recovery,
-        Replica, Reply, Report, Request, Root, StatePull, StatePullReply, Wanted,
+        Replica, Reply, Report, Request, Root, StatePull, StatePullReply, AnyProposal,
     },
 };
 use rondel_proto::{
@@ -116,7 +116,7 @@ impl Sequence {
         id: ChangeId,
         deltas: Vec<AnyDelta>,
     ) -> Result<(), ChangeError> {
-        self.decide(node, Wanted { change: id, deltas }, CHANGE_MAX).await
+        self.decide(node, AnyProposal { change: id, deltas }, CHANGE_MAX).await
     }
 
     /// Tries for a few seconds to commit a new empty entry, by a majority or by all voters.
@@ -125,10 +125,10 @@ impl Sequence {
         if is_unanimous {
             self.driver.lock().await.replica.require_unanimity(change);
         }
-        self.decide(node, Wanted { change, deltas: Vec::new() }, ATTEMPT_MAX * 2).await.is_ok()
+        self.decide(node, AnyProposal { change, deltas: Vec::new() }, ATTEMPT_MAX * 2).await.is_ok()
     }
 
-    async fn decide(&self, node: &Arc<Node>, wanted: Wanted, patience: Duration) -> Result<(), ChangeError> {
+    async fn decide(&self, node: &Arc<Node>, wanted: AnyProposal, patience: Duration) -> Result<(), ChangeError> {
         if node.safeguards.current().fork_in(self.state().await.lineage).is_some() {
             return Err(ChangeError::Refused(FORKED.to_owned()));
         }

@@ -466,10 +466,10 @@ fn slots_without_a_reader_do_not_end_a_basic_quorum_read_early() {
 mod reference {
     use super::*;
 
-    pub(super) type Asked = (NodeId, Option<Occupant>, BTreeSet<Seat>);
+    pub(super) type Recipient = (NodeId, Option<Occupant>, BTreeSet<Seat>);
 
     /// Returns the requests of a list: node, occupant, and the seats covered as a fallback.
-    pub(super) fn asks(list: &ActiveList) -> Vec<Asked> {
+    pub(super) fn asks(list: &ActiveList) -> Vec<Recipient> {
         let up = |seat: &Seat| list.entries().iter().any(|it| it.node == seat.member.node && it.owned != 0);
         let of = |entry: &crate::ring::Serving| {
             let member = list.seats().iter().map(|seat| seat.member).find(|member| member.node == entry.node);
@@ -479,8 +479,8 @@ mod reference {
         list.entries().iter().map(of).collect()
     }
 
-    pub(super) fn count(seats: &[Seat], asks: &[&Asked]) -> Achieved {
-        let fills = |seat: &Seat, ask: &Asked| ask.1 == Some(seat.member) || ask.2.contains(seat);
+    pub(super) fn count(seats: &[Seat], asks: &[&Recipient]) -> Achieved {
+        let fills = |seat: &Seat, ask: &Recipient| ask.1 == Some(seat.member) || ask.2.contains(seat);
         let nodes_of = |seat: &Seat| -> BTreeSet<NodeId> {
             asks.iter().filter(|ask| fills(seat, ask)).map(|ask| ask.0).collect()
         };
@@ -614,7 +614,7 @@ proptest! {
                 }
                 Event::Accepted(_) | Event::Acked(_) | Event::Failed(_) => {}
             }
-            let only = |wanted: &[AskState]| -> Vec<&reference::Asked> {
+            let only = |wanted: &[AskState]| -> Vec<&reference::Recipient> {
                 asked.iter().zip(&states).filter(|(_, it)| wanted.contains(it)).map(|(ask, _)| ask).collect()
             };
             let acked = only(&[AskState::Acked]);

@@ -193,7 +193,7 @@ struct Asking<'a> {
 
 /// The coverage plan: the partitions for each node, and the number of nodes for partitions that need several.
 #[derive(Default)]
-struct Asked {
+struct CoveragePlan {
     parts: BTreeMap<NodeId, Vec<Part>>,
     contested: BTreeMap<u16, usize>,
 }
@@ -315,7 +315,7 @@ impl Asking<'_> {
     async fn merge(
         &self,
         topology: &Arc<Topology>,
-        asked: &Asked,
+        asked: &CoveragePlan,
         pages: Vec<(Vec<Entry>, bool)>,
         now_ms: u64,
     ) -> Result<(IndexPage, Option<IndexEntry>), RequestError> {
@@ -390,8 +390,8 @@ struct Uncovered {
 }
 
 /// Builds the coverage plan.
-fn asked(covers: &Covers<'_>, topology: &Topology) -> Result<Asked, Uncovered> {
-    let mut asked = Asked::default();
+fn asked(covers: &Covers<'_>, topology: &Topology) -> Result<CoveragePlan, Uncovered> {
+    let mut asked = CoveragePlan::default();
     for (partition, _) in topology.placement().iter() {
         let index = partition.index();
         let Cover { mut owners, one_is_enough } = covers.of(partition).map_err(|failure| {

@@ -130,7 +130,7 @@ struct Reading {
     spec: ReadSpec,
     list: ActiveList,
     tally: ReadTally,
-    asked: Vec<Asked>,
+    asked: Vec<ReplicaRequest>,
     merged: Option<(Bytes, Digest)>,
     /// The digests of the items that have gone into `merged`.
     known: Vec<Digest>,
@@ -142,7 +142,7 @@ struct Reading {
     answers: mpsc::UnboundedReceiver<Incoming>,
 }
 
-struct Asked {
+struct ReplicaRequest {
     /// The id in the tally, or `None` if the request does not count towards the quorum.
     ask: Option<AskId>,
     node: NodeId,
@@ -168,7 +168,7 @@ struct Asked {
 }
 
 /// A decoded response.
-struct Said {
+struct ReplicaResponse {
     state: ReplicaState,
     /// The response completes the request for the full item.
     was_due: bool,
@@ -260,7 +260,7 @@ impl Reading {
                     return Err(RequestError::Timeout { need, have });
                 }
                 // The caller retries with a new preference list.
-                Err(_) if self.is_down(Asked::is_due) => return Err(self.unmet(OWNER_LOST)),
+                Err(_) if self.is_down(ReplicaRequest::is_due) => return Err(self.unmet(OWNER_LOST)),
                 Err(_) => self.hedge_late(),
             }
         }
@@ -281,7 +281,7 @@ impl Reading {
     }
 
     /// Returns whether an owner that matches `of` has been marked down since it was asked.
-    fn is_down(&self, of: impl Fn(&Asked) -> bool) -> bool {
+    fn is_down(&self, of: impl Fn(&ReplicaRequest) -> bool) -> bool {
         let mut asked = self.asked.iter().filter(|asked| asked.owned != 0 && of(asked)).peekable();
         let reach = asked.peek().is_some().then(|| self.shared.reach(self.reach.service()));
         reach.is_some_and(|reach| asked.any(|asked| !reach.up(asked.node)))
@@ -362,12 +362,12 @@ impl Reading {
         let item_due =
             self.merged.is_none() && !self.asked.iter().any(|asked| asked.item_due && !asked.hedged);
         let at = self.shared.env.now();
-        self.asked.push(Asked { item_due, ..Asked::new(Some(ask), node, owned, at) });
+        self.asked.push(ReplicaRequest { item_due, ..ReplicaRequest::new(Some(ask), node, owned, at) });
         self.fetch(self.asked.len() - 1, item_due);
     }
 
     fn fetch(&self, index: usize, item: bool) {
-        let Asked { node, owned, .. } = self.asked[index];
+        let ReplicaRequest { node, owned, .. } = self.asked[index];
         let sender = self.sender.clone();
         let reply = ReplyTo::new(move |outcome| drop(sender.send(Incoming::Answer(index, outcome))));
         self.send_fetch(node, owned, if item { 0 } else { flags::DIGEST }, reply);
@@ -398,7 +398,7 @@ impl Reading {
     fn disagreeing_holder(&self) -> Option<usize> {
         let on_its_way = |digest| {
             let due =
-                |other: &Asked| other.item_due && !other.hedged && other.state == ReplicaState::Holds(digest);
+                |other: &ReplicaRequest| other.item_due && !other.hedged && other.state == ReplicaState::Holds(digest);
             self.asked.iter().any(due)
         };
         if self.first_item_due() {
@@ -429,7 +429,7 @@ impl Reading {
     /// Reports each response to the tally as soon as its trust is known.
     fn tell(&mut self) {
         for index in 0..self.asked.len() {
-            let Asked { ask: Some(ask), state, counted, told: false, in_gap, .. } = self.asked[index] else {
+            let ReplicaRequest { ask: Some(ask), state, counted, told: false, in_gap, .. } = self.asked[index] else {
                 continue;
             };
             let answer = match state {
@@ -473,7 +473,7 @@ impl Reading {
 
     /// Asks an owner that the tally does not wait for.
     fn ask_besides(&mut self, node: NodeId, owned: u16) {
-        self.asked.push(Asked::new(None, node, owned, self.shared.env.now()));
+        self.asked.push(ReplicaRequest::new(None, node, owned, self.shared.env.now()));
         self.fetch(self.asked.len() - 1, false);
     }
 
@@ -506,7 +506,7 @@ impl Reading {
             self.overtaken = self.overtaken.max(newer.map(|ver| (ver, node)));
             let state = if is_of_a_lost_node(&failure) { ReplicaState::Lost } else { ReplicaState::Failed };
             self.failures.push((node, failure));
-            Said::failed(state)
+            ReplicaResponse::failed(state)
         });
         let asked = &mut self.asked[index];
         asked.item_due &= !said.was_due;
@@ -514,7 +514,7 @@ impl Reading {
         (asked.state, asked.lack) = (said.state, said.lack);
     }
 
-    fn understand(&mut self, outcome: Outcome) -> Result<Said, Failure> {
+    fn understand(&mut self, outcome: Outcome) -> Result<ReplicaResponse, Failure> {
         let mut body = outcome?;
         let bad = |what: &str| Failure::because(FailureCode::BadRequest, what);
         let lack = fetch::take_lack(&mut body)?;
@@ -528,7 +528,7 @@ impl Reading {
             }
             _ => return Err(bad("an answer to a fetch that is neither item nor digest")),
         };
-        Ok(Said { state, was_due, in_gap, lack })
+        Ok(ReplicaResponse { state, was_due, in_gap, lack })
     }
 
     fn merge(&mut self, item: Bytes) -> Result<Digest, Failure> {
@@ -573,13 +573,13 @@ impl Reading {
     }
 }
 
-impl Said {
+impl ReplicaResponse {
     fn failed(state: ReplicaState) -> Self {
         Self { state, was_due: true, in_gap: false, lack: Lack::default() }
     }
 }
 
-impl Asked {
+impl ReplicaRequest {
     fn new(ask: Option<AskId>, node: NodeId, owned: u16, at: Instant) -> Self {
         Self {
             ask,

@@ -14,7 +14,7 @@ mod tests;
 
 use super::{Asked, Options, ReadEntry, ReadItem, Request, RequestError};
 use crate::{
-    dispatch::{Shared, Shown, What},
+    dispatch::{Shared, WatchedValue, What},
     table::{Entry, Keyed, Read},
     vnode::Vnode,
 };
@@ -34,7 +34,7 @@ type Answers<R> = Box<dyn FnMut(Option<Bytes>) -> Option<R> + Send>;
 #[must_use = "the answers come with `next`"]
 pub struct Watch<R> {
     /// An error if the request can never be answered.
-    shown: Result<watch::Receiver<Shown>, RequestError>,
+    shown: Result<watch::Receiver<WatchedValue>, RequestError>,
     /// The number of the last read that began before this watch, and so may have missed earlier writes.
     after: u64,
     answers: Answers<R>,

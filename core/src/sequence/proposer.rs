@@ -27,12 +27,12 @@ pub struct Proposal {
 
 /// A proposal with deltas of any format.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct AnyProposal {
     pub(crate) change: ChangeId,
     pub(crate) deltas: Vec<AnyDelta>,
 }
 
-impl From<Proposal> for Wanted {
+impl From<Proposal> for AnyProposal {
     fn from(Proposal { change, deltas }: Proposal) -> Self {
         Self { change, deltas: deltas.into_iter().map(AnyDelta::Delta).collect() }
     }
@@ -41,7 +41,7 @@ impl From<Proposal> for Wanted {
 /// The purpose of an attempt.
 #[derive(Debug, Clone)]
 pub(super) enum Goal {
-    Write(Wanted),
+    Write(AnyProposal),
     /// A linearizable read: learn everything that was committed when it began.
     Read(ChangeId),
 }

@@ -13,7 +13,7 @@ use super::{
     message::{
         AcceptReply, Decided, DecidedReply, PrepareReply, Refused, Reply, Request, StatePull, StatePullReply,
     },
-    proposer::{Attempt, Goal, Promised, Proposal, Wanted},
+    proposer::{Attempt, Goal, Promised, Proposal, AnyProposal},
     state::{ChangeId, DecidedState},
 };
 use crate::ring::Occupant;
@@ -175,7 +175,7 @@ impl Replica {
         self.propose_any(proposal.into())
     }
 
-    pub(crate) fn propose_any(&mut self, wanted: Wanted) -> Result<Vec<Effect>, Busy> {
+    pub(crate) fn propose_any(&mut self, wanted: AnyProposal) -> Result<Vec<Effect>, Busy> {
         self.begin(Goal::Write(wanted))
     }
 
@@ -401,11 +401,11 @@ impl Replica {
             (Promised::Free, Goal::Read(id)) => {
                 return self.finish(Report::Read { id: *id, epoch: base.epoch }, out);
             }
-            (Promised::Free, Goal::Write(Wanted { change, .. })) if base.has_change(*change) => {
+            (Promised::Free, Goal::Write(AnyProposal { change, .. })) if base.has_change(*change) => {
                 // Each promise implies that its voter has persisted the base state, which includes this change.
                 return self.finish(Report::Decided { change: *change, epoch: base.epoch }, out);
             }
-            (Promised::Free, Goal::Write(Wanted { change, deltas })) => {
+            (Promised::Free, Goal::Write(AnyProposal { change, deltas })) => {
                 match base.next_of_any(*change, deltas) {
                     Ok(next) => next,
                     Err(why) => return self.finish(Report::Refused { change: *change, why }, out),

@@ -23,7 +23,7 @@ impl Budget {
 
     /// Reserves `bytes` until the guard is dropped; `None` if they don't fit. An empty budget admits any size, so that
     /// a valid message is never refused forever.
-    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<Held> {
+    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
         if !self.reserve(bytes) {
             return None;
         }
@@ -33,7 +33,7 @@ impl Budget {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
             return None;
         }
-        Some(Held { budget: self.clone(), bytes })
+        Some(Reservation { budget: self.clone(), bytes })
     }
 
     fn reserve(&self, bytes: usize) -> bool {
@@ -47,12 +47,12 @@ impl Budget {
 }
 
 /// A reservation, released on drop.
-pub(super) struct Held {
+pub(super) struct Reservation {
     budget: Arc<Budget>,
     bytes: usize,
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Some(whole) = &self.budget.whole {

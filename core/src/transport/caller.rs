@@ -6,7 +6,7 @@
 
 use super::{
     Clash, PeerInfo, Standing,
-    budget::{Budget, Held},
+    budget::{Budget, Reservation},
     close,
     greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
     lane::{FrameReader, Lane, Outgoing, write_lane},
@@ -60,13 +60,13 @@ const STRANGER_STAY: Duration = Duration::from_secs(120);
 /// A queued reply.
 struct Answer {
     correlation: u64,
-    said: Said,
-    _held: Option<Held>,
+    said: ReplyContent,
+    _held: Option<Reservation>,
     _credit: Option<Credit>,
 }
 
 /// The content of a reply.
-enum Said {
+enum ReplyContent {
     /// The write is in memory. The final reply follows, and holds the request's credit.
     Accepted,
     /// The final reply.
@@ -469,7 +469,7 @@ impl Caller {
             }
             bytes = answer_bytes(&outcome);
         }
-        let answer = Answer { correlation, said: Said::Outcome(outcome), _held: held, _credit: Some(credit) };
+        let answer = Answer { correlation, said: ReplyContent::Outcome(outcome), _held: held, _credit: Some(credit) };
         if alone {
             lane.push(answer);
             lane.close();
@@ -497,7 +497,7 @@ impl Caller {
 /// that holds credit.
 fn accepted_on(lane: &Arc<Lane<Answer>>, correlation: u64) -> Accepted {
     let lane = lane.clone();
-    Box::new(move || lane.push(Answer { correlation, said: Said::Accepted, _held: None, _credit: None }))
+    Box::new(move || lane.push(Answer { correlation, said: ReplyContent::Accepted, _held: None, _credit: None }))
 }
 
 fn frame_bytes(frame: &Frame) -> usize {
@@ -520,14 +520,14 @@ fn answer_bytes(outcome: &Outcome) -> usize {
         + outcome.as_ref().map_or_else(|failure| failure.detail.len().min(DETAIL_BYTES_MAX), Bytes::len)
 }
 
-fn put_answer(out: &mut Outgoing, correlation: u64, said: &Said) {
+fn put_answer(out: &mut Outgoing, correlation: u64, said: &ReplyContent) {
     match said {
-        Said::Accepted => put_accepted(out.gather(), correlation),
-        Said::Outcome(Ok(body)) => {
+        ReplyContent::Accepted => put_accepted(out.gather(), correlation),
+        ReplyContent::Outcome(Ok(body)) => {
             put_reply_head(out.gather(), correlation, body.len());
             out.body(body);
         }
-        Said::Outcome(Err(Failure { code, detail })) => {
+        ReplyContent::Outcome(Err(Failure { code, detail })) => {
             put_failure(
                 out.gather(),
                 correlation,

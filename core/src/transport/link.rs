@@ -6,7 +6,7 @@
 //! handshake, and all fail when it ends. The next request creates a new link.
 
 use super::{
-    budget::{Budget, Held},
+    budget::{Budget, Reservation},
     close,
     greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
     in_flight::InFlight,
@@ -79,7 +79,7 @@ struct Ask {
     key: Bytes,
     body: Bytes,
     deadline: Instant,
-    _held: Held,
+    _held: Reservation,
 }
 
 /// The state of a link after the handshake.
@@ -341,7 +341,7 @@ impl Drop for Driven {
 }
 
 /// How a link has ended.
-pub(super) struct Ended {
+pub(super) struct Disconnect {
     pub(super) why: String,
     /// The wrong node answered, which a retry will not fix.
     pub(super) distrust: bool,
@@ -352,7 +352,7 @@ pub(super) struct Ended {
 type Stream = (SendStream, RecvStream);
 
 /// Dials and serves a link until it ends.
-pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) -> Ended {
+pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) -> Disconnect {
     let dialled = shared.env.timeout(shared.config.connect_timeout, dial(shared, link, target)).await;
     let (mut distrust, mut is_other_lineage) = (false, false);
     let why = match dialled.unwrap_or(Err(DialError::Slow)) {
@@ -380,7 +380,7 @@ pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) 
         tracing::debug!(class, %addr, why, "a connection could not be made, or a visit is over");
     }
     link.end(close::NORMAL, &why);
-    Ended { why, distrust, is_other_lineage }
+    Disconnect { why, distrust, is_other_lineage }
 }
 
 async fn dial(shared: &Shared, link: &Link, target: Target) -> Result<(Connection, Vec<Stream>), DialError> {

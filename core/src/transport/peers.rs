@@ -2,7 +2,7 @@
 
 use super::{
     close,
-    link::{self, Ended, Link, Target},
+    link::{self, Disconnect, Link, Target},
     lock,
     shared::Shared,
     tls::Fingerprint,
@@ -302,7 +302,7 @@ impl Remote {
     }
 
     /// Handles the end of a link, and sets the exponential backoff for the next.
-    fn lost(&self, shared: &Shared, link: &Arc<Link>, Ended { why, distrust, is_other_lineage }: Ended) {
+    fn lost(&self, shared: &Shared, link: &Arc<Link>, Disconnect { why, distrust, is_other_lineage }: Disconnect) {
         shared.remove_link(link);
         let now = shared.env.now();
         let mut state = lock(&self.state);

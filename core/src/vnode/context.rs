@@ -3,7 +3,7 @@
 use super::{
     audience::Audience,
     ctx::DotSource,
-    fetch::{self, Wanted},
+    fetch::{self, FetchOptions},
     handle::Storage,
     histories::Histories,
     ledger::HintLedger,
@@ -49,7 +49,7 @@ impl LaneContext {
     }
 
     /// Attaches an owner's staleness report to its response to a fetch.
-    pub(crate) fn with_lack(&self, wanted: Wanted, at: &RowKey, answer: Outcome) -> Outcome {
+    pub(crate) fn with_lack(&self, wanted: FetchOptions, at: &RowKey, answer: Outcome) -> Outcome {
         let is_told = wanted.heedful && wanted.as_owner && !self.mutants.has(Mutant::TrustReturned);
         let lack = is_told.then(|| self.missed.lacks(Arcs::at(at.position), self.env.now())).flatten();
         match lack {

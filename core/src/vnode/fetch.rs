@@ -31,7 +31,7 @@ pub(crate) const LACKING: u8 = 6;
 
 /// The options of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct FetchOptions {
     /// Return only the digest.
     pub(crate) digest: bool,
     /// The node is addressed as an owner. Otherwise it returns whatever it holds.
@@ -41,7 +41,7 @@ pub(crate) struct Wanted {
     pub(crate) heedful: bool,
 }
 
-impl Wanted {
+impl FetchOptions {
     pub(crate) fn of(head: &Head) -> Self {
         let has = |flag: u8| head.flags & flag != 0;
         Self { digest: has(flags::DIGEST), as_owner: head.slots != 0, heedful: has(flags::HEEDFUL) }
@@ -99,7 +99,7 @@ pub(crate) fn answer(
     service: &ErasedService,
     at: &RowKey,
     content: &Content,
-    wanted: Wanted,
+    wanted: FetchOptions,
     in_gap: bool,
 ) -> Outcome {
     let in_gap = in_gap || content.is_partial();

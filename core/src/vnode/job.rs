@@ -1,6 +1,6 @@
 //! Jobs: the operations that the vnode master queues in a lane's mailbox.
 
-use super::{fence::Fence, fetch::Wanted, service::ErasedService, state::Digest};
+use super::{fence::Fence, fetch::FetchOptions, service::ErasedService, state::Digest};
 use crate::{
     reply::{Failure, ReplyTo},
     ring::Partition,
@@ -54,7 +54,7 @@ pub(crate) enum Op {
     /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
     Absorb { item: Bytes, stand_in: u16, mine: Option<Actor>, lazy: bool, may_be_belated: bool },
     /// Return the item or its digest.
-    Fetch(Wanted),
+    Fetch(FetchOptions),
     /// Rewrite a row from memory because it is corrupt on disk, and reply whether it was written. A partial row is
     /// skipped unless all other owners have been asked, which completes it.
     Rewrite { asked_all: bool },

@@ -12,7 +12,7 @@ use super::{
     context::LaneContext,
     ctx::{Call, Content},
     dedup::DedupCache,
-    fetch::{self, Wanted},
+    fetch::{self, FetchOptions},
     former,
     handle::Storage,
     job::{Job, Op},
@@ -280,7 +280,7 @@ impl Lane {
         let arriving =
             as_owner && self.topology.as_ref().is_some_and(|topology| topology.is_arriving(job.partition));
         let in_gap = context.is_gap(service, &job.at) || arriving;
-        let is_told = matches!(job.op, Op::Fetch(Wanted { heedful: true, .. }));
+        let is_told = matches!(job.op, Op::Fetch(FetchOptions { heedful: true, .. }));
         if in_gap && !is_told {
             held = held.where_rows_are_lacking();
         }
@@ -300,7 +300,7 @@ impl Lane {
     }
 
     /// A replica's answer to a read.
-    fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: Wanted) -> Outcome {
+    fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: FetchOptions) -> Outcome {
         let is_hidden = self.context.mutants.has(Mutant::CorruptAsNotFound);
         let answer = match &family.held {
             Content::Unreadable if is_hidden => Ok(Bytes::from_static(&[0])),

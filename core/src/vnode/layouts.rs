@@ -199,7 +199,7 @@ impl LayoutBook {
 
 /// The meaning of a version number in the book.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum SchemaVersion {
     Today,
     /// An index into the declared earlier versions.
     Earlier(usize),
@@ -217,7 +217,7 @@ pub(crate) struct ItemLayouts {
     /// The directory's number for the version that rows are written in.
     number: u8,
     /// The versions, indexed by their numbers.
-    known: Vec<Known>,
+    known: Vec<SchemaVersion>,
     /// The schema version of quarantined items that carry no version number.
     aside: u8,
     /// Some rows may have another version than the one in use at startup.
@@ -244,7 +244,7 @@ impl ItemLayouts {
             earlier: layouts.earlier,
             former: None,
             number: 0,
-            known: vec![Known::Today],
+            known: vec![SchemaVersion::Today],
             aside: 0,
             is_mixed: false,
         }
@@ -351,11 +351,11 @@ impl ItemLayouts {
             shapes.push(in_use);
         }
         let find = |shape: &u64| match *shape {
-            GONE => Ok(Known::Gone),
-            today if today == self.shape => Ok(Known::Today),
+            GONE => Ok(SchemaVersion::Gone),
+            today if today == self.shape => Ok(SchemaVersion::Today),
             other => {
                 let earlier = self.earlier.iter().position(|earlier| earlier.shape == other);
-                earlier.map(Known::Earlier).ok_or_else(unknown)
+                earlier.map(SchemaVersion::Earlier).ok_or_else(unknown)
             }
         };
         self.known = shapes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
@@ -364,7 +364,7 @@ impl ItemLayouts {
         // A version number, whose bound is checked below.
         self.aside = u8::try_from(aside).map_err(|_| unknown())?;
         // These get numbers in memory only, since no row uses them now.
-        for spoken in [Known::Today].into_iter().chain(self.with_way_back().map(Known::Earlier)) {
+        for spoken in [SchemaVersion::Today].into_iter().chain(self.with_way_back().map(SchemaVersion::Earlier)) {
             if !self.known.contains(&spoken) {
                 self.known.push(spoken);
             }
@@ -383,8 +383,8 @@ impl ItemLayouts {
         self.number_as(other.known.clone());
     }
 
-    fn number_as(&mut self, known: Vec<Known>) {
-        let own = self.former.map_or(Known::Today, Known::Earlier);
+    fn number_as(&mut self, known: Vec<SchemaVersion>) {
+        let own = self.former.map_or(SchemaVersion::Today, SchemaVersion::Earlier);
         let number = known.iter().position(|known| *known == own).unwrap_or(0);
         // `enter` has checked the bound.
         self.number = u8::try_from(number).unwrap_or(0);
@@ -409,9 +409,9 @@ impl ItemLayouts {
         }
         let Body::Item(item) = &row.body else { return Ok(row) };
         let today = match self.known.get(usize::from(number)) {
-            Some(Known::Today) => Some(item.clone()),
-            Some(Known::Earlier(earlier)) => (self.earlier[*earlier].up)(item),
-            Some(Known::Gone) | None => return Err(RowError::UnknownTag(row.tag.number())),
+            Some(SchemaVersion::Today) => Some(item.clone()),
+            Some(SchemaVersion::Earlier(earlier)) => (self.earlier[*earlier].up)(item),
+            Some(SchemaVersion::Gone) | None => return Err(RowError::UnknownTag(row.tag.number())),
         };
         let item = match self.ways() {
             Some((_, back)) => today.and_then(|today| (back.down)(&today)),

@@ -7,7 +7,7 @@ use super::{
     ctx::Content,
     demand::Demand,
     fence::Fence,
-    fetch::{self, Wanted},
+    fetch::{self, FetchOptions},
     former,
     histories::Histories,
     job::{Job, Op},
@@ -246,7 +246,7 @@ impl VnodeMaster {
                 let may_be_belated = from == flags::REPAIR;
                 (Op::Absorb { item: body, stand_in, mine, lazy, may_be_belated }, n)
             }
-            core_message::FETCH => (Op::Fetch(Wanted::of(&head)), 0),
+            core_message::FETCH => (Op::Fetch(FetchOptions::of(&head)), 0),
             core_message::LOWER => match (body.try_get_u8(), body.try_get_u64_le()) {
                 (Ok(n), Ok(digest)) if n > 0 => (Op::Lower { digest: Digest(digest) }, n),
                 _ => return reply.fail(FailureCode::BadRequest),

@@ -52,7 +52,7 @@ pub(crate) struct Missed {
     is_first_run: bool,
     /// The time of the last tick, in milliseconds since startup.
     ran_ms: AtomicU64,
-    known: Mutex<Known>,
+    known: Mutex<HintKnowledge>,
     /// Mutant: rely on hints alone, and never become uncompared.
     trusts_hints: bool,
     /// Mutant: assume that members that are down hold no hints.
@@ -62,7 +62,7 @@ pub(crate) struct Missed {
 }
 
 #[derive(Debug)]
-struct Known {
+struct HintKnowledge {
     /// The remaining rounds in which all members must report their hints.
     rounds_due: u8,
     /// Counts the times that the node became possibly stale. A round that began before the latest does not count.
@@ -107,7 +107,7 @@ pub(crate) struct Down {
     pub(crate) may_keep_hints: bool,
 }
 
-impl Known {
+impl HintKnowledge {
     /// Returns the reported or presumed hints of each member.
     fn owed(&self) -> impl Iterator<Item = (NodeId, Owed)> {
         let named = self.kept.iter().filter(|(node, _)| !self.presumed.contains(node));
@@ -181,7 +181,7 @@ impl Missed {
         let (absences, ended, unreached) = (0, 0, Arcs::NONE);
         let (unsettled, back_at) = (!first_run).then(|| (Unsettled::default(), now)).unzip();
         let presumed = BTreeSet::new();
-        let known = Known {
+        let known = HintKnowledge {
             rounds_due,
             doubts: 0,
             since,
@@ -236,7 +236,7 @@ impl Missed {
         self.lock().unreached
     }
 
-    fn be_uncompared(&self, known: &mut Known) {
+    fn be_uncompared(&self, known: &mut HintKnowledge) {
         if !self.trusts_hints {
             known.absences += 1;
             known.uncompared = Arcs::ALL;
@@ -329,7 +329,7 @@ impl Missed {
     pub(crate) fn to_compare(&self) -> Option<Absence> {
         let known = self.lock();
         let is_due = !known.uncompared.is_empty() || !known.unreached.is_empty();
-        let Known { absences, ended, .. } = *known;
+        let HintKnowledge { absences, ended, .. } = *known;
         (known.rounds_due == 0 && is_due).then_some(Absence { absences, ended })
     }
 
@@ -389,7 +389,7 @@ impl Missed {
         self.publish(&mut known);
     }
 
-    fn presume(&self, known: &mut Known, answers: &BTreeMap<NodeId, Option<Keeps>>, down: &[Down]) {
+    fn presume(&self, known: &mut HintKnowledge, answers: &BTreeMap<NodeId, Option<Keeps>>, down: &[Down]) {
         let Some(Unsettled { answered, resumed_at }) =
             known.unsettled.as_mut().filter(|_| !self.trusts_silence)
         else {
@@ -419,7 +419,7 @@ impl Missed {
         self.publish(&mut known);
     }
 
-    fn publish(&self, known: &mut Known) {
+    fn publish(&self, known: &mut HintKnowledge) {
         let is_behind = known.is_behind();
         if !is_behind {
             known.back_at = None;
@@ -429,7 +429,7 @@ impl Missed {
         self.is_clear.store(!is_behind && known.uncompared.is_empty(), Ordering::Release);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, HintKnowledge> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

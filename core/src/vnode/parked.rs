@@ -116,7 +116,7 @@ impl Parked {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::vnode::fetch::Wanted;
+    use crate::vnode::fetch::FetchOptions;
     use crate::{
         env::Env,
         reply::ReplyTo,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     fn fetch(digest: bool) -> Op {
-        Op::Fetch(Wanted { digest, as_owner: true, heedful: true })
+        Op::Fetch(FetchOptions { digest, as_owner: true, heedful: true })
     }
 
     #[tokio::test]
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(rows, [row("a"), row("b")]);
         assert_eq!(parked.next_load(), None);
         let digests = |jobs: Vec<Job>| -> Vec<_> {
-            jobs.iter().map(|job| matches!(job.op, Op::Fetch(Wanted { digest: true, .. }))).collect()
+            jobs.iter().map(|job| matches!(job.op, Op::Fetch(FetchOptions { digest: true, .. }))).collect()
         };
         assert_eq!(digests(parked.failed(&rows)), [true, false, true, false]);
         assert!(parked.loading.is_empty());

@@ -138,9 +138,9 @@ impl HintWalk {
         partition: Partition,
         places: (Option<&RowPlace>, Option<&RowPlace>),
         copies: &[(RowKey, Copy)],
-    ) -> Held {
+    ) -> OwnerDigests {
         if copies.is_empty() {
-            return Held::new();
+            return OwnerDigests::new();
         }
         let digests: &Vec<Digest> = &copies.iter().map(|(_, copy)| copy.digest).collect();
         let (reach, slots) = (self.reach(), self.topology.slots(partition));
@@ -194,7 +194,7 @@ impl HintWalk {
             Some(copy) if self.topology.is_mine(partition, copy.n) => true,
             Some(copy) => {
                 self.may_go(&self.reach(), partition, &copy)
-                    && self.retire_copy(partition, at, copy, &Held::new()).await
+                    && self.retire_copy(partition, at, copy, &OwnerDigests::new()).await
             }
             None => {
                 self.fill(partition, &at, &bytes).await;
@@ -228,7 +228,7 @@ impl HintWalk {
     }
 
     /// Sends a replica to the owners that lack it, and deletes it locally.
-    async fn retire_copy(&self, partition: Partition, at: RowKey, copy: Copy, held: &Held) -> bool {
+    async fn retire_copy(&self, partition: Partition, at: RowKey, copy: Copy, held: &OwnerDigests) -> bool {
         let licensed = self.is_licensed();
         let owners = if licensed { self.owners_of(partition, &copy) } else { Vec::new() };
         for owner in owners.into_iter().filter(|owner| !holds(held, owner, &copy)) {
@@ -264,9 +264,9 @@ pub(in crate::handoff) fn look_again(service: u32, partition: Partition) -> Writ
 }
 
 /// For each owner, the digests of the local rows that it holds too.
-type Held = BTreeMap<Occupant, FxHashSet<Digest>>;
+type OwnerDigests = BTreeMap<Occupant, FxHashSet<Digest>>;
 
-fn holds(held: &Held, owner: &Occupant, copy: &Copy) -> bool {
+fn holds(held: &OwnerDigests, owner: &Occupant, copy: &Copy) -> bool {
     held.get(owner).is_some_and(|held| held.contains(&copy.digest))
 }
 

@@ -36,7 +36,7 @@ const HEAD_BYTES: usize = 1 + 8 + 8 + 8 + 1;
 
 /// The range of a partition that a requester needs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct SliceRange {
     pub(crate) service: usize,
     pub(crate) partition: Partition,
     pub(crate) first: Position,
@@ -64,7 +64,7 @@ pub(crate) async fn ask(
     shared: &Arc<Shared>,
     topology: &Topology,
     of: Source,
-    wanted: Wanted,
+    wanted: SliceRange,
     after: Option<&(Position, Bytes)>,
 ) -> Result<Slice, Failure> {
     let mut body = BytesMut::with_capacity(HEAD_BYTES);

@@ -130,7 +130,7 @@ impl Node {
             };
             let scope = Scope::new(carries, &self.link_terms(name).only);
             let taker = Taker::new(Other::new(&self.shared, &link.secret), scope, tally.clone());
-            let mut known = Known::default();
+            let mut known = RemoteCluster::default();
             let rounds = async {
                 let (mut pause, mut all_terms) = (EVERY_MIN, Cluster(self.clone()).properties_of(LINK_TERMS));
                 loop {
@@ -168,7 +168,7 @@ impl Node {
         topology: &Topology,
         with: LinkedCluster,
         taker: &Taker,
-        known: &mut Known,
+        known: &mut RemoteCluster,
     ) -> Result<bool, Failure> {
         let mut doors = with.doors.clone();
         let turn = self.shared.random_below(doors.len().max(1) as u64);
@@ -341,7 +341,7 @@ impl Node {
 
 /// What earlier rounds have learnt about the remote cluster.
 #[derive(Default)]
-struct Known {
+struct RemoteCluster {
     /// The hash of the settings that were last synced.
     adopted: [u8; 32],
     /// The remote node that answered last.

@@ -75,14 +75,14 @@ impl Reading {
         let (mut again, mut wait, mut gone) = (false, false, BTreeSet::new());
         for (at, keeper) in keepers.into_iter().enumerate().filter(|(_, keeper)| *keeper != node) {
             match self.hear(keeper) {
-                Heard::NotYet => wait = true,
+                ConsultStatus::NotYet => wait = true,
                 // Only gossip named this holder, and the owner's own report takes precedence.
-                Heard::Failed if at >= named => {}
-                Heard::Failed => {
+                ConsultStatus::Failed if at >= named => {}
+                ConsultStatus::Failed => {
                     gone.insert(keeper);
                 }
-                Heard::AsOwner => {}
-                Heard::AsKeeper => again |= !self.asked[index].heard_after.contains(&keeper),
+                ConsultStatus::AsOwner => {}
+                ConsultStatus::AsKeeper => again |= !self.asked[index].heard_after.contains(&keeper),
             }
         }
         if wait {
@@ -117,38 +117,38 @@ impl Reading {
     }
 
     /// Returns the state of the read from a hint holder, and starts that read if needed.
-    fn hear(&mut self, keeper: NodeId) -> Heard {
+    fn hear(&mut self, keeper: NodeId) -> ConsultStatus {
         let entry =
             self.list.entries().iter().find(|entry| entry.node == keeper && entry.owned != 0).copied();
         if let Some(entry) = entry {
             let asked = self.asked.iter().find(|asked| asked.node == keeper);
             return match asked.map(|asked| (asked.state, asked.counted)) {
                 // A holder that has sent only a differing digest still owes its item.
-                Some((ReplicaState::Waiting, _) | (ReplicaState::Holds(_), false)) => Heard::NotYet,
-                Some((ReplicaState::Absent | ReplicaState::Holds(_), _)) => Heard::AsOwner,
-                Some((ReplicaState::Failed | ReplicaState::Lost, _)) => Heard::Failed,
+                Some((ReplicaState::Waiting, _) | (ReplicaState::Holds(_), false)) => ConsultStatus::NotYet,
+                Some((ReplicaState::Absent | ReplicaState::Holds(_), _)) => ConsultStatus::AsOwner,
+                Some((ReplicaState::Failed | ReplicaState::Lost, _)) => ConsultStatus::Failed,
                 None => {
                     self.ask_besides(keeper, entry.owned);
-                    Heard::NotYet
+                    ConsultStatus::NotYet
                 }
             };
         }
         match self.consulted.0.get(&keeper) {
-            Some(None) => Heard::NotYet,
-            Some(Some(Ok(()))) => Heard::AsKeeper,
-            Some(Some(Err(_))) => Heard::Failed,
+            Some(None) => ConsultStatus::NotYet,
+            Some(Some(Ok(()))) => ConsultStatus::AsKeeper,
+            Some(Some(Err(_))) => ConsultStatus::Failed,
             None if self.reach.up(keeper) => {
                 self.consulted.0.insert(keeper, None);
                 let sender = self.sender.clone();
                 let reply =
                     ReplyTo::new(move |outcome| drop(sender.send(Incoming::Consulted(keeper, outcome))));
                 self.send_fetch(keeper, 0, 0, reply);
-                Heard::NotYet
+                ConsultStatus::NotYet
             }
             None => {
                 let why = "it keeps writes for an owner of the key, and is down";
                 self.consulted.said(keeper, Err(Failure::because(FailureCode::Unreachable, why)));
-                Heard::Failed
+                ConsultStatus::Failed
             }
         }
     }
@@ -164,7 +164,7 @@ impl Reading {
     }
 }
 
-enum Heard {
+enum ConsultStatus {
     /// The holder owns a slot of the key, and has responded as an owner.
     AsOwner,
     AsKeeper,

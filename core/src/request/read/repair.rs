@@ -3,7 +3,7 @@
 //! It runs in the background, after the client has its answer. It first waits for late replies and fetches any version
 //! that the read has not merged. Repair writes are not retried; anti-entropy catches those that are lost.
 
-use super::{Asked, Incoming, Reading, ReplicaState, Said};
+use super::{ReplicaRequest, Incoming, Reading, ReplicaState, ReplicaResponse};
 use crate::{
     dispatch::Outgoing,
     reply::{Outcome, ReplyTo},
@@ -37,7 +37,7 @@ impl Reading {
                 self.ask_all_owners();
             }
             let until = env.now() + REPAIR_WAIT;
-            while self.asked.iter().any(Asked::is_due) {
+            while self.asked.iter().any(ReplicaRequest::is_due) {
                 match env.timeout_at(until, self.answers.recv()).await {
                     Ok(Some(Incoming::Answer(index, outcome))) => self.take_late(index, outcome),
                     Ok(Some(Incoming::Consulted(..))) => {}
@@ -61,7 +61,7 @@ impl Reading {
     }
 
     fn take_late(&mut self, index: usize, outcome: Outcome) {
-        let said = self.understand(outcome).unwrap_or_else(|_| Said::failed(ReplicaState::Failed));
+        let said = self.understand(outcome).unwrap_or_else(|_| ReplicaResponse::failed(ReplicaState::Failed));
         self.asked[index].state = said.state;
         self.asked[index].item_due &= !said.was_due;
     }
@@ -75,7 +75,7 @@ impl Reading {
 
     fn stale_owners(&self) -> impl Iterator<Item = (NodeId, u16)> {
         let newest = self.merged.as_ref().map(|(_, digest)| *digest);
-        let stale = move |asked: &&Asked| match (asked.state, newest) {
+        let stale = move |asked: &&ReplicaRequest| match (asked.state, newest) {
             (_, None) | (ReplicaState::Waiting, _) => false,
             (ReplicaState::Holds(digest), Some(newest)) => digest != newest,
             (ReplicaState::Absent | ReplicaState::Failed | ReplicaState::Lost, Some(_)) => true,

@@ -2,7 +2,7 @@
 
 use super::{super::Request, listen, over};
 use crate::{
-    dispatch::{Followed, Shared, Shown, Teller, What},
+    dispatch::{Followed, Shared, WatchedValue, Teller, What},
     mutant::WatchMutant,
     request::read::RawFound,
     ring::Use,
@@ -114,7 +114,7 @@ impl<V: Vnode> Follower<V> {
         // Copy the item, or it would pin the connection's whole receive buffer for as long as it is watched.
         found.item = found.item.map(|item| Bytes::copy_from_slice(&item));
         followed.end_read(found.digest);
-        followed.shown.send_replace(Shown { read: number, item: found.clone().shown(shared) });
+        followed.shown.send_replace(WatchedValue { read: number, item: found.clone().shown(shared) });
         Some(found)
     }
 
