@@ -209,9 +209,9 @@ fn describe() {
     describe_histogram!(
         "rondel_core_request_seconds",
         Unit::Seconds,
-        "time from a request's arrival at its coordinator to its answer (of a scan: each page), by service, operation and outcome"
+        "request latency at the coordinator (per page for scans), by service, operation and outcome"
     );
-    describe_histogram!("rondel_core_lane_batch_jobs", count, "jobs that a lane took up at once");
+    describe_histogram!("rondel_core_lane_batch_jobs", count, "jobs per lane batch");
     describe_counter!(
         "rondel_core_lane_refused_jobs_total",
         count,
@@ -220,63 +220,63 @@ fn describe() {
     describe_counter!(
         "rondel_core_unreadable_rows_total",
         count,
-        "reads of rows whose checksum failed or that are holes"
+        "reads of corrupt or lost rows"
     );
     describe_counter!(
         "rondel_core_foreign_dots_total",
         count,
-        "items that knew of writes under this node's name that it had not issued; any is an alarm"
+        "items that contained dots of this node that it never issued; should always be 0"
     );
     describe_counter!(
         "rondel_core_read_repairs_total",
         count,
-        "items sent to owners that a read found behind"
+        "items sent to stale owners by read repair"
     );
     describe_counter!(
         "rondel_core_hedged_writes_total",
         count,
-        "writes sent to a stand-in because an owner was slow or failed"
+        "writes sent to a fallback because an owner was slow or failed"
     );
-    describe_counter!("rondel_core_hints_written_total", count, "hints taken for slots of other nodes");
+    describe_counter!("rondel_core_hints_written_total", count, "hints stored for other nodes");
     describe_counter!("rondel_core_hints_delivered_total", count, "hints delivered and removed");
     describe_counter!(
         "rondel_core_strays_removed_total",
         count,
-        "rows removed because all their owners hold them and this node owns no slot for them"
+        "stray replicas removed after all owners were found to hold them"
     );
     describe_counter!(
         "rondel_core_refilled_rows_total",
         count,
-        "items fetched from other owners in place of those that were lost with a file of the store"
+        "items fetched from other owners to rebuild a lost data file"
     );
-    describe_counter!("rondel_core_refilled_bytes_total", Unit::Bytes, "bytes of these items");
+    describe_counter!("rondel_core_refilled_bytes_total", Unit::Bytes, "bytes fetched to rebuild a lost data file");
     describe_counter!(
         "rondel_core_moved_rows_total",
         count,
-        "items fetched for slots that this node takes over"
+        "items received by ownership handoff"
     );
-    describe_counter!("rondel_core_moved_bytes_total", Unit::Bytes, "bytes of these items");
+    describe_counter!("rondel_core_moved_bytes_total", Unit::Bytes, "bytes received by ownership handoff");
     describe_counter!(
         "rondel_core_compared_partitions_total",
         Unit::Count,
-        "comparisons of a partition of a service with another owner"
+        "anti-entropy exchanges, each for one partition of one service"
     );
     describe_counter!(
         "rondel_core_exchanged_rows_total",
         Unit::Count,
-        "items that such a comparison found to be missing here, and fetched"
+        "items fetched by anti-entropy"
     );
-    describe_counter!("rondel_core_exchanged_bytes_total", Unit::Bytes, "bytes of these items");
+    describe_counter!("rondel_core_exchanged_bytes_total", Unit::Bytes, "bytes fetched by anti-entropy");
     describe_counter!(
         "rondel_core_linked_rows_total",
         Unit::Count,
-        "items that were fetched from linked clusters"
+        "items fetched by cross-cluster replication"
     );
-    describe_counter!("rondel_core_linked_bytes_total", Unit::Bytes, "bytes of these items");
+    describe_counter!("rondel_core_linked_bytes_total", Unit::Bytes, "bytes fetched by cross-cluster replication");
     describe_gauge!(
         "rondel_core_link_lag_seconds",
         Unit::Seconds,
-        "for how long this node may have lacked something that a linked cluster has; 0 without links"
+        "cross-cluster replication lag; 0 without links"
     );
     describe_gauge!(
         "rondel_core_state_forked",
@@ -291,34 +291,34 @@ fn describe() {
     describe_gauge!(
         "rondel_core_link_kept_deletes",
         Unit::Count,
-        "deleted keys and expired items that stay because a linked cluster can't be asked or has something older"
+        "tombstones and expired items retained because a linked cluster is unreachable or holds an older replica"
     );
     describe_counter!(
         "rondel_core_settled_items_total",
         Unit::Count,
-        "tombstones and expired items that were removed for good, and items that were freed of old history"
+        "tombstones and expired items collected, and items whose version vectors were pruned"
     );
     describe_gauge!(
         "rondel_core_settling_items",
         Unit::Count,
-        "such items that could go, and wait for a member that is down or holds something older"
+        "collectable items retained because a member is down or holds an older replica"
     );
     describe_counter!(
         "rondel_core_woken_keys_total",
         count,
-        "updates that this node has sent to keys whose time had come"
+        "timer updates sent by this node"
     );
-    describe_gauge!("rondel_core_hints_kept", count, "hints that wait on this node for their owners");
-    describe_gauge!("rondel_core_watched_keys", count, "keys that programs on this node watch");
+    describe_gauge!("rondel_core_hints_kept", count, "hints on this node that await delivery");
+    describe_gauge!("rondel_core_watched_keys", count, "keys watched by clients of this node");
     describe_gauge!("rondel_core_lane_mailbox_jobs", count, "jobs that wait in the lanes' mailboxes");
     describe_gauge!("rondel_core_peers_up", count, "other members that this node believes to be up");
-    describe_gauge!("rondel_core_peers_connected", count, "other members to which a connection stands");
-    describe_gauge!("rondel_core_members", count, "members of the decided state");
-    describe_gauge!("rondel_core_epoch", count, "entries of the decided sequence that this node knows");
+    describe_gauge!("rondel_core_peers_connected", count, "other members with an open connection");
+    describe_gauge!("rondel_core_members", count, "members in the cluster state");
+    describe_gauge!("rondel_core_epoch", count, "committed consensus log entries known to this node");
     describe_gauge!(
         "rondel_core_clock_behind_seconds",
         Unit::Seconds,
-        "how far this node's calendar clock is behind the median of its peers'; beyond one either way is an alarm"
+        "clock skew: how far this node's wall clock is behind the median of its peers; should be within one second"
     );
     describe_store();
     describe_gauge!(
@@ -333,43 +333,43 @@ fn describe_store() {
     describe_histogram!(
         "rondel_core_store_group_batches",
         count,
-        "batches of the lanes that the log made durable with one sync"
+        "lane batches per write-ahead log sync"
     );
     describe_histogram!(
         "rondel_core_store_group_bytes",
         Unit::Bytes,
-        "bytes that were written to the log for one sync"
+        "bytes per write-ahead log sync"
     );
-    describe_histogram!("rondel_core_store_sync_seconds", Unit::Seconds, "how long a sync of the log took");
+    describe_histogram!("rondel_core_store_sync_seconds", Unit::Seconds, "duration of a write-ahead log sync");
     describe_gauge!(
         "rondel_core_store_backlog_bytes",
         Unit::Bytes,
-        "bytes of rows in memtables: durable in the log or about to be, and not yet in the tables"
+        "bytes of rows in memtables, not yet flushed to data files"
     );
     describe_gauge!(
         "rondel_core_store_frozen_bytes",
         Unit::Bytes,
-        "bytes of the backlog that a flush is moving into the tables"
+        "bytes of memtables being flushed to data files"
     );
     describe_gauge!(
         "rondel_core_store_log_bytes",
         Unit::Bytes,
-        "bytes of log that a start after a crash would read"
+        "bytes of write-ahead log that crash recovery would replay"
     );
     describe_gauge!(
         "rondel_core_store_kept_log_bytes",
         Unit::Bytes,
-        "bytes of log that no start would read, and that are kept for the values in them"
+        "bytes of write-ahead log retained only for the values in them"
     );
     describe_gauge!(
         "rondel_core_store_live_value_bytes",
         Unit::Bytes,
-        "bytes of log that rows have their values in"
+        "bytes of live values in the write-ahead log"
     );
     describe_counter!(
         "rondel_core_store_collected_segments_total",
         count,
-        "segments of the log that were cleared away: what rows needed of them was written anew"
+        "write-ahead log segments freed by garbage collection"
     );
     describe_gauge!(
         "rondel_core_store_opening_seconds",
@@ -379,82 +379,82 @@ fn describe_store() {
     describe_gauge!(
         "rondel_core_store_recovered_batches",
         count,
-        "batches that the last start read from the log"
+        "batches replayed from the write-ahead log at the last start"
     );
     describe_counter!(
         "rondel_core_store_applied_bytes_total",
         Unit::Bytes,
-        "bytes of keys and values that were given to the store; the next two counters over this one are its write amplification"
+        "bytes of keys and values submitted to the store; the denominator of write amplification"
     );
     describe_counter!(
         "rondel_core_store_written_bytes_total",
         Unit::Bytes,
-        "bytes written to the log, and to new segments of it, which are filled with zeroes once"
+        "bytes written to the write-ahead log, including the zero-filling of new segments"
     );
     describe_counter!(
         "rondel_core_store_table_written_bytes_total",
         Unit::Bytes,
-        "bytes written to the files of rows"
+        "bytes written to data files"
     );
     describe_gauge!("rondel_core_store_cache_bytes", Unit::Bytes, "bytes of rows in the store's cache");
-    describe_gauge!("rondel_core_store_file_bytes", Unit::Bytes, "bytes that the files of rows occupy");
+    describe_gauge!("rondel_core_store_file_bytes", Unit::Bytes, "size of the data files in bytes");
     describe_counter!("rondel_core_store_commits_total", count, "groups of batches made durable together");
     describe_counter!("rondel_core_store_batches_total", count, "batches made durable");
-    describe_counter!("rondel_core_store_hits_total", count, "row look-ups that memory answered");
+    describe_counter!("rondel_core_store_hits_total", count, "row lookups served from memory");
     describe_counter!(
         "rondel_core_store_cache_hits_total",
         count,
-        "row look-ups that the cache answered; the others that memory answered are of memtables and the filter"
+        "row lookups served from the cache"
     );
     describe_counter!(
         "rondel_core_store_misses_total",
         count,
-        "row look-ups that only the disk could answer"
+        "row lookups that needed a disk read"
     );
     describe_gauge!(
         "rondel_core_store_filter_bytes",
         Unit::Bytes,
-        "memory that knows which rows the store's tables do not have"
+        "memory used by the Bloom filter"
     );
     describe_counter!(
         "rondel_core_store_denied_total",
         count,
-        "row look-ups that the filter answered: there is no such row"
+        "row lookups for which the Bloom filter ruled out the row"
     );
     describe_counter!(
         "rondel_core_store_vain_reads_total",
         count,
-        "reads of the disk that found no row, because the filter was wrong or not ready"
+        "disk reads that found no row: Bloom filter false positives, or the filter was not ready"
     );
     describe_counter!(
         "rondel_core_store_compactions_total",
         count,
-        "files of rows that were mostly free and have been replaced by smaller ones"
+        "data files compacted"
     );
     describe_counter!(
         "rondel_core_store_compacted_bytes_total",
         Unit::Bytes,
-        "room on the disk that compactions gave back"
+        "disk space reclaimed by compaction"
     );
     describe_counter!(
         "rondel_core_store_scrub_rounds_total",
         count,
-        "times that the scrubber came to the end of the rows"
+        "completed scrub passes"
     );
     describe_counter!(
         "rondel_core_store_scrubbed_rows_total",
         count,
-        "rows whose checksums the scrubber has tried"
+        "rows verified by the scrubber"
     );
-    describe_counter!("rondel_core_store_scrubbed_bytes_total", Unit::Bytes, "bytes of these rows");
+    describe_counter!("rondel_core_store_scrubbed_bytes_total", Unit::Bytes, "bytes verified by the scrubber");
     describe_gauge!(
         "rondel_core_store_damaged_rows",
         count,
-        "rows that the scrubber found damaged in its last round, or in this one if that is more"
+        "corrupt rows found by the last scrub pass, or by the current one if that is more"
     );
     describe_gauge!(
         "rondel_core_store_gap_ratio",
         count,
-        "share of all positions at which rows were lost with a file and have not come back yet"
+        "fraction of the ring whose rows were lost and are not yet rebuilt"
     );
 }

@@ -124,7 +124,7 @@ pub(crate) fn check(row: &[u8], content: &Content) -> Result<(), RequestError> {
         if kind.encode(term).is_none() {
             let term = term.escape_ascii();
             return Err(RequestError::Refused(format!(
-                "the index field `{name}` takes integers, and `{term}` is none"
+                "the index field `{name}` takes integers, not `{term}`"
             )));
         }
     }

@@ -167,7 +167,7 @@ impl Listing {
                         self.client.env.sleep(ASK_AGAIN).await;
                     }
                     Err(RequestError::Uncovered { partition, failure }) => {
-                        tracing::debug!(partition, %failure, "an index can't answer; all rows are read");
+                        tracing::debug!(partition, %failure, "an index is unavailable; scanning all rows");
                         let (from, seen) = (query.from.clone(), BTreeSet::new());
                         let rows = self.client.service.scan_of(self.n_val, &self.scan)?;
                         self.source = Source::Scan { rows, from, seen };

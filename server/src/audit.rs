@@ -81,7 +81,7 @@ impl Audit {
     pub fn new(env: &Env, file: Option<PathBuf>, recorder: &dyn Recorder) -> io::Result<Self> {
         let lost = metrics::with_local_recorder(recorder, || {
             let name = "rondel_cli_audit_lost_total";
-            describe_counter!(name, "Lines of the audit log that were left out, as too many came at once");
+            describe_counter!(name, "Audit log lines dropped because too many arrived at once");
             counter!(name)
         });
         let mut file = file.map(|path| LogFile::open(&path)).transpose()?;

@@ -330,7 +330,7 @@ impl Backups {
     /// As [`Backups::restore`].
     pub async fn restore_with(&self, row: Row, options: RestoreOptions) -> Result<Restored, RestoreError> {
         if row.holds == Holds::AsBefore {
-            return Err(RestoreError::Bad("its value is in the copy before".to_owned()));
+            return Err(RestoreError::Bad("its value is in the previous backup".to_owned()));
         }
         let (name, key) = row.service_and_key();
         let Some(service) = self.registry.named(name) else {

@@ -121,14 +121,14 @@ impl Ledger {
         let today = Month::at(book.env.unix_ms());
         let buckets = match book.usage.of_all_buckets().await {
             Ok(buckets) => buckets,
-            Err(error) => return tracing::warn!(%error, "the usage of this month lacks what is kept now"),
+            Err(error) => return tracing::warn!(%error, "this month's usage lacks the current storage totals"),
         };
         let all = buckets.iter().fold(Total::default(), |all, (_, total)| all.plus(*total));
         let buckets = buckets.into_iter().map(|(bucket, total)| (Target::Bucket(bucket), total));
         let held = stream::iter(buckets.chain([(Target::Any, all)]));
         let written = held.map(async |(on, total)| book.bills.hold(today, &on, total).await.err());
         let errors: Vec<_> = written.buffer_unordered(WRITTEN_AT_ONCE).filter_map(ready).collect().await;
-        tell_of(&errors, "the usage of this month may lack some of what is kept");
+        tell_of(&errors, "this month's usage may lack some storage totals");
     }
 
     /// Returns a month's lines, including this node's traffic up to now.

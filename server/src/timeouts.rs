@@ -38,7 +38,7 @@ impl<L> TimeoutStream<L> {
         }
         let alarm = self.alarm.get_or_insert_with(|| self.env.sleep(self.patience));
         ready!(alarm.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing of its answer")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading the response")))
     }
 }
 

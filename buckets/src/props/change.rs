@@ -137,7 +137,7 @@ impl PropsChange {
                 continue;
             };
             if let Err(why) = (property.set)(&mut changed, value) {
-                tracing::warn!(name, why, "a property of a bucket is of a newer release, and passed over");
+                tracing::warn!(name, why, "ignoring a bucket property from a newer release");
             }
             match *value == ONE {
                 true => changed.others.insert(name.clone(), value.clone()),

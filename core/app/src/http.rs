@@ -66,7 +66,7 @@ pub(crate) fn said(state: &NodeState) -> String {
         NodeState::Serving => "it serves".into(),
         NodeState::Starting => "it is starting".into(),
         NodeState::Forming { .. } => "it waits for the other nodes that form its cluster".into(),
-        NodeState::Meeting { .. } => "it asks the other nodes what it has missed".into(),
+        NodeState::Meeting { .. } => "it is warming up: waiting for the other members".into(),
         NodeState::Failed(why) => format!("it does not serve: {why}"),
         NodeState::Stopped => "it has stopped".into(),
     }

@@ -317,7 +317,7 @@ async fn open(env: &Env, at: SocketAddr, routes: axum::Router) -> Result<()> {
     })?;
     env.spawn("http", async move {
         if let Err(error) = axum::serve(listener, routes).await {
-            tracing::error!(%error, "metrics and health are no longer told");
+            tracing::error!(%error, "the metrics and health endpoint has stopped");
         }
     });
     Ok(())

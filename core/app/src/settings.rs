@@ -25,7 +25,7 @@ const DECIDED_FILE: &str = "decided";
 /// Each setting's name, value placeholder and help text.
 const SETTINGS: [(&str, &str, &str); 11] = [
     ("data", "DIR", "Directory of this node's data; made if it is missing [default: PROGRAM-data]"),
-    ("name", "NAME", "Name of this node, for people [default: its address]"),
+    ("name", "NAME", "Display name of this node [default: its address]"),
     ("listen", "IP", "Where other nodes reach it [default: 127.0.0.1]"),
     (
         "port",
@@ -33,9 +33,9 @@ const SETTINGS: [(&str, &str, &str); 11] = [
         "For requests; the next one is for transfers, the one after it for HTTP [default: 7400]",
     ),
     ("advertise", "IP", "Where others look for it, if that differs from --listen"),
-    ("found", "NODES", "Found a cluster that serves once so many nodes are there [default: 1]"),
+    ("found", "NODES", "Bootstrap a cluster with this many initial members [default: 1]"),
     ("join", "TOKEN", "Join the cluster that has printed this token; @FILE reads it from a file"),
-    ("zone", "ZONE", "What fails together with this node, such as its rack"),
+    ("zone", "ZONE", "Failure domain of this node, such as its rack"),
     ("http", "IP:PORT", "Metrics and health; `off` for none [default: 127.0.0.1, two ports above --port]"),
     ("log", "LEVEL", "error, warn, info, debug, or a filter as in RUST_LOG [default: info]"),
     ("config", "FILE", "A TOML file with these settings"),
@@ -87,7 +87,7 @@ impl Settings {
         own_args: Option<&[String]>,
         args: impl IntoIterator<Item = OsString>,
     ) -> Result<Self, Unread> {
-        let odd = |arg: OsString| format!("`{}` is no text: it has bytes that are not UTF-8", arg.display());
+        let odd = |arg: OsString| format!("`{}` is not valid UTF-8", arg.display());
         let args: Vec<String> =
             args.into_iter().map(|arg| arg.into_string().map_err(odd)).collect::<Result<_, _>>()?;
         let CommandLine { flags, words, are_words_escaped } = CommandLine::split(args);

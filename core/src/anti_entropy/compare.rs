@@ -251,7 +251,7 @@ async fn rows_beyond(
     if lacks() {
         return Err(Failure::because(
             FailureCode::NotReady,
-            "its store lacks rows that come back from its replicas",
+            "its store is rebuilding lost rows",
         ));
     }
     let known: FxHashSet<u64> = digests.into_iter().map(|digest| digest.0).collect();

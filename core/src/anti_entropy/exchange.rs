@@ -159,7 +159,7 @@ impl Exchange {
                     Ok(()) => drop(compared.insert(pair)),
                     Err(failure) => {
                         let (partition, node) = (pair.partition, pair.with);
-                        tracing::debug!(partition, %node, %failure, "what is missing here can't be fetched now; trying again");
+                        tracing::debug!(partition, %node, %failure, "anti-entropy cannot fetch missing items; retrying");
                     }
                 }
             }

@@ -57,7 +57,7 @@ pub(crate) async fn sift(shared: &Arc<Shared>) -> u64 {
                         }
                     }
                     Err(failure) => {
-                        tracing::info!(%failure, "this node's rows can't be compared with those of the others yet");
+                        tracing::info!(%failure, "the stale replica check cannot run yet");
                         shared.env.sleep(PAUSE).await;
                     }
                 }

@@ -116,7 +116,7 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
         pass.look().await;
         // Pruning does not query linked clusters, so it is off while there are any.
         if !is_linked && let Err(error) = forgetting.look(&mut pass).await {
-            tracing::debug!(%error, "long histories can't be read now; trying again");
+            tracing::debug!(%error, "cannot scan for version vectors to prune; retrying");
         }
         pass.tell();
         shared.gc.progress.set_kept(pass.family.kept());
@@ -197,7 +197,7 @@ impl<'a> Pass<'a> {
             if self.shared.master.services[service].entries.is_some()
                 && let Err(error) = self.service(service).await
             {
-                tracing::debug!(%error, "what is over can't be looked for now; trying again");
+                tracing::debug!(%error, "cannot scan for tombstones and expired items; retrying");
                 let all = self.topology.placement().iter().map(|(partition, _)| (service, partition));
                 self.unasked.extend(all);
             }
@@ -482,7 +482,7 @@ pub(crate) async fn answer(
     if !pass.all_are_up(service) {
         return Err(Failure::because(
             FailureCode::NotReady,
-            "a member is down, and may have something older",
+            "a member is down and may hold an older replica",
         ));
     }
     let agreed = pass.agreed(service, due.clone(), kind).await;

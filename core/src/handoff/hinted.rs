@@ -296,7 +296,7 @@ impl HintWalk {
             }
             Ok(_) => None,
             Err(error) => {
-                tracing::warn!(row = ?at, %error, "a row that this node keeps for another can't be read");
+                tracing::warn!(row = ?at, %error, "cannot read a hinted row");
                 None
             }
         }

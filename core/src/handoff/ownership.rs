@@ -98,7 +98,7 @@ impl Moving {
                 }
             }
             Err(failure) => {
-                tracing::debug!(partition = at.0, slot = at.1, %failure, "a slot can't be fetched now; trying again");
+                tracing::debug!(partition = at.0, slot = at.1, %failure, "ownership handoff of a slot failed; retrying");
                 self.rest_until.insert(at, self.shared.env.now() + LOOK_EVERY);
             }
         }

@@ -96,7 +96,7 @@ impl Refill {
         let kept = match missed::ask_all(&self.shared, topology).await {
             Ok(kept) => kept,
             Err(failure) => {
-                return tracing::debug!(%failure, "a member does not say what it keeps for others yet");
+                return tracing::debug!(%failure, "a member has not reported its hints yet");
             }
         };
         for gap in self.shared.durable.gaps() {
@@ -109,7 +109,7 @@ impl Refill {
         }
         self.note(topology, &mut filled).await;
         if !self.shared.durable.has_gaps() {
-            tracing::info!("what was lost with a file of rows has come back from the other replicas");
+            tracing::info!("the rows of a lost data file have been rebuilt from other replicas");
         }
     }
 
@@ -161,7 +161,7 @@ impl Refill {
                     Ok(()) => drop(self.walked.insert(evidence)),
                     Err(failure) => {
                         filled = false;
-                        tracing::debug!(node = %of.node, %failure, "can't get from there what was lost here; trying again");
+                        tracing::debug!(node = %of.node, %failure, "cannot rebuild lost rows from this peer; retrying");
                     }
                 }
             }

@@ -67,7 +67,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             }
             if strays > 0 {
                 let service = shared.master.services[*service].name;
-                tracing::info!(service, entries = strays, "entries were removed that no item had any more");
+                tracing::info!(service, entries = strays, "removed orphaned index entries");
             }
         }
         match shared.env.timeout(COMPARED_EVERY, shared.maintenance.indexed.doubts.notified()).await {
@@ -124,7 +124,7 @@ impl<'a> Indexing<'a> {
             match done {
                 Ok(done) => return done,
                 Err(error) => {
-                    tracing::warn!(%error, "an index can't be gone through now; trying again");
+                    tracing::warn!(%error, "cannot scan an index; retrying");
                     self.shared.env.sleep(PAUSE).await;
                 }
             }

@@ -125,7 +125,7 @@ impl Waking {
             match self.look_at(&topology, service, part, now_ms).await {
                 Ok(again_ms) => wake.look_at(part, again_ms),
                 Err(error) => {
-                    tracing::debug!(%error, "keys can't be looked for now that are to be woken; trying again");
+                    tracing::debug!(%error, "cannot scan for due timers; retrying");
                     wake.look_at(part, now_ms + AGAIN_MS);
                 }
             }
@@ -275,8 +275,8 @@ async fn wake(shared: &Arc<Shared>, topology: &Arc<Topology>, service: usize, sp
         Ok(_) => drop(read::read(shared, topology, everybody).await),
         Err(RequestError::Refused(why)) => {
             let table = of.name;
-            tracing::warn!(table, why, "a key refuses to be woken; it is tried again, ever more rarely");
+            tracing::warn!(table, why, "a key rejected its timer message; retrying with backoff");
         }
-        Err(error) => tracing::debug!(%error, "a key can't be woken now; it is tried again"),
+        Err(error) => tracing::debug!(%error, "cannot deliver a timer message; retrying"),
     }
 }

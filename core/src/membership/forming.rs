@@ -247,7 +247,7 @@ fn check(candidate: &Candidate) -> Result<(), (&'static str, &'static str)> {
         }
     }
     match candidate.capacity {
-        0 => Err(("capacity", "a founding member takes part of the ring: 1 at least")),
+        0 => Err(("capacity", "an initial member needs a capacity of at least 1")),
         _ => Ok(()),
     }
 }

@@ -23,7 +23,7 @@ pub(crate) enum PlanError {
          `replace`, `capacity`, `zone`, `replicas`)"
     )]
     Nothing,
-    #[error("nobody would be left: the last member can't leave; to end the cluster, stop it")]
+    #[error("the last member can't leave; to end the cluster, stop it")]
     NobodyLeft,
     #[error(
         "{members} members would be left for {replicas} replicas: let another node join first, or force the member out \

@@ -50,7 +50,7 @@ pub struct Id(Dot);
 
 /// The error of parsing an invalid item id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no id of an item: one has three numbers in hexadecimal digits, as in 9f3a-1-2c")]
+#[error("invalid item id: expected three hexadecimal numbers, as in 9f3a-1-2c")]
 pub struct NoId;
 
 impl<T: Mergeable + Clone> Items<T> {

@@ -70,7 +70,7 @@ impl Health {
 
     pub(super) fn set_own(&self, facts: Facts, batches: u64) {
         if let Err(error) = self.lock().gossip.set_own_at(facts, batches) {
-            tracing::error!(%error, "this node's facts can't be told to the others");
+            tracing::error!(%error, "cannot gossip this node's metadata");
         }
     }
 

@@ -143,7 +143,7 @@ impl Node {
 
     fn request_of_service(self: Arc<Self>, from: NodeId, head: Head, request: RowRequest) {
         if self.shared.gc.progress.is_in_doubt() {
-            let why = "it has not heard from anybody yet whether its data directory is an old copy";
+            let why = "no member has confirmed yet that its data directory is current";
             return request.reply.send(Err(Failure::because(FailureCode::NotServing, why)));
         }
         let Some(topology) = self.shared.topology().filter(|_| self.answers_members()) else {

@@ -193,7 +193,7 @@ pub(super) async fn join(
 
 async fn knock(door: &Door, request: &Bytes, transport: &Transport) -> Result<JoinReply, String> {
     let addr: SocketAddr =
-        door.addr.parse().map_err(|_| format!("`{}` is no IP address and port", door.addr))?;
+        door.addr.parse().map_err(|_| format!("`{}` is not an IP address and port", door.addr))?;
     let head = super::control::head::<JoinRequest>(JOIN_DEADLINE);
     let outcome = transport.join_request(addr, door.fingerprint, head, &[], request.clone()).await;
     let body = outcome.map_err(|failure| failure.to_string())?;
@@ -233,7 +233,7 @@ impl Node {
             let change = ChangeId(self.shared.env.random_u128());
             let deltas = deltas.into_iter().map(AnyDelta::Delta).collect();
             if let Err(error) = self.propose(change, deltas).await {
-                tracing::warn!(node = %request.candidate.node, %error, "a node could not be let in");
+                tracing::warn!(node = %request.candidate.node, %error, "could not admit a node");
                 // Other nodes may have joined first and completed the cluster.
                 forming::admit(&*self.sequence.state().await, request, from.fingerprint)?;
                 return Err(JoinRefusal::Undecided);
@@ -267,12 +267,12 @@ impl Node {
         let given_up = Change::Steps(self.sequence.state().await.moves_towards(place.old));
         if let Err(error) = self.propose(change, vec![given_up.into(), Change::TakePlace(place).into()]).await
         {
-            tracing::warn!(name, %error, "a member that lost its data can't take its place again");
+            tracing::warn!(name, %error, "cannot readmit a member that lost its data");
             return None;
         }
         tracing::info!(
             name,
-            "a member that lost its data has taken its place again, and is filled from the others"
+            "readmitted a member that lost its data; it rebuilds from the other replicas"
         );
         Some(self.sequence.state().await)
     }
@@ -284,7 +284,7 @@ impl Node {
                 self.decide(change, deltas)
             }
             Ok(_) => {}
-            Err(error) => self.fail(&format!("the ring can't be given out: {error}")),
+            Err(error) => self.fail(&format!("cannot assign the partitions: {error}")),
         }
     }
 

@@ -94,7 +94,7 @@ impl Node {
         }
         let id = ChangeId(self.shared.env.random_u128());
         self.try_to(id, Change::StrikeOff(me)).await;
-        tracing::info!(node = %me, "the others have everything that this node had; its data directory can go");
+        tracing::info!(node = %me, "this node has handed off all its data; its data directory can be deleted");
     }
 
     fn has_nothing_to_own(&self, state: &DecidedState) -> bool {

@@ -148,7 +148,7 @@ impl Node {
                 if node.become_unconfirmed().await
                     && let Ok(Err(error)) = node.shared.env.block(move || data.pass_boot(boot)).await
                 {
-                    tracing::warn!(%error, "the next start may not be taken for a later run either");
+                    tracing::warn!(%error, "the next start may also be rejected as an older incarnation");
                 }
             });
         } else {

@@ -209,7 +209,7 @@ impl Cluster {
     /// [`ChangeError`]; `Refused` if the cluster is not waiting for this node.
     pub async fn forget_removed(&self, node: NodeId) -> Result<(), ChangeError> {
         if !self.removed().await.iter().any(|removed| removed.node == node) {
-            return Err(ChangeError::Refused("nobody waits for what this node has".into()));
+            return Err(ChangeError::Refused("no member is waiting for this node's data".into()));
         }
         let id = ChangeId(self.0.shared.env.random_u128());
         self.0.propose(id, vec![Change::StrikeOff(node).into()]).await

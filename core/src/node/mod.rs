@@ -460,7 +460,7 @@ impl Node {
         loop {
             match self.shared.env.block(write()).await {
                 Ok(Err(error)) if error.is_shortage() && !self.life.stops() => {
-                    tracing::warn!(%error, "the node waits with what it has to write");
+                    tracing::warn!(%error, "the node is deferring its writes");
                     self.shared.env.sleep(SHORTAGE_PAUSE).await;
                 }
                 written => return written,

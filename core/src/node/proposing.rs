@@ -103,11 +103,11 @@ impl Node {
                     return Err(ChangeError::Refused(why));
                 }
                 Ok(Proposed::Undecided(why)) => {
-                    tracing::debug!(%voter, why, "a voter could not decide a change")
+                    tracing::debug!(%voter, why, "a voter could not commit a change")
                 }
                 Err(failure) => {
                     silent.push(voter);
-                    tracing::debug!(%voter, %failure, "a voter does not answer a change");
+                    tracing::debug!(%voter, %failure, "a voter did not respond to a proposal");
                 }
             }
         }
@@ -261,7 +261,7 @@ impl Node {
             }
             let id = ChangeId(self.shared.env.random_u128());
             if let Err(error) = self.propose(id, vec![Change::Steps(fitting).into()]).await {
-                tracing::debug!(%error, "steps of moves have not been decided; they are proposed again");
+                tracing::debug!(%error, "handoff steps were not committed; proposing them again");
             }
         }
     }
@@ -319,9 +319,9 @@ impl Node {
             match self.sequence.change(&self, ChangeId(self.shared.env.random_u128()), deltas.clone()).await {
                 Ok(()) => tracing::info!(
                     voters = names.join(", "),
-                    "these members decide changes of the cluster now"
+                    "the set of voters has changed"
                 ),
-                Err(error) => tracing::warn!(%error, "other members should decide changes of the cluster"),
+                Err(error) => tracing::warn!(%error, "the set of voters should be changed"),
             }
         }
     }

@@ -36,8 +36,7 @@ impl Reluctance {
         let settled_at = started_often.then(|| env.now() + SETTLED_AFTER);
         if started_often {
             tracing::warn!(
-                "this node was started more than three times within an hour: for a minute it leaves coordinating \
-                 to others"
+                "this node was started more than three times within an hour: it avoids coordinating for a minute"
             );
         }
         Self { settled_at, clocks: Mutex::default() }
@@ -53,8 +52,8 @@ impl Reluctance {
         if off && !clocks.off {
             tracing::error!(
                 behind_ms = behind,
-                "this node's clock differs from those of the other members: set it, and keep it set (NTP). Until then \
-                 this node leaves coordinating to others"
+                "this node's clock differs from those of the other members: synchronize it (NTP). Until then this node \
+                 avoids coordinating"
             );
         }
         clocks.off = off;

@@ -133,8 +133,8 @@ impl Node {
     async fn sift(self: &Arc<Self>, topology: &Topology) {
         tracing::warn!(
             node = %self.shared.me,
-            "this node's data is older than what has been deleted for good since: it is compared with the other replicas \
-             before the node serves"
+            "this node's data predates a tombstone garbage collection: it is compared with the other replicas before \
+             the node serves"
         );
         self.become_unconfirmed().await;
         self.take_for_a_gap(topology).await;
@@ -169,8 +169,8 @@ impl Node {
 
     /// Returns the reason to go out of service if the node's data proved stale after it had begun to serve.
     pub(super) fn has_old_copy(&self) -> Option<String> {
-        let why = "this node's data is older than what has been deleted for good since, and no other member could say so \
-                   when it started. Start it again: it is compared with the other replicas first";
+        let why = "this node's data predates a tombstone garbage collection, which no member could report when it \
+                   started. Start it again: it is compared with the other replicas first";
         self.shared.gc.progress.is_old_copy().then(|| why.into())
     }
 

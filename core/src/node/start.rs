@@ -211,7 +211,7 @@ impl Builder {
         let Self { env, mut config, recorder, services, formers, upgrade_after, phase } = self;
         if services.is_empty() {
             tracing::warn!(
-                "this node has no service: the others take it for down, as it has nothing to serve"
+                "this node has no service, so the other members consider it down"
             );
         }
         let mut services = former::together(services, formers);
@@ -370,7 +370,7 @@ async fn open_store(
         Backend::Log => {
             let store = LogStore::open(env, &path, settings).await?;
             let batches = store.recovery().batches;
-            tracing::info!(batches, "the store is open; so many batches came from its log");
+            tracing::info!(batches, "opened the store and replayed its write-ahead log");
             Ok(Arc::new(store))
         }
     }

@@ -45,7 +45,7 @@ pub enum StartPhase {
 impl std::fmt::Display for StartPhase {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Directory => out.write_str("it opens its data directory"),
+            Self::Directory => out.write_str("it is opening its data directory"),
             Self::Store => out.write_str("it opens its store, and recovers what its log holds"),
             Self::Joining { last: None } => out.write_str("it asks to be let into its cluster"),
             Self::Joining { last: Some(last) } => write!(out, "it waits to be let into its cluster: {last}"),

@@ -176,7 +176,7 @@ impl Node {
         self.propose(id, vec![AnyDelta::Change(Change::UseLayout(change))]).await?;
         tracing::info!(
             service = of.name,
-            "the cluster keeps its items in the layout of this program from now on"
+            "the cluster now uses this program's schema version"
         );
         Ok(())
     }
@@ -202,12 +202,12 @@ impl Node {
                         tracing::info!(
                             service = of.name,
                             rows,
-                            "rows of an earlier layout have been written anew"
+                            "migrated the rows of an earlier schema version"
                         );
                         continue;
                     }
                     Err(failure) => {
-                        tracing::debug!(service = of.name, %failure, "not all rows can be gone through now");
+                        tracing::debug!(service = of.name, %failure, "cannot scan all rows now");
                         continue;
                     }
                 }
@@ -218,7 +218,7 @@ impl Node {
                 if of.is_durable()
                     && let Err(error) = layouts::forget_others(&shared.env, &self.data, of).await
                 {
-                    tracing::warn!(%error, "the earlier layouts can't be forgotten now; trying again");
+                    tracing::warn!(%error, "cannot retire earlier schema versions; retrying");
                     continue;
                 }
                 shared.maintenance.migrated.note_forgotten(&shared.master.services, service);
@@ -247,7 +247,7 @@ impl Node {
                     continue;
                 }
                 if let Err(error) = self.use_layout(service).await {
-                    tracing::debug!(%error, "a new layout has not been decided for; trying again");
+                    tracing::debug!(%error, "the new schema version was not committed; retrying");
                 }
             }
         }

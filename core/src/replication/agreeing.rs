@@ -267,7 +267,7 @@ impl Neighbour {
                 Err(other) => failure = other,
             }
         }
-        tracing::debug!(link = self.name, %failure, "a linked cluster can't say what may go; everything stays");
+        tracing::debug!(link = self.name, %failure, "cannot consult a linked cluster; tombstones stay");
         // A cluster that lacks this service may still have the others.
         self.is_silent.store(failure.code != FailureCode::Unsupported, Relaxed);
         Err(failure)

@@ -79,7 +79,7 @@ fn mine(shared: &Shared, topology: &Topology, doors: Vec<LinkDoor>) -> Vec<LinkD
 
 async fn poll(taker: &Taker, door: LinkDoor) -> [u8; 32] {
     if let Err(failure) = bring(taker, &door).await {
-        tracing::debug!(addr = door.addr, %failure, "a linked node does not tell what it writes; it is compared all the same");
+        tracing::debug!(addr = door.addr, %failure, "a linked node does not stream writes; using anti-entropy only");
         taker.other.shared.env.sleep(PAUSE).await;
     }
     door.fingerprint

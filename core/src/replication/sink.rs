@@ -190,7 +190,7 @@ fn check_family(local: SocketAddr, remote: SocketAddr) -> Result<(), Failure> {
 
 /// Returns the error for a reply that does not match its request.
 pub(crate) fn odd() -> Failure {
-    Failure::because(FailureCode::BadRequest, "the other cluster answers something else than was asked")
+    Failure::because(FailureCode::BadRequest, "unexpected response from the other cluster")
 }
 
 /// This node's sink for one link.

@@ -119,7 +119,7 @@ pub(crate) async fn rows(
     scope: &Scope,
 ) -> Result<LinkRows, Failure> {
     let not_now =
-        || Failure::because(FailureCode::NotReady, "this node can't answer for that part of the ring now");
+        || Failure::because(FailureCode::NotReady, "this node cannot serve that part of the ring now");
     let partition = within_one(topology, first, last).ok_or_else(not_now)?;
     comparable(shared, topology, service, partition.index()).ok_or_else(not_now)?;
     let (of, known) = (&shared.master.services[service], digests.into_iter().collect::<FxHashSet<u64>>());

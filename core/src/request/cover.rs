@@ -84,7 +84,7 @@ impl<'a> Covers<'a> {
         let n = self.n - self.slots_without_the_service(partition);
         let needed = n.saturating_sub(self.n / 2).max(1);
         if slots_of(&owners) < needed {
-            let why = format!("{} of the {needed} owners that it takes can answer", slots_of(&owners));
+            let why = format!("{} of the {needed} required owners can answer", slots_of(&owners));
             // An owner that timed out, or is still building its index, may answer next time.
             let is_tried_again = self.unfit.iter().any(|(_, index)| *index == partition.index());
             let code = if is_tried_again { FailureCode::NotReady } else { FailureCode::NotServing };
@@ -105,7 +105,7 @@ impl<'a> Covers<'a> {
         };
         let whole = owners.iter().copied().filter(|(node, _)| is_whole(*node));
         if slots_of(&whole.collect::<Vec<_>>()) < needed {
-            return Err(not_ready(&"writes that its owners missed are still being handed over to them"));
+            return Err(not_ready(&"hinted handoff to its owners is still in progress"));
         }
         // A write hinted for only one owner is also on another owner, so one of the two may be down.
         let is_shared = asked.iter().any(|node| kept.others_lack(*node, partition));
@@ -113,7 +113,7 @@ impl<'a> Covers<'a> {
         let is_lost = !is_all_there && (is_shared || self.are_two_away(kept, &asked, partition));
         if is_lost || asked.iter().all(|node| kept.lacks(*node, partition)) {
             return Err(not_ready(
-                &"all its owners that are up may lack writes, and who keeps these is down",
+                &"its available owners may lack writes, and the node with their hints is down",
             ));
         }
         Ok(Cover { owners, one_is_enough: false })

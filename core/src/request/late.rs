@@ -68,7 +68,7 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, mut body: Bytes) -> Ou
     if body.try_get_u64_le().is_ok_and(|epoch| epoch > topology.epoch.0) {
         return Err(Failure::because(
             FailureCode::NotReady,
-            "this node does not know yet who the members are",
+            "this node does not know the members yet",
         ));
     }
     Ok(lacking(shared, topology).encode())

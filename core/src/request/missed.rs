@@ -124,7 +124,7 @@ impl AllKept {
 pub(crate) fn serve(shared: &Shared, topology: &Topology, from: NodeId) -> Outcome {
     let peers = shared.peers();
     let Some(peer) = peers.get(&from).filter(|peer| peer.up) else {
-        return Err(Failure::because(FailureCode::NotReady, "this node takes the asker for down"));
+        return Err(Failure::because(FailureCode::NotReady, "this node considers the requester down"));
     };
     let up_for = peer.came_back.map(|since| shared.env.now().saturating_duration_since(since));
     let up_ms = up_for.map(|up_for| u64::try_from(up_for.as_millis()).unwrap_or(u64::MAX));

@@ -162,7 +162,7 @@ pub enum RequestError {
     #[error("this node does not serve requests: {0}")]
     NotServing(String),
     /// A coverage query can't read one partition completely. A scan's other partitions are not affected.
-    #[error("partition {partition} can't be answered for: {failure}")]
+    #[error("partition {partition} is unavailable: {failure}")]
     Uncovered {
         /// The partition's index.
         partition: u16,

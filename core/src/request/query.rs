@@ -346,7 +346,7 @@ impl Asking<'_> {
             }
         }
         if stuck {
-            return Err(RequestError::BadAnswer("a page of an index that is empty, and not the last".into()));
+            return Err(RequestError::BadAnswer("an empty index page that is not the last".into()));
         }
         let reached = reached.map(|(term, key)| IndexEntry { term: term.into(), key: key.into() });
         Ok((IndexPage { entries, more }, reached))

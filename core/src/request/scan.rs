@@ -424,7 +424,7 @@ fn lacks_any(store: &dyn Store, partition: Partition) -> bool {
 }
 
 fn lacking() -> Failure {
-    Failure::because(FailureCode::NotReady, "its store lacks rows that come back from its replicas")
+    Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows")
 }
 
 fn put_row(out: &mut BytesMut, position: Position, key: &[u8], reply: Option<&[u8]>) {

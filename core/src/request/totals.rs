@@ -106,7 +106,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> 
     let bad = |why: &dyn std::fmt::Display| Failure::because(FailureCode::BadRequest, why);
     let asked = Msg::<Asked>::from_bytes(body).map_err(|error| bad(&error))?.to_owned().0;
     if asked.len() > FAMILIES_MAX {
-        return Err(bad(&"it asks for too many families at once"));
+        return Err(bad(&"too many key prefixes in one request"));
     }
     let service = &shared.master.services[service];
     let beginnings: Vec<Bytes> = asked.into_iter().map(Bytes::from).collect();

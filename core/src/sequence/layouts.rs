@@ -51,7 +51,7 @@ impl DecidedState {
         let now: Vec<Occupant> = self.topology.members.iter().map(|member| member.occupant()).collect();
         if now != *members {
             return refuse(
-                "the members have changed meanwhile: it is to be seen whether all know the layout",
+                "the members have changed: their support for the schema version must be checked again",
             );
         }
         let mut shapes = self.layouts_of(service);

@@ -105,7 +105,7 @@ enum AcceptError {
     Greeting(#[from] GreetingError),
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("too many strangers are connected")]
+    #[error("too many non-members are connected")]
     Crowded,
 }
 

@@ -184,7 +184,7 @@ pub(super) enum ReadFailure {
     #[error("the stream ended: {0}")]
     Ended(#[from] std::io::Error),
     /// The peer sent an invalid frame.
-    #[error("the peer does not keep to the protocol: {0}")]
+    #[error("protocol violation by the peer: {0}")]
     Frame(#[from] FrameError),
     /// The stream ended within a frame.
     #[error("the stream ended within a frame")]

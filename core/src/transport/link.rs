@@ -287,7 +287,7 @@ impl Link {
 fn unsupported() -> Failure {
     Failure::because(
         FailureCode::Unsupported,
-        "this peer runs a release that knows this message differently or not",
+        "the peer's release lacks this message or has another version of it",
     )
 }
 

@@ -286,7 +286,7 @@ impl Lane {
         }
         if matches!(held, Content::Unreadable) {
             context.metrics.unreadable_rows.increment(1);
-            tracing::warn!(service = service.name, row = ?job.at, "a row can't be read; a replica will fill it");
+            tracing::warn!(service = service.name, row = ?job.at, "a row can't be read; a replica will repair it");
         }
         if held.is_partial() && matches!(job.op, Op::Fetch(_)) {
             context.store(service.storage).note_damaged(job.at.clone());

@@ -219,7 +219,7 @@ impl VnodeMaster {
         if (self.services[service].position)(&key) != head.position {
             reply.send(Err(Failure::because(
                 FailureCode::BadRequest,
-                "the key does not stand where the request says",
+                "the key does not hash to the requested position",
             )));
             return;
         }

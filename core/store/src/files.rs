@@ -276,7 +276,7 @@ impl Snapshots {
         if in_order && file.noted(tables::has(rows, key))? {
             return Ok(());
         }
-        Err(self.blame_file(number, "a key has rotted: rows that are there can't be found"))
+        Err(self.blame_file(number, "a key is corrupt: existing rows can't be found"))
     }
 
     /// Scans the rows of file `number` that follow `after`. Returns `None` if there is no such file.

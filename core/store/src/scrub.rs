@@ -223,7 +223,7 @@ async fn round(serving: &Arc<Serving>, bytes_per_s: u64) -> Result<(), StoreErro
         for key in found {
             let at = key::decode(&key);
             if findings.add(at.clone()) <= LOGGED_MAX {
-                tracing::error!(file, ?at, "a row is damaged on disk; its other owners are asked for it");
+                tracing::error!(file, ?at, "a row is damaged on disk; requesting it from the other owners");
             }
         }
         while findings.are_many() {

@@ -143,7 +143,7 @@ impl Look {
             Ok(Ok(free)) => self.allow(taken, free, was_full),
             // Keep the previous state. A disk fault surfaces in the next commit.
             Ok(Err(error)) => {
-                tracing::warn!(%error, "can't tell how much room the store's disk has");
+                tracing::warn!(%error, "cannot determine the free space on the store's disk");
                 was_full
             }
             Err(_) => was_full,
@@ -158,7 +158,7 @@ impl Look {
         self.room.full_at.store(if full { 0 } else { taken + left / 2 }, Relaxed);
         self.room.look_at.store(taken + LOOK_AFTER_BYTES.min(left / 4 + 1), Relaxed);
         if full != was_full {
-            tracing::warn!(full, free, self.reserve, "the room on the store's disk has crossed the reserve");
+            tracing::warn!(full, free, self.reserve, "free space on the store's disk has crossed the reserve");
         }
         full
     }

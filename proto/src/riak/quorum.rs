@@ -77,7 +77,7 @@ impl fmt::Display for QuorumArg {
 
 /// The text is not a valid quorum.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no quorum: a number, one, quorum, all or default is")]
+#[error("invalid quorum `{0}`: expected a number, one, quorum, all or default")]
 pub struct BadQuorum(pub String);
 
 impl FromStr for QuorumArg {

@@ -86,10 +86,10 @@ impl Copier {
         match copied {
             Ok(0) => match self.client.note_copies(short).await {
                 Ok(()) => tracing::info!(of = what, "every object has as many copies as n_val says"),
-                Err(error) => tracing::warn!(of = what, %error, "copies were made, which can't be noted"),
+                Err(error) => tracing::warn!(of = what, %error, "replicas were added, but that cannot be recorded"),
             },
-            Ok(left) => tracing::info!(of = what, left, "some objects lack copies; they are tried again"),
-            Err(error) => tracing::warn!(of = what, %error, "copies can't be made now; they are tried again"),
+            Ok(left) => tracing::info!(of = what, left, "some objects lack replicas; retrying"),
+            Err(error) => tracing::warn!(of = what, %error, "cannot add replicas now; retrying"),
         }
     }
 
@@ -98,17 +98,17 @@ impl Copier {
         match self.each(&surplus.kind, surplus.bucket.as_ref(), Self::is_nowhere_else).await {
             Ok(0) => match self.client.note_no_surplus(surplus).await {
                 Ok(()) => tracing::info!(of = what, "no object has more copies than n_val says"),
-                Err(error) => tracing::warn!(of = what, %error, "copies were removed, which can't be noted"),
+                Err(error) => tracing::warn!(of = what, %error, "replicas were removed, but that cannot be recorded"),
             },
             Ok(left) => {
                 tracing::info!(
                     of = what,
                     left,
-                    "some objects still have too many copies; they are tried again"
+                    "some objects still have too many replicas; retrying"
                 );
             }
             Err(error) => {
-                tracing::warn!(of = what, %error, "copies can't be removed now; they are tried again");
+                tracing::warn!(of = what, %error, "cannot remove replicas now; retrying");
             }
         }
     }

@@ -48,7 +48,7 @@ enum End {
     Closed,
     #[error("the node is stopping")]
     Stopping,
-    #[error("idle for long, and another client needs the place")]
+    #[error("closed while idle to admit another client")]
     Idle,
     #[error("the client took too long to send a request or to take an answer")]
     Slow,
@@ -59,7 +59,7 @@ enum End {
     #[error("connection lost: {0}")]
     Lost(#[from] io::Error),
     #[error(
-        "bytes came between the wish for TLS and its beginning, which anybody on the way could have added"
+        "plaintext arrived between STARTTLS and the TLS handshake, and may have been injected"
     )]
     Smuggled,
     #[error("too many wrong logins")]

@@ -83,7 +83,7 @@ impl Tls {
             describe_gauge!(
                 expires,
                 Unit::Seconds,
-                "How long the certificate for clients is still valid; below 0 once it has ended"
+                "Remaining validity of the certificate presented to clients; negative once it has expired"
             );
             describe_gauge!(
                 fails,

@@ -56,7 +56,7 @@ pub(crate) async fn serve(
     let asked = if kind & LINKED == 0 { Bytes::new() } else { take_bytes(&mut body).ok_or_else(bad)? };
     let kind = kind & !LINKED;
     if !are_all_asked(shared, &asked) {
-        return Err(Failure::because(FailureCode::NotReady, "a linked cluster may have something older"));
+        return Err(Failure::because(FailureCode::NotReady, "a linked cluster may hold an older replica"));
     }
     let failed = |error| Failure::because(FailureCode::StoreFailed, error);
     let me = topology.me().store;

@@ -159,7 +159,7 @@ impl DataDirError {
                 named => named,
             },
             DurableError::NotOurs { path } => {
-                Self::Damaged { path, what: "it is something else than a file of Rondel".to_owned() }
+                Self::Damaged { path, what: "it is not a Rondel file".to_owned() }
             }
             DurableError::OtherRelease { path } => Self::OtherRelease { path },
             DurableError::Damaged { path, what } => Self::Damaged { path, what },

@@ -72,8 +72,8 @@ pub enum JoinRefusal {
     WrongSecret,
     /// The cluster is formed, and the responder's release can't add members to it.
     #[error(
-        "the cluster `{cluster}` has been formed with its {members} members, and adding nodes to a formed cluster is not \
-         available in this release: form a new cluster with as many members as it is to have"
+        "the cluster `{cluster}` has been formed with its {members} members, and the member that answered runs an \
+         earlier release, which cannot add nodes: upgrade the cluster first"
     )]
     Formed {
         /// The cluster's name.

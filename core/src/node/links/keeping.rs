@@ -248,7 +248,7 @@ impl Node {
             };
             let made = properties.change(name, to).await;
             made.map_err(|error| Failure::because(FailureCode::NotReady, error))?;
-            tracing::info!(set = set.name, "made as the linked cluster has it");
+            tracing::info!(set = set.name, "created to match the linked cluster");
         }
         remarks.truncate(REMARKS_MAX);
         Ok(remarks)

@@ -78,7 +78,7 @@ pub(super) async fn run(shared: Arc<Shared>, teller: Teller) {
         match heard {
             Ok(written) => shared.requests.watches.tell(teller, &written),
             Err(error) => {
-                tracing::debug!(node = %teller.0, %error, "a node does not tell which keys are written");
+                tracing::debug!(node = %teller.0, %error, "a node does not report written keys");
                 shared.requests.watches.lose(teller);
                 (session, begins, news) = (shared.env.random_u64(), true, None);
                 shared.env.sleep(TRY_AGAIN).await;

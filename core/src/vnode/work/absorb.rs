@@ -80,8 +80,8 @@ impl Lane {
             self.context.metrics.foreign_dots.increment(1);
             tracing::error!(
                 service = service.name,
-                "a replica knows of writes under this node's name that this node has not issued: a row was rolled back, \
-                 a copy of this node runs, or a client sent a context that it was not given; going on under a new name"
+                "a replica holds dots of this node that it never issued: a row was rolled back, a copy of this node is \
+                 running, or a client sent a forged context; continuing with a new actor"
             );
         }
         more

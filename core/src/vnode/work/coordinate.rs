@@ -120,7 +120,7 @@ impl Lane {
                     service = service.name,
                     message = name,
                     said,
-                    "a handler panicked; its vnode is made anew"
+                    "a handler panicked; recreating its vnode"
                 );
                 // Report a refusal: the handler's writes were discarded, so the outcome is certain.
                 Err(Failure::because(

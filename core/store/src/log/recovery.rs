@@ -155,7 +155,7 @@ pub(crate) fn recover(
         tracing::error!(
             from = loss.from,
             durable = loss.durable,
-            "acknowledged writes are missing from the store's log: what it held comes back from the other replicas"
+            "acknowledged writes are missing from the store's log; they will be rebuilt from other replicas"
         );
     }
     let recovery = Recovery { lost_values, ..replay.recovery };
@@ -433,8 +433,8 @@ fn lost_values(live: &LiveValues, segments: &Segments, is_kept: impl Fn(u64) -> 
     if lost > 0 {
         tracing::error!(
             segments = lost,
-            "files of the log are missing in which rows have their values: the rows are damaged, and come back from the \
-             other replicas as they are found"
+            "log segments with live values are missing; the affected \
+             rows are repaired from other replicas as they are found"
         );
     }
     lost

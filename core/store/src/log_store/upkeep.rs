@@ -117,7 +117,7 @@ impl Log {
         if self.serving.block(count).await? {
             tracing::error!(
                 number,
-                "the sums or totals of a file of rows were wrong, and are right again: its disk may be failing"
+                "corrected wrong hashes or totals in a data file; the disk may be failing"
             );
         }
         self.pause(self.serving.env.now() - began, self.room()).await;
@@ -192,7 +192,7 @@ impl Log {
         counts.compactions.fetch_add(1, Relaxed);
         counts.compacted_bytes.fetch_add(before.saturating_sub(after), Relaxed);
         counts.file_bytes.store(files.bytes(), Relaxed);
-        tracing::info!(number, before, after, "a file of rows has been compacted");
+        tracing::info!(number, before, after, "compacted a data file");
         Ok(())
     }
 
@@ -224,7 +224,7 @@ impl Log {
         number: usize,
         error: &CompactionError,
     ) -> Result<(), StoreError> {
-        tracing::warn!(number, %error, "a file of rows can't be compacted; the next start tries again");
+        tracing::warn!(number, %error, "cannot compact a data file; the next start tries again");
         upkeep.last[number] = Last { file_bytes_min: u64::MAX, live_bytes: 0 };
         self.remove_unfinished(files, number, || ()).await
     }
@@ -249,7 +249,7 @@ impl Log {
             Ok(of.remove_unfinished(&*disk, number))
         };
         if let Err(error) = self.serving.block(remove).await? {
-            tracing::warn!(%error, "what there is of the new file can't be removed; the next start tries again");
+            tracing::warn!(%error, "cannot remove the partial new file; the next start tries again");
         }
         Ok(())
     }

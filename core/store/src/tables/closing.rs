@@ -43,7 +43,7 @@ impl<T> Drop for Closing<T> {
         }) {
             tracing::error!(
                 what,
-                "a damaged file of rows did not close cleanly; nothing that is durable is lost by it"
+                "a corrupt data file did not close cleanly; no durable data is lost"
             );
         }
     }
