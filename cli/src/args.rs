@@ -1,4 +1,4 @@
-//! The command line: what every command shares, and the list of commands. Each command's own flags are beside it.
+//! Command-line parsing: the global flags and the list of commands. Each command's module defines its own flags.
 
 use crate::{
     commands::{
@@ -90,15 +90,15 @@ pub(crate) enum Command {
     Help(manual::Help),
 }
 
-/// The command line, with all that its help says.
+/// Returns the clap definition, including the examples of its help.
 pub(crate) fn command() -> clap::Command {
     examples::add(Arguments::command(), "rondel")
 }
 
-/// What a command line asks for.
+/// Parses a command line.
 ///
 /// # Errors
-/// It can't be understood, or asks for help.
+/// It is invalid, or requests help.
 pub(crate) fn parse(
     words: impl IntoIterator<Item = impl Clone + Into<OsString>>,
 ) -> Result<Arguments, clap::Error> {
@@ -107,8 +107,8 @@ pub(crate) fn parse(
     Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
-/// Lets flags take their values from variables that have one. `RONDEL_FORMAT= rondel status` asks for nothing, like an
-/// empty variable in a compose file; clap takes it for a value that is missing.
+/// Ignores empty environment variables, as in `RONDEL_FORMAT= rondel status` or in a compose file. Clap would report a
+/// missing value.
 fn without_empty(command: clap::Command, variable: &dyn Fn(&OsStr) -> Option<OsString>) -> clap::Command {
     let is_empty = |name: &OsStr| variable(name).is_some_and(|value| value.is_empty());
     command

@@ -1,4 +1,4 @@
-//! The file by which programs find the nodes of a cluster that `rondel dev` runs: `cluster.json` in its folder.
+//! Node discovery for a local cluster: the `cluster.json` that `rondel dev` writes into its directory.
 
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
@@ -7,43 +7,43 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The folder of a cluster whose commands name none.
+/// The default directory of a local cluster.
 pub(crate) const DIR_DEFAULT: &str = "rondel-dev";
 
-/// What `cluster.json` says.
+/// The contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterFile {
     /// The nodes in order.
     pub(crate) nodes: Vec<ClusterFileNode>,
 }
 
-/// What `cluster.json` says of one node.
+/// One node's entry in `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterFileNode {
     /// Its name.
     pub(crate) name: String,
-    /// Its process, unless it is stopped.
+    /// Its process id, unless it is stopped.
     pub(crate) pid: Option<u32>,
     /// Its data directory.
     pub(crate) dir: PathBuf,
-    /// Where Protocol Buffers clients connect, as `host:port`.
+    /// Its Protocol Buffers listener, as `host:port`.
     pub(crate) pb: String,
-    /// Where administrators connect, as `host:port`.
+    /// Its admin listener, as `host:port`.
     pub(crate) admin: String,
-    /// Where HTTP clients connect, as `host:port`, if anywhere.
+    /// Its HTTP listener, if any, as `host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<String>,
 }
 
-/// Where `cluster.json` is.
+/// Returns the path of `cluster.json`.
 pub(crate) fn cluster_file(dir: &Path) -> PathBuf {
     dir.join("cluster.json")
 }
 
-/// What `cluster.json` says, if there is one.
+/// Reads `cluster.json`, if it exists.
 ///
 /// # Errors
-/// It can't be read, or is none.
+/// It is unreadable or invalid.
 pub(crate) fn read_cluster_file(dir: &Path) -> anyhow::Result<Option<ClusterFile>> {
     let path = cluster_file(dir);
     match fs::read(&path) {

@@ -19,7 +19,7 @@ pub(crate) struct Flags {
     pub(crate) set: Vec<String>,
 }
 
-/// Reads file, environment and `--set`, without judging them.
+/// Reads the file, the environment and `--set`, without validating them.
 ///
 /// # Errors
 /// The file can't be read.

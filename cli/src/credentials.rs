@@ -1,5 +1,4 @@
-//! Who the user of a command is, to a cluster with security. It comes from the environment, which other users of the
-//! machine do not see.
+//! Client credentials. They come from the environment, which other users of the machine cannot read.
 
 use crate::failure::Advise;
 use anyhow::{Context, ensure};
@@ -9,21 +8,21 @@ use std::{env, path::PathBuf};
 
 /// The user's name.
 const USER: &str = "RONDEL_USER";
-/// Its password, or the file that has it.
+/// The password, or the file that contains it.
 const PASSWORD: &str = "RONDEL_PASSWORD";
 const PASSWORD_FILE: &str = "RONDEL_PASSWORD_FILE";
-/// The certificates of the authorities that know the servers.
+/// The CA certificates with which servers are verified.
 const CA: &str = "RONDEL_CA";
 /// The user's certificate and key, in place of a password.
 const CERTIFICATE: &str = "RONDEL_CERTIFICATE";
 
-/// What the environment says of the user.
+/// The credentials found in the environment.
 #[derive(Default)]
 pub(crate) struct Credentials {
     pub(crate) user: Option<String>,
     pub(crate) password: String,
     pub(crate) certificate: Option<Vec<u8>>,
-    /// Without it nothing is encrypted.
+    /// The CA certificates. Without them, TLS is not used.
     pub(crate) authorities: Option<Vec<u8>>,
 }
 
@@ -49,7 +48,7 @@ pub(crate) fn tls_advice() -> String {
     format!("see that {CA} names the authorities of this cluster: `rondel security ca` prints them")
 }
 
-/// Reads them.
+/// Reads the credentials from the environment.
 ///
 /// # Errors
 /// A file can't be read.
@@ -73,7 +72,7 @@ pub(crate) fn read() -> anyhow::Result<Credentials> {
     Ok(Credentials { user: said(USER), password, certificate: file(CERTIFICATE)?, authorities: file(CA)? })
 }
 
-/// The login for Protocol Buffers servers; none if the environment names no user.
+/// Returns the credentials for Protocol Buffers servers, or `None` if the environment names no user.
 ///
 /// # Errors
 /// A file can't be read, or something is missing.

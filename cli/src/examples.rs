@@ -134,7 +134,7 @@ rondel man ~/.local/share/man/man1
 rondel help kv get
 "#;
 
-/// Adds the examples to a command, whose words are `path`, and to all below it.
+/// Adds the examples to the command at `path` and to all its subcommands.
 pub(crate) fn add(command: Command, path: &str) -> Command {
     let below: Vec<String> = command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
     let own: String =
@@ -161,7 +161,7 @@ mod tests {
     use crate::args::{self, Arguments};
     use clap::CommandFactory;
 
-    /// The words that a shell makes of a line; what it is fed and where its output goes is the shell's own.
+    /// Splits a line into words like a shell, without its redirections.
     fn words(line: &str) -> Vec<String> {
         let line = line.split(" > ").next().and_then(|line| line.split(" < ").next()).unwrap();
         let quoted = line.split('\'').enumerate();

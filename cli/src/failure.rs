@@ -1,30 +1,29 @@
-//! How a command fails: an error chain, with a kind for programs, and with advice where there is something that the user can
-//! do.
+//! Command errors: an error chain, a kind that determines the exit code, and optional advice for the user.
 
 use serde::{Deserialize, Serialize};
 use std::{error::Error, fmt};
 
-/// What kind of failure it is. Scripts tell them by the exit code, programs by the word in JSON.
+/// The category of a failure, reported as the exit code and as `code` in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
     /// Anything else.
     #[default]
     Failed,
-    /// The command line can't be understood.
+    /// The command line is invalid.
     Usage,
-    /// An object has several values where one was asked for.
+    /// The object has siblings, but a single value was requested.
     SeveralValues,
-    /// There is nothing under this name.
+    /// The named key or resource does not exist.
     NotFound,
-    /// Nobody answers, or too few nodes are up for it: the same may succeed later.
+    /// No server responds, or too few nodes are up. A retry may succeed.
     Unavailable,
-    /// The user has ended it.
+    /// The user interrupted the command.
     Interrupted,
 }
 
 impl Kind {
-    /// How the process ends.
+    /// Returns the process's exit code.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
             Self::Failed => 1,
@@ -32,13 +31,13 @@ impl Kind {
             Self::SeveralValues => 3,
             Self::NotFound => 4,
             Self::Unavailable => 5,
-            // As shells tell the end by Ctrl-C.
+            // The shell convention for SIGINT.
             Self::Interrupted => 130,
         }
     }
 }
 
-/// An error with its kind, and the next step for whoever reads it. It displays as the error that it wraps.
+/// An error with a kind and advice. It displays as the error that it wraps.
 #[derive(Debug)]
 struct Advised {
     kind: Kind,
@@ -58,9 +57,9 @@ impl Error for Advised {
     }
 }
 
-/// Adds to a result's error what helps its reader.
+/// Adds advice to a result's error.
 pub(crate) trait Advise<T> {
-    /// Says what to do about the error. Its kind stays.
+    /// Attaches advice to the error, which keeps its kind.
     fn advise(self, advice: impl FnOnce() -> String) -> anyhow::Result<T>;
 }
 
@@ -80,17 +79,17 @@ pub(crate) fn failure(message: impl fmt::Display, advice: impl Into<String>) -> 
     failure_of(Kind::Failed, message, advice)
 }
 
-/// The same, of a kind.
+/// Like `failure`, with a specific kind.
 pub(crate) fn failure_of(kind: Kind, message: impl fmt::Display, advice: impl Into<String>) -> anyhow::Error {
     Advised { kind, advice: advice.into(), cause: anyhow::Error::msg(message.to_string()) }.into()
 }
 
-/// The kind of an error, at whatever depth it was said.
+/// Returns the kind recorded anywhere in an error's chain.
 pub(crate) fn kind(error: &anyhow::Error) -> Kind {
     advised(error).map_or(Kind::Failed, |advised| advised.kind)
 }
 
-/// The advice that came with an error, at whatever depth.
+/// Returns the advice recorded anywhere in an error's chain.
 pub(crate) fn advice(error: &anyhow::Error) -> Option<&str> {
     Some(&advised(error)?.advice)
 }

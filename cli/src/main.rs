@@ -1,4 +1,4 @@
-//! Rondel's one binary: a node, a local cluster, a client, a bench.
+//! The `rondel` binary: a server node, a local cluster, a client and a benchmark.
 //!
 //! It is the only part of the project that prints, reads the environment or ends the process. The
 //! exit code is 0 if all went well; [`failure::Kind`] has the others.
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
             Output::new(format_of(&words)).usage_error(&error);
             return ExitCode::from(Kind::Usage.exit_code());
         }
-        // Help and version are what was asked for; a closed standard output is no failure either.
+        // Help and version output count as success, even if standard output is closed.
         Err(help) => {
             let _ = help.print();
             return ExitCode::SUCCESS;
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether the reader of our output has seen enough, as `head` does.
+/// Whether the error is a broken pipe, as when the output goes to `head`.
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     kind == Some(io::ErrorKind::BrokenPipe)

@@ -1,26 +1,26 @@
-//! The allocator, and what it keeps for threads that rest.
+//! The global allocator, and the release of memory cached by idle threads.
 
 use std::{
     cell::Cell,
     time::{Duration, Instant},
 };
 
-/// A node lives on small messages that one thread allocates and another frees.
+/// mimalloc suits a node's pattern of small messages that one thread allocates and another frees.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How often a thread looks whether it rests.
+/// How often a thread checks whether it is idle.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// It rests if it had nothing to do at most so often in between: a busy one waits thousands of times a second.
+/// A thread is idle if it parked at most this often between checks. A busy one parks thousands of times a second.
 const PARKED_AT_MOST: u32 = 3_000;
 
 thread_local! {
-    /// When this thread has looked last, and how often it had nothing to do since.
+    /// The time of this thread's last check, and how often it has parked since.
     static PARKED: Cell<(Option<Instant>, u32)> = const { Cell::new((None, 0)) };
 }
 
-/// Has the system give this process memory in small pages only. The allocator asks for pages of 2 MiB. The system makes them
-/// whole again, in the background, where only a part is in use, so a node at rest would grow by what it has given back.
+/// Disables transparent huge pages. The allocator requests 2 MiB pages, and the kernel reassembles partly used ones in
+/// the background, so an idle node would regain the memory that it has released.
 pub(crate) fn in_small_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
@@ -28,8 +28,8 @@ pub(crate) fn in_small_pages() {
     }
 }
 
-/// Called by each thread of a node when it has nothing to do. What others free of a thread's memory is of use to that
-/// thread alone, and goes back to the system only when that thread looks for it: one that rests does so here.
+/// The park hook of a node's threads. Memory freed by other threads returns to the allocating thread's heap, and only
+/// that thread can release it to the system. An idle thread does so here.
 pub(crate) fn on_thread_park() {
     #[expect(
         clippy::disallowed_methods,
@@ -48,7 +48,7 @@ pub(crate) fn on_thread_park() {
     });
 }
 
-/// Gives the system what this thread's part of the allocator holds and does not use.
+/// Releases the unused memory of this thread's heap to the system.
 #[expect(unsafe_code, reason = "no library has a safe function for it")]
 fn collect() {
     // SAFETY: it has no preconditions, and touches no memory that is in use.

@@ -1,7 +1,7 @@
-//! What the user sees: reports on standard output, errors on standard error, as text or as JSON.
+//! Command output as text or JSON: reports on standard output, errors on standard error.
 //!
-//! A report is one value that can be written either way. In JSON it is one line, so that every command can feed
-//! another program; an error is `{"error": {"code", "message", "advice"}}` with its [`Kind`].
+//! In JSON, a report is one line, so that every command can be piped into another program. An error is `{"error":
+//! {"code", "message", "advice"}}` with its [`Kind`].
 
 pub(crate) use crate::width::{Table, wrapped};
 pub(crate) use rondel_admin::escape::{shell_word, visible};
@@ -25,9 +25,9 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Something that a command has to tell.
+/// A command's result, printable as text or JSON.
 pub(crate) trait Report: Serialize {
-    /// Writes it for people, each line ended.
+    /// Writes the text form, ending each line with a newline.
     fn text(&self, out: &mut dyn Write) -> io::Result<()>;
 }
 
@@ -43,7 +43,7 @@ impl Output {
         Self { format }
     }
 
-    /// Whether programs read this.
+    /// Whether the format is JSON.
     pub(crate) fn is_json(&self) -> bool {
         self.format == Format::Json
     }
@@ -69,10 +69,10 @@ impl Output {
         out.flush()
     }
 
-    /// Tells people how things go, on standard error; programs are not told.
+    /// Writes a progress note to standard error, except in JSON mode.
     pub(crate) fn note(&self, text: impl fmt::Display) {
         if !self.is_json() {
-            // There is no one left to tell if standard error is closed.
+            // A failure to write to standard error cannot be reported.
             let _ = writeln!(io::stderr().lock(), "{}", visible(text.to_string().as_bytes()));
         }
     }
@@ -132,7 +132,7 @@ impl Output {
     }
 }
 
-/// The error with its causes, each said once: many errors quote their cause themselves.
+/// Formats an error and its causes, skipping causes that an outer message already quotes.
 pub(crate) fn message(error: &anyhow::Error) -> String {
     let mut message = String::new();
     for cause in error.chain().map(ToString::to_string) {

@@ -1,8 +1,7 @@
 //! The clock, timers, threads and signals of the client commands.
 //!
-//! Nodes take all of these from [`rondel_core::env::Env`], so that they can be simulated; a client command is no part
-//! of a node and is tested against real sockets. This is the one module of the binary that goes to tokio and the
-//! operating system directly for them.
+//! Nodes get these from [`rondel_core::env::Env`], so that they can be simulated. Client commands are tested against
+//! real sockets instead, and only this module of the binary gets them directly from tokio and the operating system.
 
 #![expect(clippy::disallowed_methods, reason = "clients are not simulated; nodes never come here")]
 
@@ -13,23 +12,23 @@ use std::{
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The time was up first.
+/// The error of a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("timeout")]
 pub(crate) struct Elapsed;
 
-/// A clock that never goes back.
+/// Reads the monotonic clock.
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Milliseconds since 1970, by a clock that people may set.
+/// Returns the wall-clock time in milliseconds since the Unix epoch.
 pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Ready after `delay`, to the millisecond.
+/// Completes after `delay`, with millisecond resolution.
 pub(crate) async fn sleep(delay: Duration) {
     tokio::time::sleep(delay).await;
 }
@@ -47,31 +46,31 @@ pub(crate) fn block_until(at: Instant) {
 /// Runs `work` on a thread of its own.
 ///
 /// # Errors
-/// The operating system has no more threads.
+/// The thread cannot be spawned.
 pub(crate) fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
     thread::Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// A runtime on the calling thread: what a client command needs, without wakeups across threads.
+/// Creates a current-thread runtime, which spares client commands cross-thread wakeups.
 ///
 /// # Errors
-/// The operating system gives no event queue.
+/// The operating system cannot create an event queue.
 pub(crate) fn single_threaded() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// From now on Ctrl-C ends what this program has started, and not the program itself.
+/// Makes Ctrl-C terminate only child processes, and not this one.
 ///
 /// # Errors
-/// The operating system does not tell of it.
+/// The signal handler cannot be installed.
 pub(crate) fn survive_interrupts() -> io::Result<()> {
     let runtime = single_threaded()?;
     let _context = runtime.enter();
-    // The system's own way is gone for good once somebody has listened.
+    // Tokio never restores the default action once a handler is installed.
     signal(SignalKind::interrupt()).map(drop)
 }
 
-/// The ways in which a user ends a program.
+/// The signals that request termination.
 pub(crate) struct Ends {
     interrupt: Signal,
     terminate: Signal,
@@ -79,10 +78,10 @@ pub(crate) struct Ends {
 }
 
 impl Ends {
-    /// From now on they end nothing by themselves.
+    /// Installs handlers, so that these signals no longer terminate the process.
     ///
     /// # Errors
-    /// The operating system does not tell.
+    /// A handler cannot be installed.
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -91,7 +90,7 @@ impl Ends {
         })
     }
 
-    /// The user wants the program to end.
+    /// Completes at the next termination signal.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             biased;

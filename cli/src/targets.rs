@@ -1,5 +1,5 @@
-//! Which servers a client command talks to: those that the user names, or those of a local cluster. A flag goes before the
-//! environment, whichever of the two it names.
+//! Server selection for client commands: explicit addresses, or the nodes of a local cluster. A flag for either
+//! overrides the environment.
 
 use crate::{
     admin_client,
@@ -14,11 +14,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Where Protocol Buffers clients connect, if nothing else is known: the default of `listen.pb`.
+/// The fallback Protocol Buffers address: the default of `listen.pb`.
 const PB_DEFAULT: &str = "127.0.0.1:8087";
-/// Where administrators connect, if nothing else is known: the default of `listen.admin`.
+/// The fallback admin address: the default of `listen.admin`.
 const ADMIN_DEFAULT: &str = "127.0.0.1:8093";
-/// The environment variables that name them.
+/// The environment variables for Protocol Buffers and admin addresses.
 const PB_VARIABLE: &str = "RONDEL_HOSTS";
 const ADMIN_VARIABLE: &str = "RONDEL_ADMIN";
 /// The environment variable without which a command cannot use TLS.
@@ -67,7 +67,7 @@ impl PbHosts {
     /// The servers, at least one.
     ///
     /// # Errors
-    /// An address is none, or the local cluster that was named does not run.
+    /// An address is invalid, or the named local cluster is not running.
     pub(crate) fn resolve(&self) -> anyhow::Result<Vec<String>> {
         let named = named(&self.hosts, &self.local, env::var(PB_VARIABLE).ok());
         if let Some((scheme, _)) = named.iter().find_map(|host| host.split_once("://")) {
@@ -83,7 +83,7 @@ impl PbHosts {
 }
 
 impl AdminHosts {
-    /// Those of the local cluster in this folder.
+    /// Selects the admin listeners of the local cluster in `dir`.
     pub(crate) fn of_local(dir: &Path) -> Self {
         Self { admin: Vec::new(), local: LocalCluster { dir: Some(dir.to_owned()) } }
     }
@@ -93,7 +93,7 @@ impl AdminHosts {
     /// # Errors
     /// As [`PbHosts::resolve`], or the user's credentials or timeout can't be used.
     pub(crate) fn resolve(&self) -> anyhow::Result<Vec<String>> {
-        // Found later, a wrong variable would make every node look unreachable.
+        // Check the environment now, or an invalid variable would make every node look unreachable.
         admin_client::from_environment()?;
         let has_ca = env::var_os(CA_VARIABLE).is_some_and(|path| !path.is_empty());
         let named: anyhow::Result<Vec<_>> =
@@ -117,7 +117,7 @@ impl AdminHosts {
     }
 }
 
-/// The servers that the user names, if any: in the environment only if no flag says where to go.
+/// Returns the explicit addresses, if any. The environment applies only if no flag selects servers.
 fn named(flag: &[String], local: &LocalCluster, variable: Option<String>) -> Vec<String> {
     let variable = variable.filter(|_| flag.is_empty() && local.dir.is_none()).unwrap_or_default();
     let of_variable = variable.split(',').map(str::trim).filter(|host| !host.is_empty()).map(str::to_owned);

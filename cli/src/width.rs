@@ -6,7 +6,7 @@
 use console::{Alignment, Term, measure_text_width, pad_str, truncate_str};
 use std::io::{self, IsTerminal, Write};
 
-/// No terminal that people read is narrower.
+/// The narrowest width that output is fitted to.
 const WIDTH_MIN: usize = 20;
 
 /// The terminal's width in columns, or `None` if standard output is not a terminal.
@@ -18,7 +18,7 @@ fn width() -> Option<usize> {
     Some(usize::from(columns).max(WIDTH_MIN))
 }
 
-/// Text with something before each of its lines, which are as long as the terminal lets them be.
+/// Wraps `text` to the terminal's width, and prefixes each line with `indent`.
 pub(crate) fn wrapped(text: &str, indent: &str) -> String {
     wrapped_to(width(), text, indent)
 }
@@ -48,19 +48,19 @@ fn push(lines: &mut [String], text: &str) {
     }
 }
 
-/// Rows under headings, in columns as wide as their widest cell; numbers belong to the right.
+/// A table whose columns are as wide as their widest cell. Numbers are right-aligned.
 pub(crate) struct Table {
     headings: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// No rows yet.
+    /// Creates an empty table.
     pub(crate) fn new(headings: impl IntoIterator<Item = &'static str>) -> Self {
         Self { headings: headings.into_iter().collect(), rows: Vec::new() }
     }
 
-    /// One more row, of as many cells as there are headings.
+    /// Appends a row, which must have one cell per heading.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
@@ -126,14 +126,14 @@ impl Table {
         Ok(())
     }
 
-    /// A row under its first cell, with the headings of the others.
+    /// Writes a row that is too wide: its first cell, and below it the other cells with their headings.
     fn write_apart(&self, row: &[String], width: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
         let mut cells = row.iter().zip(&self.headings);
         if let Some((first, _)) = cells.next() {
             writeln!(out, "{}", wrapped_to(width, first, ""))?;
         }
         let told = cells.filter(|(cell, _)| !cell.is_empty());
-        // What belongs together stays in one line, if there is room.
+        // Non-breaking spaces keep each heading on one line with its cell.
         let told =
             told.map(|(cell, heading)| format!("{} {cell}", heading.to_lowercase()).replace(' ', "\u{a0}"));
         let line = wrapped_to(width, &told.collect::<Vec<_>>().join("; "), "  ");

@@ -56,7 +56,7 @@ impl Bucket {
     }
 
     /// Writes a value that replaces the values in the causal context. Concurrent writes remain as siblings. Returns the
-    /// resulting object, whose context serves for the next write.
+    /// new causal context, for the next write.
     ///
     /// # Errors
     /// [`Error`]. A write that missed its quorum may still have reached some replicas.

@@ -1,4 +1,4 @@
-//! `rondel bucket-type`: what holds for groups of buckets. Its subcommands are those of `riak-admin bucket-type`.
+//! `rondel bucket-type`: manages bucket types and their properties, with the subcommands of `riak-admin bucket-type`.
 
 use super::cluster::{change, get};
 use crate::{
@@ -50,7 +50,7 @@ pub(crate) struct Properties {
     hosts: AdminHosts,
 }
 
-/// What has been done to a type.
+/// The result of changing a bucket type.
 #[derive(Serialize)]
 struct Done {
     name: String,
@@ -70,7 +70,7 @@ impl Report for Done {
 
 const CREATED: &str = "created";
 
-/// Asks a node, or has it change something.
+/// Runs a `rondel bucket-type` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match command {
@@ -143,10 +143,10 @@ async fn one(hosts: &AdminHosts, name: &str) -> anyhow::Result<BucketType> {
     })
 }
 
-/// Reads what stands behind the name: objects and assignments, the later ones winning.
+/// Parses properties from JSON objects and assignments. Later ones override earlier ones.
 fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
     let mut all = Map::new();
-    // Scripts for Riak give an empty one: `riak-admin bucket-type create NAME ""`.
+    // Riak scripts pass an empty argument: `riak-admin bucket-type create NAME ""`.
     for word in words.iter().filter(|word| !word.trim().is_empty()) {
         if word.trim_start().starts_with('{') {
             let json: Value = serde_json::from_str(word).map_err(|error| {

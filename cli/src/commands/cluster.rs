@@ -1,4 +1,4 @@
-//! `rondel cluster`: the members of a cluster, and changes of them: seen first, then done.
+//! `rondel cluster`: cluster membership. Lists members, and stages, plans and commits changes.
 
 use crate::{
     admin_client,
@@ -146,7 +146,7 @@ pub(crate) struct Replicas {
     hosts: AdminHosts,
 }
 
-/// Something was staged.
+/// The result of staging a change.
 #[derive(Serialize)]
 struct Staged {
     staged: Wish,
@@ -165,7 +165,7 @@ impl Report for Staged {
     }
 }
 
-/// A plan that takes place.
+/// A committed plan.
 #[derive(Serialize)]
 struct Committed {
     committed: Plan,
@@ -178,7 +178,7 @@ impl Report for Committed {
     }
 }
 
-/// Something was done.
+/// The confirmation of a command without other output.
 #[derive(Serialize)]
 struct Done {
     done: &'static str,
@@ -190,7 +190,7 @@ impl Report for Done {
     }
 }
 
-/// Asks a node, and shows what it says.
+/// Runs a `rondel cluster` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match command {
@@ -248,7 +248,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     })
 }
 
-/// Gives nodes that have joined their share, and shows it. What an operator has staged is left for them to commit.
+/// Plans and commits the joining nodes, and prints the plan. If an operator has staged other changes, it only plans.
 pub(super) async fn plan_and_commit(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
     let plan: Plan = change(hosts, "/v1/cluster/plan", &json!({})).await?;
     if !plan.staged.is_empty() {
@@ -265,12 +265,12 @@ async fn stage(hosts: &AdminHosts, staged: Wish, output: Output) -> anyhow::Resu
     Ok(output.report(&Staged { staged, withdrawn: answer["withdrawn"] == true })?)
 }
 
-/// What the first node that can says.
+/// Sends a GET request, with failover between the hosts.
 pub(super) async fn get<T: DeserializeOwned>(hosts: &AdminHosts, path: &str) -> anyhow::Result<T> {
     first(hosts, path, async |host: &str| admin_client::get(host, path).await).await
 }
 
-/// Has the first node that can change something.
+/// Sends a POST request, with failover between the hosts.
 pub(super) async fn change<T: DeserializeOwned>(
     hosts: &AdminHosts,
     path: &str,
@@ -279,7 +279,7 @@ pub(super) async fn change<T: DeserializeOwned>(
     first(hosts, path, async |host: &str| admin_client::post(host, path, body).await).await
 }
 
-/// One that is starting, or hears too few others, can't; another may.
+/// Tries the hosts in order, since a node that is starting or partitioned cannot answer.
 async fn first<T: DeserializeOwned>(
     hosts: &AdminHosts,
     path: &str,

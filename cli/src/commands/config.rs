@@ -1,4 +1,4 @@
-//! `rondel config`: check a configuration, show what it amounts to, describe the keys.
+//! `rondel config`: validates a configuration, prints its effective values, and describes the keys.
 
 use crate::{
     config::{self, Flags},

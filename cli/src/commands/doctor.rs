@@ -1,4 +1,4 @@
-//! `rondel doctor`: what is wrong with a cluster, and what to do, the worst first.
+//! `rondel doctor`: cluster diagnostics. Lists findings with their remedies, most severe first.
 
 use super::status;
 use crate::{
@@ -20,7 +20,7 @@ pub(crate) struct Options {
     hosts: AdminHosts,
 }
 
-/// What was found.
+/// The findings for a cluster.
 #[derive(Serialize)]
 struct Diagnosis {
     findings: Vec<Finding>,
@@ -35,7 +35,7 @@ impl Report for Diagnosis {
     }
 }
 
-/// Reports all findings, and fails if somebody has to act on one.
+/// Reports all findings, and fails if any requires action.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let findings = match rt::single_threaded()?.block_on(status::status_of(&options.hosts)) {
         Ok(told) => told.findings,

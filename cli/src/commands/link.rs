@@ -1,4 +1,4 @@
-//! `rondel link`: clusters that keep each other equal.
+//! `rondel link`: manages cross-cluster replication.
 
 use super::{cluster, kv::name};
 use crate::{
@@ -23,7 +23,7 @@ use std::{
     path::Path,
 };
 
-/// The largest limit.
+/// The largest bandwidth limit.
 const MIB_MAX: u64 = 100_000;
 
 /// Shows all links, or changes one.
@@ -85,7 +85,7 @@ struct Offer {
 }
 
 impl Offer {
-    /// What is to travel; everything if nothing is named.
+    /// Returns the bucket types and buckets to replicate. An empty list means all.
     fn only(&self) -> anyhow::Result<Vec<String>> {
         let types = self.types.iter().map(|kind| Ok(part_name(&name(kind, false)?, None)));
         let buckets = self.buckets.iter().map(|given| {
@@ -142,7 +142,7 @@ struct Accept {
     hosts: AdminHosts,
 }
 
-/// What became of a link.
+/// The result of changing a replication link.
 #[derive(Serialize)]
 struct Changed {
     link: String,
@@ -167,7 +167,7 @@ impl Report for Linked {
     }
 }
 
-/// Does it.
+/// Runs a `rondel link` subcommand.
 pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match options.change {

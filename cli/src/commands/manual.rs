@@ -1,4 +1,4 @@
-//! What the command line says of itself: help, man pages, completions. All of it comes from [`args::command`].
+//! Help, man pages and shell completions, all generated from [`args::command`].
 
 use crate::{
     args,
@@ -55,7 +55,7 @@ impl From<Shell> for clap_complete::Shell {
 pub(crate) fn help(options: &Help) -> anyhow::Result<()> {
     let mut root = args::command();
     let text = find(&mut root, &options.command)?.render_long_help();
-    // As clap prints it: in colour for a terminal that has any.
+    // Like clap, use colour only on a terminal.
     let styled = io::IsTerminal::is_terminal(&io::stdout()) && std::env::var_os("NO_COLOR").is_none();
     let text = if styled { text.ansi().to_string() } else { text.to_string() };
     Ok(io::stdout().lock().write_all(text.as_bytes())?)
@@ -78,12 +78,12 @@ fn find<'a>(root: &'a mut Command, words: &[String]) -> anyhow::Result<&'a mut C
     Ok(command)
 }
 
-/// Prints the first page of the manual, or writes all pages into a folder.
+/// Prints the main man page, or writes all pages into a directory.
 pub(crate) fn man(options: &Man) -> anyhow::Result<()> {
     let Some(dir) = &options.dir else {
         return Ok(clap_mangen::Man::new(args::command()).render(&mut io::stdout().lock())?);
     };
-    // `man` is a command too, but more likely the name of a folder.
+    // `man` is also a command, but more likely the name of a directory.
     if let Some(word) = dir.to_str().filter(|word| *word != "man" && !dir.exists())
         && args::command().find_subcommand(word).is_some()
     {
@@ -98,7 +98,7 @@ pub(crate) fn man(options: &Man) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write the manual to {}", dir.display()))
 }
 
-/// Prints a script that a shell reads to complete what its user types.
+/// Prints a shell completion script.
 pub(crate) fn completions(options: &Completions) -> anyhow::Result<()> {
     let mut script: Vec<u8> = Vec::new();
     clap_complete::generate(

@@ -1,4 +1,4 @@
-//! The subcommands, one file or folder each.
+//! The subcommands, one module each.
 
 pub(crate) mod backup;
 pub(crate) mod bench;
@@ -27,7 +27,7 @@ pub(crate) mod usage;
 
 use crate::{args::Command, output::Output};
 
-/// Runs what the user asked for.
+/// Dispatches a command.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Backup(command) => backup::run(command, output),

@@ -1,4 +1,4 @@
-//! How far a long command is, on standard error while that is a terminal.
+//! The progress bar of long commands, shown on standard error if that is a terminal.
 
 use crate::rt;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -8,27 +8,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The count is told anew after so many.
+/// Items between redraws.
 const STEP: u64 = 64;
-/// The speed is that of so much time: a cluster that others use, or that has just lost a node, is faster or slower than
-/// it was.
+/// The window over which the rate is measured. The rate changes with other load and with node failures.
 const LOOK_BACK: Duration = Duration::from_secs(30);
-/// How often it is noted how much is done.
+/// Interval between progress samples.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
-/// Before this, nobody knows how long the rest will take.
+/// No estimate of the remaining time is shown before this.
 const KNOWN_AFTER: Duration = Duration::from_secs(3);
 
-/// A line that says how much is done, how fast, and how long the rest will take if its size is known.
+/// A line with the count, the rate and, if the total is known, the remaining time.
 pub(super) struct Progress {
     bar: ProgressBar,
     what: &'static str,
     pace: RefCell<Pace>,
-    /// How much there is, if that is known.
+    /// The total, if known.
     all: Cell<Option<u64>>,
 }
 
 impl Progress {
-    /// Of `what`, which have so many bytes together, if that is known.
+    /// Creates a progress bar for items called `what`, with their total size if known.
     pub(super) fn new(what: &'static str, bytes: Option<u64>, is_hidden: bool) -> Self {
         let bar = ProgressBar::new_spinner();
         bar.set_draw_target(if is_hidden {
@@ -44,14 +43,14 @@ impl Progress {
         progress
     }
 
-    /// From now on it is known how much there is.
+    /// Sets the total.
     pub(super) fn know(&self, all: u64) {
         self.all.set(Some(all));
         self.bar.set_length(all);
         self.style("{bar:30} {percent:>3}%  {msg}");
     }
 
-    /// Whether anybody sees it.
+    /// Whether the bar is visible.
     pub(super) fn is_shown(&self) -> bool {
         !self.bar.is_hidden()
     }
@@ -62,12 +61,12 @@ impl Progress {
         }
     }
 
-    /// What was done before counts as done, and not for the speed.
+    /// Counts `bytes` as already done, without affecting the rate.
     pub(super) fn begin_at(&self, bytes: u64) {
         *self.pace.borrow_mut() = Pace::from(rt::now(), bytes);
     }
 
-    /// So many are done, up to this byte; or to this one of them, if they are what is known.
+    /// Reports `count` items done. `bytes` is the position in the unit of the total: bytes or items.
     pub(super) fn set(&self, count: u64, bytes: u64) {
         if count % STEP != 1 {
             return;
@@ -82,7 +81,7 @@ impl Progress {
         self.bar.set_message(format!("{} {}, {}/s{left}", HumanCount(count), self.what, HumanCount(each_s)));
     }
 
-    /// Takes the line away.
+    /// Removes the bar.
     pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
     }
@@ -93,7 +92,7 @@ impl Progress {
     }
 }
 
-/// How much was done when, over the last while: moments with the count and the bytes up to then.
+/// Recent progress samples: time, count and bytes.
 struct Pace(VecDeque<(Instant, u64, u64)>);
 
 impl Pace {
@@ -101,7 +100,7 @@ impl Pace {
         Self(VecDeque::from([(began, 0, bytes)]))
     }
 
-    /// Takes in how much is done. Gives the time that the last part of it took, its count and its bytes.
+    /// Adds a sample. Returns the duration, count and bytes of the current window.
     fn note(&mut self, now: Instant, count: u64, bytes: u64) -> (Duration, u64, u64) {
         let since = |at: &Instant| now.saturating_duration_since(*at);
         if self.0.back().is_none_or(|(at, ..)| since(at) >= NOTE_EVERY) {
@@ -115,13 +114,13 @@ impl Pace {
     }
 }
 
-/// How long the rest will take if it goes on as the last part went.
+/// Extrapolates the remaining time from the recent rate.
 fn time_left(took: Duration, done: u64, left: u64) -> Option<Duration> {
     let millis = (took.as_millis() * u128::from(left)).checked_div(u128::from(done))?;
     u64::try_from(millis).ok().map(Duration::from_millis)
 }
 
-/// A time in words, to a twentieth or better: `45 s`, `3 min 20 s`, `2 h 5 min`.
+/// Formats a duration to within 5 %: `45 s`, `3 min 20 s`, `2 h 5 min`.
 fn rounded(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..100 => format!("{seconds} s"),

@@ -1,4 +1,4 @@
-//! `rondel quota`: how much a bucket or a type may hold, and how often a user may ask.
+//! `rondel quota`: storage quotas of buckets and bucket types, and rate limits of users.
 
 use super::cluster::{change, get};
 use crate::{failure::Advise, output::Output, rt, targets::AdminHosts};
@@ -80,7 +80,7 @@ impl Of {
     }
 }
 
-/// Asks a node, or has it change something.
+/// Runs a `rondel quota` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         let (hosts, quota, done) = match command {

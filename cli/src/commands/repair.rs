@@ -1,4 +1,4 @@
-//! `rondel repair`: whether all replicas are equal, and having them compared now.
+//! `rondel repair`: shows and triggers anti-entropy, and manages quarantined items.
 
 use super::cluster;
 use crate::{
@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use rondel_admin::api::repair::{AsideFate, RepairScope, Repairs, SetAside};
 use std::time::{Duration, Instant};
 
-/// How often a comparison that is waited for is looked at.
+/// Polling interval while waiting for anti-entropy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// What to do about the replicas.
@@ -58,7 +58,7 @@ pub(crate) struct Aside {
     hosts: AdminHosts,
 }
 
-/// Runs one of them.
+/// Runs a `rondel repair` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match command {

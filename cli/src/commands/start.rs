@@ -1,4 +1,4 @@
-//! `rondel start`: one node, from its configuration to its end.
+//! `rondel start`: runs one node.
 //!
 //! [`rondel_node`] assembles and stops the node. This module adds what belongs to the process: flags, logging, the
 //! runtime, signals, systemd, and advice on errors.
@@ -25,8 +25,8 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// How long a thread for blocking work waits for more. They take turns, so with tokio's ten seconds a little work kept
-/// dozens of them for ever, each with memory of its own.
+/// How long an idle blocking thread is kept. Work rotates among them, so with tokio's default of 10 s, a light load
+/// would keep dozens alive, each with its own memory.
 const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The flags of `rondel start`.
 #[derive(Args, Debug)]
@@ -123,7 +123,7 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<Stop
     let env = Env::production_with(memory::on_thread_park);
     let starting = StartingNode::new(&env, config.clone(), rondel_import::read_text).map_err(explain)?;
     env.spawn("systemd", systemd::tell_of_start(starting.phase()));
-    // A start may take long: a node that joins a cluster waits for it.
+    // Startup may take long, since a joining node waits for its cluster.
     let node = tokio::select! {
         biased;
         () = &mut ended => {
@@ -153,7 +153,7 @@ fn restart() -> io::Error {
     Command::new(program).args(arguments).exec()
 }
 
-/// Ready when the node is to end.
+/// Returns a future that completes when the node must shut down.
 fn end(until_stdin_closes: bool) -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -178,6 +178,6 @@ async fn stdin_closed() {
     };
     let mut stdin = stdin;
     let mut ignored = [0; 64];
-    // Whatever is written there means nothing; an error is an end too.
+    // Discard all input. An error counts as end of file.
     while stdin.read(&mut ignored).await.is_ok_and(|bytes| bytes > 0) {}
 }

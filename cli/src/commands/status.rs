@@ -18,11 +18,11 @@ use std::{
     time::Duration,
 };
 
-/// Where a node tells it.
+/// The status endpoint.
 const PATH: &str = "/v1/status";
-/// Where it asks the others, too. One of an older release tells of itself alone.
+/// The same, but the node also queries its peers. An older release reports only itself.
 const PATH_OF_ALL: &str = "/v1/status?of=all";
-/// How long one node may take to tell its status: a frozen one must not hold up the others.
+/// Timeout per node, so that a hung node does not delay the rest.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Whom to ask for what.
@@ -35,7 +35,7 @@ pub(crate) struct Options {
     hosts: AdminHosts,
 }
 
-/// Asks, and shows the answer.
+/// Fetches and prints the status.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let hosts = options.hosts.resolve()?;
     rt::single_threaded()?.block_on(async {
@@ -54,7 +54,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     })
 }
 
-/// The cluster, as the nodes at these listeners see it, and as the folder of a local cluster does.
+/// Returns the cluster's status, including the stopped nodes of a local cluster.
 pub(super) async fn status_of(hosts: &AdminHosts) -> anyhow::Result<Status> {
     let mut status = status(&hosts.resolve()?).await?;
     hosts.stopped()?.iter().for_each(|name| status.mark_down(name));
@@ -62,8 +62,8 @@ pub(super) async fn status_of(hosts: &AdminHosts) -> anyhow::Result<Status> {
     Ok(status)
 }
 
-/// What the first node that serves says, and of each node that was asked what it says of itself: gossip brings that to
-/// the others only within a second or two, and "no hints" must be true when it is said.
+/// Combines the first ready node's view with each queried node's own status. Gossip lags by a second or two, and "no
+/// hints" must be accurate.
 async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     let answers = join_all(hosts.iter().map(|host| async move {
         let answer = admin_client::get_within(host, PATH, STATUS_WITHIN).await?;
@@ -87,7 +87,7 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     for (_, other) in &statuses {
         base.merge(other);
     }
-    // Most admin listeners can be reached from their own machine alone.
+    // Most admin listeners are reachable only from their own machine.
     if let Ok(answer) = admin_client::get_within(host, PATH_OF_ALL, STATUS_WITHIN).await
         && let Ok(whole) = admin_client::decode::<Status>(&answer, host, PATH_OF_ALL)
     {

@@ -1,10 +1,10 @@
-//! Times as people write them.
+//! Parsers for durations and timestamps on the command line.
 
 use rondel_backup::name_at;
 use rondel_kv::PropsChange;
 use time::{Date, Month, OffsetDateTime, UtcOffset};
 
-/// How long something takes, in seconds: `90`, `5m`, `30d`.
+/// Parses a duration such as `90`, `5m` or `30d` into seconds.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
     let mut change = PropsChange::default();
     // The property's error offers `off`, which no flag takes.

@@ -1,4 +1,4 @@
-//! `rondel transfers`: what is on its way between the nodes, and how fast it may go.
+//! `rondel transfers`: shows the progress of handoff between nodes, and sets its rate limit.
 
 use super::cluster;
 use crate::{
@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// How often a transfer that is watched is looked at.
+/// Polling interval while watching transfers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// What to show.
@@ -44,7 +44,7 @@ impl Report for Limited {
     }
 }
 
-/// Shows it, or sets the limit.
+/// Shows the transfers, or sets the limit.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         if let Some(mib) = options.limit {

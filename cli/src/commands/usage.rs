@@ -1,4 +1,4 @@
-//! `rondel usage`: what each bucket holds, and what was used in a month.
+//! `rondel usage`: current storage per bucket, and monthly usage reports.
 
 use super::cluster::get;
 use crate::{output::Output, reports::quotas::write_csv, rt, targets::AdminHosts};
@@ -23,7 +23,7 @@ pub(crate) struct Options {
     hosts: AdminHosts,
 }
 
-/// Asks a node.
+/// Fetches and prints the usage.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     if let Some(month) = options.month {
         let path = format!("/v1/usage/{month}");

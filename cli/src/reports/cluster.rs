@@ -148,7 +148,7 @@ impl Report for Transfers {
     }
 }
 
-/// How many thousandths of something are done, ten characters wide.
+/// Draws a progress bar of ten characters. `done` is in thousandths.
 fn bar(done: u16) -> String {
     let full = usize::from(done / 100).min(10);
     format!("{}{}", "#".repeat(full), ".".repeat(10 - full))

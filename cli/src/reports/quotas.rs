@@ -41,7 +41,7 @@ impl Report for Quotas {
     }
 }
 
-/// Names as text, those that are none as `base64:` and their bytes in Base64.
+/// Returns a line's names as text. Names that are not UTF-8 are Base64 with the prefix `base64:`.
 fn line_names(line: &Line) -> [String; 3] {
     let text = |text: &Option<String>, base64: &Option<String>| match (text, base64) {
         (Some(text), _) => text.clone(),
@@ -78,8 +78,8 @@ pub(crate) fn write_csv(month: &Month, out: impl Write) -> anyhow::Result<()> {
     Ok(table.flush()?)
 }
 
-/// What spreadsheets would take for a formula begins with an apostrophe, so that it is text; and so does what begins with
-/// one itself, so that the name can be told.
+/// Prevents CSV formula injection by prefixing an apostrophe. A name that begins with one is prefixed too, which keeps
+/// the escaping reversible.
 fn no_formula(name: String) -> String {
     let is_odd = name.starts_with(['=', '+', '-', '@', '\t', '\r', '\n', '\'', '＝', '＋', '－', '＠']);
     if is_odd { format!("'{name}") } else { name }

@@ -22,7 +22,7 @@ impl Report for Security {
     }
 }
 
-/// What closing would refuse, as `rondel security preview` shows it.
+/// The requests that enforcing mode would refuse, for `rondel security preview`.
 #[derive(Serialize)]
 pub(crate) struct Preview {
     pub(crate) would_refuse: Vec<UngrantedAccess>,
@@ -80,7 +80,7 @@ impl Report for Roles {
     }
 }
 
-/// What users and groups may do.
+/// The grants of users and groups.
 #[derive(Serialize)]
 pub(crate) struct Grants(pub(crate) Roles);
 
@@ -97,7 +97,7 @@ impl Report for Grants {
     }
 }
 
-/// How users log in.
+/// The authentication sources of users.
 #[derive(Serialize)]
 pub(crate) struct Sources(pub(crate) Roles);
 

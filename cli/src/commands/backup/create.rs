@@ -19,14 +19,14 @@ use std::{
     time::Duration,
 };
 
-/// A copy was taken.
+/// The result of a backup.
 #[derive(Serialize)]
 struct Created {
     #[serde(flatten)]
     copy: Listed,
-    /// So many older copies were removed.
+    /// The number of old backups that were removed.
     removed: u64,
-    /// Why none could be removed, if so.
+    /// The error that stopped the removal of old backups, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     not_removed: Option<String>,
 }
@@ -66,7 +66,7 @@ impl Report for Created {
     }
 }
 
-/// Takes one copy, or one after the other until the user ends it.
+/// Takes one backup, or periodic backups until interrupted.
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
     let directory = Directory::open_or_create(&options.folder).map_err(directory_failure)?;
     let Some(every) = options.every else {

@@ -1,4 +1,4 @@
-//! `rondel backup`: copies of a cluster in a folder, taken while it serves, and bringing them back.
+//! `rondel backup`: online backup and restore of a cluster, using a backup directory.
 
 mod create;
 mod errors;
@@ -117,7 +117,7 @@ fn cluster(hosts: &AdminHosts) -> Cluster<'_> {
     })
 }
 
-/// The copies in a folder, the oldest first.
+/// The backups in a directory, oldest first.
 #[derive(Serialize)]
 struct Copies {
     copies: Vec<Listed>,
@@ -128,14 +128,14 @@ struct Copies {
 struct Listed {
     name: String,
     cluster: String,
-    /// The copy that it builds on; none if it has everything.
+    /// Its base, or `None` for a full backup.
     after: Option<String>,
     rows: u64,
     bytes: u64,
     /// The buckets with a single replica that it has only in part.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<Gap>,
-    /// Why it can't be read, if so: the rest says nothing then.
+    /// The error if the manifest is unreadable. The other fields are then meaningless.
     #[serde(skip_serializing_if = "Option::is_none")]
     damaged: Option<String>,
 }
@@ -186,11 +186,11 @@ impl Report for Copies {
     }
 }
 
-/// What was found in a folder.
+/// The result of verifying a backup directory.
 #[derive(Serialize)]
 struct Verified {
     copies: u64,
-    /// By copy: why it can't be restored.
+    /// By backup: why it can't be restored.
     damaged: BTreeMap<String, String>,
     /// By backup: what it has lacked since it was made.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -15,7 +15,7 @@ use rondel_backup::{Directory, Gap, RestoreEvent, RestoreOptions, RestoreReport}
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// What was brought back.
+/// The result of a restore.
 #[derive(Serialize)]
 struct Restored {
     copy: String,

@@ -1,17 +1,17 @@
-//! The causal contexts that a benchmark has seen.
+//! A cache of the causal contexts that a benchmark has seen.
 
 use bytes::Bytes;
 use std::{cell::RefCell, collections::BTreeMap};
 
-/// Keys whose context is remembered. Puts on further ones are blind.
+/// Capacity of the cache. Puts to further keys are blind writes.
 const KEYS_MAX: usize = 1 << 20;
 
-/// The context that was last seen of each key.
+/// The latest causal context of each key.
 #[derive(Debug, Default)]
 pub(super) struct Contexts(RefCell<BTreeMap<u64, Bytes>>);
 
 impl Contexts {
-    /// What a put on this key should carry.
+    /// Returns the context for a put to `key`.
     pub(super) fn of(&self, key: u64) -> Option<Bytes> {
         self.0.borrow().get(&key).cloned()
     }
@@ -20,7 +20,7 @@ impl Contexts {
     pub(super) fn saw(&self, key: u64, context: &Bytes) {
         let mut seen = self.0.borrow_mut();
         if seen.len() < KEYS_MAX || seen.contains_key(&key) {
-            // A slice of the answer would keep all of it.
+            // Copy it, since a slice would keep the whole response alive.
             seen.insert(key, Bytes::copy_from_slice(context));
         }
     }

@@ -1,15 +1,13 @@
-//! `rondel bench`: load for any server that speaks Riak's Protocol Buffers interface, and what it costs in latency.
+//! `rondel bench`: a load generator that measures the throughput and latency of any Riak Protocol Buffers server.
 //!
-//! Closed loop by default: each connection sends its next request when it has its answer, which finds the peak. With
-//! `--rate` the loop is open: requests are due at fixed times, whether or not the server keeps up, and a latency is
-//! counted from when the request was due. A server that stalls then shows the stall in every request that waited for
-//! it, where a closed loop would just have sent fewer (coordinated omission).
+//! The default is a closed loop: each connection sends its next request after the response, which finds peak
+//! throughput. With `--rate` the loop is open: requests are scheduled at fixed times, and latency counts from the
+//! scheduled time. This avoids coordinated omission, since a stall shows in every request that it delayed.
 //!
-//! Puts carry the causal context that this run last saw of their key, as an application's would: blind ones would pile
-//! up siblings, and measure those. Two connections that write one key at once still make siblings, which the next
-//! put of that key replaces.
+//! Like an application's, puts carry their key's latest causal context. Blind writes would pile up siblings and measure
+//! those. Concurrent puts to one key still create siblings, which the next put replaces.
 //!
-//! All connections are driven by the calling task, so that on a machine shared with the nodes the load costs little.
+//! One task drives all connections, so that the generator takes little CPU from nodes on the same machine.
 
 mod contexts;
 mod guard;
@@ -36,12 +34,12 @@ use rondel_proto::riak::QuorumArg;
 use std::{cell::Cell, cell::RefCell, time::Duration};
 use workload::{Datatype, Distribution, Operation, Workload};
 
-/// A connection that could not be made is tried again, at the next host, after this.
+/// Delay before a failed connection is retried at the next host.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// How often one key of the preload is tried.
+/// Attempts per key during the preload.
 const PRELOAD_ATTEMPTS: u32 = 20;
 
-/// The bucket that is taken to belong to benchmarks.
+/// The bucket that is assumed to hold only benchmark data.
 const BUCKET_DEFAULT: &str = "bench";
 
 /// What load to make.
@@ -177,7 +175,7 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the first host says it is: a benchmark of nothing should end before it begins.
+/// Returns the first host's name and version. This also fails early if no server is there.
 async fn server_name(args: &BenchArgs) -> anyhow::Result<String> {
     let host = args.hosts.first().context("--hosts names no server")?;
     let asked =
@@ -196,7 +194,7 @@ fn timeout(args: &BenchArgs) -> Duration {
     Duration::from_secs(args.timeout.into())
 }
 
-/// One connection: takes what is due, asks, records, until nothing more will be due.
+/// Drives one connection: sends scheduled requests and records their outcomes until the run ends.
 async fn drive(mut link: Link<'_>, workload: &Workload, pace: &Pace, recorder: &RefCell<Recorder>) {
     let mut choices = workload.choices(link.args.seed, link.index.into());
     while let Some(due) = pace.next().await {
@@ -212,7 +210,7 @@ async fn drive(mut link: Link<'_>, workload: &Workload, pace: &Pace, recorder: &
     }
 }
 
-/// Replaces what is under every key, on all connections.
+/// Overwrites every key, using all connections.
 async fn preload(args: &BenchArgs, workload: &Workload, contexts: &Contexts) -> anyhow::Result<Preload> {
     let started = rt::now();
     let progress = indicatif::ProgressBar::new(args.keys);
@@ -240,7 +238,7 @@ async fn preload(args: &BenchArgs, workload: &Workload, contexts: &Contexts) -> 
     Ok(Preload::new(args.keys, started.elapsed()))
 }
 
-/// Asks until it has worked: a cluster under load may refuse for a while.
+/// Retries an operation, since a loaded cluster may refuse requests for a while.
 async fn do_surely(link: &mut Link<'_>, operation: Operation<'_>) -> Result<(), ConnectionError> {
     let mut attempt = 1;
     loop {
@@ -253,7 +251,7 @@ async fn do_surely(link: &mut Link<'_>, operation: Operation<'_>) -> Result<(), 
     }
 }
 
-/// A connection that is made when it is needed and made anew, to the next host, after it broke.
+/// A lazily opened connection, which reconnects to the next host after a failure.
 struct Link<'a> {
     args: &'a BenchArgs,
     index: u32,
@@ -285,14 +283,14 @@ impl<'a> Link<'a> {
             Operation::Update(request) => client.update(request).await.map(|_| Answer::Done),
         };
         match answer {
-            // The server's refusal leaves the connection as it was.
+            // An error response leaves the connection usable.
             Ok(_) | Err(ConnectionError::Server(_)) => self.client = Some(client),
             Err(_) => self.move_on(),
         }
         answer
     }
 
-    /// Remembers a context for the puts to come, if there will be any.
+    /// Caches a causal context if later puts will use it.
     fn saw(&self, key: u64, context: Option<&Bytes>) {
         if let Some(context) = context.filter(|_| self.args.writes() && !self.args.blind) {
             self.contexts.saw(key, context);
@@ -337,8 +335,8 @@ mod tests {
         Line::parse_from(std::iter::once("bench").chain(given.iter().copied())).args
     }
 
-    /// A server in a map; every seventh put is refused. A value's context is the number of its write, and a put that
-    /// carries another one is refused, too.
+    /// An in-memory server that refuses every seventh put. A value's context is its write's number, and a put with
+    /// another context is refused too.
     async fn serve(listener: TcpListener) {
         let objects = RefCell::new(BTreeMap::new());
         let mut connections = FuturesUnordered::new();

@@ -1,8 +1,8 @@
-//! When the next request of a benchmark is due.
+//! Request scheduling for closed-loop and open-loop benchmarks.
 //!
-//! Closed loop: now, until the end. Open loop: at fixed times, in order, whoever is free; a request that nobody was
-//! free for keeps the time it was due at. The times come from a thread that sleeps to about 50 microseconds, since
-//! the runtime's timers round to a millisecond, which is more than the latencies to be measured.
+//! In a closed loop, a request is always due. In an open loop, requests are due at fixed times and go to any free
+//! connection; a delayed request keeps its scheduled time. A dedicated thread releases them to within about 50 µs,
+//! because tokio's timers round to a millisecond, which exceeds the latencies being measured.
 
 use crate::rt;
 use std::{
@@ -33,7 +33,7 @@ struct OpenLoop {
     taken: Cell<u64>,
 }
 
-/// Equal distances from `start` on.
+/// Evenly spaced times from `start` on.
 #[derive(Debug, Clone, Copy)]
 struct Timetable {
     start: Instant,
@@ -42,10 +42,10 @@ struct Timetable {
 }
 
 impl Pace {
-    /// Starts: the first request is due now.
+    /// Starts the schedule. The first request is due now.
     ///
     /// # Errors
-    /// The operating system has no more threads.
+    /// The thread cannot be spawned.
     pub(super) fn start(rate: Option<f64>, warmup_seconds: u64, seconds: u64) -> io::Result<Self> {
         let start = rt::now();
         let measure_from = start + Duration::from_secs(warmup_seconds);
@@ -56,12 +56,12 @@ impl Pace {
         Ok(Self { measure_from, measure_from_unix_ms, end, open: open.transpose()? })
     }
 
-    /// When that is due which is counted first: milliseconds since 1970.
+    /// When the measurement begins, in milliseconds since the Unix epoch.
     pub(super) fn measure_from_unix_ms(&self) -> u64 {
         self.measure_from_unix_ms
     }
 
-    /// When the next request is due: now or in the past. `None` when none will be.
+    /// Waits for the next request and returns its scheduled time, or `None` when the run is over.
     pub(super) async fn next(&self) -> Option<Instant> {
         match &self.open {
             Some(open) => open.next().await,
@@ -69,7 +69,7 @@ impl Pace {
         }
     }
 
-    /// Whether a request that was due then is counted.
+    /// Whether a request scheduled at `due` falls after the warm-up.
     pub(super) fn is_measured(&self, due: Instant) -> bool {
         due >= self.measure_from
     }
@@ -95,7 +95,7 @@ impl OpenLoop {
     }
 }
 
-/// Releases requests when they are due, until the end or until nobody waits for them any more.
+/// Releases requests as they become due, until the run ends or the schedule is dropped.
 fn release(timetable: Timetable, end: Instant, due: &Weak<Semaphore>) {
     let mut released = 0;
     while released < timetable.count {

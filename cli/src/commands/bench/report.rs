@@ -1,7 +1,7 @@
-//! What a benchmark has measured, for people and for machines.
+//! Benchmark results, as text and JSON.
 //!
-//! Gets and puts apart. Latencies are those of requests that were answered, notfounds among them; refusals, lost
-//! connections and timeouts are counted by their text and have no part in the latencies.
+//! Gets and puts are reported separately. Latencies cover successful requests, including those that found no key. Error
+//! responses, lost connections and timeouts are counted by message and excluded from latencies.
 
 use super::{
     BenchArgs,
@@ -21,12 +21,12 @@ use std::{
     time::Duration,
 };
 
-/// The longest latency that is told apart: 10 minutes.
+/// The upper bound of the latency histogram: 10 minutes.
 const LATENCY_US_MAX: u64 = 600_000_000;
-/// How many different errors are told apart; texts may hold numbers without end.
+/// Limit on distinct error messages, which may contain arbitrary numbers.
 const ERROR_TEXTS_MAX: usize = 50;
 
-/// What a request that was answered has found.
+/// The outcome of a successful request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     Done,
@@ -123,7 +123,7 @@ fn text_of(error: &dyn Error) -> String {
     text
 }
 
-/// What was measured.
+/// The results of a benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct BenchReport {
     /// Answered requests of both kinds per second.
@@ -132,11 +132,11 @@ pub(crate) struct BenchReport {
     pub(crate) gets: Measured,
     /// Writes.
     pub(crate) puts: Measured,
-    /// What was asked for.
+    /// The workload's parameters.
     pub(crate) load: Load,
 }
 
-/// What was measured of one kind of request.
+/// The results for gets or for puts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Measured {
     /// Answered requests.
@@ -147,7 +147,7 @@ pub(crate) struct Measured {
     pub(crate) notfound: u64,
     /// Those that found siblings, or made them.
     pub(crate) siblings: u64,
-    /// Requests without an answer, by the reason.
+    /// Failed requests, by error message.
     pub(crate) errors: BTreeMap<String, u64>,
     /// Of the answered requests; absent if there are none.
     pub(crate) latency_ms: Option<Latency>,
@@ -165,16 +165,16 @@ pub(crate) struct Latency {
     pub(crate) max: f64,
 }
 
-/// What was asked for.
+/// The parameters of a workload.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Load {
-    /// Name and version that the first host gives itself.
+    /// The name and version that the first host reports.
     pub(crate) server: String,
     /// How many connections.
     pub(crate) connections: u32,
-    /// When that was measured which was due first: milliseconds since 1970.
+    /// When the measurement began, in milliseconds since the Unix epoch.
     pub(crate) measured_from_unix_ms: u64,
-    /// How long it was measured.
+    /// The duration of the measurement.
     pub(crate) seconds: u32,
     /// Requests per second, if the loop was open.
     pub(crate) rate: Option<f64>,
@@ -182,26 +182,26 @@ pub(crate) struct Load {
     pub(crate) not_started: u64,
     /// How many keys there are.
     pub(crate) keys: u64,
-    /// Which were asked for how often.
+    /// The key popularity distribution.
     pub(crate) distribution: Distribution,
     /// Bytes of a value.
     pub(crate) value_size: u32,
-    /// What the keys held, if it was not a value of bytes.
+    /// The CRDT type, if the keys held CRDTs.
     pub(crate) datatype: Option<Datatype>,
     /// How many elements each set had.
     pub(crate) elements: Option<u32>,
     /// The share of gets.
     pub(crate) read_share: f64,
-    /// How the keys came there, if they were written first.
+    /// The preload's results, if there was one.
     pub(crate) preload: Option<Preload>,
 }
 
-/// How the preload went.
+/// The results of a preload.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Preload {
     /// Keys written.
     pub(crate) keys: u64,
-    /// In so many seconds.
+    /// Its duration.
     pub(crate) seconds: f64,
 }
 

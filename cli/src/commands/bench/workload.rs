@@ -1,7 +1,7 @@
-//! What a benchmark asks for: keys, values, and the mix of gets and puts.
+//! Workload generation: keys, values, and the mix of gets and puts.
 //!
-//! Seeded: the same arguments ask for the same keys in the same order on each connection. Requests are built from
-//! templates; keys and values are slices of buffers that are reused, so that choosing costs next to nothing.
+//! The generator is seeded, so equal arguments produce the same key sequence on each connection. To keep it cheap,
+//! requests are built from templates, and keys and values are slices of reused buffers.
 
 use super::{BenchArgs, contexts::Contexts};
 use bytes::{Bytes, BytesMut};
@@ -11,11 +11,11 @@ use rondel_proto::riak::{
 };
 use std::{fmt::Write as _, ops::Range};
 
-/// The exponent of the Zipf distribution, as YCSB has it.
+/// The exponent of the Zipf distribution, as in YCSB.
 const ZIPF_EXPONENT: f64 = 0.99;
-/// Values are windows of this much noise more than a value is long, so no two in a row are alike.
+/// Values are windows into a random buffer that is this much longer than a value, so consecutive values differ.
 const NOISE_BYTES: usize = 64 << 10;
-/// Names of keys are cut from a buffer of this size, which is used again when they are gone.
+/// Size of the reusable buffer from which key names are sliced.
 const SCRATCH_BYTES: usize = 4 << 10;
 
 /// Which keys are asked for how often.
@@ -38,7 +38,7 @@ pub(crate) enum Datatype {
     Set,
 }
 
-/// A request to be made, on the key of that number.
+/// A request, with the number of its key.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Operation<'a> {
     Get(u64, &'a RpbGetReq),
@@ -47,7 +47,7 @@ pub(super) enum Operation<'a> {
     Update(&'a DtUpdateReq),
 }
 
-/// The two kinds of requests, measured apart.
+/// The two kinds of requests, which are measured separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Get,
@@ -75,7 +75,7 @@ pub(super) struct Workload {
     noise: Bytes,
     keys: KeyChoice,
     datatype: Option<Datatype>,
-    /// Of each set.
+    /// The number of elements in each set.
     elements: u32,
 }
 
@@ -131,7 +131,7 @@ impl Workload {
         }
     }
 
-    /// What the connection of that number asks for.
+    /// Returns the request generator of one connection.
     pub(super) fn choices(&self, seed: u64, connection: u64) -> Choices<'_> {
         // Neighbouring seeds give unrelated streams: the generator mixes its seed.
         let rng = fastrand::Rng::with_seed(seed.wrapping_mul(1 << 32).wrapping_add(connection));
@@ -147,7 +147,7 @@ impl Workload {
     }
 }
 
-/// The endless list of what one connection asks for.
+/// One connection's endless sequence of requests.
 #[derive(Debug)]
 pub(super) struct Choices<'a> {
     workload: &'a Workload,
@@ -181,7 +181,7 @@ impl Choices<'_> {
         }
     }
 
-    /// What makes a key as the load expects it.
+    /// Returns the preload's write for `key`.
     pub(super) fn fill(&mut self, key: u64, contexts: &Contexts) -> Operation<'_> {
         match self.workload.datatype {
             None => self.put(key, contexts),
@@ -189,7 +189,7 @@ impl Choices<'_> {
         }
     }
 
-    /// Counts, or adds the elements of these numbers.
+    /// Increments a counter, or adds the numbered elements to a set.
     fn update(&mut self, key: u64, datatype: Datatype, elements: Range<u32>) -> Operation<'_> {
         self.update.key = Some(self.name(key));
         self.update.op = match datatype {
@@ -202,14 +202,14 @@ impl Choices<'_> {
         Operation::Update(&self.update)
     }
 
-    /// A get of everything but the value.
+    /// Returns a get of the metadata only.
     pub(super) fn look(&mut self, key: u64) -> Operation<'_> {
         self.get.key = self.name(key);
         self.get.head = Some(true);
         Operation::Get(key, &self.get)
     }
 
-    /// A put that replaces what has been seen.
+    /// Returns a put with the key's cached causal context.
     pub(super) fn put(&mut self, key: u64, contexts: &Contexts) -> Operation<'_> {
         self.put.key = Some(self.name(key));
         self.put.vclock = contexts.of(key);
@@ -253,8 +253,8 @@ impl KeyChoice {
     }
 }
 
-/// Key 0 is the most popular one, key i is (i + 1)^0.99 times rarer. Servers hash their keys, so neighbours in
-/// popularity are none on the ring.
+/// A Zipf distribution: key 0 is the most popular, and key i is (i + 1)^0.99 times rarer. Servers hash keys, so popular
+/// keys are not adjacent on the ring.
 ///
 /// Source: Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994), §4.1.
 #[derive(Debug)]
@@ -332,7 +332,7 @@ mod tests {
                 counts[rank - 1]
             );
         }
-        // The tail is an approximation: right in sum.
+        // The tail is approximate, so only its sum is checked.
         let tail: usize = counts[100..].iter().sum();
         let expected: f64 = (101..=1000).map(share).sum::<f64>() * draws as f64;
         assert!((tail as f64 / expected - 1.0).abs() < 0.05, "{tail} of {expected}");

@@ -1,5 +1,7 @@
-//! How `rondel dev kill|pause|resume|stop|start` reaches the `rondel dev` that runs: one JSON request over a loopback
-//! port, named with a secret in `DIR/control.json`, which only the user who runs the cluster can read.
+//! The control channel from `rondel dev kill|pause|resume|stop|start` to the running supervisor.
+//!
+//! A command is one JSON request to a loopback port. The port and a secret are in `DIR/control.json`, which only its
+//! owner can read.
 
 use super::supervisor::Supervisor;
 use crate::{
@@ -24,7 +26,7 @@ use std::{
 };
 use tokio::net::TcpListener;
 
-/// The one resource there.
+/// The only endpoint.
 const PATH: &str = "/v1/dev";
 
 /// What to do with a node.
@@ -46,7 +48,7 @@ pub(super) enum Verb {
 }
 
 impl Verb {
-    /// What has been done, said of a node.
+    /// The past participle for the confirmation message.
     pub(super) fn done(self) -> &'static str {
         match self {
             Self::Kill => "is killed",
@@ -65,16 +67,16 @@ struct Command {
     node: String,
 }
 
-/// What has been done.
+/// The response to a successful command.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Done {
-    /// Its name.
+    /// The node's name.
     pub(super) node: String,
-    /// Its process now, if it runs.
+    /// The node's process id, if it is running.
     pub(super) pid: Option<u32>,
 }
 
-/// Why it has not been done.
+/// The response to a failed command.
 #[derive(Debug, Serialize, Deserialize)]
 struct Refused {
     #[serde(default)]
@@ -90,7 +92,7 @@ struct Door {
     secret: String,
 }
 
-/// The open door; its file goes when it is dropped.
+/// The control listener. Dropping it removes `control.json`.
 pub(super) struct Control {
     listener: TcpListener,
     secret: String,
@@ -98,7 +100,7 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Listens, and says where in `dir`.
+    /// Binds the listener, and writes `control.json` into `dir`.
     pub(super) async fn open(dir: &Path, secret: u128) -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot listen on 127.0.0.1")?;
         let secret = format!("{secret:032x}");
@@ -123,7 +125,7 @@ struct RemoveOnDrop(PathBuf);
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
-        // If it stays, the next command finds nobody there and says so.
+        // A leftover file is harmless: the next command reports that no supervisor is running.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -160,10 +162,10 @@ async fn obey(
     }
 }
 
-/// Tells the supervisor of the cluster in `dir` what to do.
+/// Sends a command to the supervisor of the cluster in `dir`.
 ///
 /// # Errors
-/// None runs there, or it says why not.
+/// No supervisor is running there, or it refuses the command.
 pub(super) async fn command(dir: &Path, verb: Verb, node: &str) -> anyhow::Result<Done> {
     let none = || {
         failure_of(

@@ -1,8 +1,8 @@
-//! What a local cluster's folder holds, and which addresses its nodes have.
+//! The directory layout and port allocation of a local cluster.
 //!
-//! `DIR/dev.json` keeps what the cluster was made with, so that a later `rondel dev` starts the same one;
-//! `DIR/cluster.json` tells other programs what runs now; `DIR/NODE/data` is a node's data directory and
-//! `DIR/NODE/log` its log.
+//! `DIR/dev.json` stores the cluster's parameters, so that a later `rondel dev` restarts the same cluster.
+//! `DIR/cluster.json` lists the nodes for other programs. `DIR/NODE/data` is a node's data directory, and
+//! `DIR/NODE/log` its log file.
 
 use crate::{
     cluster_file::{ClusterFile, cluster_file},
@@ -17,18 +17,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Nodes of a cluster, if the user does not say.
+/// The default number of nodes.
 pub(super) const NODES_DEFAULT: u16 = 3;
 /// More than this many processes belong on more than one machine.
 pub(super) const NODES_MAX: u16 = 32;
-/// The first port, if the user does not say: below the ports that systems give out by themselves.
+/// The default first port, below the ephemeral range.
 pub(super) const BASE_PORT_DEFAULT: u16 = 18_000;
 /// Ports from one node to the next.
 const PORTS_PER_NODE: u16 = 10;
 /// The ports of a node, from its first: Protocol Buffers, admin, cluster, bulk, HTTP.
 const PORTS_USED: u16 = 5;
 
-/// What a cluster was made with.
+/// The parameters of a local cluster, stored in `dev.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
     /// How many nodes.
@@ -40,21 +40,21 @@ pub(super) struct Plan {
     pub(super) left: Vec<u16>,
 }
 
-/// A cluster's folder.
+/// A local cluster's directory.
 #[derive(Debug, Clone)]
 pub(super) struct Layout {
     dir: PathBuf,
     plan: Plan,
 }
 
-/// Where one node lives: its folders and addresses.
+/// One node's paths and addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeHome {
     /// `node1`, `node2`, …
     pub(super) name: String,
     /// Its data directory.
     pub(super) data: PathBuf,
-    /// Its log.
+    /// Its log file.
     pub(super) log: PathBuf,
     /// Where Protocol Buffers clients connect.
     pub(super) pb: SocketAddr,
@@ -64,15 +64,15 @@ pub(super) struct NodeHome {
     pub(super) cluster: SocketAddr,
     /// Where nodes connect for handoff.
     pub(super) bulk: SocketAddr,
-    /// Where HTTP clients connect; nowhere if a cluster from before there was HTTP has no port left for it.
+    /// The HTTP listener. `None` if the cluster predates HTTP support and has no port left for it.
     pub(super) http: Option<SocketAddr>,
 }
 
 impl Layout {
-    /// The folder of an earlier cluster, or of a new one, which is made.
+    /// Opens an existing cluster's directory, or creates a new one.
     ///
     /// # Errors
-    /// It can't be made, holds something else, or an earlier cluster of another plan.
+    /// It can't be created, holds other files, or holds a cluster with other parameters.
     pub(super) fn open(dir: &Path, nodes: Option<u16>, base_port: Option<u16>) -> anyhow::Result<Self> {
         let file = dir.join("dev.json");
         let plan = match fs::read(&file) {
@@ -100,31 +100,31 @@ impl Layout {
                     .advise(|| "make the folder readable for this user, or choose another --dir".into());
             }
         };
-        // Children are given paths, and must find them from wherever they run.
+        // Child processes need absolute paths.
         let dir = fs::canonicalize(dir).with_context(|| format!("cannot resolve {}", dir.display()))?;
         Ok(Self { dir, plan })
     }
 
-    /// The folder.
+    /// The cluster's directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where the token that lets nodes in is kept once the cluster has been formed.
+    /// The path at which the join token is kept once the cluster has formed.
     pub(super) fn token_file(&self) -> PathBuf {
         self.dir.join(TOKEN_FILE)
     }
 
-    /// The homes of the nodes, in order.
+    /// The paths and addresses of the nodes that have not left, in order.
     pub(super) fn homes(&self) -> Vec<NodeHome> {
         let stays = |index: &u16| !self.plan.left.contains(index);
         (0..self.plan.nodes).filter(stays).map(|index| self.home(index)).collect()
     }
 
-    /// The home of one more node, for good.
+    /// Allocates paths and addresses for a new node, and records it in `dev.json`.
     ///
     /// # Errors
-    /// There are too many, or `dev.json` can't be written.
+    /// The node limit is reached, or `dev.json` can't be written.
     pub(super) fn add(&mut self) -> anyhow::Result<NodeHome> {
         let plan = Plan { nodes: self.plan.nodes + 1, ..self.plan.clone() };
         if plan.nodes > NODES_MAX {
@@ -139,7 +139,7 @@ impl Layout {
         Ok(self.home(self.plan.nodes - 1))
     }
 
-    /// Notes that a node has left the cluster: it is not started again.
+    /// Records that a node has left the cluster, so that it is not started again.
     ///
     /// # Errors
     /// `dev.json` can't be written.
@@ -149,7 +149,7 @@ impl Layout {
         keep(&self.dir, &self.plan)
     }
 
-    /// Writes `cluster.json`, whole or not at all.
+    /// Writes `cluster.json` atomically.
     pub(super) fn publish(&self, cluster: &ClusterFile) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(cluster)?;
         text.push(b'\n');
@@ -175,12 +175,12 @@ impl Layout {
 }
 
 impl NodeHome {
-    /// The HTTP address, if nobody else has taken its port.
+    /// The HTTP address, if its port is free.
     pub(super) fn free_http(&self) -> Option<SocketAddr> {
         self.http.filter(|at| TcpListener::bind(at).is_ok())
     }
 
-    /// Every port that the node can't do without and somebody else has taken, with what it is for.
+    /// Lists the node's required ports that are already in use, each with its purpose.
     pub(super) fn taken_ports(&self) -> Vec<String> {
         let tcp = [("pb", self.pb), ("admin", self.admin)]
             .map(|(what, at)| (what, at, TcpListener::bind(at).err()));

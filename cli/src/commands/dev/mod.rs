@@ -1,4 +1,4 @@
-//! `rondel dev`: a local cluster of real processes, and commands that steer one from another terminal.
+//! `rondel dev`: a local development cluster of real processes, and commands that control it from another terminal.
 
 mod control;
 mod layout;
@@ -94,7 +94,7 @@ struct Which {
     node: String,
 }
 
-/// Runs a cluster until the user ends it, or steers one.
+/// Runs a cluster until interrupted, or sends a command to a running one.
 pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     debug_assert_eq!((NODES_DEFAULT, BASE_PORT_DEFAULT), (3, 18_000), "the help texts say so");
     options.check()?;
@@ -120,7 +120,7 @@ async fn steer_one(dir: &Path, steer: Steer, output: Output) -> anyhow::Result<(
     Ok(output.report(&Steered { done, verb })?)
 }
 
-/// One command for what takes four between machines: a token, a start, a plan, a commit.
+/// Adds a node in one step: generates a join token, starts the node, then plans and commits.
 async fn add(dir: &Path, output: Output) -> anyhow::Result<()> {
     let done = control::command(dir, Verb::Add, "").await?;
     output.report(&Steered { done, verb: Verb::Add })?;
@@ -128,7 +128,7 @@ async fn add(dir: &Path, output: Output) -> anyhow::Result<()> {
 }
 
 async fn supervise(options: &Options, output: Output) -> anyhow::Result<()> {
-    // Handlers first: an early Ctrl-C must find nodes that can be stopped, not a process that dies above them.
+    // Install signal handlers first, so that an early Ctrl-C stops the nodes instead of orphaning them.
     let mut ends = rt::Ends::listen()?;
     let layout = Layout::open(&options.dir, options.nodes, options.base_port)?;
     let _lock = lock(layout.dir())?;
@@ -154,7 +154,7 @@ async fn supervise(options: &Options, output: Output) -> anyhow::Result<()> {
     ended
 }
 
-/// Takes the folder for this process.
+/// Locks the directory for this process.
 fn lock(dir: &Path) -> anyhow::Result<File> {
     let path = dir.join("dev.lock");
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;

@@ -1,7 +1,7 @@
-//! Starts, signals and awaits the processes of a local cluster, and keeps `cluster.json` true.
+//! The process supervisor of a local cluster. It starts, signals and reaps the nodes, and keeps `cluster.json` current.
 //!
-//! Every node is a child of this process, and this process runs on one thread: the task that reaps a child withdraws
-//! its id before any other task runs, so a signal never reaches a stranger who was given the same id.
+//! The nodes are children of this single-threaded process. The task that reaps a child clears its pid before any other
+//! task runs, so a signal never reaches a process that has reused the pid.
 
 use super::layout::{Layout, NodeHome};
 use crate::{
@@ -35,7 +35,7 @@ use tokio::{
     sync::watch,
 };
 
-/// The configuration keys that the supervisor sets for each node, whatever `--set` says.
+/// The configuration keys that the supervisor sets for each node, regardless of `--set`.
 pub(super) const OWN_KEYS: [&str; 10] = [
     "node.name",
     "node.dir",
@@ -48,11 +48,11 @@ pub(super) const OWN_KEYS: [&str; 10] = [
     "cluster.join",
     "cluster.founders",
 ];
-/// How long a node may take from its start until it serves.
+/// How long a node may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How long a node may take to stop when asked to.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
-/// How often a node that is starting is asked.
+/// Polling interval while a node starts.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// How much of a log is shown when its node fails.
 const LOG_LINES_SHOWN: usize = 12;
@@ -71,7 +71,7 @@ pub(super) struct Supervisor {
 struct Node {
     home: NodeHome,
     process: watch::Sender<Process>,
-    /// Somebody has told it to end. One that ends well without has left the cluster.
+    /// Whether the node was asked to stop. A node that exits successfully without that has left the cluster.
     told_to_end: AtomicBool,
     /// Whether its HTTP port was free when its process was started.
     has_http: AtomicBool,
@@ -84,11 +84,11 @@ enum Process {
     Ended { status: Option<ExitStatus> },
 }
 
-/// What a node is asked for is not there.
+/// Why a readiness check failed.
 enum NotReady {
-    /// It may come; this is why it has not.
+    /// A temporary failure, with its reason.
     Yet(String),
-    /// It will not come.
+    /// A permanent failure.
     Ever,
 }
 
@@ -102,7 +102,7 @@ impl Process {
 }
 
 impl Supervisor {
-    /// No process yet. `extra` arguments go to every node. Must be called within a runtime.
+    /// Creates a supervisor without starting any node. `extra` arguments go to every node. Requires a tokio runtime.
     pub(super) fn new(layout: Layout, extra: Vec<String>, output: Output) -> anyhow::Result<Arc<Self>> {
         let nodes = layout.homes().into_iter().map(|home| Arc::new(Node::new(home)));
         Ok(Arc::new(Self {
@@ -116,10 +116,10 @@ impl Supervisor {
         }))
     }
 
-    /// Starts every node and waits until all of them serve.
+    /// Starts all nodes and waits until they are ready.
     ///
     /// # Errors
-    /// A port is taken, or a node ended or does not serve in time; the end of its log is in the error.
+    /// A port is in use, or a node exits or is not ready in time. The error includes the end of its log.
     pub(super) async fn start_all(self: &Arc<Self>) -> anyhow::Result<()> {
         let nodes = self.nodes();
         self.check_ports(&nodes)?;
@@ -137,10 +137,10 @@ impl Supervisor {
         self.keep_token(first)
     }
 
-    /// Starts one more node, which joins the cluster, and waits until it serves. It owns nothing yet.
+    /// Starts a new node, which joins the cluster, and waits until it is ready. It owns no slots yet.
     ///
     /// # Errors
-    /// No node gives a token, or as [`Supervisor::start_all`].
+    /// No node returns a join token, or as [`Supervisor::start_all`].
     pub(super) async fn add(self: &Arc<Self>) -> anyhow::Result<String> {
         self.renew_token().await?;
         let home = self.lock_layout().add()?;
@@ -152,14 +152,14 @@ impl Supervisor {
         Ok(node.home.name.clone())
     }
 
-    /// Leaves a new token where nodes that start find it.
+    /// Writes a new join token to the file that starting nodes read.
     async fn renew_token(&self) -> anyhow::Result<()> {
         let (token, kept) = (self.new_token().await?, self.layout().token_file());
         write_private(&kept, format!("{token}\n").as_bytes())
             .with_context(|| format!("cannot write {}", kept.display()))
     }
 
-    /// A token of any node that runs.
+    /// Requests a join token from any running node.
     async fn new_token(&self) -> anyhow::Result<String> {
         let mut last = failure("no node runs", "start one with `rondel dev start NODE`");
         for node in self.nodes().iter().filter(|node| node.process.borrow().pid().is_some()) {
@@ -194,8 +194,8 @@ impl Supervisor {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the token outside of every data directory: a node whose directory is wiped later must come back as one that
-    /// asks to join, not as one that starts another cluster.
+    /// Stores the join token outside the data directories, so that a wiped node rejoins instead of bootstrapping
+    /// another cluster.
     fn keep_token(&self, first: &Node) -> anyhow::Result<()> {
         let kept = self.layout().token_file();
         if kept.exists() || !token_file(&first.home).exists() {
@@ -205,7 +205,7 @@ impl Supervisor {
         keep.with_context(|| format!("cannot write {}", kept.display()))
     }
 
-    /// Starts one node again and waits until it serves.
+    /// Restarts a node and waits until it is ready.
     ///
     /// # Errors
     /// There is no such node, it runs already, or as [`Supervisor::start_all`].
@@ -217,14 +217,14 @@ impl Supervisor {
         self.check_ports(std::slice::from_ref(&node))?;
         let is_empty = fs::read_dir(&node.home.data).map_or(true, |mut entries| entries.next().is_none());
         if is_empty && self.nodes().len() > 1 {
-            // It has lost all it had, and takes its place again.
+            // The node has lost its data, and needs a new token to rejoin in its old place.
             self.renew_token().await?;
         }
         self.spawn(&node)?;
         self.ready(&node).await
     }
 
-    /// Ends a node as a power cut would, as far as a process can tell.
+    /// Kills a node with SIGKILL.
     ///
     /// # Errors
     /// There is no such node, or it does not run.
@@ -235,7 +235,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Freezes a node.
+    /// Pauses a node with SIGSTOP.
     ///
     /// # Errors
     /// As [`Supervisor::kill`].
@@ -243,7 +243,7 @@ impl Supervisor {
         self.signal(&*self.node(name)?, Signal::SIGSTOP)
     }
 
-    /// Lets a frozen node go on.
+    /// Resumes a paused node.
     ///
     /// # Errors
     /// As [`Supervisor::kill`].
@@ -251,10 +251,10 @@ impl Supervisor {
         self.signal(&*self.node(name)?, Signal::SIGCONT)
     }
 
-    /// Asks a node to end, and waits until it has.
+    /// Stops a node gracefully, and waits for it to exit.
     ///
     /// # Errors
-    /// As [`Supervisor::kill`], or it does not end in time.
+    /// As [`Supervisor::kill`], or it does not exit in time.
     pub(super) async fn stop(&self, name: &str) -> anyhow::Result<()> {
         let node = self.node(name)?;
         self.ask_to_end(&node)?;
@@ -267,12 +267,12 @@ impl Supervisor {
         }
     }
 
-    /// Ends every node: asks them all, and kills those that have not ended in time.
+    /// Stops all nodes gracefully, and kills those that do not exit in time.
     pub(super) async fn stop_all(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         let nodes = self.nodes();
         for node in &nodes {
-            // A node that has just ended by itself needs no signal.
+            // Signalling fails harmlessly if the node has just exited.
             let _ = self.ask_to_end(node);
         }
         let all_ended = async {
@@ -287,7 +287,7 @@ impl Supervisor {
         }
     }
 
-    /// Ends every node at once.
+    /// Kills all nodes.
     pub(super) async fn kill_all(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         let nodes = self.nodes();
@@ -299,7 +299,7 @@ impl Supervisor {
         }
     }
 
-    /// What runs now.
+    /// Returns the current contents for `cluster.json`.
     pub(super) fn cluster(&self) -> ClusterFile {
         let nodes = self.nodes();
         let nodes = nodes.iter().map(|node| ClusterFileNode {
@@ -347,7 +347,7 @@ impl Supervisor {
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Ctrl-C is for this process; the nodes are told to end one by one.
+            // A separate process group keeps Ctrl-C from the nodes. The supervisor stops them itself.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -396,7 +396,7 @@ impl Supervisor {
         arguments
     }
 
-    /// The node's first act in a new cluster is to write the token that lets the others in.
+    /// Waits for the join token, which the first node of a new cluster writes at startup.
     async fn token_written(&self, node: &Node) -> anyhow::Result<()> {
         let token = token_file(&node.home);
         let not_yet = || NotReady::Yet("it is not there".into());
@@ -420,7 +420,7 @@ impl Supervisor {
         self.until(node, "does not serve", serves).await
     }
 
-    /// Asks again and again until the answer is good, the process has ended, or the time is up.
+    /// Polls until the check succeeds, the process exits, or the time is up.
     async fn until<F: Future<Output = Result<(), NotReady>>>(
         &self,
         node: &Node,
@@ -459,7 +459,7 @@ impl Supervisor {
     fn ask_to_end(&self, node: &Node) -> anyhow::Result<()> {
         node.told_to_end.store(true, Ordering::Relaxed);
         self.signal(node, Signal::SIGTERM)?;
-        // A frozen process does not see the request before it goes on.
+        // A paused process handles the signal only after it resumes.
         self.signal(node, Signal::SIGCONT)
     }
 
@@ -522,7 +522,7 @@ impl Node {
         self.home.http.filter(|_| self.has_http.load(Ordering::Relaxed))
     }
 
-    /// Ready when the process has ended, or if none runs.
+    /// Completes once no process is running.
     async fn ended(&self) {
         let mut process = self.process.subscribe();
         // The sender lives as long as this node.
@@ -530,13 +530,13 @@ impl Node {
     }
 }
 
-/// Where a node that starts a cluster writes the token that lets others in.
+/// The path at which the bootstrapping node writes the join token.
 fn token_file(home: &NodeHome) -> PathBuf {
     home.data.join(TOKEN_FILE)
 }
 
 async fn reap(child: &mut Child) -> Option<ExitStatus> {
-    // Held to the end: to wait for a child closes its standard input, which tells a node to stop.
+    // Keep stdin open: `wait` would close it, which tells a node to stop.
     let _stdin = child.stdin.take();
     let status: io::Result<ExitStatus> = child.wait().await;
     status.ok()

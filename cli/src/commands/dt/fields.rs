@@ -1,11 +1,11 @@
-//! Fields of maps as words of a command: a name with its type behind it, as in Riak's JSON, after the maps that it is in.
+//! The command-line syntax of CRDT map fields: a dotted path of names with type suffixes, as in Riak's JSON.
 
 use bytes::Bytes;
 use rondel_proto::riak::messages::*;
 use rondel_server::riak_json::{field, field_name};
 use std::{fmt, str::FromStr};
 
-/// What ends the name of a map that a field is in.
+/// The suffix and separator after the name of an enclosing map.
 const IN_MAP: &str = "_map.";
 /// Encoding a request recurses into its maps. No server decodes one that is nested deeper than this.
 const DEPTH_MAX: usize = 64;
@@ -13,12 +13,12 @@ const DEPTH_MAX: usize = 64;
 /// A field, such as `name_register` or `address_map.city_register`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FieldPath {
-    /// The maps that it is in, the outermost first.
+    /// The enclosing maps, outermost first.
     maps: Vec<MapField>,
     field: MapField,
 }
 
-/// A field and what is to become of it, such as `visits_counter=+1`.
+/// An update of a field, such as `visits_counter=+1`.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FieldChange {
     maps: Vec<MapField>,
@@ -96,7 +96,7 @@ impl fmt::Display for FieldPath {
 }
 
 impl FieldPath {
-    /// Whether a map has it.
+    /// Whether `map` contains this field.
     pub(super) fn is_in(&self, map: &[MapEntry]) -> bool {
         find(map, &self.maps, &self.field).is_some()
     }
@@ -108,7 +108,7 @@ impl FieldPath {
 }
 
 impl FieldChange {
-    /// Whether it takes something away, for which a server wants to know what was read.
+    /// Whether this change is a removal, which needs a causal context.
     pub(super) fn removes(&self) -> bool {
         let from_set = self.update.set_op.as_ref().is_some_and(|op| !op.removes.is_empty());
         from_set || self.update.flag_op == Some(FlagOp::Disable as i32)
@@ -131,7 +131,7 @@ fn find<'a>(map: &'a [MapEntry], maps: &[MapField], field: &MapField) -> Option<
     entry(maps.iter().try_fold(map, |map, field| Some(&entry(map, field)?.map_value[..]))?, field)
 }
 
-/// An operation of the innermost map as one of the outermost.
+/// Nests `op` in updates of the enclosing `maps`.
 fn within(maps: Vec<MapField>, op: MapOp) -> MapOp {
     maps.into_iter().rev().fold(op, |op, field| {
         let update = MapUpdate { field, map_op: Some(Box::new(op)), ..MapUpdate::default() };

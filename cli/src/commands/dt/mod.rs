@@ -1,6 +1,7 @@
-//! `rondel dt`: data types from the command line, over Riak's Protocol Buffers interface.
+//! `rondel dt`: reads and updates CRDTs over Riak's Protocol Buffers API.
 //!
-//! To count again is to count twice. So an update goes to a server that has just answered, and is sent once.
+//! Updates such as increments are not idempotent. Each is therefore sent only once, to a server that has just
+//! responded.
 
 mod fields;
 mod shown;
@@ -302,7 +303,7 @@ fn command_of(data_type: DataType) -> &'static str {
     }
 }
 
-/// A value on a server.
+/// A handle to one CRDT.
 struct Value<'a> {
     target: &'a Target,
     object: ObjectNames,
@@ -334,7 +335,7 @@ impl<'a> Value<'a> {
         Ok(Shown::read(&self.object, read))
     }
 
-    /// What is there; that nothing is, is an error.
+    /// Reads the CRDT, and fails if it is not found.
     async fn read(&mut self) -> anyhow::Result<DtFetchResp> {
         let read = self.read_if_there().await?;
         if read.value.is_none() {

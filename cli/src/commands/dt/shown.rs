@@ -1,4 +1,4 @@
-//! Values as they are shown.
+//! Text and JSON output of CRDT values.
 
 use crate::{
     commands::kv::{ObjectNames, ToldNames},
@@ -24,16 +24,16 @@ pub(super) struct Shown {
     name: String,
 }
 
-/// What of a value is written for people.
+/// Which part of a value the text output shows.
 #[derive(Clone, Copy, PartialEq)]
 enum AsText {
     Whole,
-    /// After a change: how much there is.
+    /// Only its size, as after an update.
     Size,
     Context,
 }
 
-/// What a key holds.
+/// The value of a CRDT.
 enum Held {
     Number(i128),
     Elements(Vec<Bytes>),
@@ -78,7 +78,7 @@ impl Shown {
         Self::new(object, held, answer.context, AsText::Size)
     }
 
-    /// The same, of which people see the context.
+    /// Makes the text output show only the causal context.
     pub(super) fn only_context(self) -> Self {
         Self { as_text: AsText::Context, ..self }
     }
@@ -121,7 +121,7 @@ impl Report for Shown {
     }
 }
 
-/// Each field with its value, also those of maps in maps.
+/// Flattens a map and its nested maps into pairs of path and value.
 fn rows(before: &str, fields: &[MapEntry]) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for entry in fields {

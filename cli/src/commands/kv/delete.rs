@@ -1,4 +1,4 @@
-//! `rondel kv delete`: deletes what the context has seen, or what is there now.
+//! `rondel kv delete`: deletes the values in a causal context, or else the current values.
 
 use super::{
     Address, Connection,
@@ -37,13 +37,13 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Deletes the object; that there is none is no error.
+/// Deletes the object. A missing key is not an error.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let context = removal_context(options.context.as_ref())?;
     let client = options.connection.client()?;
     let object = options.address.object.names()?;
     let (ObjectNames { bucket, key }, bucket_type) = (object.clone(), options.address.bucket_type());
-    // A data type says that it is there, and no more.
+    // The head of a CRDT shows only that it exists.
     let read = |head| RpbGetReq {
         bucket: bucket.clone(),
         key: key.clone(),
@@ -87,7 +87,7 @@ fn values(answer: &RpbGetResp) -> Vec<Was> {
     answer.content.iter().filter(|content| content.deleted != Some(true)).map(Was::new).collect()
 }
 
-/// A value that was there.
+/// The metadata of a deleted value.
 #[derive(Serialize)]
 struct Was {
     bytes: usize,
@@ -119,7 +119,7 @@ impl Was {
 struct Deleted {
     #[serde(flatten)]
     names: ToldNames,
-    /// What was there: nothing, one value, or siblings.
+    /// The values before the delete: none, one, or several siblings.
     was: Vec<Was>,
     /// Values that stay because `--context` does not cover them.
     remaining: usize,

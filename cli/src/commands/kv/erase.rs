@@ -1,5 +1,6 @@
-//! `rondel kv erase`: deletes the objects and data types of a bucket, page by page and no faster than it is told. What is
-//! written meanwhile stays. Stopped, it can be started again.
+//! `rondel kv erase`: rate-limited bulk deletion of a bucket's objects and CRDTs.
+//!
+//! Concurrent writes survive. An interrupted run can be restarted.
 
 use super::{
     Connection, bucket_type,
@@ -32,13 +33,13 @@ use std::{
     time::Duration,
 };
 
-/// How often one request is tried, over all servers.
+/// Attempts per request, over all servers.
 const ATTEMPTS: u32 = 20;
-/// Objects that are deleted at once.
+/// Deletes in flight.
 const CONCURRENCY: usize = 16;
-/// The most keys that are asked for at once.
+/// The maximum page size of the listing.
 const PAGE_KEYS_MAX: u32 = 1_000;
-/// Notes on how it goes are so far apart.
+/// Interval between progress messages.
 const BETWEEN_NOTES: Duration = Duration::from_secs(10);
 
 /// Arguments of `rondel kv erase`.
@@ -72,7 +73,7 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Deletes them; one that can't be deleted ends the command with an error.
+/// Deletes the selected keys, and fails at the first that cannot be deleted.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let prefix = options.prefix()?;
     let client = options.connection.busy_client(ATTEMPTS, CONCURRENCY)?;
@@ -135,7 +136,7 @@ impl Options {
         }
     }
 
-    /// The next keys. They are in order, so deleting some doesn't move the others.
+    /// Fetches the next page of keys. Pagination is by key, so deletes do not shift it.
     async fn page(
         &self,
         client: &Client,
@@ -153,7 +154,7 @@ impl Options {
         query::page(client, &request).await.map_err(gave_up)
     }
 
-    /// A key that has an object and a counter is there twice, and each time loses one of them.
+    /// A key with both an object and a counter is listed twice, and each occurrence deletes one of them.
     async fn erase_each(&self, client: &Client, same: &[Bytes], erased: &Cell<Erased>) -> anyhow::Result<()> {
         for key in same {
             let outcome = self.erase(client, key).await?;
@@ -162,7 +163,7 @@ impl Options {
         Ok(())
     }
 
-    /// Deletes what is there now.
+    /// Deletes a key's current values, if they are selected.
     async fn erase(&self, client: &Client, key: &Bytes) -> anyhow::Result<Outcome> {
         let (bucket, kind) = (self.bucket.name()?, bucket_type(self.bucket_type.as_ref()));
         let read = RpbGetReq {
@@ -193,13 +194,13 @@ impl Options {
         Ok(found)
     }
 
-    /// Whether a key without an object holds a counter: in buckets without a type a plain read does not show them.
+    /// Whether a key without an object holds a counter of the default bucket type, which a plain get does not show.
     async fn is_counter(&self, client: &Client, key: &Bytes) -> anyhow::Result<bool> {
         let object = ObjectNames { bucket: self.bucket.name()?, key: key.clone() };
         Ok(untyped_counter(client, self.bucket_type.as_deref(), &object).await.map_err(gave_up)?.is_some())
     }
 
-    /// What is to become of what has these siblings: it goes if all of them are as old as is asked for.
+    /// Decides a key's outcome. With `--older-than`, it is deleted only if all its siblings are old enough.
     fn judge(&self, siblings: &[RpbContent]) -> Outcome {
         let Some(age) = self.older_than else { return Outcome::Erased };
         let now = rt::unix_ms() / 1000;
@@ -212,22 +213,22 @@ impl Options {
     }
 }
 
-/// What has become of a key.
+/// The outcome for one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Erased,
-    /// Not old enough, or gone meanwhile.
+    /// Too recent, or already deleted.
     Kept,
-    /// It does not say how old it is, as data types don't.
+    /// It has no modification time, like all CRDTs.
     Undated,
 }
 
 #[derive(Serialize, Clone, Copy, Default)]
 struct Erased {
     erased: u64,
-    /// Not old enough, or gone meanwhile.
+    /// Keys that were too recent, or already deleted.
     kept: u64,
-    /// Data types, which don't say how old they are.
+    /// CRDTs, which have no modification time.
     undated: u64,
     dry_run: bool,
 }

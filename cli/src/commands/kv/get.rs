@@ -1,5 +1,7 @@
-//! `rondel kv get`: one object. A single value is written as it is. Several are no answer to who wants one: in text they are
-//! shown on standard error, set apart, and the command fails with an exit code of its own; in JSON they are a list.
+//! `rondel kv get`: reads one object.
+//!
+//! A single value is written unchanged. In text output, siblings go to standard error, and the command fails with a
+//! dedicated exit code. In JSON they are a list.
 
 use super::{
     Address, Connection, gave_up,
@@ -42,7 +44,7 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Reads and shows the object; that there is none is an error.
+/// Reads and prints the object, and fails if it is not found.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let client = options.connection.client()?;
     let names = options.address.object.names()?;
@@ -86,7 +88,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     }
 }
 
-/// Some values for people, the newest first.
+/// Formats siblings as text, newest first.
 fn siblings(contents: &[RpbContent]) -> String {
     let mut text = String::new();
     for (index, content) in contents.iter().enumerate() {
@@ -133,10 +135,10 @@ struct Sibling {
     expires_at_ms: Option<u64>,
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     metadata: Pairs,
-    /// Under which terms of which fields indexes find it.
+    /// The secondary index terms, by field.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     indexes: BTreeMap<String, Vec<Text>>,
-    /// Not a value but a delete that had not seen the others.
+    /// Marks a tombstone that is concurrent with the other siblings.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<bool>,
 }
@@ -159,7 +161,7 @@ impl Sibling {
         let (value, value_base64) = text_or_base64(&content.value);
         let mut metadata = content.usermeta.clone();
         metadata.sort_by(|one, other| one.key.cmp(&other.key));
-        // Those without a value are shown with an empty one.
+        // Show an entry without a value as empty.
         metadata.iter_mut().for_each(|pair| pair.value = Some(pair.value.take().unwrap_or_default()));
         let mut indexes = BTreeMap::<_, Vec<_>>::new();
         for pair in &content.indexes {
@@ -179,7 +181,7 @@ impl Sibling {
     }
 }
 
-/// The siblings that say different things. A write that was repeated after its answer got lost leaves equal ones.
+/// Returns the distinct siblings. A write that was retried after a lost response can leave duplicates.
 pub(super) fn distinct(contents: &[RpbContent]) -> Vec<RpbContent> {
     let said = |content: &RpbContent| RpbContent {
         last_mod: None,

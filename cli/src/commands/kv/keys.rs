@@ -1,5 +1,5 @@
-//! The keys of a bucket between the listing, which comes as fast as a server can, and objects that take their time. They wait
-//! in a file without a name, since there may be more than memory has room for.
+//! Spills listed keys to an anonymous temporary file. A listing is faster than the reads that follow it, and may not
+//! fit in memory.
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use std::{
     io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write},
 };
 
-/// Takes keys.
+/// Appends keys to the temporary file.
 pub(super) struct KeyWriter {
     file: BufWriter<File>,
     count: u64,
@@ -16,7 +16,7 @@ pub(super) struct KeyWriter {
 
 impl KeyWriter {
     /// # Errors
-    /// There is no room for temporary files.
+    /// The temporary file cannot be created.
     pub(super) fn new() -> anyhow::Result<Self> {
         let file = tempfile::tempfile().context("cannot keep the keys in a temporary file")?;
         Ok(Self { file: BufWriter::new(file), count: 0 })
@@ -29,7 +29,7 @@ impl KeyWriter {
         Ok(())
     }
 
-    /// Forgets all keys: another listing begins.
+    /// Discards all keys, before the listing is retried.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         self.file.seek(SeekFrom::Start(0))?;
         self.file.get_ref().set_len(0)?;
@@ -37,7 +37,7 @@ impl KeyWriter {
         Ok(())
     }
 
-    /// Gives the keys back, in their order.
+    /// Returns the keys in the order in which they were written.
     pub(super) fn finish(mut self) -> io::Result<impl Iterator<Item = io::Result<Bytes>>> {
         self.file.seek(SeekFrom::Start(0))?;
         let file = self.file.into_inner().map_err(io::IntoInnerError::into_error)?;

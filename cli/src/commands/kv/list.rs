@@ -1,7 +1,7 @@
-//! `rondel kv list`: the keys of a bucket, or the buckets, as they come.
+//! `rondel kv list`: streams the keys of a bucket, or the names of buckets.
 //!
-//! A listing that breaks off goes on at another server, so each name comes once, and none is missing. What has been written
-//! can't be taken back: if nobody goes on, the command fails and says that names are missing.
+//! An interrupted listing resumes at another server, without duplicates or omissions. If it cannot resume, the command
+//! fails and reports that its output is incomplete.
 
 use super::{
     Connection, LISTING_MS, bucket_type, gave_up, kind_of,
@@ -27,9 +27,9 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
-/// The most keys that are asked for at once, where they come in their order.
+/// The page size of an ordered listing.
 const PAGE_KEYS: u32 = 1_000;
-/// How often each page but the first is tried, over all servers.
+/// Attempts for each page after the first, over all servers.
 const ATTEMPTS: u32 = 20;
 
 /// Arguments of `rondel kv list`.
@@ -55,7 +55,7 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Writes one name a line; an error in between means that some are missing.
+/// Prints one name per line. After an error, the output is incomplete.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let is_for_terminal = io::stdout().is_terminal();
     let pages = Cell::new(0);
@@ -109,7 +109,7 @@ async fn keys(options: &Options, bucket: Bytes, names: &mut Names<'_>) -> anyhow
             match listing.next().await {
                 Ok(Some(keys)) => written = names.write(keys.into_iter().filter(|key| walk.is_left(key))),
                 Ok(None) => return Ok(Ok(())),
-                // These are in no order, so nobody else knows where to go on.
+                // An unordered listing cannot be resumed at another server.
                 Err(error) if has_begun => return Ok(Err(error)),
                 Err(error) => return Err(error),
             }
@@ -130,7 +130,7 @@ async fn keys(options: &Options, bucket: Bytes, names: &mut Names<'_>) -> anyhow
     })
 }
 
-/// Page by page, each until it is whole.
+/// Lists keys in order, and retries each page until it is complete.
 async fn in_order(options: &Options, bucket: &Bytes, names: &mut Names<'_>) -> anyhow::Result<()> {
     let (mut client, mut left) = (options.connection.client()?, options.limit.unwrap_or(u64::MAX));
     let prefix = options.prefix.bytes()?;
@@ -164,7 +164,7 @@ async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()>
     let listed = client.converse(async |connection, _| {
         let mut listing = connection.list_buckets(&request).await?;
         while let Some(buckets) = listing.next().await? {
-            // A copy: each is a part of its frame, and would keep it.
+            // Copy the name, since a slice would keep its whole frame alive.
             let new = buckets.into_iter().filter(|bucket| seen.insert(Bytes::copy_from_slice(bucket)));
             written = names.write(new);
             if written.is_err() {
@@ -189,9 +189,9 @@ async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()>
 struct Names<'a> {
     output: Output,
     is_for_terminal: bool,
-    /// How many names were not text.
+    /// The number of names that were not UTF-8.
     odd: u64,
-    /// How many came, if they are only counted.
+    /// The number of names, if they are counted instead of printed.
     counted: Option<u64>,
     /// How many pages of names have arrived.
     pages: &'a Cell<u64>,

@@ -87,7 +87,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     })
 }
 
-/// How long a listing may take as a whole: as long as there are names. Each part of it has to come in time.
+/// A listing has no overall timeout. Only each of its frames has one.
 const LISTING_MS: Option<u32> = Some(u32::MAX);
 
 /// Flags that say whom to ask, and how long to wait.
@@ -101,7 +101,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// For a request to whichever server can be reached: each is tried once, and a refusal is an answer.
+    /// Returns a client for single requests. It tries each server once, and does not retry error responses.
     pub(super) fn client(&self) -> anyhow::Result<Client> {
         let hosts = self.hosts.resolve()?;
         let attempts = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
@@ -110,7 +110,7 @@ impl Connection {
         Ok(Client::with_login(hosts, options, credentials::login()?.as_ref()))
     }
 
-    /// For many requests, so many at once, over all servers.
+    /// Returns a client for bulk work, which spreads concurrent requests over all servers and retries them.
     fn busy_client(&self, attempts: u32, connections: usize) -> anyhow::Result<Client> {
         let persistence = Persistence { attempts, despite_refusals: true };
         let options = rondel_client::Options { persistence, connections, ..self.options() };
@@ -124,7 +124,7 @@ impl Connection {
         }
     }
 
-    /// As the servers count it: they should give up, with a reason, just before we do.
+    /// The server-side timeout, so that a server fails with a reason just before the client gives up.
     pub(super) fn timeout_ms(&self) -> Option<u32> {
         Some(self.timeout.saturating_mul(1000))
     }
@@ -145,7 +145,7 @@ impl Address {
         bucket_type(self.bucket_type.as_ref())
     }
 
-    /// As the words of a command that is about this object.
+    /// Returns the command-line arguments that name this object.
     fn words(&self, object: &ObjectNames) -> String {
         let kind = self.bucket_type.iter().map(|kind| format!(" --type {}", shell_word(kind)));
         format!("{}{}", object.words(), kind.collect::<String>())
@@ -161,7 +161,7 @@ pub(super) fn quorum(text: &str) -> Result<QuorumArg, String> {
     text.to_ascii_lowercase().parse::<QuorumArg>().map_err(|error| error.to_string())
 }
 
-/// What the last attempt ended with, for people.
+/// Converts the error of a request's last attempt into the command's failure.
 pub(super) fn gave_up(Error { attempts, host, cause }: Error) -> anyhow::Error {
     let whom = if let ConnectionError::Connect { .. } = cause { String::new() } else { format!("{host}: ") };
     let times = if attempts > 1 { format!(" (the last of {attempts} attempts)") } else { String::new() };
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
     use rondel_kv::{NameError, QueryError, RequestError};
 
-    /// The client knows refusals by their texts, which are written elsewhere.
+    /// The client classifies errors by their texts, which other crates define.
     #[test]
     fn what_would_be_refused_again_is_known_as_final() {
         let is_final = |error: &dyn ToString| ConnectionError::Server(error.to_string()).is_final();

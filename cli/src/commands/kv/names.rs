@@ -1,5 +1,4 @@
-//! Names on the command line: whatever bytes a shell passes on, or any others in Base64. So each name that is listed can be
-//! read and deleted.
+//! Bucket names and keys as arguments: raw bytes or Base64, so that every listed name can be read and deleted.
 
 use crate::{
     failure::Advise,
@@ -52,7 +51,7 @@ impl PrefixArgs {
         self.prefix.is_some()
     }
 
-    /// The bytes with which keys begin; none that are meant if they may begin in any way.
+    /// Returns the key prefix, which is empty if none was given.
     ///
     /// # Errors
     /// It is not Base64.
@@ -83,7 +82,7 @@ impl ObjectArgs {
     }
 }
 
-/// The bytes of a name as it was given.
+/// Returns the bytes of a name, decoded from Base64 if `is_base64`.
 pub(crate) fn name(given: &OsStr, is_base64: bool) -> anyhow::Result<Bytes> {
     if !is_base64 {
         return Ok(Bytes::copy_from_slice(given.as_bytes()));
@@ -93,7 +92,7 @@ pub(crate) fn name(given: &OsStr, is_base64: bool) -> anyhow::Result<Bytes> {
     Ok(bytes.advise(|| "give the name exactly as --format json lists it".into())?.into())
 }
 
-/// Where an object is.
+/// An object's bucket and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ObjectNames {
     pub(crate) bucket: Bytes,
@@ -106,7 +105,7 @@ impl ObjectNames {
         visible(&[&self.bucket, &b"/"[..], &self.key].concat())
     }
 
-    /// As the words of a command that is about this object.
+    /// Returns the command-line arguments that name this object.
     pub(super) fn words(&self) -> String {
         let word = |name: &[u8], flag: &str| match std::str::from_utf8(name) {
             Ok(text) if !text.chars().any(char::is_control) => shell_word(text),

@@ -1,10 +1,10 @@
-//! The keys of a bucket that begin alike, in their order, through the indexes that every object is in.
+//! Key prefix scans, as queries of the built-in `$key` and `$bucket` indexes.
 
 use bytes::Bytes;
 use rondel_proto::riak::messages::{IndexQueryType, RpbIndexReq};
 
-/// Asks for the keys that begin so; all of the bucket if `prefix` is empty. A key that is not meant may be among them:
-/// that which stands directly behind the others.
+/// Returns a query for the keys with `prefix`, or for the whole bucket if it is empty. The range is inclusive, so the
+/// caller must filter out its upper bound.
 pub(super) fn keys(bucket: &Bytes, prefix: &[u8]) -> RpbIndexReq {
     let which = match prefix {
         [] => RpbIndexReq {
@@ -24,12 +24,12 @@ pub(super) fn keys(bucket: &Bytes, prefix: &[u8]) -> RpbIndexReq {
     RpbIndexReq { bucket: bucket.clone(), stream: Some(true), ..which }
 }
 
-/// What stands behind all keys that begin so. A single key may be this itself.
+/// Returns an upper bound of all keys with `prefix`. The bound may itself be a key.
 fn behind(prefix: &[u8]) -> Vec<u8> {
     match prefix {
         [rest @ .., u8::MAX] => behind(rest),
         [rest @ .., last] => [rest, &[last + 1]].concat(),
-        // Nothing does: as many of the last byte as no key has.
+        // The prefix has no successor, so use a run of 0xFF that no key exceeds.
         [] => vec![u8::MAX; 1 << 10],
     }
 }

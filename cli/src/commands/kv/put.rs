@@ -1,5 +1,5 @@
-//! `rondel kv put` and `rondel kv set`: write one object, from an argument, a file or standard input; `set` in place of
-//! whatever is there.
+//! `rondel kv put` and `rondel kv set`: write one object from an argument, a file or standard input. `set` overwrites
+//! the current values.
 
 use super::{
     Address, Connection, context_from, gave_up, get::distinct, names::ToldNames,
@@ -83,13 +83,13 @@ fn pair(text: &str) -> Result<RpbPair, String> {
     Ok(RpbPair { key: name.to_owned().into(), value: Some(value.to_owned().into()) })
 }
 
-/// Writes the object and tells how many siblings it has now.
+/// Writes the object, and reports its number of siblings.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let context = context_from(options.context.as_ref())?;
     write(&options.write, context, options.replace, output).await
 }
 
-/// Writes the object in place of whatever is there.
+/// Overwrites the object's current values.
 pub(super) async fn set(options: &Write, output: Output) -> anyhow::Result<()> {
     write(options, None, true, output).await
 }
@@ -179,7 +179,7 @@ struct Stored {
     bytes: usize,
     siblings: usize,
     context: Option<String>,
-    /// The object as a command names it.
+    /// The command-line arguments that name the object.
     #[serde(skip)]
     words: String,
     #[serde(skip)]

@@ -1,4 +1,4 @@
-//! `rondel kv query`: the keys of the objects that stand under some terms of an index, in the order of the terms.
+//! `rondel kv query`: secondary index queries. Prints the matching keys in term order.
 
 use super::{Connection, bucket_type, gave_up, names::BucketArgs, stall::report_stalls};
 use crate::{
@@ -18,9 +18,9 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
-/// The most matches that are asked for at once.
+/// The maximum page size.
 const PAGE_MATCHES: u32 = 1_000;
-/// How often each page but the first is tried, over all servers.
+/// Attempts for each page after the first, over all servers.
 const ATTEMPTS: u32 = 20;
 
 /// Arguments of `rondel kv query`.
@@ -55,7 +55,7 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Writes one key a line, page by page: each is asked for until it is whole.
+/// Prints one key per line, and retries each page until it is complete.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     options.check_range(output)?;
     let mut client = options.connection.client()?;
@@ -142,7 +142,7 @@ impl Options {
         })
     }
 
-    /// What was found, with its term. A query for a single one gets keys alone, and one for a range of keys, too.
+    /// Pairs each result with its term. Exact-match and key range queries return only keys.
     fn matches(&self, RpbIndexResp { keys, results, .. }: RpbIndexResp) -> impl Iterator<Item = Match> {
         let with_term = |RpbPair { key, value }| (key, value.unwrap_or_default());
         let term = self.to.is_none().then(|| Bytes::copy_from_slice(self.from.as_bytes()));
@@ -186,7 +186,7 @@ impl Report for Match {
     }
 }
 
-/// How to go on behind a limit.
+/// The continuation after a limit was reached.
 #[derive(Serialize)]
 struct More {
     continuation: String,

@@ -1,12 +1,12 @@
-//! Plain replacing: a read, and a write with what was read.
+//! Overwriting a key: a read, then a write with its causal context.
 
 use rondel_client::{Connection, ConnectionError};
 use rondel_proto::riak::messages::{RpbGetReq, RpbPutReq, RpbPutResp};
 
-/// Writes an object in place of all that is there now. Only what somebody writes in the same moment stays beside it.
+/// Overwrites an object's current values. Only concurrent writes remain as siblings.
 ///
 /// # Errors
-/// As of a get and a put. Trying again is harmless.
+/// The get or the put fails. Retrying is safe.
 pub(super) async fn put_over_what_is_there(
     connection: &mut Connection,
     put: &RpbPutReq,

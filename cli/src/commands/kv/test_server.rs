@@ -1,4 +1,4 @@
-//! A store in a map that speaks the Protocol Buffers interface: what the client commands are tested against.
+//! An in-memory Protocol Buffers server for testing the client commands.
 
 use crate::rt;
 use bytes::{Bytes, BytesMut};
@@ -29,13 +29,13 @@ type OnPut = Box<dyn Fn(u64) -> ControlFlow<&'static str> + Send>;
 struct Contents {
     objects: BTreeMap<(Bytes, Bytes), (u64, Vec<RpbContent>)>,
     puts: u64,
-    /// The ids of puts that were done.
+    /// The request ids of applied puts.
     done: BTreeSet<Bytes>,
     on_put: Option<OnPut>,
     answers_to_lose: u64,
     refuses_gets: bool,
     refuses_listings: bool,
-    /// How many objects it streams before it breaks off; none if it can't stream any.
+    /// How many objects it streams before it disconnects. `None` if streaming is unsupported.
     streams: Option<usize>,
 }
 
@@ -69,7 +69,7 @@ impl TestServer {
         Self { address, contents, end: Some(end), thread: Some(thread.unwrap()) }
     }
 
-    /// An address where nobody listens.
+    /// Returns an address that refuses connections.
     pub(super) async fn dead_address() -> String {
         TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
     }
@@ -83,7 +83,7 @@ impl TestServer {
         self.lock().on_put = Some(Box::new(rule));
     }
 
-    /// Does the next puts and closes the connection instead of answering.
+    /// Applies the next `count` puts, but closes the connection instead of responding.
     pub(super) fn lose_answers_of_puts(&self, count: u64) {
         self.lock().answers_to_lose = count;
     }
@@ -98,12 +98,12 @@ impl TestServer {
         self.lock().refuses_listings = true;
     }
 
-    /// Streams objects from now on, and hangs up after so many.
+    /// Enables object streaming, and disconnects after `until` objects.
     pub(super) fn stream_objects(&self, until: usize) {
         self.lock().streams = Some(until);
     }
 
-    /// Puts an object there, with its siblings.
+    /// Stores an object with the given siblings.
     pub(super) fn store(&self, bucket: &'static str, key: &'static str, values: &[&'static str]) {
         let contents =
             values.iter().map(|value| RpbContent { value: (*value).into(), ..RpbContent::default() });
@@ -121,7 +121,7 @@ impl TestServer {
         siblings.iter().map(|content| String::from_utf8(content.value.to_vec()).unwrap()).collect()
     }
 
-    /// How many siblings the object with the most has.
+    /// The largest number of siblings of any object.
     pub(super) fn siblings_max(&self) -> usize {
         self.lock().objects.values().map(|(_, siblings)| siblings.len()).max().unwrap_or(0)
     }
@@ -157,7 +157,7 @@ async fn converse(mut stream: TcpStream, contents: &Mutex<Contents>) {
     while stream.read_buf(&mut received).await.is_ok_and(|bytes| bytes > 0) {
         while let Some(frame) = pbc::take_frame(&mut received, 1 << 20).unwrap() {
             if answer(&frame, &mut contents.lock().unwrap(), &mut out).is_break() {
-                // What came before the end is there all the same.
+                // Send the responses that precede the disconnect.
                 let _ = stream.write_all(&out).await;
                 return;
             }
@@ -229,7 +229,7 @@ fn stream(contents: &Contents, request: &RpbCSBucketReq, out: &mut BytesMut) -> 
     ControlFlow::Continue(())
 }
 
-/// A put replaces what its context has seen, and else adds a sibling. One whose id is known is not done again.
+/// Replaces the values in the put's context, or else adds a sibling. Skips a put whose request id is known.
 fn put(contents: &mut Contents, request: RpbPutReq, out: &mut BytesMut) -> ControlFlow<()> {
     contents.puts += 1;
     if let Some(ControlFlow::Break(refusal)) = contents.on_put.as_ref().map(|rule| rule(contents.puts)) {

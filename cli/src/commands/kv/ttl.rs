@@ -1,4 +1,4 @@
-//! `rondel kv ttl`: when an object ends by itself, and changing that. Its value stays, and so does what is said of it.
+//! `rondel kv ttl`: shows or changes an object's time to live. Its value and other metadata are preserved.
 
 use super::{
     Address, Connection, gave_up,
@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-/// Others may write at the same time; then it is tried again.
+/// Attempts of the conditional write, which fails after a concurrent write.
 const ATTEMPTS: usize = 5;
 
 /// Which object, and how long it is to live.
@@ -39,10 +39,10 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// How long an object is to live.
+/// A requested time to live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Life {
-    /// None if the bucket says it.
+    /// `None` uses the bucket's TTL.
     seconds: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ fn life(text: &str) -> Result<Life, String> {
     Ok(Life { seconds: Some(seconds(text)?) })
 }
 
-/// Says what is left, after it was changed if that was asked for.
+/// Changes the TTL if requested, and prints the remaining time.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let (client, names) = (options.connection.client()?, options.address.object.names()?);
     if let Some(life) = options.life {
@@ -70,7 +70,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 }
 
 impl Options {
-    /// The only value of the object, and the context of what was read.
+    /// Returns the object's only value and its causal context.
     async fn read(
         &self,
         client: &Client,
@@ -101,7 +101,7 @@ impl Options {
         }
     }
 
-    /// Writes the same value with another end, unless somebody has written meanwhile.
+    /// Rewrites the value with a new TTL, on condition that it has not been modified.
     async fn live(&self, client: &Client, names: &ObjectNames, life: Life) -> anyhow::Result<()> {
         for attempt in 1.. {
             let (content, RpbGetResp { vclock, .. }) = self.read(client, names, false).await?;
@@ -142,7 +142,7 @@ fn is_modified(error: &ConnectionError) -> bool {
 struct Left {
     #[serde(flatten)]
     names: ToldNames,
-    /// Seconds; none if it does not end.
+    /// Remaining seconds, or `None` if the object does not expire.
     ttl_s: Option<u64>,
     /// Milliseconds since 1970.
     expires_at_ms: Option<u64>,

@@ -1,4 +1,4 @@
-//! All objects of a bucket, or their keys, in order. Where a server fails, another one goes on behind the last key.
+//! An ordered scan of a bucket's objects or keys. If a server fails, the scan resumes after the last key at another.
 
 use super::Connection;
 use bytes::Bytes;
@@ -6,10 +6,10 @@ use rondel_client::{Client, Persistence};
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbIndexObject};
 use std::io;
 
-/// How often the rest is tried, over all servers, once there was something.
+/// Attempts to resume a scan that has begun, over all servers.
 const ATTEMPTS: u32 = 20;
 
-/// A walk through a bucket.
+/// A resumable scan of a bucket.
 pub(super) struct BucketWalk {
     client: Client,
     request: RpbCSBucketReq,
@@ -19,7 +19,7 @@ pub(super) struct BucketWalk {
 pub(super) enum Walked {
     /// The scan reached the end of the bucket.
     Whole,
-    /// Servers refuse to go on, as Riak's do that have no indexes; there may be another way.
+    /// The servers refuse the scan, as Riak does without indexes. The caller may fall back to a listing.
     Refused,
 }
 
@@ -35,7 +35,7 @@ impl BucketWalk {
     /// Passes each page of objects to `take`.
     ///
     /// # Errors
-    /// Nobody answers any more, or `take` fails.
+    /// No server responds, or `take` fails.
     pub(super) async fn run(
         &mut self,
         mut take: impl FnMut(Vec<RpbIndexObject>) -> io::Result<()>,
@@ -54,7 +54,7 @@ impl BucketWalk {
                             }
                         }
                         Ok(None) => return Ok(true),
-                        // The next one is asked for less, and has all attempts.
+                        // The scan made progress, so resume it with a fresh set of attempts.
                         Err(_) if last.is_some() => return Ok(false),
                         Err(error) => return Err(error),
                     }
@@ -81,7 +81,7 @@ impl BucketWalk {
         !self.request.start_incl()
     }
 
-    /// Whether a key has not been given yet.
+    /// Whether the scan has yet to deliver `key`.
     pub(super) fn is_left(&self, key: &Bytes) -> bool {
         self.request.start_incl() || *key > self.request.start_key
     }

@@ -1,5 +1,7 @@
-//! `rondel kv watch`: what becomes of keys, as it happens. The cluster has no feed of changes, so this looks again and again, at
-//! the versions alone, and no faster than it is told. It reads a value only when it has changed.
+//! `rondel kv watch`: reports changes of keys by rate-limited polling, since the cluster has no change feed.
+//!
+//! It polls only versions, and reads a value when its version has changed. Writes between two polls are not seen
+//! individually.
 
 use super::{
     Connection,
@@ -29,11 +31,11 @@ use std::{
     time::Duration,
 };
 
-/// Versions that are asked for at once.
+/// Version reads in flight.
 const CONCURRENCY: usize = 8;
-/// The most keys that are asked for at once.
+/// The page size of the listing.
 const PAGE_KEYS: u32 = 1_000;
-/// So much of a value is shown to people.
+/// Characters of a value shown in text output.
 const SHOWN_CHARS: usize = 200;
 
 /// Arguments of `rondel kv watch`.
@@ -87,7 +89,7 @@ enum Version {
     Counter(i64),
 }
 
-/// Tells changes until the user ends it.
+/// Reports changes until interrupted.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let mut ends = rt::Ends::listen()?;
     tokio::select! {
@@ -140,7 +142,7 @@ impl Options {
         }
     }
 
-    /// Looks at every key, at the rate that is allowed.
+    /// Polls the version of every key, within the rate limit.
     async fn look(
         &self,
         client: &Client,
@@ -251,7 +253,7 @@ fn tolerate(error: Error, is_away: &mut bool, output: Output) -> anyhow::Result<
     Ok(())
 }
 
-/// The keys that came, went or were written, in their order.
+/// Returns the keys that were created, deleted or updated, in order.
 fn changed<'a>(before: &'a Versions, now: &'a Versions) -> Vec<&'a Bytes> {
     let gone = before.keys().filter(|key| !now.contains_key(*key));
     let written = now.iter().filter(|(key, names)| before.get(*key) != Some(*names)).map(|(key, _)| key);
@@ -264,14 +266,14 @@ fn values(content: Vec<RpbContent>) -> impl Iterator<Item = RpbContent> {
     content.into_iter().filter(|content| content.deleted != Some(true))
 }
 
-/// What has become of a key.
+/// A change of one key.
 #[derive(Serialize)]
 struct Change {
     #[serde(flatten)]
     names: ToldNames,
-    /// written or deleted.
+    /// `written` or `deleted`.
     change: &'static str,
-    /// What is there now: several are siblings.
+    /// The current values: one, or several siblings.
     values: Vec<Value>,
     #[serde(skip)]
     shown: String,

@@ -1,4 +1,4 @@
-//! `rondel new`: a program on `rondel-core`, to go on from. It has a table, a `main`, and a test in the simulator.
+//! `rondel new`: scaffolds a project on `rondel-core`, with a table, a `main` and a simulator test.
 
 use crate::{
     failure::{Advise as _, Kind, failure, failure_of},
@@ -17,10 +17,10 @@ const LIB: &str = include_str!("lib.rs.txt");
 const MAIN: &str = include_str!("main.rs.txt");
 const TEST: &str = include_str!("failures.rs.txt");
 const README: &str = include_str!("readme.md.txt");
-/// What stands in these for the crate's name, as Rust spells it and as cargo does.
+/// Template placeholders for the crate name and the package name.
 const CRATE: &str = "NAME_OF_CRATE";
 const PACKAGE: &str = "NAME-OF-PACKAGE";
-/// Words of Rust, names of cargo's own folders, and crates that one of this name would hide.
+/// Rust keywords, cargo's directory names, and crates that the project would shadow.
 const RESERVED: &str = "Self abstract alloc as async await become box break build const continue core crate deps do dyn else enum \
                         examples extern false final fn for gen if impl in incremental let loop macro match mod move mut override \
                         priv proc_macro pub ref return rondel_app rondel_core self static std struct super test tokio trait true \
@@ -54,7 +54,7 @@ impl Report for Made {
     }
 }
 
-/// Makes the folder with its files.
+/// Creates the project's directory and files.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let dir = &options.name;
     let name = package(dir)?;
@@ -78,7 +78,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     Ok(output.report(&Made { dir: dir.clone() })?)
 }
 
-/// The name of the folder, if cargo takes it for a package and Rust for a crate.
+/// Returns the directory's name, if it is a valid package and crate name.
 fn package(dir: &Path) -> anyhow::Result<String> {
     let name = dir.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_word = name.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -93,7 +93,7 @@ fn package(dir: &Path) -> anyhow::Result<String> {
     ))
 }
 
-/// Where cargo finds `rondel-core` and `rondel-app`: an entry of a manifest for a crate in this folder of a checkout.
+/// Returns a function that maps a crate's directory in the repository to a dependency entry for `Cargo.toml`.
 fn source(options: &Options) -> anyhow::Result<impl Fn(&str) -> String + use<>> {
     let quoted = |text: &str| toml::Value::from(text).to_string();
     let from_git = options.git.as_deref().map(|url| format!("git = {}", quoted(url)));

@@ -1,5 +1,4 @@
-//! `rondel security`: users, groups, grants, and whether they are checked. Words and order are those of
-//! `riak-admin security`.
+//! `rondel security`: manages users, groups, grants and enforcement, with the syntax of `riak-admin security`.
 
 mod certificates;
 mod roles;
@@ -147,7 +146,7 @@ pub(crate) struct DelSource {
     hosts: AdminHosts,
 }
 
-/// Something was done.
+/// The confirmation of a command without other output.
 #[derive(Serialize)]
 struct Done {
     done: String,
@@ -173,7 +172,7 @@ impl Report for Permissions {
     }
 }
 
-/// Asks a node, or has it change something.
+/// Runs a `rondel security` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match command {
@@ -184,7 +183,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             }
             Command::Enable(Enable { hosts, .. }) => {
                 let now = switch(&hosts, "open").await?;
-                // A setup that runs again must not let anybody in.
+                // Rerunning a setup script must not weaken enforcement.
                 let said = match now["security"].as_str() {
                     Some("closed") => {
                         "security stays closed: what has not been granted is refused. To open it, \
@@ -297,7 +296,7 @@ async fn switch(hosts: &AdminHosts, to: &str) -> anyhow::Result<Value> {
     change(hosts, SWITCH_PATH, &Switch { to: to.to_owned(), anyway: false, unless_down: false }).await
 }
 
-/// What each node has served that closing would refuse: each knows only what it has served itself.
+/// Collects the requests that enforcing mode would refuse. Each node records only those that it has served.
 async fn preview(hosts: &AdminHosts) -> anyhow::Result<Preview> {
     let (mut would_refuse, mut members, mut asked) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for host in hosts.resolve()? {
@@ -311,7 +310,7 @@ async fn preview(hosts: &AdminHosts) -> anyhow::Result<Preview> {
         would_refuse.extend(told.would_refuse);
     }
     if asked.is_empty() {
-        // Says why.
+        // Repeat the request to get its error.
         get::<Security>(hosts, PATH).await?;
     }
     would_refuse.sort_by_key(|request| request.last_ms);

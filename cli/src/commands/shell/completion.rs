@@ -1,5 +1,4 @@
-//! What Tab adds to a line: commands, their flags, and buckets. All but the buckets comes from the command line's own
-//! description.
+//! Tab completion of commands, flags and bucket names. Commands and flags come from the clap definition.
 
 use crate::{output::shell_word, rt};
 use clap::Command;
@@ -15,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For so long the same buckets are offered: to list them costs the cluster something.
+/// How long bucket names are cached, since listing them loads the cluster.
 const BUCKETS_FOR: Duration = Duration::from_secs(30);
 
 /// Completes words.
@@ -51,7 +50,7 @@ impl Words {
         Self { root, list_buckets, buckets: RefCell::new(None) }
     }
 
-    /// How a word can go on that stands behind others.
+    /// Returns the completions of `typed` after `words`.
     fn candidates(&self, words: &[String], typed: &str) -> Vec<String> {
         let words = with_kv(&self.root, words);
         let (command, given) = leaf(&self.root, &words);
@@ -89,7 +88,7 @@ impl Words {
     }
 }
 
-/// The words as `rondel` takes them: a command of `kv` can be given without that word, and any with `rondel`.
+/// Normalises a line's words: removes a leading `rondel`, and adds `kv` before a bare `kv` subcommand.
 pub(super) fn with_kv(root: &Command, words: &[String]) -> Vec<String> {
     let words = words.strip_prefix(&["rondel".to_owned()]).unwrap_or(words);
     let is_of_kv = words.first().is_some_and(|first| {
@@ -100,7 +99,7 @@ pub(super) fn with_kv(root: &Command, words: &[String]) -> Vec<String> {
     kv.into_iter().chain(words.iter().cloned()).collect()
 }
 
-/// The command that these words name, and how many of its arguments they give besides flags.
+/// Returns the subcommand that `words` name, and their number of positional arguments.
 pub(super) fn leaf<'a>(root: &'a Command, words: &[String]) -> (&'a Command, usize) {
     let (mut command, mut given, mut words) = (root, 0, words.iter());
     while let Some(word) = words.next() {

@@ -1,5 +1,5 @@
-//! `rondel shell`: one command after the other, without typing `rondel` or `rondel kv` each time. Each runs in a process of its
-//! own, as it would from any other shell, so nothing that it does can end this one.
+//! `rondel shell`: an interactive prompt, in which `rondel` and `rondel kv` can be omitted. Each command runs in a
+//! child process, so it cannot terminate the shell.
 
 mod completion;
 mod split;
@@ -23,7 +23,7 @@ use std::{
 };
 
 const PROMPT: &str = "rondel> ";
-/// Lines that are remembered.
+/// Lines of history kept.
 const HISTORY_MAX: usize = 1_000;
 /// The size limit of a script's line. Operating systems pass little more than this to a process.
 const LINE_BYTES_MAX: u64 = 1 << 20;
@@ -41,7 +41,7 @@ pub(crate) struct Options {
     local: LocalCluster,
 }
 
-/// Reads lines until they end. Of a script, whose lines come through a pipe, every command must succeed.
+/// Runs commands until the end of input. A piped script stops at the first failure.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let runner = options.runner(output)?;
     if io::stdin().is_terminal() { interact(&runner) } else { run_script(&runner) }
@@ -57,7 +57,7 @@ fn interact(runner: &Runner) -> anyhow::Result<()> {
     editor.set_helper(Some(Words::new(args::command(), Box::new(move || buckets(&lister)))));
     let history = history();
     if let Some(path) = &history {
-        // There is none at first.
+        // The history file does not exist on first use.
         let _ = editor.load_history(path);
         runner.output.note("Tab completes commands and buckets, `help` lists them, Ctrl-D ends");
     }
@@ -70,7 +70,7 @@ fn interact(runner: &Runner) -> anyhow::Result<()> {
         };
         match runner.run(&line) {
             Outcome::Exit => break,
-            // A password is nothing to leave in a file.
+            // Keep passwords out of the history file.
             Outcome::Ran { .. } if !line.to_ascii_lowercase().contains("password") => {
                 editor.add_history_entry(line.trim())?;
             }
@@ -176,7 +176,7 @@ impl Runner {
         command.envs(self.hosts.iter().map(|hosts| ("RONDEL_HOSTS", hosts)));
         command.envs(self.admin.iter().map(|admin| ("RONDEL_ADMIN", admin)));
         command.env("RONDEL_FORMAT", if self.output.is_json() { "json" } else { "text" });
-        // What a script has left is for the shell.
+        // The command must not consume the rest of the script.
         if !io::stdin().is_terminal() {
             command.stdin(Stdio::null());
         }
@@ -184,7 +184,7 @@ impl Runner {
     }
 }
 
-/// The buckets that there are, if a node says so soon.
+/// Lists the buckets for completion, with a short timeout.
 fn buckets(runner: &Runner) -> Vec<String> {
     let words = ["kv", "list", "--timeout", "2", "--format", "json"].map(str::to_owned);
     let Ok(listed) = runner.command(&words).stderr(Stdio::null()).output() else { return Vec::new() };
@@ -195,7 +195,7 @@ fn buckets(runner: &Runner) -> Vec<String> {
     String::from_utf8_lossy(&listed.stdout).lines().filter_map(name).collect()
 }
 
-/// Where lines are remembered.
+/// Returns the path of the history file.
 fn history() -> Option<PathBuf> {
     let given = env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let dir =

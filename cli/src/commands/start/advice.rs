@@ -1,4 +1,4 @@
-//! What the user can do when a node does not start.
+//! Advice for startup errors.
 
 use crate::failure::with_advice;
 use rondel_core::{node::StartError, store::OpenError};

@@ -1,8 +1,7 @@
-//! Tells systemd how far a node is (`Type=notify`, sd_notify(3)): one datagram for each news, to the socket that it has
-//! named. Under any other parent, nothing is told.
+//! systemd readiness notification (`Type=notify`, sd_notify(3)). It does nothing unless `NOTIFY_SOCKET` is set.
 //!
-//! A start is over when the node serves, or waits for what only others can do: then whoever has started it gets the
-//! prompt back and sees in `systemctl status` what is missing.
+//! The node reports `READY=1` when it is ready, or when it is waiting for other nodes or an operator. `systemctl start`
+//! then returns, and `systemctl status` shows what is missing.
 
 use rondel_core::node::{NodeState, StartPhase};
 #[cfg(target_os = "linux")]
@@ -15,10 +14,10 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Where systemd listens.
+/// The environment variable that names systemd's socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Tells of a node that starts, until its start is over.
+/// Reports the phases of startup.
 pub(super) async fn tell_of_start(mut phase: watch::Receiver<StartPhase>) {
     loop {
         let now: StartPhase = phase.borrow_and_update().clone();
@@ -29,7 +28,7 @@ pub(super) async fn tell_of_start(mut phase: watch::Receiver<StartPhase>) {
     }
 }
 
-/// Tells whether a node serves, until it stops.
+/// Reports the node's state until it stops.
 pub(super) async fn tell_of_node(mut state: watch::Receiver<NodeState>) {
     loop {
         let now: NodeState = state.borrow_and_update().clone();
@@ -43,7 +42,7 @@ pub(super) async fn tell_of_node(mut state: watch::Receiver<NodeState>) {
     }
 }
 
-/// Tells that the process is about to end.
+/// Reports that the process is stopping.
 pub(super) fn tell_of_end() {
     tell("STOPPING=1\nSTATUS=stopping");
 }
@@ -58,7 +57,7 @@ fn news_of_node(state: &NodeState) -> String {
 }
 
 fn news(start_is_over: bool, status: &str) -> String {
-    // Each line is a message of its own.
+    // A newline would start another assignment.
     let status = status.replace('\n', " ");
     if start_is_over { format!("READY=1\nSTATUS={status}") } else { format!("STATUS={status}") }
 }
@@ -74,7 +73,7 @@ fn tell(news: &str) {
 
 fn send(socket: &OsStr, news: &str) -> io::Result<()> {
     let sender: UnixDatagram = UnixDatagram::unbound()?;
-    // A node has better things to do than to wait for a reader.
+    // Never block the node on systemd.
     sender.set_nonblocking(true)?;
     sender.send_to_addr(news.as_bytes(), &address(socket)?)?;
     Ok(())

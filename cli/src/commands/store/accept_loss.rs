@@ -1,4 +1,4 @@
-//! `rondel store accept-loss`: what nobody can bring back is given up.
+//! `rondel store accept-loss`: gives up on lost ranges and corrupt rows that no replica can rebuild.
 
 use super::{Target, advised};
 use crate::{
@@ -23,7 +23,7 @@ pub(crate) struct Options {
     target: Target,
 }
 
-/// Accepts the loss, and says how much it was.
+/// Accepts the loss, and reports its extent.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let store = options.target.open()?;
     let accepted = rt::single_threaded()?.block_on(async {
@@ -37,9 +37,9 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 
 #[derive(Serialize)]
 struct Accepted {
-    /// The share of all positions at which something was lacking, in millionths.
+    /// The share of the ring that was in lost ranges, in millionths.
     lacking_ppm: u64,
-    /// Rows that were damaged on disk, and are removed.
+    /// Corrupt rows that were removed.
     damaged_rows: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `rondel store log`: what a start would read from the log.
+//! `rondel store log`: dumps the write-ahead log records that recovery would read.
 
 use super::{Target, advised};
 use crate::output::{Output, Report};
@@ -28,7 +28,7 @@ pub(crate) struct Options {
     limit: u64,
 }
 
-/// Shows the records, one line each, and in the end what they amount to.
+/// Prints one line per record, and then a summary.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let store = options.target.open()?;
     let (mut left, mut failed) = (options.limit, None);
@@ -65,7 +65,7 @@ struct Line {
     table: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<String>,
-    /// As text, other bytes escaped.
+    /// The key as text, with other bytes escaped.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -116,7 +116,7 @@ impl Report for Line {
     }
 }
 
-/// What the log amounts to.
+/// The summary of the log.
 #[derive(Serialize)]
 struct End {
     end: Summary,

@@ -1,4 +1,4 @@
-//! `rondel store`: the files of a node that does not run.
+//! `rondel store`: offline inspection and repair of a stopped node's files.
 
 mod accept_loss;
 mod log;
@@ -41,7 +41,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 }
 
 impl Target {
-    /// Takes the store, so that no node begins to run on it meanwhile.
+    /// Opens and locks the store, so that no node can start on it meanwhile.
     fn open(&self) -> anyhow::Result<Inspection> {
         let directory = std::path::absolute(&self.directory).context("cannot tell the working directory")?;
         let disk = rt::single_threaded()?.block_on(async { Env::production().disk() });
@@ -49,7 +49,7 @@ impl Target {
     }
 }
 
-/// Adds what can be done about the error.
+/// Adds advice to the error.
 fn advised<T>(result: Result<T, InspectError>) -> anyhow::Result<T> {
     let advice = match &result {
         Ok(_) => "",

@@ -1,4 +1,4 @@
-//! `rondel store verify`: whether every checksum is right.
+//! `rondel store verify`: verifies all checksums of a store.
 
 use super::{Target, advised};
 use crate::{
@@ -10,7 +10,7 @@ use rondel_core::store::inspect::{FileKind, FileReport};
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// What to do, whatever is damaged.
+/// The advice for any corruption.
 const ADVICE: &str = "start the node: what it can't read comes back from the other members; if it can't, it stays out and \
                       says so";
 
@@ -21,7 +21,7 @@ pub(crate) struct Options {
     target: Target,
 }
 
-/// Reports every file, and fails if one is damaged.
+/// Reports every file, and fails if one is corrupt.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let store = options.target.open()?;
     let (mut damaged, mut closed) = (0_u64, Ok(()));
@@ -78,7 +78,7 @@ impl Report for Line {
         let state = if self.sound { "sound" } else { "DAMAGED" };
         let what = if self.kind == "rows" { "rows" } else { "records" };
         if self.kind == "values" && self.sound {
-            // They are counted with their rows.
+            // Values in the log are counted with their rows.
             return writeln!(out, "{}: sound, values of rows in {} bytes", self.file, self.bytes);
         }
         writeln!(

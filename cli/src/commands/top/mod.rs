@@ -1,4 +1,4 @@
-//! `rondel top`: what the nodes of a cluster do, as it happens.
+//! `rondel top`: a live view of each node's throughput, latency and state.
 
 mod keyboard;
 
@@ -26,10 +26,10 @@ use std::{
     time::Duration,
 };
 
-/// How long a node may take to tell its metrics.
+/// Timeout for fetching a node's metrics.
 const METRICS_WITHIN: Duration = Duration::from_secs(2);
 
-/// The columns that a narrow terminal does without, the least useful first.
+/// The columns that a narrow terminal drops, least useful first.
 const OPTIONAL_COLUMNS: [&str; 5] = ["DISK", "P99.9", "P50", "HINTS", "P99"];
 
 /// What to show.
@@ -45,7 +45,7 @@ pub(crate) struct Options {
     hosts: AdminHosts,
 }
 
-/// The nodes since the last look.
+/// One refresh of the table.
 #[derive(Serialize)]
 struct Look {
     cluster: Option<String>,
@@ -58,15 +58,15 @@ struct Look {
 struct Node {
     name: String,
     state: String,
-    /// What it coordinated; none until it was looked at twice.
+    /// The reads that it coordinated. `None` until there are two samples.
     reads: Option<Rate>,
     writes: Option<Rate>,
-    /// Hints that it keeps for others.
+    /// Hints that it stores for other nodes.
     hints_kept: u64,
     file_bytes: Option<u64>,
 }
 
-/// Shows the table again and again, until the count is reached or the user quits.
+/// Refreshes the table until the count is reached or the user quits.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         // Signal handlers first: a Ctrl-C without one would leave the terminal in the keyboard's mode.
@@ -115,7 +115,7 @@ impl Look {
             let rates =
                 now.get(&member.id).zip(before.get(&member.id)).and_then(|(now, before)| now.since(before));
             let rates = rates.filter(|_| member.state != DOWN);
-            // Where its admin listener can't be reached, others have heard how it fares.
+            // If its admin listener is unreachable, use what its peers know from gossip.
             let own = speaking().find(|node| node.id == member.id);
             let heard = own.and_then(|node| node.vitals.as_ref()).filter(|_| member.state != DOWN);
             Node {
@@ -135,7 +135,7 @@ impl Look {
 impl Report for Look {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.is_for_terminal {
-            // To the first line, and nothing below it.
+            // Move the cursor home and clear the screen.
             write!(out, "\x1b[H\x1b[J")?;
         }
         let headings = ["NODE", "STATE", "READS/S", "P50", "P99", "P99.9", "WRITES/S", "P50", "P99", "P99.9"];

@@ -1,8 +1,8 @@
-//! `rondel kv export`: the objects of a bucket as JSON Lines or CSV, one record for each sibling, with all that is said about it.
-//! Deletes are none. What holds a data type has no such line: the export fails, and says what copies it.
+//! `rondel kv export`: writes a bucket's objects as JSON Lines or CSV, one record per sibling, with all metadata.
+//! Tombstones are omitted. CRDTs cannot be exported, and cause an error that names an alternative.
 //!
-//! Servers stream the objects in the order of their keys ([`BucketWalk`]). Of those that don't, the keys are listed
-//! first, and then the objects are read one by one.
+//! The server streams the objects in key order ([`BucketWalk`]). If it cannot, the export lists the keys and then reads
+//! each object.
 
 mod writer;
 
@@ -40,7 +40,7 @@ use std::{
 use tokio::signal::unix::{SignalKind, signal};
 use writer::{RecordFormat, RecordWriter, Totals};
 
-/// How often one object is tried, over all servers.
+/// Attempts per object, over all servers.
 const ATTEMPTS: u32 = 20;
 
 /// Arguments of `rondel kv export`.
@@ -67,7 +67,7 @@ pub(crate) struct Options {
     connection: Connection,
 }
 
-/// Writes every object; one that can't be read ends the export with an error.
+/// Exports all objects, and fails if one cannot be read.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let bucket = options.bucket.name()?;
     refuse_data_types(options, &bucket).await?;
@@ -150,7 +150,7 @@ async fn write_objects(
         r#type: bucket_type(options.bucket_type.as_ref()),
         r: options.r.map(QuorumArg::to_wire),
         timeout: options.connection.timeout_ms(),
-        // Counters are told of, too.
+        // This also reports counters.
         only_keys: Some(false),
         ..RpbCSBucketReq::default()
     };
@@ -183,11 +183,11 @@ impl Options {
 
 const COPIES_DATA_TYPES: &str = "`rondel backup create` copies data types as well";
 
-/// Nobody is to take an empty file for a copy of his sets.
+/// Fails for a CRDT bucket, so that an empty file is not mistaken for its export.
 async fn refuse_data_types(options: &Options, bucket: &Bytes) -> anyhow::Result<()> {
     let Some(kind) = bucket_type(options.bucket_type.as_ref()) else { return Ok(()) };
     let asked = RpbGetBucketReq { bucket: bucket.clone(), r#type: Some(kind) };
-    // Whoever may not see them can still read the objects, if there are any.
+    // A user who may not read the bucket's properties may still read its objects.
     let Ok(found) = options.connection.client()?.call::<RpbGetBucketResp>(&asked).await else {
         return Ok(());
     };
@@ -200,7 +200,7 @@ async fn refuse_data_types(options: &Options, bucket: &Bytes) -> anyhow::Result<
     }
 }
 
-/// Tells whoever looks on how many objects there are: to list their keys takes a fiftieth of the time.
+/// Counts the keys for the progress bar. A listing takes a fiftieth of the export's time.
 async fn count(options: &Options, bucket: &Bytes, progress: &Progress) -> Infallible {
     let request = RpbListKeysReq {
         bucket: bucket.clone(),
@@ -215,7 +215,7 @@ async fn count(options: &Options, bucket: &Bytes, progress: &Progress) -> Infall
             }
             Ok(keys)
         });
-        // Without it the export goes on as well.
+        // The export does not depend on the count.
         if let Ok(keys) = counted.await {
             progress.know(keys);
         }
@@ -223,7 +223,7 @@ async fn count(options: &Options, bucket: &Bytes, progress: &Progress) -> Infall
     pending().await
 }
 
-/// Lists the keys, and reads the objects that the walk has not given.
+/// Lists the keys, and reads the objects that the scan has not delivered.
 async fn one_by_one(
     options: &Options,
     bucket: &Bytes,
@@ -263,7 +263,7 @@ async fn keys(
     };
     let mut keys = KeyWriter::new()?;
     let listed = client.converse(async |connection, _| {
-        // A disk that is full is no fault of the server, and would be as full after the next attempt.
+        // A full local disk is not the server's fault, so do not retry.
         if let Err(error) = keys.clear() {
             return Ok(Err(error));
         }

@@ -1,10 +1,11 @@
-//! `rondel kv import`: the objects of a file, many at once, over the failure of nodes.
+//! `rondel kv import`: a concurrent, resumable bulk load from a file, which tolerates node failures.
 //!
-//! A thread reads the file ([`reading`]); so many workers write its records as are to be written at once, those of one key in
-//! their order. A record whose write fails is tried again at the next server. From the second attempt on it is read first: a
-//! write whose answer was lost may have been done, and a second one would leave two equal siblings where the server does
-//! not see to that. For the same reason a file may be imported twice, and one that was interrupted goes on at the first record
-//! that is not done ([`Taken`]), though some behind it are.
+//! A thread parses the file ([`reading`]), and workers write the records concurrently, preserving the order of each
+//! key's records. A failed write is retried at the next server. A retry reads the key first, because the write may have
+//! succeeded, and a server without deduplication would store two equal siblings.
+//!
+//! Importing a file twice is therefore safe. An interrupted import resumes at the first unfinished record ([`Taken`]),
+//! even if some later ones were written.
 
 mod destination;
 mod errors;
@@ -44,9 +45,9 @@ use std::{
 use taken::Taken;
 use tokio::sync::{Mutex, Notify, mpsc};
 
-/// How long the records that are under way may take when the import is interrupted.
+/// Grace period for writes in flight after an interrupt.
 const FINISHED_WITHIN: Duration = Duration::from_secs(10);
-/// Records whose keys fall to the same of so many places are written one after the other.
+/// The number of lock stripes. Records whose keys hash to the same stripe are written in order.
 const PLACES: usize = 4096;
 /// An `expires_at_ms` below this lies before 1974, and was most likely given in seconds.
 const PLAUSIBLE_MS_MIN: u64 = 100_000_000_000;
@@ -112,9 +113,9 @@ fn encoding(name: &str) -> Result<&'static Encoding, String> {
     })
 }
 
-/// Writes every record; any that failed makes the command fail, after all of them were tried.
+/// Tries every record, and then fails if any of them failed.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
-    // A server that comes back later is waited for; one must be there to begin with.
+    // Later outages are retried, but a server must be reachable at the start.
     let first = options.connection.client()?;
     let asked = first.converse(async |connection, _| connection.ping().await);
     asked.await.map_err(|error| match error.is_refusal() {
@@ -155,7 +156,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     };
     if is_interrupted {
         import.stop(failure_of(Kind::Interrupted, "interrupted", ""));
-        // What is under way is finished, unless that takes too long, or the user has no patience.
+        // Finish the writes in flight, unless that times out or the user interrupts again.
         tokio::select! {
             biased;
             _ = &mut work => {}
@@ -171,14 +172,14 @@ struct Import<'a> {
     options: &'a Options,
     output: Output,
     rows: Mutex<mpsc::Receiver<anyhow::Result<Held>>>,
-    /// Held while a record is written whose key falls here.
+    /// Striped locks by key hash, held while a record is written.
     places: Vec<Mutex<()>>,
     hasher: RandomState,
     progress: Progress,
     taken: RefCell<Taken>,
-    /// Why no more records are to be taken.
+    /// The error that stopped the import.
     stopped: RefCell<Option<anyhow::Error>>,
-    /// Told when the last of those that were under way has ended after that.
+    /// Notified when a stopped import has no more writes in flight.
     halted: Notify,
     imported: Cell<u64>,
     siblings: Cell<u64>,
@@ -191,7 +192,7 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Takes record after record until there are none, or until something stops the whole import.
+    /// A worker: imports records until the file ends or the import is stopped.
     async fn work(&self, client: &Client) {
         while self.stopped.borrow().is_none() {
             let next = self.rows.lock().await.recv().await;
@@ -200,11 +201,11 @@ impl Import<'_> {
                 Some(Err(error)) => return self.stop(error),
                 None => return,
             };
-            // Whoever waited for a record while the import was stopped leaves it.
+            // The import may have been stopped while this worker waited.
             if self.stopped.borrow().is_some() {
                 return;
             }
-            // Nothing is awaited since the record was taken, so those of one key stand here in their order.
+            // No await since the record was received, so each key's records arrive here in file order.
             self.taken.borrow_mut().begin(held.number, || self.progress.begin_at(held.at_byte));
             if let Some(columns) = &held.row.ignored_columns {
                 self.ignore_columns(columns);
@@ -218,7 +219,7 @@ impl Import<'_> {
         }
     }
 
-    /// Whether the record needs not be tried again.
+    /// Imports one record. Returns false if a resumed import must try it again.
     async fn one(&self, client: &Client, number: u64, Row { line, item, .. }: &Row) -> bool {
         let item = match item {
             Ok(item) => item,
@@ -280,7 +281,7 @@ impl Import<'_> {
         self.ignored_columns.replace(columns.as_slice().to_vec());
     }
 
-    /// Once the import is stopped and nothing is under way any more.
+    /// Completes when the import is stopped and no write is in flight.
     async fn halted(&self) {
         self.halted.notified().await;
     }
@@ -291,7 +292,7 @@ impl Import<'_> {
         }
     }
 
-    /// Tells what has become of the records, and how to go on.
+    /// Reports the outcome, and how to resume.
     fn end(&self, took: Duration) -> anyhow::Result<()> {
         self.progress.finish();
         let mut done = self.taken.borrow().done();
@@ -305,7 +306,7 @@ impl Import<'_> {
         if self.stopped.borrow().is_none() {
             mismatches.iter().for_each(|mismatch| self.fail(mismatch.line, &mismatch.why));
         } else if let Some(first) = mismatches.first() {
-            // The unread rest of the file may supersede these records, so they are not dealt with.
+            // The unread rest of the file may supersede these records, so they do not count as done.
             done = done.min(first.number);
         }
         self.failures.sum_up(self.output);
@@ -337,7 +338,7 @@ impl Import<'_> {
         report.outcome(self.options.replace)
     }
 
-    /// Gives back how many values the key has now.
+    /// Returns the key's resulting number of values.
     async fn import(&self, client: &Client, bucket: Bytes, item: &Item) -> Result<usize, Failed> {
         let put = RpbPutReq { request_id: Some(client.new_request_id()), ..self.put(bucket, item) };
         let (r, replace) = (self.options.r.map(QuorumArg::to_wire), self.options.replace);

@@ -1,4 +1,4 @@
-//! Reads the file on a thread of its own: unpacking takes time, and a pipe may have nothing to read.
+//! The reader thread of an import. Decompression is CPU-bound, and reading a pipe may block.
 
 use super::{Options, destination::Destination, errors};
 use crate::{
@@ -22,22 +22,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 const WAITING_MAX: usize = 256;
 /// The size limit of a record. Tests use a lower one, so that they reach it quickly.
 pub(super) const RECORD_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { ReadOptions::RECORD_BYTES_MAX };
-/// The text of all records that wait or are being written: as much as two of the largest.
+/// Memory limit for the text of queued and in-flight records: twice the largest record.
 #[expect(clippy::cast_possible_truncation, reason = "the limit is far below 4 TiB")]
 const HELD_KIB_MAX: u32 = 2 * (RECORD_BYTES_MAX >> 10) as u32;
 
-/// A record on its way.
+/// A queued or in-flight record.
 pub(super) struct Held {
     pub(super) row: Row,
-    /// How many come before it in the file.
+    /// Its index in the file, from 0.
     pub(super) number: u64,
-    /// How far the file had been read when it came.
+    /// The bytes read from the file when it was parsed.
     pub(super) at_byte: u64,
-    /// Its share of the memory for all of them.
+    /// Its share of the memory limit.
     _share: OwnedSemaphorePermit,
 }
 
-/// The file, and how many bytes it has if that is known.
+/// Opens the file, and returns its size if that is known.
 pub(super) fn open(path: &Path) -> anyhow::Result<(File, Option<u64>)> {
     let opened = || {
         let file = match path == Path::new("-") {
@@ -55,7 +55,7 @@ pub(super) fn open(path: &Path) -> anyhow::Result<(File, Option<u64>)> {
         .advise(|| "give a file that this user can read, or - for standard input".into())
 }
 
-/// The records of the file, but for those that are to be skipped. An error is the last item.
+/// Starts the reader thread, which sends all records that are not skipped. An error is the last item.
 pub(super) fn start(file: File, options: &Options) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Held>>> {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     let source = Source {
@@ -74,11 +74,11 @@ pub(super) fn start(file: File, options: &Options) -> anyhow::Result<mpsc::Recei
                 let share = Arc::clone(&room).acquire_many_owned(kib).await.ok()?;
                 sender.send(Ok(Held { row, number, at_byte, _share: share })).await.ok()
             });
-            // The import has ended if nobody takes it.
+            // A closed channel means that the import has ended.
             if handed_over.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         if let Err(error) = source.check_destination().and_then(|()| source.read(hand_over)) {
-            // As above.
+            // The import may already have ended.
             let _ = sender.blocking_send(Err(error));
         }
     };
@@ -142,7 +142,7 @@ fn read_options(flags: &Options) -> ReadOptions {
     options
 }
 
-/// A file that says how far it has been read.
+/// A reader that counts the bytes read.
 struct Counted<'a> {
     file: &'a File,
     read_bytes: &'a Cell<u64>,

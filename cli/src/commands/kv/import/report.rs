@@ -1,4 +1,4 @@
-//! What an import tells: the lines that failed, each reason once, and the sum of it all.
+//! The output of an import: failed lines, grouped by reason, and a summary.
 
 use crate::{
     commands::progress::Progress,
@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-/// How many failed records, and how many reasons, are told one by one.
+/// Limit on the failed records, and on the reasons, that are reported individually.
 const FAILURES_SHOWN: usize = 20;
 
 /// The records that failed.
@@ -36,7 +36,7 @@ struct Reason {
 }
 
 impl Failures {
-    /// Tells of a line if it is among the first, and the first with this reason: most often one cause has spoilt them all.
+    /// Records a failure. Only the first line with each reason is printed, since failures usually share one cause.
     pub(super) fn add(&self, line: u64, why: &str, output: Output, progress: &Progress) {
         self.count.set(self.count.get() + 1);
         let mut first = self.first.borrow_mut();
@@ -56,7 +56,7 @@ impl Failures {
         self.count.get()
     }
 
-    /// Tells how many more lines failed for the reasons that were told, and how many for others.
+    /// Prints how many more lines failed, for the reported reasons and for others.
     pub(super) fn sum_up(&self, output: Output) {
         let reasons = self.reasons.borrow();
         for reason in reasons.iter().filter(|reason| reason.lines > 1) {
@@ -75,7 +75,7 @@ impl Failures {
     }
 }
 
-/// The end of an import.
+/// The summary of an import.
 #[derive(Serialize)]
 pub(super) struct Imported {
     /// Whether the records were compared instead of written.
@@ -90,13 +90,13 @@ pub(super) struct Imported {
     /// Columns of a table whose cells were not stored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) ignored_columns: Vec<String>,
-    /// Records that are now beside other values.
+    /// Records whose key now has siblings.
     pub(super) siblings: u64,
     pub(super) bytes: u64,
     pub(super) seconds: f64,
-    /// So many records from the beginning of the file need not be tried again.
+    /// The number of leading records that a resumed import can skip.
     pub(super) done: u64,
-    /// The first of them; people are told at once.
+    /// The first failures. Text output prints them as they occur.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) failures: Vec<FailedLine>,
 }

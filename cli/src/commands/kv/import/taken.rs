@@ -1,25 +1,25 @@
-//! Which records of a file are done, while many are under way at once: where an import can go on that was interrupted.
+//! The resume point of an import: tracks which records are done while many are in flight.
 
 use std::collections::BTreeSet;
 
-/// The records that have been taken from the file, in their order.
+/// The progress of records, which start in file order and finish in any order.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Taken {
-    /// The first that has not been taken.
+    /// The number of the next record to start.
     next: u64,
     has_begun: bool,
     under_way: BTreeSet<u64>,
-    /// The first that ended without being done.
+    /// The first record that must be tried again.
     given_up: Option<u64>,
 }
 
 impl Taken {
-    /// Of a file whose first so many records were done before.
+    /// Starts after `done` records that an earlier run has imported.
     pub(super) fn from(done: u64) -> Self {
         Self { next: done, has_begun: false, under_way: BTreeSet::new(), given_up: None }
     }
 
-    /// The next record is taken; `first` runs if it is the first.
+    /// Marks a record as in flight. Calls `first` for the first record of this run.
     pub(super) fn begin(&mut self, number: u64, first: impl FnOnce()) {
         if !std::mem::replace(&mut self.has_begun, true) {
             first();
@@ -28,7 +28,7 @@ impl Taken {
         self.under_way.insert(number);
     }
 
-    /// It needs not be tried again, or it does.
+    /// Marks a record as finished. Unless `is_done`, a resumed import must try it again.
     pub(super) fn end(&mut self, number: u64, is_done: bool) {
         self.under_way.remove(&number);
         if !is_done {
@@ -45,7 +45,7 @@ impl Taken {
         (!self.under_way.is_empty()).then(|| self.next - self.under_way.len() as u64)
     }
 
-    /// How many from the beginning of the file are done, without a gap.
+    /// Returns the number of consecutive done records from the start of the file.
     pub(super) fn done(&self) -> u64 {
         let first = self.under_way.first().into_iter().chain(&self.given_up).min();
         first.copied().unwrap_or(self.next)

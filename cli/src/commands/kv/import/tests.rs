@@ -1,4 +1,4 @@
-//! Imports into a server in a map.
+//! Tests of the import against an in-memory server.
 
 use super::{reading::RECORD_BYTES_MAX, *};
 use crate::{
@@ -23,7 +23,7 @@ struct CommandLine {
     options: Options,
 }
 
-/// Imports `lines` into the test server and gives what the command ends with.
+/// Imports `lines` into the test server, and returns the command's result.
 fn import(server: &TestServer, lines: impl AsRef<[u8]>, more: &[&str]) -> anyhow::Result<()> {
     import_into(&[server.address()], lines, more)
 }
@@ -140,7 +140,7 @@ fn with_no_server_at_all_the_import_ends_and_says_so() {
     assert!(error.to_string().contains("no server can be reached"), "{error}");
 }
 
-/// Everything that an import tells of its end and its failures.
+/// Runs an import that must fail, and returns its error text.
 fn refusal(server: &TestServer, text: impl AsRef<[u8]>, more: &[&str]) -> String {
     let error = import(server, text, &[&["--bucket", "b"], more].concat()).unwrap_err();
     format!("{}; {}", message(&error), advice(&error).unwrap_or_default())
@@ -178,7 +178,7 @@ fn any_table_is_imported_if_a_column_holds_the_keys() {
     assert_eq!(server.values("b", "9"), [r#"{"id":9,"price":12.50}"#]);
 }
 
-/// As databases dump them: the quotes would make one record of three.
+/// In a database dump, treating quotes as syntax would merge three records into one.
 #[test]
 fn quotes_that_are_text_swallow_no_records() {
     let server = TestServer::start_in_background();
@@ -213,7 +213,7 @@ fn what_can_not_be_imported_is_refused_with_its_cause_and_what_to_do() {
     }
 }
 
-/// A few bytes can be unpacked to any number of them.
+/// A few compressed bytes can expand without bound.
 #[test]
 fn a_record_without_an_end_does_not_fill_the_memory() {
     let server = TestServer::start_in_background();

@@ -1,14 +1,14 @@
-//! Brings one record to a server, or compares it with what is there.
+//! Idempotent writing and verification of one imported record.
 
 use crate::commands::kv::{get::distinct, replace::put_over_what_is_there};
 use rondel_client::{Connection, ConnectionError};
 use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbPutReq};
 
-/// From this attempt on a record is written though nobody can say whether an earlier one did it.
+/// From this attempt on, a record is written even if the read that checks for an earlier write fails.
 const READ_ATTEMPTS_MAX: u32 = 8;
 
-/// Writes once, and sees to it that the same value written twice stays one value: by an attempt whose answer was lost,
-/// or by an earlier import. Gives back how many different values the object has then.
+/// Writes a record, and collapses a duplicate left by an earlier attempt or import. Returns the object's number of
+/// distinct values.
 pub(super) async fn write(
     connection: &mut Connection,
     put: &RpbPutReq,
@@ -25,18 +25,18 @@ pub(super) async fn write(
         }
     }
     let found = match connection.get(&read_of(put, None)).await {
-        // Who knows may be away for long. At worst the value is there twice when that one is back, as equal siblings.
+        // The replica that has the earlier write may be down for long. At worst, it brings an equal sibling back.
         Err(ConnectionError::Server(_)) if attempt >= READ_ATTEMPTS_MAX => {
             return Ok(distinct(&connection.put(put).await?.content).len());
         }
         found => found?,
     };
     if found.content.iter().all(|content| says_the_same(content, &put.content)) {
-        // Another write than the first: under its id, the server would take it for done.
+        // This is a new write, which the server would skip as a duplicate if it had the first one's request id.
         let merged = RpbPutReq { vclock: found.vclock, request_id: None, ..put.clone() };
         return connection.put(&merged).await.map(|_| 1);
     }
-    // What somebody else wrote is not ours to replace, and what the first attempt wrote is there beside it.
+    // Do not replace another client's value. Write only if no earlier attempt has added the record as a sibling.
     if attempt > 1 && !found.content.iter().any(|content| says_the_same(content, &put.content)) {
         connection.put(put).await?;
         return Ok(distinct(&found.content).len() + 1);
@@ -44,7 +44,7 @@ pub(super) async fn write(
     Ok(distinct(&found.content).len())
 }
 
-/// The read of the object that a put writes.
+/// Returns a get request for the key of `put`.
 pub(super) fn read_of(put: &RpbPutReq, r: Option<u32>) -> RpbGetReq {
     RpbGetReq {
         bucket: put.bucket.clone(),
@@ -56,7 +56,7 @@ pub(super) fn read_of(put: &RpbPutReq, r: Option<u32>) -> RpbGetReq {
     }
 }
 
-/// Whether the record was found, and beside how many values, itself included; if not, what is there.
+/// Returns the number of values if the record is among them, and otherwise describes what is stored.
 pub(super) fn compare(put: &RpbPutReq, found: &[RpbContent]) -> Result<usize, String> {
     let key = String::from_utf8_lossy(put.key.as_deref().unwrap_or_default()).into_owned();
     match found {
@@ -76,7 +76,7 @@ pub(super) fn compare(put: &RpbPutReq, found: &[RpbContent]) -> Result<usize, St
 }
 
 fn says_the_same(found: &RpbContent, written: &RpbContent) -> bool {
-    // The bucket says when a value expires that does not say it itself.
+    // A record without an expiry time gets one from the bucket's TTL.
     let expires_at_ms = written.expires_at_ms.or(found.expires_at_ms);
     let written = RpbContent { expires_at_ms, ..written.clone() };
     distinct(&[found.clone(), written]).len() == 1
