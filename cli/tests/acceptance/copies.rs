@@ -4,8 +4,8 @@ use crate::harness::{Dev, Http, SHORT_DEADLINES, eventually, rondel};
 
 const JSON: &str = "Content-Type: application/json";
 /// What a node says when it has made them, and when those that are too many are to go.
-const MADE: &str = "every object has as many copies";
-const REMOVED: &str = "no object has more copies";
+const MADE: &str = "every object has n_val replicas";
+const REMOVED: &str = "no object has more than n_val replicas";
 
 #[test]
 fn a_bucket_may_ask_for_more_copies_than_there_are_nodes() {

@@ -189,7 +189,7 @@ fn a_file_of_rows_that_is_damaged_is_set_aside_and_filled_by_the_other_nodes() {
             .as_array()
             .is_some_and(|names| names.iter().any(|at| Path::new(at.as_str().unwrap()) == name));
         assert_eq!((aside, name.exists()), (*is_left, *is_left), "{what}: {store}");
-        assert!(dev.log("node2").contains("a file of rows is lost"), "{what}");
+        assert!(dev.log("node2").contains("a data file is lost"), "{what}");
     }
     dev.settle();
     dev.steer("kill", "node1").ok();

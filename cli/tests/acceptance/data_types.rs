@@ -191,8 +191,8 @@ fn untidy_changes_are_told_what_is_wrong_and_change_nothing() {
             ("PUT", set, JSON, r#"{"add":"y"}"#, 405, "GET, HEAD, POST"),
             ("PUT", "/types/sets/buckets/b/keys/k", text, "y", 403, "data type"),
             ("GET", "/types/sets/buckets/b/keys/k", text, "", 301, "data type"),
-            ("POST", "/buckets/b/counters/k", text, "many", 400, "by how much to count"),
-            ("POST", "/buckets/b/counters/k", text, "99999999999999999999", 400, "by how much to count"),
+            ("POST", "/buckets/b/counters/k", text, "many", 400, "must be the increment"),
+            ("POST", "/buckets/b/counters/k", text, "99999999999999999999", 400, "must be the increment"),
         ] {
             let refused = http.ask(method, path, &[header], body.as_bytes());
             let is_told = refused.status == status && refused.text().contains(says);

@@ -133,13 +133,13 @@ fn a_member_of_another_cluster_is_kept_out_by_its_certificate() {
         let peer = &status["node"]["connections"][0];
         (peer["connected"] == false && peer["failures"].as_u64()? >= 2).then_some(())
     });
-    for (node, told) in [(&stranger, "somebody else answers at its address"), (&ours, "does not belong here")]
+    for (node, told) in [(&stranger, "another node answers at its address"), (&ours, "a non-member tried to connect")]
     {
         eventually(told, || {
             node.log().lines().any(|line| line.contains(" WARN ") && line.contains(told)).then_some(())
         });
     }
-    let warnings = stranger.log().matches("somebody else answers at its address").count();
+    let warnings = stranger.log().matches("another node answers at its address").count();
     assert_eq!(warnings, 1, "it is told once, however often it is tried");
     assert_eq!(ours.status()["cluster"]["present"], 1);
     assert_eq!(ours.status()["node"]["connections"].as_array().unwrap().len(), 0);

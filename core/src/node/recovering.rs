@@ -139,7 +139,7 @@ impl Node {
         if voters.len() < state.voters.len() && !state.is_majority(voters.iter().filter(votes).count()) {
             return Ok(());
         }
-        Err("most of the nodes that decide are up: there is nothing to recover. Dead nodes are removed with \
+        Err("most of the voters are up: there is nothing to recover. Dead nodes are removed with \
              `rondel cluster leave NODE --force`"
             .into())
     }

@@ -349,9 +349,9 @@ async fn ask(node: &Node, to: NodeId, request: &Request, is_unanimous: bool) -> 
 /// Returns the error for an abandoned change. `lost` names the voters that are down, if they prevent a majority.
 fn given_up(lost: &[String], is_certain: bool) -> ChangeError {
     let why = match lost {
-        [] => "too few of the nodes that decide changes of the cluster have answered".to_owned(),
+        [] => "too few voters have answered".to_owned(),
         lost => {
-            format!("most of the nodes that decide changes of the cluster are down ({})", lost.join(", "))
+            format!("most of the voters are down ({})", lost.join(", "))
         }
     };
     ChangeError::Undecided(match is_certain {

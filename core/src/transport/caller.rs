@@ -144,7 +144,7 @@ pub(super) async fn accept(shared: Arc<Shared>, incoming: Incoming) {
             class,
             %addr,
             %error,
-            "somebody who does not belong here tried to connect: see which node that is, and of which cluster"
+            "a non-member tried to connect: check which node it is, and which cluster it belongs to"
         ),
         Ok(Err(error)) => tracing::debug!(class, %addr, %error, "a connection was refused"),
         Err(_) => tracing::debug!(class, %addr, "a connection did not greet in time"),

@@ -302,7 +302,7 @@ enum DialError {
     Connect(#[from] quinn::ConnectError),
     #[error("{0}")]
     Connection(#[source] quinn::ConnectionError),
-    #[error("whoever answers there has another certificate than the node that is looked for")]
+    #[error("the node at that address has another certificate than expected")]
     Certificate,
     #[error(transparent)]
     Greeting(#[from] GreetingError),

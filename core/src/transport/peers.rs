@@ -326,7 +326,7 @@ impl Remote {
                 node = %self.node,
                 addr = %state.at.addr,
                 why,
-                "a member can't be reached, because somebody else answers at its address: \
+                "a member can't be reached, because another node answers at its address: \
                  see which process listens there, and start the member with the data directory that it joined with"
             );
         }

@@ -159,7 +159,7 @@ pub(super) async fn counter(
     let received = body.receive(asked.http).await?;
     let amount = std::str::from_utf8(&received.bytes).ok().and_then(|text| text.trim().parse().ok());
     let amount =
-        amount.ok_or_else(|| Refusal::bad_request("the body is by how much to count, such as 1 or -1\n"))?;
+        amount.ok_or_else(|| Refusal::bad_request("the body must be the increment, such as 1 or -1\n"))?;
     let update = Update {
         bucket,
         key: Some(key),

@@ -85,7 +85,7 @@ impl Copier {
         let copied = self.each(&short.kind, short.bucket.as_ref(), Self::is_everywhere).await;
         match copied {
             Ok(0) => match self.client.note_copies(short).await {
-                Ok(()) => tracing::info!(of = what, "every object has as many copies as n_val says"),
+                Ok(()) => tracing::info!(of = what, "every object has n_val replicas"),
                 Err(error) => tracing::warn!(of = what, %error, "replicas were added, but that cannot be recorded"),
             },
             Ok(left) => tracing::info!(of = what, left, "some objects lack replicas; retrying"),
@@ -97,7 +97,7 @@ impl Copier {
         let what = name_of(&surplus.kind, surplus.bucket.as_ref());
         match self.each(&surplus.kind, surplus.bucket.as_ref(), Self::is_nowhere_else).await {
             Ok(0) => match self.client.note_no_surplus(surplus).await {
-                Ok(()) => tracing::info!(of = what, "no object has more copies than n_val says"),
+                Ok(()) => tracing::info!(of = what, "no object has more than n_val replicas"),
                 Err(error) => tracing::warn!(of = what, %error, "replicas were removed, but that cannot be recorded"),
             },
             Ok(left) => {

@@ -78,7 +78,7 @@ pub enum LinkError {
     #[error("{0} is down or runs an earlier release, and could not take part")]
     Member(String),
     /// The token is invalid.
-    #[error("it is no token of `rondel link offer`: {0}")]
+    #[error("it is not a token from `rondel link offer`: {0}")]
     Token(#[from] TokenError),
     /// The token was issued by this cluster.
     #[error("the token is of this cluster itself")]

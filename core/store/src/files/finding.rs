@@ -55,7 +55,7 @@ impl StoreFiles {
             file = %self.path(number).display(),
             %why,
             set_aside = name.as_ref().map(tracing::field::display),
-            "a file of rows is lost: what it held comes back from the other replicas"
+            "a data file is lost: its rows will be rebuilt from the other replicas"
         );
         self.set_aside.extend(aside);
         let marks = [identity, vec![(GAPS_MARK, ALL_GAPS)]].concat();
