@@ -42,7 +42,7 @@ pub(crate) struct Line {
     requests: mpsc::Sender<Pending>,
     /// Requests in flight.
     load: Arc<AtomicUsize>,
-    /// Set when a request has timed out.
+    /// Set when a request has timed out or the connection has failed.
     is_broken: AtomicBool,
     tasks: [JoinHandle<()>; 2],
 }

@@ -34,7 +34,7 @@ async fn serve(node: Running) -> Result<()> {
             () = node.stopping() => None,
         };
         let Some(word) = line else {
-            // Nobody types here. The node goes on serving the others.
+            // Standard input is closed. The node keeps serving the cluster.
             node.stopping().await;
             return Ok(());
         };
