@@ -16,10 +16,10 @@ use std::{
 };
 use xtask::cargo::{cargo, root, run as run_cargo};
 
-/// Inputs between two looks at the clock.
+/// Inputs between two checks of the clock.
 const ROUND: usize = 256;
 
-/// The target that is no decoder: a running node, with the requests of damaged clients. Its law is a test of `cli`.
+/// The target that sends malformed requests to a running node. It is a test of `cli`, not a decoder.
 const NODE: &str = "node";
 
 /// What to fuzz, and for how long.
@@ -41,7 +41,7 @@ pub(crate) struct Options {
     coverage: bool,
 }
 
-/// Fuzzes; the first broken law ends the run.
+/// Fuzzes until the first property fails.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let seed = options.seed.map_or_else(draw_seed, Ok)?;
     if options.target.as_deref() == Some(NODE) {
@@ -73,7 +73,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The test that sends damaged requests to nodes, for so long. It names the seed and the requests when one breaks a law.
+/// Runs the node target for `seconds`. On failure the test prints the seed and the requests.
 fn node(seed: u64, seconds: u32) -> anyhow::Result<Command> {
     let mut command = cargo(["xtask", "test", "--test", "acceptance", "hostile::"])?;
     command.env("RONDEL_FUZZ_SEED", seed.to_string()).env("RONDEL_FUZZ_SECONDS", seconds.to_string());

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// A promise that was not kept, in a sentence.
+/// A violated invariant, described in one sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Violation(pub(crate) String);
 
@@ -27,13 +27,13 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a node keeps a row as.
+/// The role in which a node stores a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeptAs {
     Owned,
     Stray,
     Hint,
-    /// It can't be read, or only that it was there is known.
+    /// The row is corrupt, or only its former existence is known.
     Unreadable,
 }
 
@@ -53,11 +53,11 @@ pub(crate) struct Evidence<'a> {
     pub(crate) operations: &'a [Operation],
     pub(crate) owners: &'a BTreeMap<Key, BTreeSet<u32>>,
     pub(crate) watch: &'a Watch,
-    /// The nodes that stay out.
+    /// The nodes that remain out of service.
     pub(crate) out: &'a [u32],
-    /// What was kept once the cluster had come to rest, before anything was read.
+    /// The stored rows once the cluster was idle, before any read.
     pub(crate) handed_over: &'a [FinalRow],
-    /// What was kept when every key had been read.
+    /// The stored rows after every key was read.
     pub(crate) rows: &'a [FinalRow],
 }
 
@@ -91,10 +91,10 @@ struct Write<'a> {
     copies: u8,
     owners: u8,
     began: Duration,
-    /// When it was first acknowledged, and when that try began.
+    /// When the write was first acknowledged, and when that attempt began.
     acknowledged: Option<Duration>,
     tried: Duration,
-    /// Whether it may have been done.
+    /// Whether the write may have been applied.
     possible: bool,
 }
 
@@ -132,8 +132,8 @@ impl<'a> Story<'a> {
         Self { writes }
     }
 
-    /// Every write that these siblings stand for: they themselves, whatever they had seen, and tombstones that one of all
-    /// these may have found. A tombstone that was replaced has taken along all that it had deleted.
+    /// The writes that these siblings account for: themselves, what they had seen, and the tombstones that any of those
+    /// may have found. A replaced tombstone includes everything that it had deleted.
     fn told_by(&self, siblings: &[Seen]) -> BTreeSet<WriteId> {
         let mut told = self.seen_by(ids(siblings));
         let Some(key) = siblings.first().and_then(|seen| self.writes.get(&seen.write)).map(|write| write.key)
@@ -164,7 +164,7 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// Every tombstone that a key may have had, with all that these have superseded: they may have been removed for good.
+    /// The key's possible tombstones and all that they superseded. Garbage collection may have removed these.
     fn gone_from(&self, key: Key) -> BTreeSet<WriteId> {
         let tombstones =
             self.writes.iter().filter(|(_, write)| write.key == key && write.deletes && write.possible);
@@ -197,7 +197,7 @@ fn no_answer_is_wrong(evidence: &Evidence<'_>, _: &Story<'_>) -> Vec<Violation> 
     wrong.map(|operation| Violation(format!("nobody may be answered this: {operation}"))).collect()
 }
 
-/// Everything that anybody sees was written before, under that key, by a request that may have been done.
+/// Every value read was written earlier, under that key, by a request that may have been applied.
 fn nothing_is_invented(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut see = |key: Key, seen: &[Seen], by: Duration, whence: &dyn fmt::Display| {
@@ -224,7 +224,7 @@ fn nothing_is_invented(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violat
     violations
 }
 
-/// A dot names one write, on whatever node and whenever it is seen.
+/// A dot identifies the same write on every node and at all times.
 fn dots_are_unique(evidence: &Evidence<'_>, _: &Story<'_>) -> Vec<Violation> {
     let mut writes: BTreeMap<(Key, &str), WriteId> = BTreeMap::new();
     let answers =
@@ -244,11 +244,11 @@ fn dots_are_unique(evidence: &Evidence<'_>, _: &Story<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Who claims so many owners can only have had them if so many served while the request ran, and could be heard.
+/// A request that required a number of owners succeeded only if that many were ready and reachable while it ran.
 fn quorums_are_honest(evidence: &Evidence<'_>, _: &Story<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     if !evidence.plan.changes.is_empty() {
-        // Only who owns what at the end is known.
+        // Only the final placement is known.
         return violations;
     }
     let destroyed = evidence.plan.schedule.destroys();
@@ -258,7 +258,7 @@ fn quorums_are_honest(evidence: &Evidence<'_>, _: &Story<'_>) -> Vec<Violation> 
         };
         let Some(owners) = evidence.owners.get(&operation.key) else { continue };
         let served = served_within(evidence.watch, operation.began, operation.ended);
-        // A copy of a node is heard from elsewhere.
+        // A clone of a node has another address.
         let heard = |owner: &&u32| operation.reached.contains(owner) || destroyed.contains(owner);
         let possible = served.intersection(owners).filter(heard).count();
         if claimed > possible && !evidence.watch.is_empty() {
@@ -272,10 +272,10 @@ fn quorums_are_honest(evidence: &Evidence<'_>, _: &Story<'_>) -> Vec<Violation> 
     violations
 }
 
-/// The watch looks only now and then: what it notes may have been so for a moment.
+/// Readiness is sampled, so a change may be recorded this late.
 const MARGIN: Duration = Duration::from_millis(20);
 
-/// The nodes that served at some moment of a time, or a moment before or after it.
+/// The nodes that were ready at some point of an interval, extended by the margin.
 fn served_within(watch: &Watch, from: Duration, to: Duration) -> BTreeSet<u32> {
     let (from, to) = (from.saturating_sub(MARGIN), to + MARGIN);
     let ends = watch.iter().skip(1).map(|(at, _)| *at).chain([Duration::MAX]);
@@ -283,7 +283,7 @@ fn served_within(watch: &Watch, from: Duration, to: Duration) -> BTreeSet<u32> {
     spans.flat_map(|((_, serving), _)| serving.iter().copied()).collect()
 }
 
-/// Whether a node served at every moment of a time, and a moment more on both sides.
+/// Whether a node was ready throughout an interval, extended by the margin.
 fn served_throughout(watch: &Watch, node: u32, from: Duration, to: Duration) -> bool {
     let ends = watch.iter().skip(1).map(|(at, _)| *at).chain([Duration::MAX]);
     let within = |began, ended| began <= to + MARGIN && ended >= from.saturating_sub(MARGIN);
@@ -291,8 +291,7 @@ fn served_throughout(watch: &Watch, node: u32, from: Duration, to: Duration) -> 
     spans.all(|((_, serving), _)| serving.contains(&node))
 }
 
-/// A read that was answered by an owner that had acknowledged a write tells of that write: where the owners of both
-/// are more than there are.
+/// Quorum intersection: a read reflects an acknowledged write if the two together involved more than N owners.
 fn quorums_overlap(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation> {
     let Some(destroyed) = overlooked(evidence.plan) else { return Vec::new() };
     let mut violations = Vec::new();
@@ -319,12 +318,11 @@ fn quorums_overlap(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation>
     violations
 }
 
-/// By how many owners a write must have been acknowledged so that what befell their stores hides it from nobody; none
-/// if nothing is certain.
+/// How many owners must have acknowledged a write so that the plan's disk faults cannot hide it. `None` if no number
+/// suffices.
 ///
-/// An item that rots in one place, or is lost with a file, is there in another, and nobody is told that there is none.
-/// Where all nodes own all keys, every copy of an item has all that was acknowledged by all owners, so what fills the gap
-/// has it too.
+/// An item that is corrupt or lost on one node exists on another, and is never reported as not found. If every node
+/// owns every key, each replica has all writes that all owners acknowledged, so a rebuilt replica has them too.
 fn overlooked(plan: &Plan) -> Option<u8> {
     let destroying = || plan.schedule.0.iter().filter(|fault| fault.kind.destroys().is_some());
     let is_of_items =
@@ -341,17 +339,17 @@ fn all_own_all(plan: &Plan) -> bool {
     plan.shape.nodes == u32::from(plan.n_val) && plan.changes.is_empty()
 }
 
-/// So long after its acknowledgement, every place that lacks a write has a hint that says so.
+/// This long after its acknowledgement, a hint exists for every owner that lacks a write.
 const REST: Duration = Duration::from_secs(10);
 
-/// Once all is at rest every owner has every acknowledged write, read or unread: it was told of it at once, or by a
-/// hint. Not if the coordinator may have been stopped with the rest of the write still to be done.
+/// Once the cluster is idle, every owner has every acknowledged write without read repair, directly or by hinted
+/// handoff. Writes whose coordinator may have been stopped midway are exempt.
 fn hints_come_home(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     if !evidence.plan.schedule.destroys().is_empty() || evidence.handed_over.is_empty() {
         return violations;
     }
-    // A coordinator that stands still goes on later.
+    // A paused coordinator resumes later.
     let pauses =
         evidence.plan.schedule.0.iter().filter(|fault| matches!(fault.kind, FaultKind::Pause { .. }));
     let rest = REST + pauses.map(|fault| fault.lasts).sum::<Duration>();
@@ -361,7 +359,7 @@ fn hints_come_home(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation>
     }
     for (id, write) in &story.writes {
         let Some(at) = write.acknowledged else { continue };
-        // Whoever was asked may have left it to another.
+        // The contacted node may have forwarded the write to another coordinator.
         let through = |node| served_throughout(evidence.watch, node, write.tried, at + rest);
         if !(0..evidence.plan.shape.nodes).all(through) {
             continue;
@@ -434,8 +432,7 @@ fn finally(evidence: &Evidence<'_>) -> BTreeMap<Key, Vec<Seen>> {
     siblings.into_iter().map(|(key, seen)| (key, seen.into_iter().collect())).collect()
 }
 
-/// Every acknowledged write is there, or a write that had seen it; unless more stores were destroyed than it was
-/// asked to be on.
+/// Every acknowledged write survives or is superseded, unless more stores were destroyed than it had required replicas.
 fn nothing_is_lost(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation> {
     let destroyed = evidence.plan.schedule.destroys().len();
     let finally = finally(evidence);
@@ -446,7 +443,7 @@ fn nothing_is_lost(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation>
             continue;
         }
         let siblings = finally.get(&write.key).map_or(&[][..], Vec::as_slice);
-        // Row by row: a copy that was left behind says nothing of what the others have replaced since.
+        // Check each row separately: a stale replica does not show what the others have replaced since.
         let told = told.entry(write.key).or_insert_with(|| {
             let rows = evidence.rows.iter().filter(|row| row.key == write.key);
             let mut told: BTreeSet<_> = rows.flat_map(|row| story.told_by(&row.siblings)).collect();
@@ -466,8 +463,8 @@ fn nothing_is_lost(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation>
     violations
 }
 
-/// What an acknowledged delete had seen is nowhere, though the tombstone itself may be gone; unless more stores were destroyed
-/// than it was asked to be on.
+/// No value that an acknowledged delete had seen is resurrected, even after its tombstone is collected. Deletes with
+/// fewer required replicas than destroyed stores are exempt.
 fn nothing_comes_back(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation> {
     let destroyed = evidence.plan.schedule.destroys().len();
     let is_sure = |write: &&Write<'_>| {
@@ -487,7 +484,7 @@ fn nothing_comes_back(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violati
     violations
 }
 
-/// No sibling is left that another one of them has superseded.
+/// No remaining sibling is superseded by another.
 fn siblings_are_maximal(evidence: &Evidence<'_>, story: &Story<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for row in evidence.rows.iter().filter(|row| row.kept == KeptAs::Owned) {

@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// What all clients of a run write down, in the order in which operations ended.
+/// The history of all clients, in order of completion.
 #[derive(Clone, Default)]
 pub(crate) struct Record(Arc<Mutex<Book>>);
 
@@ -40,7 +40,7 @@ impl Record {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).operations.push(operation);
     }
 
-    /// The number of a write: of one whose value is small, where many of them come together.
+    /// Allocates a write id. `small` selects one with a small value, for keys with many siblings.
     fn new_write(&self, small: bool) -> WriteId {
         let mut book = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         book.writes += 1;
@@ -50,12 +50,12 @@ impl Record {
         book.writes
     }
 
-    /// What was written down so far.
+    /// The history so far.
     pub(crate) fn peek(&self) -> Vec<Operation> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).operations.clone()
     }
 
-    /// Whether the last operation that ended did what it was to do.
+    /// Whether the last completed operation succeeded.
     pub(crate) fn last_is_done(&self) -> bool {
         let book = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         book.operations.last().is_some_and(Operation::is_done)
@@ -85,7 +85,7 @@ pub(crate) fn key_bytes(key: Key) -> Vec<u8> {
 /// How long a list may take.
 const LIST_MAX: Duration = Duration::from_secs(60);
 
-/// With more siblings than this a client makes one of them.
+/// A client merges the siblings of a key once there are more than this.
 const JOURNAL_SIBLINGS_MAX: usize = 40;
 
 /// One client.
@@ -95,7 +95,7 @@ pub(crate) struct Worker {
     number: u32,
     rng: Rng,
     plan: Arc<Plan>,
-    /// The node that it asks rather than others.
+    /// The node that this client prefers.
     home: Option<u32>,
     began: Duration,
     /// What it last read of each key.
@@ -129,7 +129,7 @@ impl Worker {
         }
     }
 
-    /// Works until a time, counted from the beginning of the simulation.
+    /// Runs until the given simulation time.
     pub(crate) async fn run(mut self, until: Duration) {
         while self.cluster.control().elapsed() < until {
             self.step().await;
@@ -159,7 +159,7 @@ impl Worker {
         }
     }
 
-    /// Adds to what is there, or looks at it, and makes one of it when it has grown long.
+    /// Adds a sibling to a journal key or reads it, and merges the siblings when there are too many.
     async fn step_in_journal(&mut self) {
         let journals = self.plan.journals;
         let number = self.below(journals);
@@ -183,7 +183,7 @@ impl Worker {
         let ran = self.cluster.control().elapsed() - self.began;
         let heat = u32::try_from(ran.as_millis() / plan.heat_lasts.as_millis().max(1)).unwrap_or_default();
         let heat = heat.min(plan.heats() - 1);
-        // Now and then somebody comes back to what was hot before.
+        // Occasionally return to a previously hot key.
         let heat = if self.rng.chance(0.2) { self.below(heat + 1) } else { heat };
         plan.hot_key(heat, self.below(plan.keys_hot))
     }
@@ -197,7 +197,7 @@ impl Worker {
         Client::new(cluster, Config { default_type, ..Config::default() })
     }
 
-    /// A node that runs, if there is one: its own, or any.
+    /// Picks a running node, either the client's home node or any other.
     fn pick_node(&mut self) -> Option<(u32, Cluster)> {
         let loyal = self.rng.chance(self.plan.loyalty);
         if let Some(home) = self.home.filter(|home| loyal && self.cluster.is_serving(*home)) {
@@ -299,7 +299,7 @@ impl Worker {
         let few = self.plan.few_durable > 0.0 && self.rng.chance(self.plan.few_durable);
         let durable = few.then(|| 1 + u8::try_from(self.rng.below(2)).unwrap_or_default());
         if few && self.rng.chance(0.7) {
-            // Owners and nodes are durable ones: where they are asked for too, memory counts for little.
+            // Owner and node confirmations are durable, so they would mask a write that waits only for memory.
             (owners, confirms, w) = (0, 0, Need::All);
         }
         let condition = match self.rng.chance(CONDITION_CHANCE) {
@@ -320,10 +320,10 @@ impl Worker {
             request_id: Some(value::request(id)),
             ..PutOptions::default()
         };
-        // Of W and DW only one copy is certain to be on a node of its own: one node can stand in for all others.
+        // W and DW guarantee only one distinct node, because one fallback can replace all other owners.
         let copies = confirms.max(owners).max(1);
         let mut attempt = Attempt { key, id, deletes, context, options, copies, owners, again: false };
-        // A client that is told nothing tries again, as it should, with the same request.
+        // Without a response, a client retries with the same request id.
         for _ in 0..=self.rng.below(3) {
             if self.put(attempt.clone()).await {
                 break;
@@ -333,7 +333,7 @@ impl Worker {
         }
     }
 
-    /// Says whether there is no reason to try again.
+    /// Returns `true` if no retry is needed.
     async fn put(&mut self, attempt: Attempt) -> bool {
         let Some((node, cluster)) = self.pick_node() else { return false };
         self.put_at((node, cluster), attempt).await
@@ -376,7 +376,7 @@ impl Worker {
     }
 }
 
-/// Has a node do something, as its own task: it ends with the node.
+/// Runs work as a task of a node, so that it ends when the node does.
 pub(super) async fn at_node<T: Send + 'static>(
     control: &Control,
     node: &Cluster,
@@ -405,10 +405,10 @@ fn nothing_was_done(error: &PutError) -> bool {
     }
 }
 
-/// How many writes depend on what is there.
+/// The probability that a write is conditional.
 const CONDITION_CHANCE: f64 = 0.05;
 
-/// A plain write of a key through one node, by somebody who has seen what was read last.
+/// Writes a key through one node with default options and the context of the last read.
 pub(crate) async fn write_through(worker: &mut Worker, node: u32, key: Key) {
     let Some(cluster) = worker.cluster.running(node) else { return };
     let id = worker.record.new_write(false);
@@ -419,7 +419,7 @@ pub(crate) async fn write_through(worker: &mut Worker, node: u32, key: Key) {
     worker.put_at((node, cluster), attempt).await;
 }
 
-/// A read that every owner that is left answers, until one succeeds; repairs what is behind.
+/// Reads from all remaining owners until a read succeeds, which triggers read repair.
 pub(crate) async fn read_all(worker: &mut Worker, key: Key, owners: u8) {
     let options = GetOptions {
         r: Some(Need::Count(owners.max(1))),

@@ -9,7 +9,7 @@ pub(crate) type WriteId = u32;
 /// A key of the run, by its number.
 pub(crate) type Key = u32;
 
-/// A sibling as somebody saw it: which write it is of, and the name of the dot that it stands under.
+/// An observed sibling: its write and its dot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Seen {
     pub(crate) write: WriteId,
@@ -27,7 +27,7 @@ pub(crate) struct Operation {
     pub(crate) began: Duration,
     pub(crate) ended: Duration,
     pub(crate) outcome: Outcome,
-    /// The nodes that can have had a part in it: datagrams went to and fro between them and the node that was asked.
+    /// The nodes that may have taken part: they exchanged datagrams with the contacted node.
     pub(crate) reached: BTreeSet<u32>,
 }
 
@@ -39,11 +39,11 @@ pub(crate) enum What {
         deletes: bool,
         /// The siblings that its context was read with: what it supersedes.
         context: Vec<Seen>,
-        /// On how many distinct nodes it was asked to be durable, for certain.
+        /// The number of distinct nodes on which the request guarantees durability.
         copies: u8,
-        /// By how many owners it was asked to be acknowledged.
+        /// The number of owners that had to acknowledge it.
         owners: u8,
-        /// How many durable acknowledgements it waited for, if fewer than it may have waited for at all.
+        /// The durable acknowledgements that it waited for, if fewer than its total quorum may be.
         durable: Option<Need>,
         /// Whether this is another try of a write that failed.
         again: bool,
@@ -65,13 +65,13 @@ impl What {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
-    /// Done as asked. What was seen: by a read, or by a write that gave back the object.
+    /// Success, with the siblings that a read, or a write that returns the object, has seen.
     Done(Option<Vec<Seen>>),
-    /// Certainly not done.
+    /// Certainly not applied.
     NotDone(String),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown(String),
-    /// An answer that nobody may get: bytes that are none of the run's values, a context that is said to be forged.
+    /// An invalid response: a value that no client wrote, or a genuine context rejected as forged.
     Wrong(String),
 }
 

@@ -24,7 +24,7 @@ impl Write for Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // The log of a run that fails is all the more wanted; an error here has nobody to go to.
+        // Flush even if the run failed. An error here cannot be reported.
         let _ = self.flush();
     }
 }
@@ -37,7 +37,7 @@ impl<'a> MakeWriter<'a> for Shared {
     }
 }
 
-/// A file that takes both. The variable `RUST_LOG` says how much of the nodes' logs; by default warnings.
+/// Opens a file for the trace and the nodes' logs. `RUST_LOG` sets the log level, by default warnings.
 pub(super) fn to_file(path: &Path) -> anyhow::Result<Box<dyn Write + Send>> {
     let file = File::create(path).with_context(|| format!("can't write {}", path.display()))?;
     let shared = Shared(Arc::new(Mutex::new(BufWriter::new(file))));

@@ -30,10 +30,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Seeds within which each planted mistake must be caught.
+/// Each mutant must be caught within this many seeds.
 const MUTANT_RUNS: u64 = 100;
 
-/// So many failures are enough to look at.
+/// A sweep stops after this many failures.
 const FAILURES_MAX: usize = 5;
 
 /// What to simulate.
@@ -87,12 +87,12 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// What a seed is.
+    /// The function that turns a seed into a plan.
     fn draw(&self) -> fn(u64) -> Plan {
         self.draw_for(self.mutant.as_deref())
     }
 
-    /// What a seed is under a mutant, which may change the workload.
+    /// Like `draw`, but for a mutant, which may change the workload.
     fn draw_for(&self, mutant: Option<&str>) -> fn(u64) -> Plan {
         match (self.pairs, self.links, self.recovery) {
             (true, ..) => pairs::draw,
@@ -128,7 +128,7 @@ impl Options {
 /// Runs one seed, a sweep or the mutants.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     if options.seed.is_none() {
-        // What a library panics at a rotten file is caught, and any other panic is in the report of its run.
+        // Library panics on corrupt files are caught, and any other panic appears in the run's report.
         panic::set_hook(Box::new(|_| ()));
     }
     if options.mutants {
@@ -142,7 +142,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
 }
 
-/// Rules that show between clusters.
+/// Mutants that only cross-cluster runs can catch.
 const OF_LINKS: [(HealMutant, &str); 3] = [
     (HealMutant::RemoveWhileLinked, "remove-while-linked"),
     (HealMutant::RemoveWhileCut, "remove-while-cut"),
@@ -272,7 +272,7 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     println!("  again: cargo xtask sim{kind} --seed {}{mutant} --log FILE", plan.seed);
 }
 
-/// Leaves out one fault after another for as long as the run still fails.
+/// Shrinks a failing plan by removing faults one at a time while it still fails.
 fn shrink(mut plan: Plan, mutants: Mutants) {
     let mut index = 0;
     while index < plan.schedule.0.len() {

@@ -11,35 +11,35 @@ use rondel_core::{
 };
 use std::{fmt, time::Duration};
 
-/// How often something that could not be done is tried again.
+/// The pause before a failed step is retried.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long a change may take once everything is healed.
 const DONE_MAX: Duration = Duration::from_secs(240);
 
-/// What the operator does at some moment.
+/// A scheduled membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) at: Duration,
     pub(crate) kind: Kind,
 }
 
-/// What becomes of a member.
+/// The kind of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A further node joins.
+    /// A new node joins.
     Join { node: u32 },
     /// A node leaves.
     Leave { node: u32 },
-    /// A further node joins, and takes the place of one that is taken for dead.
+    /// A new node joins and replaces one that is presumed dead.
     Replace { old: u32, new: u32 },
-    /// A node is taken for dead, and removed.
+    /// A node is presumed dead and removed by force.
     Remove { node: u32 },
-    /// A node has lost its disk, and takes its place again.
+    /// A node rejoins after losing its disk.
     Rejoin { node: u32 },
 }
 
 impl Kind {
-    /// Whether it changes what becomes of this node.
+    /// Whether the change affects this node.
     pub(super) fn is_about(self, node: u32) -> bool {
         match self {
             Self::Join { node: of } | Self::Rejoin { node: of } => of == node,
@@ -47,7 +47,7 @@ impl Kind {
         }
     }
 
-    /// The node that is no member any more when it is done.
+    /// The node that the change removes.
     pub(super) fn leaver(self) -> Option<u32> {
         match self {
             Self::Leave { node } | Self::Remove { node } | Self::Replace { old: node, .. } => Some(node),
@@ -69,7 +69,8 @@ impl fmt::Display for Change {
     }
 }
 
-/// What a seed draws. Half of all clusters change; not those that lose a disk for good, where a plan would wait for it.
+/// Draws the changes for half of all clusters. Clusters that lose a disk permanently get none, since a plan would wait
+/// for that node.
 pub(super) fn draw(plan: &Plan, rng: &mut Rng) -> Vec<Change> {
     let nodes = plan.shape.nodes;
     if rng.below(2) == 0 || !plan.schedule.destroys().is_empty() {
@@ -96,7 +97,7 @@ pub(super) fn draw(plan: &Plan, rng: &mut Rng) -> Vec<Change> {
     kinds.map(|kind| Change { at: next(), kind }).filter(|change| change.at < FAULTS).collect()
 }
 
-/// Carries the changes out, each as soon as the cluster lets it; gives up when time is up.
+/// Applies each change as soon as the cluster allows it, until the time is up.
 pub(super) async fn operate(cluster: &TestCluster, changes: &[Change], until: Duration) {
     let control = cluster.control().clone();
     let began = control.elapsed();
@@ -136,7 +137,7 @@ async fn try_to(cluster: &TestCluster, kind: Kind) -> Result<(), ChangeError> {
     }
 }
 
-/// Lets a further node in, if it is not there yet; where it stands.
+/// Joins a new node unless it has joined, and returns its status.
 async fn joined(cluster: &TestCluster, operator: &Cluster, node: u32) -> Result<MemberStatus, ChangeError> {
     if !cluster.nodes().contains(&node) {
         cluster.admit(node).await?;
@@ -145,7 +146,7 @@ async fn joined(cluster: &TestCluster, operator: &Cluster, node: u32) -> Result<
     joined.ok_or_else(|| ChangeError::Undecided("it has not joined yet".into()))
 }
 
-/// Does with a full member what is wished; with one that is none any more there is nothing to do.
+/// Applies a removal to a valid member. Does nothing if the node is no longer a member.
 async fn remove(operator: &Cluster, node: u32, wish: impl FnOnce(NodeId) -> Wish) -> Result<(), ChangeError> {
     match id_of(operator, node) {
         Some((id, MemberStatus::Valid)) => {
@@ -167,7 +168,7 @@ fn id_of(operator: &Cluster, node: u32) -> Option<(NodeId, MemberStatus)> {
     Some((member.node, member.status))
 }
 
-/// The nodes that are no members any more, as the others see it.
+/// The nodes that the others no longer count as members.
 pub(super) fn removed(cluster: &TestCluster, changes: &[Change]) -> Vec<u32> {
     let leavers = changes.iter().filter_map(|change| change.kind.leaver());
     let is_removed = |node: &u32| {
@@ -178,12 +179,12 @@ pub(super) fn removed(cluster: &TestCluster, changes: &[Change]) -> Vec<u32> {
     leavers.filter(is_removed).collect()
 }
 
-/// Gives these up: they withdraw, and do not come back.
+/// Abandons the removed nodes. They go out of service and do not return.
 pub(super) fn see_off(cluster: &TestCluster, changes: &[Change]) {
     removed(cluster, changes).into_iter().for_each(|node| cluster.give_up(node));
 }
 
-/// Waits until those that leave have left, in a cluster in which all nodes run. Says who has not.
+/// Waits for the leaving nodes to leave while all nodes run, and reports those that have not.
 pub(super) async fn finish(cluster: &TestCluster, changes: &[Change]) -> Result<(), String> {
     let control = cluster.control().clone();
     let until = control.elapsed() + DONE_MAX;
@@ -196,7 +197,7 @@ pub(super) async fn finish(cluster: &TestCluster, changes: &[Change]) -> Result<
             let status = cluster.operator().map(|operator| id_of(&operator, node).map(|(_, status)| status));
             match status {
                 Some(None) => break cluster.give_up(node),
-                // It was never told to leave: the operator could not do it in time.
+                // The operator ran out of time before it staged this leave.
                 Some(Some(MemberStatus::Valid)) => break,
                 _ if control.elapsed() >= until => {
                     return Err(format!("node {node} does not leave: {status:?}"));

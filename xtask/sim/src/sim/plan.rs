@@ -21,7 +21,7 @@ use std::{fmt, time::Duration};
 /// How long faults happen.
 pub(crate) const FAULTS: Duration = Duration::from_secs(60);
 
-/// One run, before it begins.
+/// The parameters of one run.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
@@ -35,44 +35,43 @@ pub(crate) struct Plan {
     /// How likely an operation is on a hot key.
     pub(crate) heat: f64,
     pub(crate) mix: Mix,
-    /// How long the hot keys are the same. After that others are, so that at the end most keys are as some minute of
-    /// trouble left them, and not as a later write has mended them.
+    /// How long a set of keys stays hot. The set rotates so that later writes do not mask what the faults did to most
+    /// keys.
     pub(crate) heat_lasts: Duration,
-    /// Keys that are written without a context, time and again: every write stays, until there are too many of them.
+    /// The number of journal keys. They are written without a context, so siblings accumulate up to a limit.
     pub(crate) journals: u32,
     /// How likely an operation is on one of those.
     pub(crate) journal_share: f64,
-    /// So many nodes have clients of their own.
+    /// The number of nodes with dedicated clients.
     pub(crate) homes: u32,
     /// How likely a client asks its own node rather than any.
     pub(crate) loyalty: f64,
-    /// How likely an operation asks for nothing but a quorum.
+    /// The probability that an operation uses only the default quorum.
     pub(crate) plain: f64,
-    /// How likely a write asks for all owners, and a read for one: the read tells of the write.
+    /// The probability that writes require all owners and reads only one, so that the quorums overlap.
     pub(crate) one_for_all: f64,
-    /// How likely a write is content with fewer durable copies than it waits for.
+    /// The probability that a write's DW is below its W.
     pub(crate) few_durable: f64,
-    /// A client waits up to so long between two operations.
+    /// The longest pause between two operations of a client.
     pub(crate) pause_max: Duration,
-    /// Bytes of rows that a store keeps in memory: little makes it read its disk.
+    /// The row cache size. A small cache forces disk reads.
     pub(crate) cache_bytes: u64,
-    /// Bytes of rows from which on a store moves them into its tables, and of a segment of its log.
+    /// The backlog at which a store flushes to its data files, and the size of a log segment.
     pub(crate) backlog_bytes: u64,
     pub(crate) segment_bytes: u64,
-    /// A value of so many bytes or more stays in the log, whose segments are cleared away once so many bytes of them are
-    /// garbage.
+    /// The size from which a value stays in the log, and the amount of garbage at which a segment is collected.
     pub(crate) value_bytes_min: usize,
     pub(crate) garbage_bytes_min: u64,
-    /// Bytes of pages that its tables keep in memory.
+    /// The page cache size of the data files.
     pub(crate) page_cache_bytes: usize,
     pub(crate) schedule: Schedule,
     /// How the members change meanwhile.
     pub(crate) changes: Vec<Change>,
-    /// Whether there are data types, too, whose values are exact in the end.
+    /// Whether the run includes the CRDT workload, whose final values are checked exactly.
     pub(crate) data_types: bool,
-    /// What the trouble is about, if it is about anything.
+    /// The name of the theme, if any.
     pub(crate) theme: &'static str,
-    /// The troubles that meet, in a run that is about two of them.
+    /// The two faults of a pair run.
     pub(crate) pair: Option<Pair>,
     /// The clusters, in a run with several.
     pub(crate) linked: Option<Linked>,
@@ -80,7 +79,7 @@ pub(crate) struct Plan {
     pub(crate) recovery: Option<Recovery>,
 }
 
-/// How likely each operation is: what is left are reads.
+/// The probability of each operation. The remainder are reads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mix {
     pub(crate) modify: f64,
@@ -89,7 +88,7 @@ pub(crate) struct Mix {
 }
 
 impl Plan {
-    /// What the seed draws.
+    /// Generates the plan of a seed.
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::from_seed(seed ^ 0x51_3D_0F_AD);
         let nodes = 3 + small(&mut rng, 5);
@@ -145,13 +144,13 @@ impl Plan {
         theme::add(&mut plan, &mut rng);
         plan.few_durable = plan.few_durable.max([0.0, 0.0, 0.4][rng.index(3)]);
         plan.changes = operator::draw(&plan, &mut Rng::from_seed(seed ^ 0x9E_0B_1E_55));
-        // What is lost with a disk may be all that there was of an update.
+        // A lost disk may have held the only replica of an update.
         plan.data_types = plan.schedule.0.iter().all(|fault| fault.kind.destroys().is_none())
             && Rng::from_seed(seed ^ 0xDA_7A_7E_5D).chance(0.5);
         plan
     }
 
-    /// Half of all clusters have as many slots as their keys need, three; the others more, or fewer.
+    /// Half of all clusters have three slots per partition, as their keys need. The others have more or fewer.
     fn draw_replicas(&mut self, rng: &mut Rng) {
         let (replicas, n_val) =
             [(3, 3), (3, 3), (3, 3), (3, 3), (5, 3), (4, 3), (5, 5), (4, 2)][rng.index(8)];
@@ -159,14 +158,14 @@ impl Plan {
         self.shape.replicas = replicas;
         self.n_val = n_val.min(most);
         if !self.schedule.destroys().is_empty() {
-            // What is destroyed comes back from two others.
+            // Destroyed data is rebuilt from two other replicas.
             self.n_val = self.n_val.max(3);
         }
     }
 
-    /// Whether tombstones are removed for good within the run. Not where a disk may come back with what they had
-    /// deleted. Nor where a node is taken out by force that may be away for long: what it has is waited for as long as
-    /// tombstones are kept, and no longer.
+    /// Whether tombstones are garbage-collected within the run. They are not if a disk may return with deleted values,
+    /// or if a force-removed node may be down for long, since the cluster waits for its data only as long as it keeps
+    /// tombstones.
     pub(crate) fn reaps(&self) -> bool {
         let is_long = self.schedule.0.iter().any(|fault| fault.lasts > REAP_AFTER / 2);
         let is_forced = |change: &Change| matches!(change.kind, Kind::Remove { .. } | Kind::Replace { .. });
@@ -188,7 +187,7 @@ impl Plan {
         }
     }
 
-    /// One of the keys that are only added to.
+    /// One of the journal keys.
     pub(crate) fn journal_key(&self, number: u32) -> u32 {
         self.keys_hot * self.heats() + self.keys_cold + number
     }

@@ -31,35 +31,35 @@ use std::{
     time::Duration,
 };
 
-/// How often it is noted which nodes answer.
+/// The interval at which the ready nodes are sampled.
 const WATCH_EVERY: Duration = Duration::from_millis(10);
 /// How long nodes may take to come back once everything is healed.
 const RETURN_MAX: Duration = Duration::from_secs(180);
-/// How often a thread loses its processor between what it looks up and what it does.
+/// How often, per million, a thread is preempted between a lookup and the action on it.
 const STILL_IN_A_MILLION: u32 = 3_000;
-/// What repairs need at most after a read.
+/// The longest time that read repair takes.
 const REPAIR_WAIT: Duration = Duration::from_secs(8);
 /// Longer than any request or transfer takes.
 pub(super) const REAP_AFTER: Duration = Duration::from_secs(40);
-/// The longest that one takes then.
+/// The longest request deadline in runs that collect tombstones.
 const DEADLINE_MAX: Duration = Duration::from_secs(10);
 /// How long owners may differ once everything is healed.
 const EXCHANGE_MAX: Duration = Duration::from_secs(120);
-/// How often all keys are read until all owners are equal.
+/// The maximum number of rounds of reading all keys until the owners converge.
 const ROUNDS_MAX: u32 = 4;
-/// Why a read fails, in the node's words, while somebody who is down may have the only copy of a write.
+/// The error text of a read that fails because a node that is down may hold the only replica of a write.
 const KEPT_BY_THE_DEAD: &str = "it keeps writes for an owner of the key, and is down";
-/// How long a key may be unreadable once all is healed: for a minute an owner that was away may not say "nothing".
+/// How long a key may be unreadable after healing. A possibly stale owner may not answer "not found" for a minute.
 const UNREADABLE_MAX: Duration = Duration::from_secs(75);
 
-/// What a run came to.
+/// The result of a run.
 pub(crate) struct Report {
     pub(crate) violations: Vec<Violation>,
     pub(crate) operations: Vec<Operation>,
     pub(crate) trace_hash: [u8; 32],
     /// Virtual time that it took.
     pub(crate) elapsed: Duration,
-    /// What a run about two troubles came to besides.
+    /// Additional results of a pair run.
     pub(crate) course: Course,
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn run(plan: &Plan, mutants: Mutants, log: Option<Box<dyn io::Write +
         violations.push(Violation(format!("{} pieces of blocking work panicked", sim.panicked_work())));
     }
     let (trace_hash, elapsed) = (sim.trace_hash(), sim.elapsed());
-    // Destructors of what was cut short may panic too; the panic that counts is in the report.
+    // Destructors of cancelled tasks may panic too. The original panic is in the report.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(sim)));
     let course = course.lock().unwrap_or_else(PoisonError::into_inner).clone();
     Report { violations, operations: record.take(), trace_hash, elapsed, course }
@@ -112,7 +112,7 @@ fn message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a word").to_owned()
 }
 
-/// Which nodes answered when: for each moment at which that changed, those that do from then on.
+/// The set of responding nodes, recorded at each change.
 pub(crate) type Watch = Vec<(Duration, BTreeSet<u32>)>;
 
 pub(super) struct Run {
@@ -122,7 +122,7 @@ pub(super) struct Run {
     record: Record,
     pub(super) tally: Tally,
     watch: Arc<Mutex<Watch>>,
-    /// Whether owners compare what they hold.
+    /// Whether anti-entropy is enabled.
     exchanges: bool,
 }
 
@@ -131,7 +131,7 @@ impl Run {
         let Plan { cache_bytes, page_cache_bytes, backlog_bytes, segment_bytes, .. } = *plan;
         let Plan { value_bytes_min, garbage_bytes_min, data_types, .. } = *plan;
         let reaps = plan.reaps();
-        // It would mend what a broken rule has done.
+        // Anti-entropy would mask a mutant's damage.
         let exchanges = mutants == Mutants::default();
         let cluster = TestCluster::with_config(
             sim,
@@ -151,10 +151,10 @@ impl Run {
                 }
                 config.store.cache_bytes = cache_bytes;
                 config.store.page_cache_bytes = page_cache_bytes;
-                // Now and then dense enough to be wrong.
+                // Small enough for occasional false positives.
                 config.store.filter_bytes = 4 << 10;
                 config.store.backlog_bytes_max = backlog_bytes;
-                // What has rotted unread must be found within the run.
+                // The scrubber must find unread corruption within the run.
                 config.store.scrub_pause = Duration::from_secs(20);
                 config.store.log.segment_bytes = segment_bytes;
                 config.store.log.log_bytes_max = segment_bytes * 8;
@@ -255,7 +255,8 @@ impl Run {
         violations
     }
 
-    /// Stores that took something for lost though no fault can have lost it. That others had it is luck.
+    /// Finds stores that reported data as lost although no fault explains it. This is a bug even if other replicas had
+    /// the data.
     fn losses_without_a_cause(&self) -> Vec<Violation> {
         let faults = self.plan.schedule.0.iter();
         let unreadable = faults.filter_map(|fault| match fault.kind {
@@ -281,7 +282,7 @@ impl Run {
         self.control.spawn("watch", async move {
             let mut starts = BTreeMap::new();
             loop {
-                // Who is there again since the last look was away in between.
+                // A node that has restarted since the last sample was down in between.
                 let mut is_same = |node| {
                     let now = cluster.control().starts(node);
                     starts.insert(node, now).is_none_or(|before| before == now)
@@ -301,7 +302,7 @@ impl Run {
         })
     }
 
-    /// Brings every node back that can come back; gives those that stay out, as they must.
+    /// Restarts every node that can return, and returns those that must stay out of service.
     async fn heal(&self) -> Result<Vec<u32>, Violation> {
         let cluster = &self.cluster;
         let destroyed = self.plan.schedule.destroys();
@@ -331,7 +332,7 @@ impl Run {
             }
             self.control.sleep(Duration::from_millis(200)).await;
         }
-        // A returning node may yet be recognised as what it is.
+        // The others may still detect that a returning node must go out of service.
         self.control.sleep(Duration::from_secs(10)).await;
         operator::see_off(cluster, &self.plan.changes);
         let out: Vec<u32> = cluster.nodes().into_iter().filter(|node| !cluster.is_serving(*node)).collect();
@@ -341,7 +342,7 @@ impl Run {
         }
     }
 
-    /// Every node takes writes again.
+    /// Checks that every node accepts writes again.
     async fn write_through_all(&self, out: &[u32]) -> Vec<Violation> {
         let mut worker = Worker::new(&self.cluster, &self.record, &self.plan, u32::MAX);
         let mut violations = Vec::new();
@@ -362,7 +363,7 @@ impl Run {
         violations
     }
 
-    /// Waits until all owners that are left are equal, though nobody reads.
+    /// Waits until the remaining owners converge without reads.
     async fn agree_unread(&self, owners: &BTreeMap<Key, BTreeSet<u32>>, out: &[u32]) -> Vec<Violation> {
         if !self.exchanges {
             return Vec::new();
@@ -386,7 +387,7 @@ impl Run {
         }
     }
 
-    /// Reads every key, with all owners that are left, until all of them are equal.
+    /// Reads every key from all remaining owners until they converge.
     async fn agree(
         &self,
         owners: &BTreeMap<Key, BTreeSet<u32>>,
@@ -400,7 +401,7 @@ impl Run {
                 let left = owners[&key].iter().filter(|owner| !out.contains(owner)).count();
                 let left = u8::try_from(left).unwrap_or(u8::MAX);
                 let is_read = left == 0 || self.read(&mut worker, key, left).await;
-                // An answer could be wrong for as long as nobody has seen off a dead node that kept writes for others.
+                // Reads may fail until a dead node that held hints is removed, since they could be stale.
                 let may_fail = !out.is_empty() && self.record.last_was_refused(KEPT_BY_THE_DEAD);
                 if !is_read && !may_fail {
                     violations.push(Violation(format!("key {key} can't be read though all is healed")));
@@ -431,7 +432,7 @@ impl Run {
         let held: BTreeMap<Key, &FinalRow> = owned.map(|row| (row.key, row)).collect();
         let is_there = |row: &&FinalRow| row.siblings.iter().any(|seen| !deletes.contains(&seen.write));
         let live: BTreeSet<Key> = held.values().copied().filter(is_there).map(|row| row.key).collect();
-        // Nodes that are still refilled serve what they have, too.
+        // Nodes that are still rebuilding also serve what they have.
         let is_refilled = |node: &u32| out.contains(node) && self.cluster.is_serving(*node);
         let others: Vec<u32> = self.cluster.nodes().into_iter().filter(|node| !is_refilled(node)).collect();
         let refilled = match self.rows(&others).await {
@@ -439,7 +440,7 @@ impl Run {
             Err(violation) => return vec![violation],
         };
         let perhaps: BTreeSet<Key> = refilled.iter().filter(is_there).map(|row| row.key).collect();
-        // Tombstones may have gone in between.
+        // Tombstones may have been collected in between.
         let values = |seen: &[Seen]| &ids(seen) - &deletes;
         let (mut violations, mut otherwise) = (Vec::new(), Vec::new());
         for node in self.cluster.nodes().into_iter().filter(|node| !out.contains(node)) {
@@ -466,8 +467,8 @@ impl Run {
             }
         }
         if !out.is_empty() && !otherwise.is_empty() {
-            // Who stands in for a lost owner may be the only one with an unacknowledged write. The read has brought it to
-            // the owners that are left.
+            // The fallback for a lost owner may hold the only replica of an unacknowledged write. Read repair now
+            // brings it to the remaining owners.
             self.control.sleep(REPAIR_WAIT).await;
             let rows = match self.rows(out).await {
                 Ok(rows) => rows,
@@ -497,8 +498,7 @@ impl Run {
         false
     }
 
-    /// Nodes that wait for owners that stay out, to get back from them what was lost with a file: nothing is certain of what
-    /// they hold.
+    /// The nodes whose rebuild waits for owners that are out of service. Their contents are not checked.
     fn still_refilled(&self, out: &[u32]) -> Vec<u32> {
         let lacks = |node: &u32| {
             let cluster = self.cluster.running(*node);
@@ -508,7 +508,7 @@ impl Run {
         self.cluster.nodes().into_iter().filter(waits).collect()
     }
 
-    /// What every node that is left keeps.
+    /// The rows of every remaining node.
     async fn rows(&self, out: &[u32]) -> Result<Vec<FinalRow>, Violation> {
         let mut rows = Vec::new();
         for node in self.cluster.nodes().into_iter().filter(|node| !out.contains(node)) {
@@ -524,7 +524,7 @@ impl Run {
     }
 }
 
-/// Whether the key has rotted with its row: then it stands where that key does not belong.
+/// Whether the row's key is corrupt, which shows as a key at the wrong position.
 fn has_damaged_key(row: &StoredRow) -> bool {
     let is_unreadable = matches!(row.kind, RowKind::Item { row: Err(_), .. });
     is_unreadable && key_of(row).is_none_or(|key| position(key) != row.position)

@@ -25,9 +25,9 @@ pub(super) struct Limits {
     pub(super) from: u64,
     pub(super) runs: u64,
     pub(super) seconds: Option<u64>,
-    /// After so many failures no more runs are begun.
+    /// No new run starts after this many failures.
     pub(super) failures_max: usize,
-    /// What a seed is.
+    /// Turns a seed into a plan.
     pub(super) draw: fn(u64) -> Plan,
 }
 
@@ -50,14 +50,14 @@ impl Timed {
     }
 }
 
-/// What a sweep came to.
+/// The result of a sweep.
 #[derive(Default)]
 pub(super) struct Swept {
     pub(super) runs: u64,
     pub(super) failed: Vec<(Plan, Report)>,
-    /// Seeds that fail without the mutant too: they tell nothing of it.
+    /// Seeds that also fail without the mutant, and so do not count as catching it.
     pub(super) unsound: Vec<u64>,
-    /// Which troubles have met.
+    /// The pairs of faults that were covered.
     pub(super) met: Table,
     operations: usize,
     done: usize,
@@ -66,7 +66,7 @@ pub(super) struct Swept {
     costs: BTreeMap<u32, Cost>,
 }
 
-/// What simulating took.
+/// The cost of the simulation.
 #[derive(Debug, Clone, Copy, Default)]
 struct Cost {
     runs: u64,
@@ -118,7 +118,7 @@ pub(super) fn timed(plan: &Plan, mutants: Mutants, log: Option<Box<dyn io::Write
     Timed { report, cpu: cpu_time().saturating_sub(before) }
 }
 
-/// What this thread has spent on a processor so far; zero where the kernel does not say.
+/// This thread's CPU time, or zero if the kernel does not report it.
 fn cpu_time() -> Duration {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = text.split_whitespace().next().and_then(|nanos| nanos.parse().ok());

@@ -22,7 +22,7 @@ use std::{
 const MAPS: u64 = 3;
 /// How many clients change them.
 pub(super) const CLIENTS: u32 = 2;
-/// A client waits up to so long between two updates, as a rule.
+/// The default upper bound of a client's pause between updates.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(600);
 /// The longest that an update or a read waits.
 const UPDATE_MAX: Duration = Duration::from_secs(8);
@@ -51,7 +51,7 @@ enum Made {
 }
 
 impl Made {
-    /// What a client was told; nothing if its node was gone.
+    /// Classifies a response. `None` means that the client's node was gone.
     fn of<T>(told: Option<Result<T, UpdateError>>) -> Self {
         match told {
             Some(Ok(_)) => Self::Yes,
@@ -61,7 +61,7 @@ impl Made {
     }
 }
 
-/// What a map says.
+/// The contents of a map.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Said {
     counted: i128,
@@ -70,7 +70,7 @@ struct Said {
 }
 
 impl Tally {
-    /// Changes maps until a time, counted from the beginning of the simulation; waits up to so long between two updates.
+    /// Updates maps until the given simulation time, with a bounded random pause between updates.
     pub(super) async fn work(self, cluster: TestCluster, client: u32, until: Duration, pause_max: Duration) {
         let control = cluster.control();
         let mut rng = control.rng(&format!("data types {client}"));
@@ -100,7 +100,7 @@ impl Tally {
         let read = at_node(cluster.control(), node, patience, async move { reader.fields().await }).await;
         let Some(Ok((fields, seen))) = read else { return };
         let Some(update) = said(fields).left.first().copied() else { return };
-        // From now on it may be gone, also if this client hears nothing of it.
+        // From here on the element may be removed, even if this client gets no response.
         self.note(update, |known| known.removed = known.removed.max(Made::Perhaps));
         let removal = MapChange::new().take("left", [update.to_string()]);
         let told = async move { map.update(removal, Some(&seen)).await };
@@ -121,7 +121,7 @@ impl Tally {
         }
     }
 
-    /// Whether every node that serves says of every map what its clients know, once all is healed.
+    /// After healing, checks every map on every ready node against the clients' history.
     pub(super) async fn check(&self, cluster: &TestCluster) -> Vec<Violation> {
         let mut violations = Vec::new();
         for node in cluster.nodes().into_iter().filter(|node| cluster.is_serving(*node)) {
@@ -139,7 +139,7 @@ impl Tally {
         violations
     }
 
-    /// What is wrong with what a node says of the maps now, as far as it answers. No update is under way.
+    /// Checks the maps that a node returns. No update may be in flight.
     pub(super) async fn look(&self, cluster: &TestCluster, node: u32) -> Vec<String> {
         let mut problems = Vec::new();
         for number in 0..MAPS {
@@ -190,7 +190,7 @@ fn map(node: &Cluster, number: u64, options: Options) -> MapKey {
     Client::new(node, Config::default()).map(key).with_options(options)
 }
 
-/// By how much an update counts: never by as much as the next one, and now and then downwards.
+/// An update's increment. It differs from the next update's, and is sometimes negative.
 fn amount(update: u32) -> i64 {
     i64::from(update % 11) - 2
 }

@@ -26,8 +26,8 @@ pub(super) fn add(plan: &mut Plan, rng: &mut Rng) {
     plan.schedule.0.sort_by_key(|fault| fault.at);
 }
 
-/// A node that has many clients of its own stands alone again and again, and in between gives back what it took. It
-/// owns little of that: the cluster is larger than the number of copies. Nothing else keeps it from giving it back.
+/// A node with many dedicated clients is isolated repeatedly, and hands off its hints in between. It owns few of those
+/// keys, since the cluster is larger than N. No other fault hinders the handoff.
 fn secluded(plan: &mut Plan, rng: &mut Rng) {
     plan.schedule.0.clear();
     plan.shape.nodes = plan.shape.nodes.max(5);
@@ -39,14 +39,14 @@ fn secluded(plan: &mut Plan, rng: &mut Rng) {
     let node = small(rng, 2);
     let mut at = rng.below(3_000);
     while at < 46_000 {
-        // It takes some seconds to give up all others, and some more to hand back what they lack.
+        // Marking all peers as down takes some seconds, and hinted handoff some more.
         let alone = 10_000 + rng.below(3_000);
         plan.schedule.0.push(fault(at, alone, FaultKind::Isolate { node }));
         at += alone + 7_000 + rng.below(2_000);
     }
 }
 
-/// All disks are slow, and while syncs are under way the power goes everywhere. What is only in memory is gone then.
+/// All disks are slow, and all nodes lose power during syncs, which discards unsynced writes.
 fn slow_and_dark(plan: &mut Plan, rng: &mut Rng) {
     plan.few_durable = 0.7;
     plan.mix.blind = plan.mix.blind.max(0.4);
@@ -59,9 +59,9 @@ fn slow_and_dark(plan: &mut Plan, rng: &mut Rng) {
     }
 }
 
-/// Three nodes, of which one does not hear the first and has a slow disk: what the first writes comes by way of the third,
-/// which is at it for long while more is written. Nothing else mends what is left out: no key is written for long, or
-/// read.
+/// One of three nodes has a slow disk and receives nothing from the first. The first node's writes reach it through the
+/// third, which lags while more are written. Nothing else repairs an omission, since no key is read or stays hot for
+/// long.
 fn deaf(plan: &mut Plan, rng: &mut Rng) {
     alone(plan);
     plan.heat_lasts = Duration::from_secs(2);
@@ -78,23 +78,23 @@ fn deaf(plan: &mut Plan, rng: &mut Rng) {
     }
 }
 
-/// Three nodes that read their disks, and items that rot on one of them. All own all keys: so every copy of an item has
-/// what all owners had, and a single one tells of it, whatever rots elsewhere.
+/// Three nodes read from their disks, and items become corrupt on one. Every node owns every key, so any single replica
+/// has all writes that all owners acknowledged, whatever is corrupt elsewhere.
 fn items_rotting(plan: &mut Plan, rng: &mut Rng) {
     alone(plan);
     (plan.cache_bytes, plan.page_cache_bytes, plan.backlog_bytes) = (0, 0, 256 << 10);
-    // Where items are found that are to rot.
+    // Keep values in the data files, where the corruption is injected.
     plan.value_bytes_min = usize::MAX;
     plan.one_for_all = 0.6;
     let node = small(rng, 3);
     let rot = |at| fault(at, 100, FaultKind::RotItems { node, items: 8 });
     plan.schedule.0.extend((1..12).map(|time| rot(time * 4_500 + rng.below(3_000))));
-    // What the disk knows and memory does not: what was there at the last start.
+    // Restart, so that rows exist on disk but not in memory.
     plan.schedule.0.extend((1..6).map(|time| fault(time * 10_000, 300, FaultKind::Kill { node })));
 }
 
-/// Three nodes that own all keys, one of which loses files of rows, or its log, again and again. Then it hears nobody who
-/// could give it back what it had, and its own clients ask it; now and then another node is down meanwhile.
+/// One of three nodes that own all keys repeatedly loses data files or its log. It is then cut off from the nodes that
+/// could rebuild it, while its clients send requests. Sometimes another node is down too.
 fn files_lost(plan: &mut Plan, rng: &mut Rng) {
     alone(plan);
     (plan.backlog_bytes, plan.segment_bytes) = (256 << 10, 256 << 10);
@@ -102,7 +102,7 @@ fn files_lost(plan: &mut Plan, rng: &mut Rng) {
     let node = small(rng, 3);
     for time in 0..4 {
         let at = 2_000 + time * 14_000 + rng.below(1_000);
-        // Once more before: what the log has of a file is there at once.
+        // Restart first: rows that are still in the log would be recovered at once.
         plan.schedule.0.push(fault(at, 300, FaultKind::Kill { node }));
         let how = Spoil::ALL[rng.index(Spoil::ALL.len())];
         let lost = match small(rng, 3) {
@@ -110,7 +110,7 @@ fn files_lost(plan: &mut Plan, rng: &mut Rng) {
             file => FaultKind::LoseFile { node, file, how },
         };
         plan.schedule.0.push(fault(at + 1_000, 300, lost));
-        // It waits some seconds for the others before it serves without them.
+        // A starting node waits some seconds for its peers before it serves without them.
         plan.schedule.0.push(fault(at + 1_200, 10_000, FaultKind::Isolate { node }));
         if rng.chance(0.3) {
             let other = (node + 1 + small(rng, 2)) % 3;
@@ -119,7 +119,7 @@ fn files_lost(plan: &mut Plan, rng: &mut Rng) {
     }
 }
 
-/// A small cluster, in which all own all keys, and whose only troubles are those of its theme.
+/// Makes the cluster small, so that every node owns every key, and removes all faults but the theme's.
 fn alone(plan: &mut Plan) {
     (plan.shape.nodes, plan.n_val) = (3, 3);
     plan.shape.replicas = plan.shape.replicas.max(3);

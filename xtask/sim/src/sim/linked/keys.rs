@@ -33,10 +33,10 @@ struct Book {
 
 struct Written {
     key: u32,
-    /// The writes that it took the place of.
+    /// The writes that it superseded.
     seen: BTreeSet<u32>,
     is_delete: bool,
-    /// Whether its client was told that it was done. Otherwise it may be.
+    /// Whether it was acknowledged. Otherwise it may still have been applied.
     is_done: bool,
     told: String,
 }
@@ -68,7 +68,7 @@ impl Keys {
         }
     }
 
-    /// The writes that are left of a key, as a node says it; none if it does not say.
+    /// The surviving writes of a key according to one node, or `None` if the read fails.
     async fn read(
         &self,
         cluster: &TestCluster,
@@ -125,7 +125,7 @@ impl Keys {
         }
     }
 
-    /// What is wrong with what the nodes of all clusters say, once all is healed and at rest.
+    /// Checks the values on all nodes of all clusters, once they are healed and idle.
     pub(super) async fn faults(&self, clusters: &[TestCluster]) -> Vec<String> {
         let mut faults = Vec::new();
         for key in 0..KEYS {
@@ -155,7 +155,7 @@ impl Keys {
         faults
     }
 
-    /// Whether any node still has a row of a key of which nothing is left.
+    /// Whether any node still has a row for a fully deleted key.
     pub(super) async fn remains(&self, clusters: &[TestCluster]) -> Vec<String> {
         let mut remains = Vec::new();
         for key in 0..KEYS {
@@ -215,7 +215,7 @@ fn bucket() -> Bucket {
     Bucket::new("linked").expect("a short name is a good one")
 }
 
-/// Control of the world of some clusters.
+/// The control of the simulation that the clusters share.
 pub(super) fn control_of(clusters: &[TestCluster]) -> &Control {
     clusters.first().expect("there are at least two").control()
 }
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn what_is_left_is_judged_by_what_each_write_had_seen() {
-        // 0 and 1 are written beside each other; 2 deletes 0; nobody knows whether 3 took the place of 1.
+        // 0 and 1 are concurrent; 2 deletes 0; it is unknown whether 3 replaced 1.
         let book = book(&[(&[], false, true), (&[], false, true), (&[0], true, true), (&[1], false, false)]);
         let fault = |left: &[u32]| book.fault_of(0, &left.iter().copied().collect()).unwrap_or_default();
         assert_eq!((fault(&[1]), fault(&[3]), fault(&[])), (String::new(), String::new(), String::new()));

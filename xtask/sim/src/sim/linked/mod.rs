@@ -17,27 +17,27 @@ use rondel_core::{
 };
 use std::{fmt, time::Duration};
 
-/// How long the trouble lasts.
+/// How long the faults last.
 const SHORT: Duration = Duration::from_secs(60);
-/// Whoever looks for deletes to forget asks twice, with four minutes in between, and begins anew then. So most of what was
-/// deleted in the first minutes would be forgotten by now.
+/// Tombstone garbage collection checks twice, four minutes apart, and then starts over. By this time it would have
+/// removed most tombstones of the first minutes.
 const LONG: Duration = Duration::from_secs(700);
 
 /// The nodes of each further cluster are numbered from the next multiple of this on.
 const FAR: u32 = 100;
 
-/// What a seed draws of such a run.
+/// The parameters of a multi-cluster run.
 #[derive(Debug, Clone)]
 pub(crate) struct Linked {
     clusters: Vec<Shape>,
     /// Which clusters have a link.
     links: Vec<[usize; 2]>,
-    /// How long the trouble lasts.
+    /// How long the faults last.
     lasts: Duration,
     troubles: Vec<Trouble>,
 }
 
-/// Something that befalls a node or a link.
+/// A fault of a node or a link.
 #[derive(Debug, Clone, Copy)]
 struct Trouble {
     at: Duration,
@@ -53,7 +53,7 @@ enum Kind {
     Crash(u32),
     /// A node hangs.
     Pause(u32),
-    /// Nothing gets from one cluster to the other.
+    /// All traffic from one cluster to the other is dropped.
     Cut { from: usize, to: usize },
     /// An operator pauses a link.
     Hold(usize),
@@ -76,7 +76,7 @@ impl fmt::Display for Linked {
     }
 }
 
-/// Makes a run of this kind of what a seed has drawn.
+/// Generates the multi-cluster run of a seed.
 pub(super) fn draw(seed: u64) -> Plan {
     let mut plan = Plan::draw(seed);
     let mut rng = Rng::from_seed(seed ^ 0x11_4C_ED);
@@ -85,14 +85,14 @@ pub(super) fn draw(seed: u64) -> Plan {
     let mut links = vec![[0, 1]];
     if clusters.len() > 2 {
         links.push([1, 2]);
-        // Who is cut off in a ring gets everything the other way round.
+        // In a ring, writes bypass a cut link the other way round.
         links.extend(rng.chance(if is_long { 0.2 } else { 0.5 }).then_some([2, 0]));
     }
     let lasts = if is_long { LONG } else { SHORT };
     let mut troubles: Vec<Trouble> =
         (0..1 + rng.below(4)).map(|_| trouble(&clusters, &links, lasts, &mut rng)).collect();
     if is_long {
-        // Only who is away for longer than a cluster alone remembers deletes could bring one back.
+        // Only an outage that outlasts an unlinked cluster's tombstones could resurrect a value.
         let [from, to] = links[rng.index(links.len())];
         let at = rng.between(Duration::ZERO, lasts / 10);
         troubles.push(Trouble { at, lasts: lasts - at, kind: Kind::Cut { from, to } });
@@ -127,6 +127,6 @@ fn trouble(clusters: &[Shape], links: &[[usize; 2]], lasts: Duration, rng: &mut 
         _ => Kind::Hold(link),
     };
     let at = rng.between(Duration::ZERO, lasts / 2);
-    // Nothing is forgotten while a node is away, so none is for long.
+    // Keep node outages short, since no tombstone is collected during one.
     Trouble { at, lasts: rng.between(Duration::from_secs(1), SHORT.min(lasts - at)), kind }
 }

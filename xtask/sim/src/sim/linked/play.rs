@@ -34,17 +34,17 @@ const PARTS: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_millis(700);
 /// How long some clusters write before they are linked.
 const ALONE: Duration = Duration::from_secs(5);
-/// How often it is seen to that whoever has started keeps its links.
+/// The interval at which restarted nodes get their links started.
 const KEEP_EVERY: Duration = Duration::from_millis(200);
 /// How long nodes may take to come back, and clusters to become equal.
 const RETURN_MAX: Duration = Duration::from_secs(120);
 const EQUAL_MAX: Duration = Duration::from_secs(180);
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// How long deletes may be remembered once all is at rest: their age, three looks for them, and four minutes in between.
+/// How long tombstones may remain in an idle cluster: their minimum age, three scans, and four minutes in between.
 const FORGOTTEN_MAX: Duration = Duration::from_secs(900);
 const DEADLINE_MAX: Duration = Duration::from_secs(10);
 
-/// What is carried, as the servers have it.
+/// The replicated service, as the server defines it.
 struct Objects(Client);
 
 impl Carries for Objects {
@@ -52,7 +52,7 @@ impl Carries for Objects {
         &[SERVICE]
     }
 
-    /// Nobody makes a type for the maps, so that they have what is the default.
+    /// The maps have no bucket type, so they use the defaults.
     fn slots(&self, _: &str, key: &[u8]) -> Option<u8> {
         let [kind, name, _] = parts(key)?;
         let bucket = Bucket::typed(kind.to_vec(), name.to_vec()).ok()?;
@@ -60,7 +60,7 @@ impl Carries for Objects {
     }
 }
 
-/// Plays it.
+/// Performs the run.
 pub(in crate::sim) async fn play(
     sim: &Sim,
     plan: &Linked,
@@ -128,7 +128,7 @@ pub(in crate::sim) async fn play(
 }
 
 impl Linked {
-    /// Whether a cluster alone would forget deletes meanwhile.
+    /// Whether an unlinked cluster would collect tombstones within the run.
     fn is_long(&self) -> bool {
         self.lasts > REAP_AFTER * 4
     }
@@ -138,9 +138,8 @@ fn pause(plan: &Linked) -> Duration {
     if plan.is_long() { PAUSE_MAX * 4 } else { PAUSE_MAX }
 }
 
-/// The key that a client of a cluster asks for next, when so much of the time has passed. In a long run it is another one
-/// after a while, and one cluster's alone: only a delete that nothing follows is forgotten, and only what nobody has
-/// replaced elsewhere could return.
+/// The next key for a cluster's client, given the elapsed time. In a long run the keys rotate, and each belongs to one
+/// cluster: only a final delete is collected, and only a value that no other cluster replaced could be resurrected.
 fn next_key(plan: &Linked, cluster: u32, past: Duration, rng: &mut Rng) -> u32 {
     if !plan.is_long() {
         return small(rng, KEYS);
@@ -167,7 +166,7 @@ fn spawn(
     ended
 }
 
-/// Each start of a program does this.
+/// Starts the links on each node, as a server does at startup.
 fn keep_links(clusters: &[TestCluster]) -> TaskHandle {
     let (control, clusters) = (control_of(clusters).clone(), clusters.to_vec());
     control.clone().spawn("links", async move {
@@ -188,7 +187,7 @@ async fn link(offers: &TestCluster, accepts: &TestCluster, name: &str) {
     other.await.accept_link(name, &token).await.expect("all nodes are up");
 }
 
-/// Lets one trouble come and go.
+/// Injects one fault, and later ends it.
 async fn befall(clusters: &[TestCluster], plan: &Linked, trouble: Trouble, began: Duration) {
     let Trouble { at, lasts, kind } = trouble;
     let control = control_of(clusters);
@@ -217,14 +216,14 @@ fn each(clusters: &[TestCluster], from: usize, to: usize, change: impl Fn(u32, u
     }
 }
 
-/// It may be impossible now.
+/// Pauses or resumes a link, which may fail during faults.
 async fn hold(cluster: &TestCluster, link: usize, change: LinkChange) {
     if let Some(operator) = cluster.operator() {
         let _ = operator.change_link(&name_of(link), change).await;
     }
 }
 
-/// Heals everything, and says what is wrong then.
+/// Heals all faults, and runs the final checks.
 async fn in_the_end(clusters: &[TestCluster], plan: &Linked, keys: &Keys, tally: &Tally) -> Vec<String> {
     let control = control_of(clusters);
     control.net().heal();

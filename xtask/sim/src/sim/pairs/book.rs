@@ -15,15 +15,15 @@ pub(super) type Key = u32;
 /// One write of a key. Its number is its place among the writes of the key.
 #[derive(Debug, Clone)]
 pub(super) struct Write {
-    /// Under which term its value stands in the index; none: it deletes.
+    /// The index term of its value, or `None` for a delete.
     pub(super) group: Option<u8>,
     /// The writes that it replaces, and what these had replaced.
     pub(super) replaces: Few,
-    /// The siblings that its writer had seen. A write that was tried twice can have a second one, which nobody has replaced.
+    /// The siblings that its writer had seen. A retried write can have a second sibling, which nothing has replaced.
     pub(super) context: Vec<Seen>,
     pub(super) began: Duration,
     pub(super) told: Told,
-    /// The nodes that can have it when it was acknowledged.
+    /// The nodes that may have had the write when it was acknowledged.
     pub(super) holders: Few,
     /// How many of these have it for certain.
     pub(super) copies: u32,
@@ -47,18 +47,18 @@ impl fmt::Display for Write {
     }
 }
 
-/// What the writer was told.
+/// The response to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Told {
-    /// Nothing yet, or that nobody knows.
+    /// No response yet, or an unknown outcome.
     Unknown,
-    /// That it is done.
+    /// Acknowledged at this time.
     Done(Duration),
-    /// That nothing was done, and never will be.
+    /// Refused, and never applied.
     NotDone,
 }
 
-/// Somebody asks: when, and which nodes can be heard from there.
+/// The time of a read, and the nodes that its coordinator can reach.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Look {
     pub(super) began: Duration,
@@ -66,13 +66,13 @@ pub(super) struct Look {
     pub(super) heard: Few,
 }
 
-/// All that was written.
+/// The history of all writes.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     keys: BTreeMap<Key, Vec<Write>>,
     /// Disks that lost what they had.
     lost: Vec<(Duration, u32)>,
-    /// How many nodes are most owners of every key, if all nodes own all keys: a list asks so many, or fails.
+    /// The majority of owners, if every node owns every key. A listing reaches that many or fails.
     most: Option<u32>,
 }
 
@@ -85,12 +85,12 @@ pub(super) enum Listed {
 }
 
 impl Book {
-    /// A book of a cluster in which so many nodes own every key, and no others.
+    /// A history for a cluster of `owners` nodes, each of which owns every key.
     pub(super) fn of_all(owners: u32) -> Self {
         Self { most: Some(owners / 2 + 1), ..Self::default() }
     }
 
-    /// Notes a write that begins; gives its number.
+    /// Records the start of a write, and returns its number.
     pub(super) fn begin(&mut self, key: Key, group: Option<u8>, context: Vec<Seen>, began: Duration) -> u32 {
         let writes = self.keys.entry(key).or_default();
         let replaces = closure(writes, writes_of(&context));
@@ -106,7 +106,7 @@ impl Book {
         u32::try_from(writes.len() - 1).unwrap_or(u32::MAX)
     }
 
-    /// Notes what its writer is told.
+    /// Records the response to a write.
     pub(super) fn end(&mut self, key: Key, write: u32, told: Told, holders: Few, copies: u32) {
         if let Some(write) = self.keys.get_mut(&key).and_then(|writes| writes.get_mut(write as usize)) {
             (write.told, write.holders, write.copies) = (told, holders, copies);
@@ -138,7 +138,7 @@ impl Book {
         lost.map(|(_, node)| *node).collect::<Few>() & write.holders
     }
 
-    /// The writes that an answer must tell of.
+    /// The writes that a read must reflect.
     fn known(&self, writes: &[Write], look: &Look) -> Few {
         let is_known = |write: &Write| {
             let away = write.holders - (look.heard - self.lost(write, look));
@@ -147,7 +147,8 @@ impl Book {
         numbered(writes).filter(|(_, write)| is_known(write)).map(|(number, _)| number).collect()
     }
 
-    /// The writes that a list must tell of: also those that most owners have, whoever can be heard.
+    /// The writes that a listing must reflect. These include all that a majority of owners has, whichever nodes are
+    /// reachable.
     fn known_to_lists(&self, writes: &[Write], look: &Look) -> Few {
         let is_known = |write: &Write| {
             let left = write.copies.saturating_sub(self.lost(write, look).len());
@@ -157,7 +158,7 @@ impl Book {
         self.known(writes, look) | most.collect()
     }
 
-    /// What is wrong with an answer that has found these siblings.
+    /// Checks a response with these siblings.
     pub(super) fn fault_of(&self, key: Key, look: &Look, siblings: &[Seen]) -> Option<Fault> {
         let found = writes_of(siblings);
         let writes = self.writes(key);
@@ -169,7 +170,7 @@ impl Book {
             }
         }
         let known = self.known(writes, look);
-        // A tombstone need not be shown, and goes one day, with what it stands for.
+        // A response may omit a tombstone, which is eventually collected with the writes that it superseded.
         let tombstones =
             numbered(writes).filter(|(_, write)| write.group.is_none() && is_possible(write, look));
         let told = closure(writes, found | tombstones.map(|(number, _)| number).collect());
@@ -202,18 +203,18 @@ impl Book {
     }
 }
 
-/// What an answer does wrong, with the number of the write that shows it.
+/// An anomaly in a response, with the number of the write that shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It says that there is nothing, though this was acknowledged.
+    /// "Not found", although this write was acknowledged.
     NotFound(u32),
-    /// It shows what this has replaced.
+    /// A value that this write has replaced.
     Old(u32),
-    /// It shows this, which an acknowledged write has replaced, beside that.
+    /// This write appears beside the acknowledged write that replaced it.
     Back(u32),
-    /// It shows this, though its writer was told that nothing was done.
+    /// This write appears although it was refused.
     Refused(u32),
-    /// Nobody has written this, or not yet.
+    /// This write had not been made.
     Invented(u32),
 }
 

@@ -25,14 +25,14 @@ use rondel_core::{
 };
 use std::fmt;
 
-/// What a seed draws of such a run, beside the cluster and its faults.
+/// The parameters of a pair run, in addition to the cluster and its faults.
 #[derive(Debug, Clone)]
 pub(crate) struct Pair {
     pub(crate) spells: [Spell; 2],
-    /// How many keys are written before the troubles, and then, in bulk, while both are there.
+    /// How many keys are written before the faults, and how many in bulk while both are active.
     pub(crate) keys_before: u32,
     pub(crate) keys_missed: u32,
-    /// Whether there are keys besides whose writers read nothing, and of which the last write is to win.
+    /// Whether the run also has last-write-wins keys with blind writes.
     pub(crate) registers: bool,
 }
 
@@ -43,7 +43,7 @@ impl fmt::Display for Pair {
     }
 }
 
-/// Makes a run of this kind of what a seed has drawn.
+/// Generates the pair run of a seed.
 pub(super) fn draw(seed: u64) -> Plan {
     let mut plan = Plan::draw(seed);
     let mut rng = Rng::from_seed(seed ^ 0x2B_AD_2B_AD);

@@ -31,38 +31,37 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// How often it is noted which troubles are there.
+/// The interval at which active faults are sampled.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// So many requests at once.
+/// The number of concurrent requests.
 const LANES: usize = 16;
-/// How long all is well before the troubles begin: nobody has just come up then, of whom others would expect that it lacks
-/// something.
+/// The quiet period before the faults. After it, no node counts as recently started and possibly stale.
 const CALM: Duration = Duration::from_secs(65);
-/// How long nodes may take to come back, and to come to rest.
+/// How long nodes may take to return and become idle.
 const RETURN_MAX: Duration = Duration::from_secs(240);
-/// An operator starts a node again that says that it has withdrawn, so often.
+/// How many times the operator restarts a node that is out of service.
 const RESTARTS_MAX: u32 = 4;
-/// When keys are read after the troubles, from their end.
+/// When keys are read, in seconds after the faults end.
 const LOOKS_S: [u64; 9] = [0, 1, 3, 6, 12, 25, 45, 62, 90];
 /// How many keys a node is asked for then.
 const LOOK_KEYS: usize = 60;
 
 /// When a node is asked after a fault of its own, from its end, in milliseconds.
 const LOOKS_MS: [u64; 4] = [1, 300, 1_500, 8_000];
-/// When many writes come, from the moment at which the second trouble does, and in how many portions the rest of them.
+/// The delay from the second fault to the bulk writes, and the number of portions for the rest of them.
 const BULK_AFTER: Duration = Duration::from_secs(2);
 const PORTIONS: u32 = 24;
 /// How many clients a node has of its own.
 const CLIENTS: u32 = 3;
-/// How long the client of data types waits between two updates, at most.
+/// The CRDT client's longest pause between updates.
 const TALLY_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long a node that was removed may take to hand over what only it has.
 const HANDS_OVER_MAX: Duration = Duration::from_secs(60);
 
-/// What a run came to, beside what was wrong.
+/// The results of a run, apart from violations.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Course {
-    /// The troubles that overlapped.
+    /// The faults that overlapped.
     pub(crate) met: BTreeSet<[Trouble; 2]>,
     pub(crate) answers: Answers,
 }
@@ -205,8 +204,7 @@ impl Play<'_> {
         ended
     }
 
-    /// Thousands of writes, most of them through nodes that nothing befalls: half of them at once, the others while the
-    /// troubles go on.
+    /// Starts thousands of writes, mostly through healthy nodes: half at once, and the rest while the faults last.
     fn spawn_bulk(&mut self, began: Duration, keys: Vec<u32>) -> oneshot::Receiver<()> {
         let (work, control, seed) = (self.work.clone(), self.run.control.clone(), self.rng.u64());
         let at = began + self.pair.spells[1].at + BULK_AFTER;
@@ -241,7 +239,7 @@ impl Play<'_> {
         ended
     }
 
-    /// For each node some clients that ask no other, whatever befalls it, and wait for its answers.
+    /// Starts clients for each node that use only that node, even during its faults, and wait for its responses.
     fn spawn_clients(&mut self) -> (Arc<AtomicBool>, Vec<oneshot::Receiver<()>>) {
         let over = Arc::new(AtomicBool::new(false));
         let mut clients = Vec::new();
@@ -274,7 +272,7 @@ impl Play<'_> {
         (over, clients)
     }
 
-    /// Reads through a node from the moment at which something that stopped it is over.
+    /// Reads through a node as soon as its fault ends.
     fn spawn_looks(&mut self, began: Duration) {
         for fault in &self.run.plan.schedule.0 {
             let Some(node) = fault.kind.node().filter(|_| fault.lasts > Duration::from_secs(1)) else {
@@ -303,7 +301,7 @@ impl Play<'_> {
             self.run.control.spawn("operator", async move {
                 operator::operate(&cluster, &[change], until).await;
                 let now = cluster.control().elapsed();
-                // Who is dead when it is removed takes along what only it had.
+                // A node that is removed while dead loses the writes that only it had.
                 if let Some(node) = change.kind.leaver().filter(|node| !cluster.control().is_running(*node)) {
                     work.book().lose(node, now);
                 }
@@ -315,8 +313,8 @@ impl Play<'_> {
         self.run.plan.changes.iter().enumerate().map(operate).collect()
     }
 
-    /// Notes which troubles overlap, as they are: one of the members from its decision until nothing moves any more, one of a
-    /// disk until everything is back.
+    /// Records which faults actually overlap. A membership change lasts from its commit until handoff ends, and a disk
+    /// fault until the rebuild ends.
     fn spawn_watch(&self, began: Duration) -> TaskHandle {
         let (cluster, spells, course) = (self.run.cluster.clone(), self.pair.spells, self.course.clone());
         let (committed, changes) = (self.committed.clone(), self.run.plan.changes.clone());
@@ -353,7 +351,7 @@ impl Play<'_> {
         })
     }
 
-    /// Reads through every node until all is at rest.
+    /// Reads through every node until the cluster is idle.
     async fn look_until_rest(&mut self) -> Result<(), Violation> {
         let (control, cluster, work) = (&self.run.control, &self.run.cluster, self.work.clone());
         let ended = control.elapsed();
@@ -381,7 +379,7 @@ impl Play<'_> {
         rested.map_err(Violation)
     }
 
-    /// Whether every owner has what was acknowledged, unread.
+    /// Checks that every owner has all acknowledged writes, without read repair.
     async fn compare_rows(&self) {
         let (cluster, work) = (&self.run.cluster, &self.work);
         let nodes = cluster.nodes();
@@ -417,7 +415,7 @@ impl Play<'_> {
     }
 }
 
-/// Whether a node has all that it is to have: nothing was lost that has not come back, and nothing moves.
+/// Whether a node has no lost range and no handoff in progress.
 fn is_whole(cluster: &TestCluster, node: u32) -> bool {
     let lacks = |cluster: &Cluster| cluster.status().store.stats.gap_ppm > 0;
     let moves = |cluster: &Cluster| {
@@ -430,22 +428,22 @@ fn is_whole(cluster: &TestCluster, node: u32) -> bool {
         && !cluster.operator().is_some_and(|any| moves(&any))
 }
 
-/// Whether the members wait for what a removed node may still bring.
+/// Whether the members still wait for data from a removed node.
 async fn is_waited_for(cluster: &TestCluster, node: u32) -> bool {
     let (Some(removed), Some(operator)) = (cluster.running(node), cluster.operator()) else { return false };
     operator.removed().await.iter().any(|member| member.node == removed.node())
 }
 
-/// Does what an operator does after such a day, and waits until the cluster has come to rest.
+/// Performs the operator's recovery steps, and waits until the cluster is idle.
 async fn come_to_rest(cluster: &TestCluster, changes: &[Change]) -> Result<(), String> {
     let control = cluster.control();
-    // Who was cut off hears only now what the others have decided.
+    // A partitioned node learns of committed changes only now.
     control.sleep(Duration::from_secs(5)).await;
     let until = control.elapsed() + RETURN_MAX;
     let (mut restarts, mut gone): (BTreeMap<u32, u32>, BTreeMap<u32, Duration>) = Default::default();
     loop {
         for node in operator::removed(cluster, changes) {
-            // It may still have what nobody else has.
+            // It may still hold the only replica of a write.
             let since = *gone.entry(node).or_insert_with(|| control.elapsed());
             if !is_waited_for(cluster, node).await || control.elapsed() > since + HANDS_OVER_MAX {
                 cluster.give_up(node);
@@ -464,7 +462,7 @@ async fn come_to_rest(cluster: &TestCluster, changes: &[Change]) -> Result<(), S
                 return Err(format!("node {node} does not come back: {why}"));
             }
             control.note(&format!("an operator starts node {node} again: {why}"));
-            // A token that was printed for another node meanwhile has ended this one's.
+            // A join token issued for another node has invalidated this one's.
             if !why.contains("token") || cluster.admit(node).await.is_err() {
                 cluster.restart(node);
             }

@@ -26,7 +26,7 @@ pub(super) struct Registers {
 }
 
 impl Registers {
-    /// Makes their bucket.
+    /// Creates their bucket.
     pub(super) async fn make(work: &Work, node: &Cluster) -> Self {
         let mut change = PropsChange::default();
         change.set_text("allow_mult", "false").expect("it is a property");
@@ -37,7 +37,7 @@ impl Registers {
         Self { work: work.clone(), book: Arc::default() }
     }
 
-    /// Writes and reads until somebody says that it is over; each key has a writer of its own.
+    /// Starts one writer per key, which writes and reads until `is_over` returns `true`.
     pub(super) fn spawn_writers(&self, is_over: impl Fn() -> bool + Clone + Send + 'static) {
         for key in 0..REGISTERS {
             let (registers, is_over) = (self.clone(), is_over.clone());

@@ -3,7 +3,7 @@
 use super::Trouble;
 use std::{collections::BTreeMap, fmt};
 
-/// For each pair of troubles, the number of seeds in which one was there while the other came.
+/// For each pair of faults, the number of seeds in which they overlapped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table(BTreeMap<[Trouble; 2], u32>);
 

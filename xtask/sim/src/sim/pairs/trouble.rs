@@ -13,38 +13,38 @@ use rondel_core::{
 };
 use std::{fmt, time::Duration};
 
-/// What can befall a node, or be done with it.
+/// A fault or membership change that affects a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Trouble {
-    /// It is killed, and away for minutes.
+    /// It is killed, and stays down for minutes.
     Kill,
-    /// Its power goes, for minutes.
+    /// It loses power for minutes.
     PowerCut,
-    /// It stands still for some seconds, again and again.
+    /// It is paused repeatedly for some seconds.
     ShortPause,
-    /// It stands still for minutes.
+    /// It is paused for minutes.
     LongPause,
     /// It is cut off from all others.
     Partition,
-    /// One other node does not hear it, or it does not hear that one.
+    /// Traffic between it and one other node is dropped in one direction.
     OneWay,
     /// Its disk is slow.
     Slow,
-    /// Its calendar clock is wrong.
+    /// Its wall clock is skewed.
     Clock,
-    /// Its disk has no room.
+    /// Its disk is full.
     Full,
-    /// It loses a file of its rows.
+    /// It loses a data file.
     LostFile,
-    /// It loses its disk, and takes its place again.
+    /// It loses its disk and rejoins.
     Wiped,
     /// It comes back with an old copy of its data directory.
     OldCopy,
-    /// A further node joins.
+    /// A new node joins.
     Join,
     /// It leaves.
     Leave,
-    /// Another node takes its place while it is away.
+    /// Another node replaces it while it is down.
     Replace,
     /// It is removed by force while it hangs, is cut off or is dead.
     Remove,
@@ -73,11 +73,11 @@ impl Trouble {
     /// How many pairs there are, those of a kind with itself included.
     pub(crate) const PAIRS: usize = Self::ALL.len() * (Self::ALL.len() + 1) / 2;
 
-    /// One of the pairs; neighbours have little in common.
+    /// Selects a pair by number. Consecutive numbers give dissimilar pairs.
     pub(crate) fn pair(number: u64) -> [Self; 2] {
         let pairs = Self::ALL.iter().enumerate();
         let pairs = pairs.flat_map(|(at, one)| Self::ALL[at..].iter().map(|other| [*one, *other]));
-        // A step that has no divisor in common with the number of pairs passes through all of them.
+        // A step that is coprime to the number of pairs visits all of them.
         let place = number % Self::PAIRS as u64 * 29 % Self::PAIRS as u64;
         let (_, pair) =
             (0..).zip(pairs).find(|(at, _)| *at == place).expect("a place is below the number of pairs");
@@ -115,8 +115,7 @@ impl Trouble {
         matches!(self, Self::LostFile | Self::Wiped | Self::OldCopy | Self::Remove | Self::Replace)
     }
 
-    /// Whether a write that its client has given up may be done later, or once more: a node stood still with
-    /// it, or could not be heard.
+    /// Whether an abandoned write may be applied late or twice, because a node was paused or unreachable with it.
     fn delays_writes(self) -> bool {
         !matches!(
             self,
@@ -136,7 +135,7 @@ impl Trouble {
         matches!(self, Self::Kill | Self::PowerCut | Self::ShortPause | Self::LongPause | Self::Partition)
     }
 
-    /// Whether it lasts, so that another can come in the middle of it.
+    /// Whether it lasts long enough for another fault to begin during it.
     pub(super) fn lasts(self) -> bool {
         matches!(
             self,
@@ -158,7 +157,7 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// One trouble of a run.
+/// One scheduled fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Spell {
     pub(crate) trouble: Trouble,
@@ -175,8 +174,8 @@ impl fmt::Display for Spell {
     }
 }
 
-/// The nodes that a pair needs: a majority is to be left that can decide, and as many members as there are
-/// copies. And how many copies there are: more than disks that are lost.
+/// The number of nodes and of replicas that a pair needs. A majority and N members must remain, and N must exceed the
+/// number of lost disks.
 pub(super) fn nodes_and_copies(pair: [Trouble; 2]) -> (u32, u8) {
     let copies = if pair.iter().all(|trouble| trouble.destroys()) { 5 } else { 3 };
     let fewer = pair.iter().filter(|trouble| matches!(trouble, Trouble::Leave | Trouble::Remove)).count();
@@ -185,11 +184,11 @@ pub(super) fn nodes_and_copies(pair: [Trouble; 2]) -> (u32, u8) {
     (deciders.max(u32::from(copies) + fewer), copies)
 }
 
-/// Lets both troubles of a pair happen so that one comes while the other is there.
+/// Schedules both faults of a pair so that they overlap.
 pub(super) fn draw(pair: [Trouble; 2], nodes: u32, rng: &mut Rng) -> [Spell; 2] {
     let first = small(rng, nodes);
     let second = (first + 1 + small(rng, nodes - 1)) % nodes;
-    // What lasts comes first, and of two alike either.
+    // A lasting fault comes first. Otherwise the order is random.
     let [one, other] = pair;
     let [one, other] =
         if other.lasts() && (!one.lasts() || rng.chance(0.5)) { [other, one] } else { [one, other] };
@@ -213,19 +212,17 @@ pub(super) fn draw(pair: [Trouble; 2], nodes: u32, rng: &mut Rng) -> [Spell; 2] 
     spells
 }
 
-/// Whether of two writes that do not know of each other the later one wins for certain: clocks are right, and
-/// no write comes late.
+/// Whether the later of two concurrent writes is certain to win: clocks are correct, and no write is delayed.
 pub(super) fn keeps_order(pair: [Trouble; 2]) -> bool {
     !pair.iter().any(|trouble| trouble.delays_writes())
 }
 
-/// Whether all copies that an update may have are there in the end: no disk is lost, and nobody is removed who
-/// is dead.
+/// Whether every replica of an update survives: no disk is lost, and no dead node is removed.
 pub(super) fn keeps_all(pair: [Trouble; 2]) -> bool {
     !pair.iter().any(|trouble| trouble.destroys())
 }
 
-/// In a third of all runs what was missed comes slowly: all disks are slow for more than a minute afterwards.
+/// Slows down catching up in a third of all runs: all disks are slow for more than a minute after the faults.
 pub(super) fn add_slow_return(spells: &[Spell; 2], nodes: u32, schedule: &mut Schedule, rng: &mut Rng) {
     let over = spells.iter().map(|spell| spell.at + spell.lasts).max().unwrap_or_default();
     let are_away = spells.iter().all(|spell| spell.trouble.is_absence());
@@ -237,7 +234,7 @@ pub(super) fn add_slow_return(spells: &[Spell; 2], nodes: u32, schedule: &mut Sc
 }
 
 impl Spell {
-    /// What it is made of; further nodes have numbers from `next` on.
+    /// Adds the underlying faults and changes. New nodes are numbered from `next`.
     pub(super) fn add_to(
         &self,
         schedule: &mut Schedule,
@@ -256,8 +253,7 @@ impl Spell {
                 fault(at, lasts, FaultKind::Crash { node, mode });
             }
             Trouble::ShortPause => {
-                // Of two nodes with this trouble both stand still and go on at the same time: neither has seen
-                // the other down.
+                // Two nodes with this fault pause and resume together, so neither sees the other as down.
                 let mut now = Duration::from_secs(at.as_secs().next_multiple_of(9));
                 while now + Duration::from_secs(7) < at + lasts {
                     let still = Duration::from_millis(3_500 + now.as_secs() * 977 % 2_500);
@@ -280,7 +276,7 @@ impl Spell {
             }
             Trouble::Full => fault(at, lasts, FaultKind::Full { node }),
             Trouble::LostFile => {
-                // Once more before: what the log has of a file is there at once.
+                // Restart first: rows that are still in the log would be recovered at once.
                 fault(at.saturating_sub(Duration::from_secs(4)), soon, FaultKind::Kill { node });
                 let how = Spoil::ALL[rng.index(Spoil::ALL.len())];
                 let lost = match small(rng, 3) {

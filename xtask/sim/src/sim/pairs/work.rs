@@ -24,19 +24,19 @@ use std::{
     time::Duration,
 };
 
-/// Values stand under so many terms.
+/// The number of distinct index terms.
 pub(super) const GROUPS: u8 = 4;
-/// How long a request may take, and how much longer its client waits: longer than a node hangs that is removed meanwhile.
+/// The request timeout, and how much longer a client waits. That exceeds the pause of a node that is removed meanwhile.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(55);
 const PATIENCE: Duration = Duration::from_secs(10);
-/// A list that is wrong for so many keys is not looked at any further.
+/// The check of a listing stops after this many wrong keys.
 const WRONG_MAX: u32 = 10;
 /// Keys that were written last.
 const LAST_KEYS: usize = 50;
-/// A key has no more versions than its set of them can name.
+/// A key's versions must fit in a `Few`.
 pub(super) const VERSIONS_MAX: usize = Few::MAX as usize - 2;
 
-/// When something is asked.
+/// The phase of the run in which a request is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum When {
     Troubled,
@@ -69,7 +69,7 @@ struct Inner {
     gone: Mutex<Few>,
 }
 
-/// What is wrong again and again is told once.
+/// Deduplicated violations.
 struct Wrong {
     times: u32,
     first: String,
@@ -125,7 +125,7 @@ impl Work {
         *lock(&self.0.when) = when;
     }
 
-    /// Notes that a node has left, and has given away whatever it had.
+    /// Records that a node has left and handed off all its data.
     pub(super) fn is_gone(&self, node: u32) {
         *lock(&self.0.gone) |= Few::one(node);
     }
@@ -155,8 +155,8 @@ impl Work {
         Client::new(node, Config { default_type, ..Config::default() })
     }
 
-    /// The nodes that a node can hear, and that can hear it; not those that it takes for down, as it does for a moment after
-    /// they are back.
+    /// The nodes that a node can reach in both directions. Those that it still marks as down, as it does briefly after
+    /// they return, are excluded.
     fn heard(&self, node: u32) -> Few {
         let (cluster, control) = (&self.0.cluster, self.control());
         let net = control.net();
@@ -170,13 +170,13 @@ impl Work {
         heard | *lock(&self.0.gone)
     }
 
-    /// Whether a node can hear all others.
+    /// Whether a node can reach all others.
     pub(super) fn hears_all(&self, node: u32) -> bool {
         let heard = self.heard(node);
         self.0.cluster.nodes().into_iter().all(|other| heard.has(other))
     }
 
-    /// A question to a node, with what could be heard there from its beginning to its end.
+    /// Sends a request to a node, and records which nodes were reachable throughout.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
         node: u32,
@@ -220,17 +220,17 @@ impl Work {
         Some((fetched.map(|fetched| fetched.context).unwrap_or_default(), seen))
     }
 
-    /// What is known of a key, for somebody who looks for a cause.
+    /// Describes a key's history, for debugging.
     fn story(&self, key: Key) -> String {
         format!(" ({})", self.book().story(key))
     }
 
-    /// How many nodes a write through a node can ask for: one, or two if it hears another.
+    /// How many replicas a write through this node can require: one, or two if it can reach another node.
     pub(super) fn copies_at(&self, node: u32, rng: &mut Rng) -> u8 {
         if self.heard(node).len() > 1 && rng.chance(0.5) { 2 } else { 0 }
     }
 
-    /// Writes a key that nobody has written yet.
+    /// Writes a new key.
     pub(super) async fn create(&self, node: u32, key: Key, copies: u8) {
         let write = Write { key, group: Some(group_of(key, 0)), context: Default::default(), copies };
         self.write(node, write).await;
@@ -274,7 +274,7 @@ impl Work {
         self.book().end(key, number, told, holders, u32::from(copies.max(1)));
     }
 
-    /// Reads so many keys through a node, at once: half of them among those that were written last.
+    /// Reads keys concurrently through a node. Half of them are recently written ones.
     pub(super) async fn look(&self, node: u32, keys: usize, rng: &mut Rng) {
         let all: Vec<Key> = self.book().keys().collect();
         let last = &all[all.len().saturating_sub(LAST_KEYS)..];
@@ -342,7 +342,7 @@ impl Work {
         }
     }
 
-    /// Whether a reader finds a value that stands under a term. One of a write that was tried twice may be there after all.
+    /// Whether a read finds a value with this index term. A retried write may have left one.
     async fn stands(&self, node: u32, key: Key, group: Option<u8>) -> bool {
         let Some((_, seen)) = self.read(node, key).await else { return true };
         let book = self.book();
@@ -350,7 +350,7 @@ impl Work {
         seen.iter().filter_map(of_write).any(|of| group.is_none_or(|group| group == of))
     }
 
-    /// Does something for each of these keys, so many at once.
+    /// Runs an operation on each key, with bounded concurrency.
     pub(super) async fn each<F>(
         &self,
         keys: Vec<Key>,
@@ -376,7 +376,7 @@ impl Work {
         }
     }
 
-    /// A node that takes requests now: rather one of these.
+    /// Picks a ready node, preferably from `rather`.
     pub(super) fn pick(&self, rng: &mut Rng, rather: &[u32]) -> Option<u32> {
         let is_up = |node: &u32| self.0.cluster.is_serving(*node) && !self.control().is_paused(*node);
         let good: Vec<u32> = rather.iter().copied().filter(is_up).collect();
@@ -384,7 +384,7 @@ impl Work {
         rng.choose(if good.is_empty() { &any } else { &good }).copied()
     }
 
-    /// What is wrong with the row that an owner has of a key.
+    /// Checks an owner's row for a key.
     pub(super) fn fault_of_row(&self, key: Key, siblings: &[Sibling]) -> Option<String> {
         let (now, all) = (self.control().elapsed(), self.heard(self.0.cluster.nodes()[0]));
         let found = versions_of(key, siblings);
@@ -434,7 +434,7 @@ fn content(key: Key, version: u32, group: Option<u8>) -> Content {
     }
 }
 
-/// Which versions of a key somebody has got.
+/// The versions of a key in a response.
 fn versions(key: Key, fetched: Option<&Fetched>) -> Result<Vec<Seen>, String> {
     fetched.map_or_else(|| Ok(Vec::new()), |fetched| versions_of(key, &fetched.siblings))
 }
