@@ -34,8 +34,8 @@ pub fn target_dir() -> anyhow::Result<PathBuf> {
 pub fn cargo<const N: usize>(arguments: [&str; N]) -> anyhow::Result<Command> {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
     command.args(arguments).current_dir(root()?);
-    // What cargo tells this program about itself. Build scripts of dependencies (`ring`) run again when it changes, so
-    // all that was built by a user's own `cargo` would be built once more.
+    // Remove the variables that cargo sets for this program. Build scripts of dependencies (`ring`) rerun when they
+    // change, which would invalidate the user's own builds.
     let about_us = |name: &OsString| {
         name.to_str()
             .is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
@@ -115,7 +115,7 @@ fn judge(shown: &str, status: ExitStatus) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The command as it would be typed; of a very long word, its beginning.
+/// Formats the command as it would be typed, truncating very long arguments.
 #[must_use]
 pub fn show(command: &Command) -> String {
     let variables = command
@@ -139,7 +139,7 @@ mod tests {
         os::{fd::OwnedFd, unix::net::UnixStream},
     };
 
-    /// Runs a script within a time; whether none of its processes is left.
+    /// Runs a script with a timeout, and reports whether all its processes have exited.
     fn run_script(script: &str, within: Duration) -> (anyhow::Result<()>, bool) {
         let (mut held_by_none, held) = UnixStream::pair().unwrap();
         let mut command = Command::new("sh");

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
-/// The ways in which a user ends a program.
+/// The signals that ask a program to stop.
 pub struct Ends {
     interrupt: Signals,
     terminate: Signals,
@@ -11,7 +11,7 @@ pub struct Ends {
 }
 
 impl Ends {
-    /// From now on they do not end this process by themselves.
+    /// Installs the handlers. The signals no longer terminate this process.
     pub fn listen() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("cannot listen for signals");
         Ok(Self {
@@ -21,7 +21,7 @@ impl Ends {
         })
     }
 
-    /// Ready when the user wants the task to end.
+    /// Waits for the next signal.
     pub async fn next(&mut self) {
         tokio::select! {
             biased;

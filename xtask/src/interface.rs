@@ -128,7 +128,7 @@ impl Lines<'_> {
     }
 }
 
-/// `modules` is where the files of its modules are. `public` leads to it for other crates; none if they can't name it.
+/// `modules` is the directory of its submodules. `public` is its path for other crates, or `None` if it is private.
 fn read(path: &Path, modules: &Path, public: Option<&str>, lines: &mut Lines<'_>) -> anyhow::Result<()> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let file = syn::parse_file(&text).with_context(|| format!("{} does not parse", path.display()))?;
@@ -165,7 +165,7 @@ fn items(items: &[Item], modules: &Path, public: Option<&str>, lines: &mut Lines
     Ok(())
 }
 
-/// What a `use` makes known.
+/// The names that a `use` imports.
 fn names(tree: &UseTree, found: &mut impl FnMut(String)) {
     match tree {
         UseTree::Path(path) if path.tree.to_token_stream().to_string() == "self" => {
@@ -325,7 +325,7 @@ fn bounds(of: &Generics) -> String {
     of.where_clause.as_ref().map_or_else(String::new, |bounds| format!(" {}", text(bounds)))
 }
 
-/// As it is spelt, with the last word of each path: where a type comes from is a matter of imports.
+/// Formats tokens, keeping only the last segment of each path, since the rest depends on imports.
 fn text(tokens: &impl ToTokens) -> String {
     let mut words: Vec<String> = Vec::new();
     let spelt = tokens.to_token_stream().to_string();

@@ -41,7 +41,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         (format!("git = \"{repository}\""), format!("version = \"{}\"", env!("CARGO_PKG_VERSION")));
     let text = fs::read_to_string(&manifest)?;
     ensure!(text.contains(&from_git), "the program does not come from {repository}: {text}");
-    // Nothing is published before it has passed this. So cargo finds here what it will find at crates.io.
+    // This check runs before publishing, so local packages take the place of those on crates.io.
     fs::write(&manifest, format!("{}\n[patch.crates-io]\n{patches}", text.replace(&from_git, &version)))?;
     test(&dir, &root)
 }

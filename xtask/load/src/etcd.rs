@@ -24,7 +24,7 @@ struct PutRequest {
 pub(crate) struct Link {
     host: String,
     requests: SendRequest<Bytes>,
-    /// Does the work for `requests` while it is polled.
+    /// Must be polled to drive `requests`.
     connection: Connection<TcpStream>,
 }
 
@@ -36,7 +36,7 @@ impl Link {
         Ok(Self { host: host.to_owned(), requests, connection })
     }
 
-    /// Writes the value, or reads one; says how long the answer is.
+    /// Writes the value or reads one, and returns the response's length.
     ///
     /// # Errors
     /// The node refuses, or hangs up.
@@ -77,12 +77,12 @@ async fn call(
         bytes += part.len();
         body.flow_control().release_capacity(part.len())?;
     }
-    // A refusal without a message has its status in the head.
+    // An error without a body has its status in the headers.
     check(&body.trailers().await?.unwrap_or(head.headers))?;
     Ok(bytes)
 }
 
-/// A message as gRPC sends it: not compressed, and after its length.
+/// Frames a gRPC message: uncompressed, with a length prefix.
 fn framed(message: &impl Message) -> anyhow::Result<Bytes> {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(5 + length);

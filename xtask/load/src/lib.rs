@@ -16,10 +16,10 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// Values are windows of this much noise more than a value is long, so no two in a row are alike.
+/// Values are windows into a random buffer that is this much longer than a value, so consecutive values differ.
 const NOISE_BYTES: usize = 64 << 10;
 
-/// How a store is asked.
+/// A store's client protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     /// RESP, of Redis.
@@ -28,12 +28,12 @@ pub enum Protocol {
     Etcd,
 }
 
-/// What to ask for.
+/// The parameters of a load.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// How.
+    /// The protocol of the hosts.
     pub protocol: Protocol,
-    /// Whom: connections are spread over these addresses.
+    /// The addresses over which connections are spread.
     pub hosts: Vec<String>,
     /// How many requests are under way at any time, each on a connection of its own.
     pub connections: u32,
@@ -56,9 +56,9 @@ pub struct Load {
 /// What was measured.
 #[derive(Debug, Clone, Default)]
 pub struct Answers {
-    /// When measuring began: milliseconds since 1970.
+    /// When the measurement began, in Unix milliseconds.
     pub measured_from_unix_ms: u64,
-    /// How long each answer took, the shortest first.
+    /// The latencies in ascending order.
     pub latencies: Vec<Duration>,
     /// Requests that failed, by the reason. The warm-up's are among them.
     pub errors: BTreeMap<String, u64>,
@@ -69,7 +69,7 @@ pub struct Answers {
 /// # Errors
 /// A node does not take a connection, or a write of the preload.
 pub fn run(load: &Load) -> LocalBoxFuture<'_, anyhow::Result<Answers>> {
-    // The code of a future is compiled where it is polled first, unless something here needs it: a box does.
+    // Boxing makes this optimised crate compile the future, instead of the caller that polls it.
     drive_all(load).boxed_local()
 }
 
@@ -99,10 +99,10 @@ async fn drive_all(load: &Load) -> anyhow::Result<Answers> {
     Ok(answers)
 }
 
-/// Writes a value to a node, to see whether it serves.
+/// Checks that a node is ready by writing a value.
 ///
 /// # Errors
-/// It does not.
+/// The write fails.
 pub async fn try_node(protocol: Protocol, host: &str) -> anyhow::Result<()> {
     Link::connect(protocol, host).await?.ask("ready", Some(Bytes::new())).await.map(drop)
 }
@@ -176,7 +176,7 @@ impl Link {
         })
     }
 
-    /// Writes the value, or reads one; says how many bytes the answer held.
+    /// Writes the value or reads one, and returns the response's length.
     async fn ask(&mut self, key: &str, value: Option<Bytes>) -> anyhow::Result<usize> {
         match self {
             Self::Redis(link) => link.ask(key, value).await,

@@ -20,7 +20,7 @@ impl Link {
         Ok(Self { stream, received: BytesMut::new(), out: Vec::new() })
     }
 
-    /// Writes the value, or reads one; says how long the answer is.
+    /// Writes the value or reads one, and returns the response's length.
     ///
     /// # Errors
     /// The node refuses, or hangs up.

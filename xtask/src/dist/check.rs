@@ -17,9 +17,9 @@ const TOOLS: [(&str, &str); 3] =
     [("mmdebstrap", "mmdebstrap"), ("unshare", "util-linux"), ("ip", "iproute2")];
 /// What the system has beside the essential packages. It has no network, so this includes what the package depends on.
 const INCLUDED: &str = "--include=systemd,systemd-sysv,libgcc-s1";
-/// Boots the system.
+/// The script that boots the system.
 const BOOT: &str = include_str!("boot.sh");
-/// What is tried there.
+/// The script that tests the package in it.
 const STEPS: &str = include_str!("check.sh");
 /// Runs the steps once the system has started, and ends it with their result.
 const SERVICE: &str = "\

@@ -35,7 +35,7 @@ distributed key-value store in the manner of Dynamo and Riak
  .
  This package has the node, its command line and its manual.";
 
-/// Lays out all that users get.
+/// Lays out the files to install.
 pub(super) fn lay_out(program: &Program, package: &Package, tree: &Path) -> anyhow::Result<()> {
     let root: PathBuf = root()?;
     for (from, to) in COPIES {
@@ -44,7 +44,7 @@ pub(super) fn lay_out(program: &Program, package: &Package, tree: &Path) -> anyh
     }
     let binary: PathBuf = write(tree, "usr/bin/rondel", &fs::read(program.path())?, 0o755)?;
     if !program.is_static() {
-        // The names of functions stay: they are what a backtrace tells.
+        // Keep the symbols, which backtraces need.
         show_and_run(strip(&binary))?;
     }
     for (shell, to) in COMPLETIONS {
@@ -85,7 +85,7 @@ pub(super) fn add_control(package: &Package, tree: &Path, libraries: &str) -> an
     Ok(())
 }
 
-/// Writes a file with this mode, whatever the user's mask is, in folders that everybody can read.
+/// Writes a file with this mode regardless of the umask, in world-readable directories.
 fn write(tree: &Path, to: &str, bytes: &[u8], mode: u32) -> anyhow::Result<PathBuf> {
     let path: PathBuf = tree.join(to);
     let folder: &Path = path.parent().context("a file is in a folder")?;

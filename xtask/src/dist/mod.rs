@@ -72,7 +72,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails with what to install, if one of these programs can't be run.
+/// Fails with the name of the package to install if a tool is missing.
 fn needs(tools: &[(&str, &str)]) -> anyhow::Result<()> {
     for (tool, package) in tools {
         if Command::new(tool).arg("--version").output().is_err() {
@@ -82,7 +82,8 @@ fn needs(tools: &[(&str, &str)]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the package, the archive and their sums in this folder; where the package is, or the archive if it is all there is.
+/// Builds the package, the archive and their checksums in `to`. Returns the package's path, or the archive's if there
+/// is no package.
 fn build(program: &Program, revision: u32, to: &Path) -> anyhow::Result<PathBuf> {
     let package = Package::of(program, revision)?;
     let work = tempfile::tempdir_in(to)?;
@@ -161,7 +162,7 @@ fn dependencies(tree: &Path, work: &Path) -> anyhow::Result<String> {
     Ok(libraries.to_owned())
 }
 
-/// What a command prints, without the end of its last line.
+/// A command's output, without the final newline.
 fn answer(command: &mut Command) -> anyhow::Result<String> {
     let program: String = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot start `{program}`"))?;

@@ -9,7 +9,7 @@ use std::{
 };
 use xtask::cargo::{cargo, run as show_and_run, target_dir};
 
-/// How Debian calls processors whose name in a target is another one.
+/// Debian's names for architectures that Rust targets name differently.
 const PROCESSORS: [(&str, &str); 4] =
     [("x86_64", "amd64"), ("aarch64", "arm64"), ("riscv64gc", "riscv64"), ("powerpc64le", "ppc64el")];
 
@@ -18,7 +18,7 @@ pub(super) struct Program {
     path: PathBuf,
     /// The target of a static program.
     target: Option<String>,
-    /// What runs it, if this machine does not do so by itself.
+    /// The emulator command, if the program is not native.
     runner: Vec<String>,
 }
 
@@ -33,14 +33,14 @@ impl Program {
         Self::at(&target_dir()?.join("dist/rondel"))
     }
 
-    /// Builds a static program. For another processor, cargo's own variables name the linker, and what runs the program
-    /// here: it prints its manual.
+    /// Builds a static binary. For another architecture, cargo's variables must name the linker and the runner, which
+    /// is needed to generate the man pages.
     pub(super) fn for_target(target: &str) -> anyhow::Result<Self> {
         let variable =
             |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
         let mut build = dist_build()?;
         build.args(["--target", target]);
-        // Elsewhere is no tool that strips it afterwards. The names of functions stay: they are what a backtrace tells.
+        // Strip now, since no tool for the target can do it later. Keep the symbols, which backtraces need.
         build.env("CARGO_PROFILE_DIST_STRIP", "debuginfo");
         // Cargo would take these in place of the target's.
         build.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
@@ -75,7 +75,7 @@ impl Program {
         }
     }
 
-    /// For which processors it is, in Debian's words.
+    /// The Debian name of its architecture.
     pub(super) fn architecture(&self) -> anyhow::Result<String> {
         let Some(target) = &self.target else {
             return answer(Command::new("dpkg").arg("--print-architecture"));

@@ -5,7 +5,7 @@ use anyhow::Context;
 use std::path::Path;
 use toml::Table;
 
-/// Each package that is bound, and what it may use of ours.
+/// Each restricted package, and the workspace crates that it may depend on.
 const MAY_USE: [(&str, &[&str]); 13] = [
     ("rondel-macros", &[]),
     ("rondel-proto", &["rondel-macros", "rondel-proto"]),
@@ -36,7 +36,7 @@ const MAY_USE: [(&str, &[&str]); 13] = [
     ("rondel-client", &["rondel-pki", "rondel-proto"]),
 ];
 
-/// What does I/O or runs tasks, and so is not for the protocol crates.
+/// Crates that do I/O or run tasks, which the protocol crates must not use.
 const RUNTIMES: [&str; 4] = ["tokio", "quinn", "axum", "hyper"];
 
 /// Checks one `Cargo.toml`.

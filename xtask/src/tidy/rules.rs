@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Lines before the tests that a file may have.
 const LINES_MAX: usize = 700;
 
-/// Where I1 holds: time and randomness are arguments, the rest of the world does not exist.
+/// The pure modules (I1): they take time and randomness as arguments, and do no I/O.
 const PURE: [&str; 9] = [
     "core/src/ring",
     "core/src/causal",
@@ -22,7 +22,7 @@ const PURE: [&str; 9] = [
     "proto/macros/src",
 ];
 
-/// What a pure module does not name.
+/// Paths that a pure module must not use.
 const IMPURE: [&[&str]; 13] = [
     &["tokio"],
     &["quinn"],
@@ -51,7 +51,7 @@ const LAYERS: [&[&str]; 5] = [
 /// Where I2 holds: core, and the crates that it consists of.
 const CORE: [&str; 4] = ["core/src", "core/env/src", "core/sim/src", "core/store/src"];
 
-/// What core knows nothing of: the nouns of its applications. (A name breaks I2 if it contains one.)
+/// Application terms that core must not use. A name that contains one violates I2.
 const APPLICATION_NOUNS: [&str; 6] = ["bucket", "crdt", "riak", "vclock", "rondel_kv", "rondel_dt"];
 
 /// Where I6 holds. (The simulator is run by tests, and tells their reader the seed.)
@@ -87,7 +87,7 @@ const PROCESS_WIDE: [&[&str]; 12] = [
     &["process", "::", "abort"],
 ];
 
-/// What is not written yet.
+/// Markers of unfinished code.
 const UNFINISHED: [&[&str]; 2] = [&["todo", "!"], &["unimplemented", "!"]];
 
 /// Every rule, for one file.

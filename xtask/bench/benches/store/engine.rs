@@ -15,9 +15,9 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// What a run of everything measures: `logN` is the store with its rows in N files.
+/// The engines of a full run. `logN` is the store with N data files.
 pub(crate) const NAMES: [&str; 5] = ["bare", "log1", "log16", "redb", "fjall"];
-/// The bare log writes this much before it begins again at the front: as a log whose segments are used again.
+/// The bare log wraps around at this size, like a log that recycles its segments.
 const BARE_BYTES: u64 = 256 << 20;
 
 /// Something that takes puts, one after the other.
@@ -26,7 +26,7 @@ pub(crate) enum Engine {
     Grouped(Arc<Grouped>),
 }
 
-/// What it has made durable.
+/// An engine's durability watermark.
 pub(crate) enum Watch {
     Store(watch::Receiver<Progress>),
     Grouped(watch::Receiver<u64>),
@@ -100,7 +100,7 @@ impl Engine {
         }
     }
 
-    /// Comes to rest.
+    /// Finishes background work and closes the engine.
     pub(crate) async fn close(self) {
         match self {
             Self::Store(store) => store.close().await.unwrap(),
@@ -109,12 +109,12 @@ impl Engine {
     }
 }
 
-/// The store as it is configured when nothing is.
+/// Opens the store with default settings.
 pub(crate) async fn open_log(env: &Env, directory: &Path) -> LogStore {
     LogStore::open(env, directory, StoreConfig::default()).await.unwrap()
 }
 
-/// A row's place: spread over the ring as hashes are.
+/// A row key, spread uniformly over the ring.
 fn key(number: u64) -> RowKey {
     let position = Position(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     RowKey { table: TableId(0), position, key: Bytes::from(format!("bucket/key-{number:020}")) }

@@ -26,11 +26,11 @@ pub(crate) struct Load {
     pub(crate) writers: u64,
     pub(crate) value_bytes: usize,
     pub(crate) seconds: u64,
-    /// Of so many keys, each as often as another.
+    /// The number of keys, which are drawn uniformly.
     pub(crate) keys: u64,
 }
 
-/// What a run came to.
+/// The result of a run.
 pub(crate) struct Measured {
     load: Load,
     latencies: Histogram<u32>,
@@ -113,14 +113,14 @@ impl Load {
         }
         let (sender, receiver) = oneshot::channel();
         {
-            // One step: what is durable is answered only once its writer stands in the list.
+            // Under one lock, so that the writer is registered before its put can be acknowledged.
             let mut acks = acks.lock().unwrap();
             acks.push_back((engine.put(key, value), sender));
         }
         receiver.await.unwrap();
     }
 
-    /// Bytes that no engine can make less of.
+    /// Incompressible bytes.
     fn value(self, rng: &mut Rng) -> Bytes {
         let mut value = Vec::with_capacity(self.value_bytes + 8);
         while value.len() < self.value_bytes {
@@ -131,7 +131,7 @@ impl Load {
     }
 }
 
-/// Answers what has become durable.
+/// Acknowledges puts as they become durable.
 async fn answer(engine: Arc<Engine>, acks: Acks) {
     let mut watch = engine.watch();
     while let Some(durable) = watch.next().await {

@@ -28,14 +28,14 @@ use xtask::ends::Ends;
 
 pub(crate) const SECTION: &str = "backup benchmark";
 const BUCKET: &str = "many";
-/// One object of so many is changed before the second copy.
+/// One object in this many is changed before the incremental backup.
 const CHANGED_ONE_IN: u64 = 100;
 /// The clients: requests a second, half of them gets, and how many keys they ask for.
 const RATE: f64 = 500.0;
 const KEYS: u64 = 10_000;
-/// How often they are measured alone, and beside a backup.
+/// Rounds of measuring latency without and during a backup.
 const ROUNDS: u64 = 3;
-/// How late their answers may be then: so many times as alone.
+/// Target: p99.9 during a backup, relative to that without one.
 const BESIDE_AT_MOST: f64 = 2.0;
 
 /// What to measure.
@@ -69,9 +69,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 struct Bench<'a> {
     program: &'a Path,
     cluster: Cluster,
-    /// What is restored goes there.
+    /// The cluster to restore into.
     empty: Plan,
-    /// With the copies.
+    /// The backup directory.
     folder: PathBuf,
     seconds: u32,
 }
@@ -103,7 +103,7 @@ impl Bench<'_> {
         let (full, created) = self.timed::<Created>(&self.create(&["--full"]), &self.cluster.admin).await?;
         ensure!(created.rows == objects, "the copy has {} rows", created.rows);
         let changed = objects / CHANGED_ONE_IN;
-        // Written without having been read, they would become siblings.
+        // Read first, since blind writes would create siblings.
         let change = async |number: u64| {
             let key = (number * CHANGED_ONE_IN).to_string();
             let read = bucket.get(&key).await?;
@@ -176,7 +176,7 @@ impl Bench<'_> {
         Ok(took)
     }
 
-    /// One full backup after the other, until it is dropped or one fails.
+    /// Takes full backups until the future is dropped or a backup fails.
     async fn copy_all_the_time(&self) -> anyhow::Error {
         loop {
             let words = self.create(&["--full", "--keep", "1s"]);
@@ -204,7 +204,7 @@ impl Bench<'_> {
     }
 }
 
-/// Bytes that can't be packed: figures are those of what is stored, and not of how well it packs.
+/// Incompressible bytes, so that compression does not affect the figures.
 fn value_of(seed: u64) -> Vec<u8> {
     let mut random = fastrand::Rng::with_seed(seed);
     std::iter::repeat_with(|| random.u8(..)).take(VALUE_BYTES as usize).collect()
@@ -217,7 +217,7 @@ struct Table {
     full: Duration,
     restore: Duration,
     incremental: Duration,
-    /// So many objects were changed before the incremental backup, which has so many rows.
+    /// The objects changed before the incremental backup, and the rows in it.
     copied: (u64, u64),
     /// The p99.9 alone and beside a backup, in ms.
     late: Vec<[f64; 2]>,

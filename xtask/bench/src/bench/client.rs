@@ -14,9 +14,9 @@ pub(crate) const VALUE_BYTES: u32 = 1024;
 pub(crate) struct Load {
     /// The share of gets, 0 to 1.
     pub(crate) read_share: f64,
-    /// Requests per second; none for as many as are answered.
+    /// Requests per second, or `None` for a closed loop.
     pub(crate) rate: Option<f64>,
-    /// How long it runs before it is measured, and then.
+    /// Seconds of warm-up, and of measurement.
     pub(crate) warmup: u32,
     pub(crate) seconds: u32,
     /// How many keys there are.
@@ -28,7 +28,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Whether every key is written first: puts need to know what is there, to replace it.
+    /// Whether every key is written first, which gives puts a causal context.
     pub(crate) fn preloads(&self) -> bool {
         self.read_share < 1.0 && self.of != Held::Nothing
     }
@@ -39,7 +39,7 @@ impl Load {
 pub(crate) enum Held {
     /// Values of [`VALUE_BYTES`].
     Values,
-    /// Nothing yet: a put of such a value makes its key.
+    /// No preloaded values: each put creates a key.
     Nothing,
     Counters,
     /// Sets of so many elements.
@@ -58,7 +58,7 @@ impl Held {
                 "--datatype=set".to_owned(),
                 "--bucket-type=sets".to_owned(),
                 format!("--elements={elements}"),
-                // Sets of different sizes do not meet.
+                // Each set size has its own bucket.
                 format!("--bucket=of-{elements}"),
             ],
         }
@@ -111,14 +111,14 @@ impl Report {
         [self.gets.latency_ms, self.puts.latency_ms].into_iter().flatten()
     }
 
-    /// When measuring began and ended: since 1970.
+    /// The start and end of the measurement, in Unix time.
     pub(crate) fn window(&self) -> (Duration, Duration) {
         let from = Duration::from_millis(self.load.measured_from_unix_ms);
         (from, from + Duration::from_secs(self.load.seconds.into()))
     }
 
-    /// What should not have happened, each with its number: errors, keys that were written and not found, requests that
-    /// were due and not begun when the time was up. Of those, one for each connection may just have missed the end.
+    /// Counts each kind of fault: errors, written keys that were not found, and due requests that were never sent. One
+    /// unsent request per connection is tolerated, since it may just have missed the end.
     pub(crate) fn faults(&self) -> BTreeMap<String, u64> {
         let mut faults = BTreeMap::new();
         for kind in [&self.gets, &self.puts] {
@@ -166,7 +166,7 @@ impl Run {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
-            // Ctrl-C is for this process, which ends the others in order.
+            // Only this process gets Ctrl-C, and stops the others in order.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()

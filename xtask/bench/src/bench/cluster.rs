@@ -52,7 +52,7 @@ struct Node {
     http: Option<String>,
 }
 
-/// A cluster whose nodes all serve.
+/// A cluster whose nodes are all ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cluster {
     /// Its folder.
@@ -63,7 +63,7 @@ pub(crate) struct Cluster {
     pub(crate) hosts: Vec<String>,
     /// Where HTTP clients connect, if they can.
     pub(crate) http: Vec<String>,
-    /// Where the first node is told what the cluster shall do.
+    /// The first node's admin address.
     pub(crate) admin: String,
 }
 
@@ -107,7 +107,7 @@ fn spawn(plan: &Plan, folder: &Path) -> anyhow::Result<(Child, ChildStdout)> {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::inherit())
-        // Ctrl-C is for this process, which ends the others in order.
+        // Only this process gets Ctrl-C, and stops the others in order.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
@@ -121,7 +121,7 @@ async fn ready(reports: ChildStdout) -> anyhow::Result<Cluster> {
     let mut line = String::new();
     BufReader::new(reports).read_line(&mut line).await.context("cannot read what `rondel dev` says")?;
     if line.is_empty() {
-        // It has ended, which says more than this; whoever awaits its end has the word.
+        // The process has exited. Let the task that awaits it report the more useful error.
         return std::future::pending().await;
     }
     cluster(&line)

@@ -27,14 +27,14 @@ use tokio::process::Command;
 
 pub(crate) const SECTION: &str = "delete benchmark";
 const BUCKET: &str = "many";
-/// The node that is away, by its number among the others.
+/// The index of the node that is down.
 const AWAY: usize = 2;
 const REAP_AFTER_S: u64 = 60;
-/// Long enough for a node that rests to tidy up: it remembers requests for two minutes.
+/// Long enough for an idle node to release resources. It remembers requests for two minutes.
 const REST: Duration = Duration::from_secs(210);
-/// How long it may take until everything is gone.
+/// The time limit for collecting all tombstones.
 const GONE_WITHIN: Duration = Duration::from_secs(900);
-/// What disks and memory may have more than before.
+/// Target: the most that disk and memory use may grow.
 const MIB_MORE_AT_MOST: f64 = 64.0;
 
 /// What to measure.
@@ -78,7 +78,7 @@ async fn measure(program: &Path, cluster: &Cluster, objects: u64) -> anyhow::Res
     let took = begun.elapsed();
     let back = rondel(program, &cluster.dir, &["kv", "list", BUCKET, "--hosts", &all.join(",")]).await?;
     ensure!(back.trim().is_empty(), "{} keys came back", back.lines().count());
-    // Files are written anew when enough of them is garbage.
+    // Files are compacted once they hold enough garbage.
     clock::sleep(REST).await;
     footprints.push(("tombstones collected".to_owned(), footprint(&cluster.dir).await?));
     Ok(Table { objects, took, footprints })
@@ -127,7 +127,7 @@ async fn rondel(program: &Path, dir: &Path, words: &[&str]) -> anyhow::Result<St
     Ok(String::from_utf8(done.stdout)?)
 }
 
-/// What the nodes that run hold in memory, and all of them on their disks, once they rest.
+/// The memory of the running nodes and the disk use of all nodes, when idle.
 #[derive(Debug, Clone, Copy, Default)]
 struct Footprint {
     disk_bytes: u64,
@@ -147,7 +147,7 @@ fn blocks(dir: &Path) -> anyhow::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // A file may go while this looks.
+        // A file may be deleted during the scan.
         let Ok(found) = entry.metadata() else { continue };
         bytes += if found.is_dir() { blocks(&entry.path())? } else { found.blocks() * 512 };
     }
@@ -157,7 +157,7 @@ fn blocks(dir: &Path) -> anyhow::Result<u64> {
 /// The figures as Markdown.
 struct Table {
     objects: u64,
-    /// From the node's return until everything was gone.
+    /// From the node's return until the last tombstone was collected.
     took: Duration,
     footprints: Vec<(String, Footprint)>,
 }

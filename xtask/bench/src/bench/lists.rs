@@ -94,7 +94,7 @@ async fn page_ms(cluster: &Cluster, field: &'static str, objects: u64) -> anyhow
     Spread::of(took).context("no pages")
 }
 
-/// What a command has shown that goes through the whole bucket.
+/// The results of a command that scans the whole bucket.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Looked {
     objects_per_s: f64,

@@ -16,11 +16,10 @@ const SYNCS: usize = 201;
 /// What each of them makes durable.
 const SYNC_BYTES: usize = 4096;
 
-/// A file as large as the memory, all hole: read, it fills whatever memory nobody uses.
+/// A sparse file as large as the memory. Reading it fills free memory with page cache.
 ///
-/// So it is on a machine that has been up for a while. Of memory that is free, a virtual machine's host may have taken the
-/// pages back: the first to touch one waits until it is there again (11 µs where this was written), and only what grows
-/// pays for that.
+/// This is the state of a long-running machine. A hypervisor may have reclaimed free pages, and the first access then
+/// faults them back in (11 µs on the test machine). That cost would fall only on processes that grow.
 pub(crate) struct PageCache(File);
 
 impl PageCache {
@@ -55,7 +54,7 @@ fn memory_kib() -> anyhow::Result<u64> {
     labelled(&read("/proc/meminfo")?, "MemTotal:").context("no MemTotal in /proc/meminfo")
 }
 
-/// The machine, in a line: processors, memory, kernel, and the disk under `folder`.
+/// Describes the machine in one line: CPUs, memory, kernel, and the disk under `folder`.
 ///
 /// # Errors
 /// The folder can't be written to, or this system has no `/proc`.

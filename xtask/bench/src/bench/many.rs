@@ -30,7 +30,7 @@ pub(super) async fn each(
         let mut tries = 0;
         loop {
             match work(number).await {
-                // So many at once can be more than the disks take. Whoever has that much to do waits and goes on.
+                // This many concurrent requests can overload the disks, so retry as a bulk client would.
                 Err(_) if tries < TRIES_MAX => tries += 1,
                 ended => return ended,
             }

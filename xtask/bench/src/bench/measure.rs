@@ -10,11 +10,11 @@ use super::{
 use anyhow::{Context, ensure};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-/// Nodes that together use less than this share of a processor are at rest.
+/// The nodes are idle when together they use less than this share of one CPU.
 const REST_SHARE: f64 = 0.1;
-/// Over how long.
+/// The window over which idleness is measured.
 const REST_WINDOW: Duration = Duration::from_millis(500);
-/// Nodes that have not come to rest by then are measured as they are.
+/// The longest wait for the nodes to become idle.
 const REST_WITHIN: Duration = Duration::from_secs(20);
 
 /// What one run has shown.
@@ -23,7 +23,7 @@ pub(crate) struct Figures {
     pub(crate) ops_per_s: f64,
     /// Of gets first, then of puts; of those that were asked for.
     pub(crate) latency_ms: Vec<Latency>,
-    /// Processor time of all nodes for an operation, from the first one that was measured until they were at rest.
+    /// CPU time of all nodes per operation, from the start of the measurement until they were idle.
     pub(crate) nodes_cpu_us: f64,
     /// The same, of the client.
     pub(crate) client_cpu_us: f64,
@@ -31,9 +31,9 @@ pub(crate) struct Figures {
     pub(crate) written_bytes: f64,
     /// What a node held in memory at the end, on average.
     pub(crate) resident_bytes: f64,
-    /// The share of the machine's processors that went to neither nodes nor client: 0 to 1.
+    /// The share of the machine's CPUs that other processes used, from 0 to 1.
     pub(crate) others_share: f64,
-    /// What should not have happened.
+    /// Errors and anomalies, with their counts.
     pub(crate) faults: BTreeMap<String, u64>,
 }
 
@@ -78,7 +78,7 @@ async fn keep_sampling(samples: &mut Samples, nodes: &[u32], client: u32) -> any
     }
 }
 
-/// Waits until the nodes have done what the load has left them to do.
+/// Waits until the nodes are idle.
 pub(super) async fn rest(nodes: &[u32]) -> anyhow::Result<()> {
     let give_up = clock::now() + REST_WITHIN;
     let (mut at, mut cpu) = (clock::now(), Usage::of_all(nodes)?.cpu);

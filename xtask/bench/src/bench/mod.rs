@@ -88,32 +88,32 @@ pub(crate) struct Options {
     base_port: u16,
 }
 
-/// What else than a cluster can be measured.
+/// The benchmarks other than the default one.
 #[derive(Subcommand, Debug, Clone)]
 enum Part {
-    /// One store alone, beside a bare log and other stores
+    /// The storage engine, compared with a bare log and other engines
     Store(store::Options),
-    /// Changes of data types, beside a put
+    /// CRDT updates, compared with a put
     Types(types::Options),
-    /// Gets and puts over HTTP, beside the same over Protocol Buffers
+    /// Gets and puts over HTTP, compared with Protocol Buffers
     Interfaces(interfaces::Options),
     /// Rondel, Redis and etcd, one after the other
     Peers(peers::Options),
     /// Pages of indexes, listings and exports of a large bucket
     Lists(lists::Options),
-    /// Deleting a great many objects while a node is down, and what is left of them
+    /// Tombstone garbage collection of many objects that were deleted while a node was down
     Deletes(deletes::Options),
-    /// Comparisons of replicas that are equal
+    /// Anti-entropy on equal replicas
     Repairs(repairs::Options),
-    /// Copying a cluster and bringing it back, and what clients notice of it
+    /// Backup and restore, and their effect on client latency
     Backup(backup::Options),
-    /// Permissions and TLS, and a user beside another one who asks for all that he can get
+    /// Authorization and TLS, and one user's latency while another overloads the cluster
     Security(security::Options),
-    /// A node that joins and leaves, and what clients notice of it
+    /// A node that joins and leaves, and the effect on client latency
     Moves(figures::Options),
 }
 
-/// Measures; prints the tables, and writes them to the documents if everything was measured as it is.
+/// Runs the benchmark and prints its tables. A full, unmodified run also writes them to the page.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     match &options.part {
         Some(Part::Store(options)) => return store::run(options),
@@ -162,7 +162,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 impl Options {
-    /// Whether the figures stand for the program as it is built here.
+    /// Whether this is a full run of the binary that is built here, with default settings.
     fn is_of_everything(&self) -> bool {
         self.only.is_none() && self.program.is_none() && self.client.is_none() && self.set.is_empty()
     }
@@ -201,7 +201,7 @@ fn chosen(text: Option<&str>) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Where a program is, for processes that run in other directories.
+/// The absolute path of a program, for processes that run in other directories.
 pub(crate) fn found(program: &Path) -> anyhow::Result<PathBuf> {
     fs::canonicalize(program).with_context(|| format!("there is no {}", program.display()))
 }

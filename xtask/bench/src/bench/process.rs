@@ -12,7 +12,7 @@ const STIME: usize = 12;
 /// What a process has used since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// Time on a processor, in the program and in the kernel for it.
+    /// User and system CPU time.
     pub(crate) cpu: Duration,
     /// Bytes that it gave the kernel to write. (What the kernel says it sent to the disk counts whole folios of the page
     /// cache, hundreds of KiB for a small append.)
@@ -53,7 +53,7 @@ impl Usage {
     }
 }
 
-/// The time that all processors together have not been idle, since the machine's start.
+/// The total non-idle time of all CPUs since boot.
 ///
 /// # Errors
 /// This system has no `/proc/stat`.

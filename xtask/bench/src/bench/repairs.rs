@@ -23,7 +23,7 @@ pub(crate) const SECTION: &str = "repair benchmark";
 const COMPARED: &str = "rondel_core_compared_partitions_total";
 const FETCHED: &str = "rondel_core_exchanged_rows_total";
 const WINDOW: Duration = Duration::from_secs(30);
-/// What the writes have left to do is done by then.
+/// Long enough for the background work after the writes to finish.
 const REST: Duration = Duration::from_secs(60);
 const US_AT_MOST: f64 = 1000.0;
 

@@ -17,9 +17,9 @@ pub(crate) struct Row {
 /// How fast requests come.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Pace {
-    /// Every connection is always busy: this finds the peak.
+    /// A closed loop, which finds the peak rate.
     Closed,
-    /// At fixed times, half as many as the row of that name answered in the same round.
+    /// An open loop at half the rate that the named row reached in the same round.
     HalfPeakOf(&'static str),
 }
 
@@ -60,7 +60,7 @@ pub(crate) enum Figure {
     P99_9Ms,
 }
 
-/// What the first version is to reach.
+/// The performance targets.
 pub(crate) const TARGETS: [Target; 5] = [
     Target { row: "3 nodes, get", figure: Figure::NodesCpuUs, at_most: 60.0 },
     Target { row: "3 nodes, put", figure: Figure::NodesCpuUs, at_most: 100.0 },
@@ -85,7 +85,7 @@ impl Figure {
     }
 }
 
-/// How the runs of a target's row stand to it.
+/// A target's measured figure, and whether it was met.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Verdict {
     pub(crate) measured: Spread,

@@ -22,13 +22,13 @@ use tokio::process::Command;
 
 pub(crate) const SECTION: &str = "security benchmark";
 const KEYS: u64 = 10_000;
-/// What gets and puts may cost once security is closed: so many without it.
+/// Target: the cost in enforcing mode, relative to that without security.
 const CLOSED_AT_MOST: f64 = 1.03;
-/// How late a user's answers may be beside another one: so many times as alone.
+/// Target: p99 during another user's overload, relative to that without it.
 const BESIDE_AT_MOST: f64 = 3.0;
-/// The one who asks for all that he can get.
+/// Connections of the user who overloads the cluster.
 const GREEDY_CONNECTIONS: u32 = 1_000;
-/// The other one: requests a second, and connections.
+/// The request rate and connections of the measured user.
 const MODEST_RATE: f64 = 200.0;
 const MODEST_CONNECTIONS: u32 = 16;
 const PASSWORD: &str = "bench";
@@ -77,7 +77,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         for round in 0..*rounds {
             for read_share in [1.0, 0.0] {
                 let mut costs = [0.0; 3];
-                // Whoever is first one time is last the next.
+                // Reverse the order in every other round.
                 let order = if round % 2 == 0 { [0, 1, 2] } else { [2, 1, 0] };
                 for at in order {
                     let figures = bench.ask(Checks::ALL[at], read_share, round).await?;
@@ -154,14 +154,14 @@ impl<'a> Bench<'a> {
         self.load(user, self.plain(read_share, round)).await.context(checks.name())
     }
 
-    /// The p99 of a user who is alone, and of the same beside the greedy one.
+    /// The measured user's p99, without and with the overload.
     async fn beside_each_other(&self, round: u32) -> anyhow::Result<[f64; 2]> {
         self.security(&["enable", "--closed"]).await?;
         let modest =
             Load { rate: Some(MODEST_RATE), connections: MODEST_CONNECTIONS, ..self.plain(1.0, round) };
         let p99 = |figures: &Figures| figures.latency_ms.first().map_or(f64::NAN, |latency| latency.p99);
         let alone = p99(&self.load(Some("modest"), modest).await?);
-        // He begins before, and ends after.
+        // The overload begins before the measurement and ends after it.
         let seconds = self.seconds + 2 * WARMUP;
         let greedy = Load { connections: GREEDY_CONNECTIONS, seconds, ..self.plain(1.0, round) };
         let greedy = self.start(Some("greedy"), greedy)?;

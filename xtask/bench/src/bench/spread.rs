@@ -28,7 +28,7 @@ impl fmt::Display for Spread {
     }
 }
 
-/// A figure as people read it: three digits that count, thousands apart.
+/// Formats a figure with three significant digits and thousands separators.
 pub(crate) fn three_digits(figure: f64) -> String {
     match figure.abs() {
         size if size >= 99.95 => thousands(&format!("{figure:.0}")),

@@ -18,9 +18,9 @@ use xtask::cargo::{cargo, root};
 
 const DOCUMENT: &str = "docs/benchmarks.md";
 pub(crate) const SECTION: &str = "store benchmark";
-/// As the bench calls it: what the others are compared with.
+/// The benchmark program's name for the baseline.
 const BARE: &str = "bare";
-/// The number of store files that nobody has changed: what is bounded.
+/// The default number of data files, to which the targets apply.
 const FILES: u32 = 16;
 const WRITERS: [u64; 2] = [1, 64];
 const VALUE_BYTES: [u64; 2] = [1024, 100];
@@ -204,7 +204,7 @@ impl Row {
     }
 }
 
-/// An opening after a kill.
+/// The result of reopening a store after a kill.
 #[derive(Debug, Clone, Copy, Deserialize)]
 struct Opened {
     open_ms: u64,
@@ -326,7 +326,7 @@ fn executable(messages: &str) -> Option<PathBuf> {
     paths.next_back()
 }
 
-/// What the issue of the store bounds: a name, the bound, what was measured, and whether that is within it.
+/// Writes the table of targets: each one's name, bound, measured value and verdict.
 fn write_targets(text: &mut String, rows: &[Row], killed: &[Killed]) -> anyhow::Result<()> {
     writeln!(text, "\n| load | what | bound | measured | |\n|---|---|---:|---:|---|")?;
     let store = Engine::Store { files: FILES };

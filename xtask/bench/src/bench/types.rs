@@ -17,7 +17,7 @@ use std::{fmt, path::Path};
 use tokio::process::Command;
 
 pub(crate) const SECTION: &str = "data type benchmark";
-/// What a counter's increment may cost: so many puts.
+/// Target: the cost of a counter increment, relative to a put.
 const INCREMENT_AT_MOST: f64 = 1.2;
 
 /// What to measure.

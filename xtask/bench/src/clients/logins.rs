@@ -16,7 +16,7 @@ const STEPS: [&str; 3] = [
     "enable --closed",
 ];
 
-/// Has a cluster refuse whoever does not log in, and lets the program try it. `rondel` is the binary.
+/// Puts a cluster in enforcing mode, and runs the program against it. `rondel` is the binary.
 pub(super) async fn against(cluster: &Cluster, rondel: &Path, mut program: Suite) -> anyhow::Result<Outcome> {
     let security = |words: &str| {
         let mut command = Command::new(rondel);

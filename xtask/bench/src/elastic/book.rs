@@ -26,13 +26,13 @@ impl Key {
 /// A value, or that there is none.
 type Value = Option<u64>;
 
-/// What may be there: what was acknowledged last, and what has been tried since.
+/// A key's valid values: the last acknowledged write, and all attempts since.
 #[derive(Debug, Clone, Default)]
 struct Known {
     acknowledged: Value,
     since: Vec<Value>,
-    /// Writes without an answer that nobody had seen when a later one was acknowledged: a node that was killed may have them
-    /// on its disk, and they come beside the later one when it returns.
+    /// Unanswered writes that no read had seen when a later write was acknowledged. A killed node may have them on
+    /// disk, and they become siblings when it returns.
     unseen: Vec<u64>,
     /// What was read last.
     seen: Vec<u64>,
@@ -47,7 +47,7 @@ pub(super) struct Timed {
     pub(super) is_read: bool,
 }
 
-/// A request that was not done, or of which nobody knows whether it was.
+/// A request that failed or has an unknown outcome.
 #[derive(Debug, Clone)]
 pub(super) struct Failure {
     /// The node that the client had asked.
@@ -56,36 +56,36 @@ pub(super) struct Failure {
     pub(super) why: String,
 }
 
-/// An answer that can't be.
+/// An invalid response.
 #[derive(Debug, Clone)]
 pub(super) struct Wrong {
     pub(super) what: String,
-    /// The write that came back after it had been replaced. If a node was lost while it was under way, it may have
-    /// been done twice (docs/protocols.md §7).
+    /// When a write that reappeared after being replaced was in flight. If a node was lost then, the write may have
+    /// been applied twice (docs/protocols.md §7).
     pub(super) again: Option<Range<Instant>>,
 }
 
 #[derive(Default)]
 struct Pages {
     known: BTreeMap<Key, Known>,
-    /// When writes were under way: until now, as long as nobody has acknowledged them.
+    /// When each write was in flight. An unacknowledged write counts as still in flight.
     under_way: BTreeMap<u64, Range<Instant>>,
     failed: Vec<Failure>,
     timed: Vec<Timed>,
     wrong: Vec<Wrong>,
 }
 
-/// What all clients write down.
+/// The history that all clients share.
 pub(super) struct Book {
     pub(super) keys: u32,
     over: AtomicBool,
-    /// Of a hundred writes so many are deletes.
+    /// The percentage of writes that are deletes.
     deletes: AtomicU32,
     values: AtomicU64,
     pages: Mutex<Pages>,
 }
 
-/// What came of it all.
+/// The result of a run.
 pub(super) struct Summary {
     pub(super) requests: usize,
     pub(super) failed: Vec<Failure>,
@@ -128,14 +128,14 @@ impl Book {
         self.values.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// A write is sent: from now on it may be done, also much later.
+    /// Records that a write is sent. It may be applied at any later time.
     pub(super) fn begins(&self, key: Key, value: Value) {
         let (mut pages, now) = (self.pages(), Instant::now());
         pages.under_way.extend(value.map(|value| (value, now..now)));
         pages.known.entry(key).or_default().since.push(value);
     }
 
-    /// It was acknowledged. It went on from what had been read, and so takes the place of all of that.
+    /// Records an acknowledgement. The write supersedes everything that its client had read.
     pub(super) fn ends(&self, key: Key, value: Value) {
         let mut pages = self.pages();
         if let Some(under_way) = value.and_then(|value| pages.under_way.get_mut(&value)) {
@@ -149,7 +149,7 @@ impl Book {
         known.acknowledged = value;
     }
 
-    /// What a key holds: what was acknowledged last, unless something that was tried since has taken its place.
+    /// Checks a read: it must return the last acknowledged write, or a later attempt that replaced it.
     pub(super) fn read(&self, key: Key, found: Vec<u64>) {
         let mut pages = self.pages();
         let known = pages.known.entry(key).or_default();

@@ -27,7 +27,7 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 pub(super) enum Failed {
     /// The node says why it did not do it.
     Refused(String),
-    /// Whether it was done is unknown.
+    /// The outcome is unknown.
     Lost(io::Error),
 }
 
@@ -84,7 +84,7 @@ impl Connection {
         Err(Failed::Refused(String::from_utf8_lossy(&refusal.errmsg).into_owned()))
     }
 
-    /// The values of a key, and what a write of it goes on from.
+    /// Returns a key's values and causal context.
     pub(super) fn get(&mut self, key: &Key) -> Result<RpbGetResp, Failed> {
         let request = RpbGetReq { bucket: BUCKET.into(), key: key.bytes().into(), ..RpbGetReq::default() };
         self.call(&request)
@@ -104,7 +104,7 @@ impl Connection {
     }
 }
 
-/// A value says which write it is of, and is as long as values are.
+/// Encodes a write's id as a value of the standard length.
 fn text(value: u64) -> Vec<u8> {
     format!("{value:>1024}").into_bytes()
 }

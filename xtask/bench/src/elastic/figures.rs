@@ -19,7 +19,7 @@ use xtask::{cargo::root, ends::Ends};
 
 pub(crate) const SECTION: &str = "moves benchmark";
 const NODES: u16 = 3;
-/// What a change may do to the slowest thousandth of requests.
+/// Target: p99.9 during a change, relative to the steady state.
 const TIMES_STEADY_AT_MOST: f64 = 3.0;
 /// In seconds: how long the fourth node may take.
 const JOIN_AT_MOST: f64 = 10.0;
@@ -118,7 +118,7 @@ struct Figures {
 }
 
 impl Figures {
-    /// The slowest thousandth of reads or of writes within a step, in milliseconds.
+    /// The p99.9 of reads or of writes within a step, in milliseconds.
     fn p99_9(&self, step: &Step, reads: bool) -> f64 {
         let within = self.summary.timed.iter().filter(|timed| (step.began..step.ended).contains(&timed.at));
         let of_kind = within.filter(|timed| timed.is_read == reads);
@@ -126,7 +126,7 @@ impl Figures {
     }
 }
 
-/// So many thousandths took no longer, in milliseconds.
+/// A percentile, given in thousandths, in milliseconds.
 pub(super) fn percentile(mut times: Vec<Duration>, thousandth: usize) -> f64 {
     times.sort_unstable();
     let index = (times.len() * thousandth / 1000).min(times.len().saturating_sub(1));

@@ -59,23 +59,23 @@ const PORTS: u16 = 500;
 const NODES_MAX: u16 = 8;
 const PORTS_PER_NODE: u16 = 10;
 const BULK_PORT: u16 = 3;
-/// What a datagram takes to the other cluster.
+/// The one-way delay between the clusters.
 const LATENCY: Duration = Duration::from_millis(20);
-/// A write is to be seen over there within this time, nineteen times of twenty.
+/// The limit for the p95 of the replication lag.
 const LAG_MAX: Duration = Duration::from_secs(1);
-/// How long it may take until both are equal.
+/// The time limit for the clusters to converge.
 const EQUAL_WITHIN: Duration = Duration::from_secs(120);
-/// And until deletes are forgotten. Everybody is asked about them twice, with four minutes in between. That begins anew for
-/// those that somebody has not had for long enough: where deletes are remembered for seconds only, both clusters ask at the
-/// same time, and what one has just let go of may come once more from the other.
+/// The time limit for tombstone garbage collection. It checks every tombstone twice, four minutes apart, and starts
+/// over if a replica has not had it for long enough. With tombstones kept for only seconds, both clusters check at
+/// once, and one may receive again what it has just removed.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(1_800);
-/// So long it is measured what passes between clusters in which nothing is written, and so much it may be a second for each
-/// node: each compares its part of the ring with several others.
+/// How long idle replication traffic is measured, and its limit per second and node. Each node compares its part of the
+/// ring with several remote nodes.
 const QUIET_SECONDS: u64 = 30;
 const QUIET_BYTES_MAX: u64 = 1 << 10;
-/// The clients whose keys show how long a write travels.
+/// The clients whose keys measure the replication lag.
 const PROBE: u32 = 1_000_000;
-/// Of a hundred writes so many are deletes, usually and while the link is cut.
+/// The percentage of writes that are deletes, normally and while the link is cut.
 const DELETES: u32 = 10;
 const MANY_DELETES: u32 = 35;
 
@@ -124,7 +124,7 @@ struct Play {
     options: Options,
     sides: [Script; 2],
     ways: [Proxy; 2],
-    /// How to start the cluster into which a copy is restored.
+    /// The cluster into which a backup is restored.
     third: Plan,
     book: Arc<Book>,
 }
@@ -187,7 +187,7 @@ impl Play {
     }
 
     async fn link(&mut self) -> anyhow::Result<()> {
-        // The addresses for linked clusters are decided a moment after a node serves.
+        // The link addresses are committed shortly after a node is ready.
         rest(3).await;
         let [east, west] = &mut self.sides;
         let offer: Value = serde_json::from_str(&east.rondel(&["link", "offer", "west"]).await?)?;
@@ -240,7 +240,7 @@ impl Play {
         Ok(())
     }
 
-    /// Measures for a while how long writes travel, in both directions.
+    /// Measures the replication lag in both directions.
     async fn lag_for(&mut self, time: Duration) -> anyhow::Result<()> {
         let (is_over, mut probes) = (Arc::new(AtomicBool::new(false)), Vec::new());
         for (way, [from, to]) in [[0, 1], [1, 0]].into_iter().enumerate() {
@@ -280,7 +280,7 @@ impl Play {
         Ok(())
     }
 
-    /// Measures what two equal clusters have to say to each other.
+    /// Measures the traffic between two converged clusters.
     async fn quiet(&mut self) -> anyhow::Result<()> {
         // The first comparisons, and what a new link makes on either side, are over then.
         rest(QUIET_SECONDS).await;
@@ -294,7 +294,7 @@ impl Play {
         Ok(())
     }
 
-    /// Copies one cluster into a folder and from there into a new one, and reads every key there.
+    /// Backs up one cluster, restores it into a new one, and reads every key there.
     async fn restore(&mut self) -> anyhow::Result<()> {
         let folder = tempfile::Builder::new().prefix("copies-").tempdir_in(&self.third.parent)?;
         let copies = folder.path().to_str().context("the name of a folder is no UTF-8")?;
@@ -308,7 +308,7 @@ impl Play {
     }
 }
 
-/// Writes in one cluster, again and again, and waits until the other one has it. Gives how long that took each time.
+/// Writes repeatedly in one cluster, and returns how long each write took to reach the other.
 fn probe(from: &Path, to: &Path, client: u32, is_over: &AtomicBool) -> anyhow::Result<Vec<Duration>> {
     let failed = |failed| anyhow::anyhow!("a probe failed: {failed:?}");
     let (mut writes, mut reads) = (Connection::to_any(from, 0)?, Connection::to_any(to, 0)?);

@@ -52,8 +52,8 @@ pub(crate) struct Options {
 /// How long a step may take.
 const STEP_WITHIN: Duration = Duration::from_secs(180);
 
-/// A node that has given everything away sends its clients away, and takes no new ones within this time. A request that it
-/// does not see any more is lost with the connection.
+/// A node that has handed off all its data disconnects its clients and stops accepting new ones within this time.
+/// Requests that it has not read are lost with the connection.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Builds, plays, judges.
@@ -144,7 +144,7 @@ struct Step {
     ended: Instant,
 }
 
-/// A node that was being killed, was stopped, or stood still.
+/// An interval in which a node was being killed, stopped or frozen.
 struct Loss {
     node: String,
     during: Range<Instant>,
@@ -170,7 +170,7 @@ fn judge(summary: &Summary, (losses, earlier): (&[Loss], &[Loss]), steps: &[Step
     };
     let (due, failed): (Vec<&Failure>, Vec<_>) =
         summary.failed.iter().partition(|failure| is_of(failure, losses));
-    // What that release does when a node goes can't be mended any more.
+    // Tolerate failures of the earlier release when a node stops, since they can no longer be fixed.
     let (old, failed): (Vec<&Failure>, Vec<_>) =
         failed.into_iter().partition(|failure| is_of(failure, earlier));
     println!(

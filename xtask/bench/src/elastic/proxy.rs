@@ -19,7 +19,7 @@ const DATAGRAM_BYTES_MAX: usize = 64 << 10;
 /// Datagrams that are on their way; more are dropped, as a router does.
 const ON_THEIR_WAY_MAX: usize = 16 << 10;
 
-/// The way to the nodes of a cluster. Its threads end with this process.
+/// A proxy for the nodes of one cluster. Its threads run until this process exits.
 pub(super) struct Proxy(Arc<Way>);
 
 struct Way {
@@ -38,7 +38,7 @@ struct Letter {
 }
 
 impl Proxy {
-    /// Whatever comes to these ports at `host` goes on to the same ports of this machine, and back.
+    /// Forwards datagrams for these ports at `host` to the same local ports, and the replies back.
     pub(super) fn listen(
         host: Ipv4Addr,
         ports: impl Iterator<Item = u16>,
@@ -97,15 +97,14 @@ impl Way {
     fn send(&self, sender: &SyncSender<Letter>, by: Arc<UdpSocket>, to: SocketAddr, bytes: &[u8]) {
         if !self.is_cut.load(Relaxed) {
             self.bytes.fetch_add(bytes.len() as u64, Relaxed);
-            // One that finds no room is lost.
+            // A datagram is dropped if the queue is full.
             let arrives = Instant::now() + self.latency;
             drop(sender.try_send(Letter { arrives, by, to, bytes: bytes.to_vec() }));
         }
     }
 }
 
-/// The next datagram. That a node is down shows in an error of a socket that has sent to it, and says nothing of the
-/// next one.
+/// Receives the next datagram, ignoring socket errors that an earlier send to a dead node has caused.
 fn received(socket: &UdpSocket, bytes: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
     loop {
         match socket.recv_from(bytes) {

@@ -13,7 +13,7 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The bucket type, in which a write replaces what is there whether or not its writer has seen it.
+/// A bucket type without siblings, so that puts need no causal context.
 pub(super) const KIND: &str = "replaced";
 const BUCKET: &str = "bench";
 
@@ -103,7 +103,7 @@ fn put_text(out: &mut BytesMut, request: Request, key: u64) {
     }
 }
 
-/// Whether the answer was there.
+/// Consumes a response, and returns whether it was complete.
 fn take_message(received: &mut BytesMut, request: Request) -> anyhow::Result<bool> {
     let Some(frame) = pbc::take_frame(received, pbc::FRAME_BYTES_MAX)? else { return Ok(false) };
     let (code, bytes) = match request {
@@ -115,7 +115,7 @@ fn take_message(received: &mut BytesMut, request: Request) -> anyhow::Result<boo
     Ok(true)
 }
 
-/// Whether the answer was there.
+/// Consumes a response, and returns whether it was complete.
 fn take_text(received: &mut BytesMut, request: Request) -> anyhow::Result<bool> {
     let Some(end) = received.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(false) };
     let head = std::str::from_utf8(&received[..end])?;

@@ -24,7 +24,7 @@ use tokio::process::Command;
 
 pub(crate) const SECTION: &str = "interface benchmark";
 const KEYS: u64 = 10_000;
-/// What a request over HTTP may cost: so many over Protocol Buffers.
+/// Target: the cost over HTTP, relative to Protocol Buffers.
 const HTTP_AT_MOST: f64 = 1.6;
 
 /// What to measure.
@@ -69,7 +69,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 #[derive(Debug, Clone, Copy)]
 struct Figures {
     ops_per_s: f64,
-    /// Of all nodes for a request, until they were at rest.
+    /// CPU time of all nodes per request, until they were idle.
     nodes_cpu_us: f64,
 }
 

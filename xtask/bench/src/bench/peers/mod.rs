@@ -117,7 +117,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
     let parent = root()?.join("target/bench");
     fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
-    // Of another binary nobody knows the commit: the command has its name.
+    // The commit of a given binary is unknown, so the command names the file instead.
     let commit =
         if options.program.is_none() { format!(", commit {}", machine::commit()?) } else { String::new() };
     let (command, date) = (options.command(), machine::today());
@@ -135,7 +135,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 impl Options {
-    /// The command that measures the same, without the places of files.
+    /// The command that repeats this run, without directories.
     fn command(&self) -> String {
         let mut command = format!("cargo xtask bench peers --runs {} --seconds {}", self.runs, self.seconds);
         for (option, file) in [("program", &self.program), ("before", &self.before)] {

@@ -28,7 +28,7 @@ pub(super) async fn report(protocol: Protocol, hosts: &[String], load: Load) -> 
 fn of(answers: Answers, reads: bool, seconds: u32) -> Report {
     let Answers { measured_from_unix_ms, latencies, errors } = answers;
     let ops = latencies.len();
-    // The shortest latency that so many thousandths of the answers did not exceed.
+    // The latency percentile, given in thousandths.
     let within = |thousandths: usize| {
         let latency = latencies.get((ops * thousandths).div_ceil(1000).checked_sub(1)?)?;
         Some(latency.as_secs_f64() * 1e3)

@@ -95,7 +95,7 @@ pub(super) async fn with_servers<T>(
     let mut children =
         nodes.map(|node| spawn(protocol, node, &addresses, folder.path())).collect::<Result<Vec<_>, _>>()?;
     let pids = children.iter().filter_map(Child::id).collect();
-    // The replicas of Redis answer gets with what they have got so far, and take no puts.
+    // Redis replicas return stale reads and refuse writes.
     let asked = if protocol == Protocol::Redis { 1 } else { addresses.len() };
     let hosts = addresses[..asked].iter().map(|[client, _]| client.to_string()).collect();
     let servers = Servers { pids, hosts };
@@ -142,15 +142,15 @@ fn spawn(
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
-        // Ctrl-C is for this process, which ends the others in order.
+        // Only this process gets Ctrl-C, and stops the others in order.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start `{program}`"))
 }
 
-/// One primary with two replicas, without which it takes no writes. It neither takes snapshots nor rewrites its log:
-/// other processes would do that, whose time nobody counts.
+/// One primary, which refuses writes without its two replicas. Snapshots and log rewriting are off, since they run in
+/// child processes whose CPU time is not counted.
 fn of_redis(node: usize, addresses: &[[SocketAddr; 2]]) -> Vec<String> {
     let [primary, _] = addresses[0];
     let port = addresses[node][0].port().to_string();
@@ -202,7 +202,7 @@ async fn wait_until_ready(protocol: Protocol, servers: &Servers) -> anyhow::Resu
     Ok(())
 }
 
-/// What each node has said last.
+/// The end of each node's log.
 fn last_words(folder: &Path) -> String {
     let said = (0..NODES).filter_map(|node| {
         let log = fs::read_to_string(folder.join(format!("node{node}")).join(LOG)).ok()?;
