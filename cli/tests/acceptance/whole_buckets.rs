@@ -11,6 +11,8 @@ const RECORDS: usize = 12_000;
 fn a_bucket_is_listed_and_exported_whole_though_a_node_fails() {
     let dev = Dev::start(3);
     dev.load("b", RECORDS);
+    // If node1 died with undelivered hints, the survivors could lack keys, and would rightly refuse the listing.
+    dev.settle();
     let hosts = ["node1", "node2", "node3"].map(|name| dev.address(name, "pb")).join(",");
     let file = dev.scratch("exported");
     let export = Running::spawn(Command::new(RONDEL).args(["kv", "export", "b", "--hosts", &hosts]));

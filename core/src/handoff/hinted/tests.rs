@@ -153,7 +153,14 @@ fn both_sides_know_that_hints_go_first() {
         let from = (spare, owners[usize::from(SLOT)]);
         cluster.control().net().cut(from.0, from.1);
         stand_in.take(8).await;
-        assert_eq!(between().await, [true, true]);
+        // With the direct path cut, gossip needs a random number of rounds.
+        let mut known = between().await;
+        for _ in 0..3 {
+            if known != [true, true] {
+                known = between().await;
+            }
+        }
+        assert_eq!(known, [true, true]);
         cluster.heal();
         cluster.settle().await.unwrap();
         assert_eq!(between().await, [false, false]);
