@@ -63,7 +63,7 @@ fn start(env: &Env, node: u128, streams: usize) -> (Transport, Peer) {
     (transport, peer)
 }
 
-/// One of the many that ask, wait and ask again.
+/// One closed-loop client.
 struct Asker {
     env: Env,
     transport: Transport,

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");
 const TESTS: &str = include_str!("../../../deploy/prometheus/alerts.test.yml");
 
-/// Without somebody who needs to be woken, a few seconds are enough, and so are they to see what has changed.
+/// The rules with their waits and windows shortened to a few seconds.
 fn impatient_rules() -> String {
     let shorter = |rules: String, (long, short): (&str, &str)| rules.replace(long, short);
     let windows = ["[3m]", "[5m]", "[10m]"].map(|window| (window, "[10s]"));
@@ -20,7 +20,7 @@ fn impatient_rules() -> String {
     windows.into_iter().chain(waits).chain([link_lag]).fold(RULES.to_owned(), shorter)
 }
 
-/// A Prometheus that watches some clusters, each of which is a job, and does not wait long.
+/// A Prometheus with the shortened rules that scrapes each cluster as one job.
 pub(crate) struct Prometheus {
     at: String,
     _process: Running,
@@ -28,7 +28,7 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// None, with a word about it, if there is no Prometheus here.
+    /// Returns `None` and reports a skipped test if Prometheus is not installed.
     pub(crate) fn of(jobs: &[(&str, Vec<&str>)]) -> Option<Self> {
         if Command::new("prometheus").arg("--version").output().is_err() {
             skipped("RONDEL_TEST_PROMETHEUS", "Debian's package `prometheus` is not installed");
@@ -66,7 +66,7 @@ impl Prometheus {
         Self::of(&[("rondel", admins.iter().map(String::as_str).collect())])
     }
 
-    /// Waits until one that begins now fires these alerts, and no others, if there is a Prometheus here.
+    /// Starts a Prometheus, if installed, and waits until it fires exactly these alerts.
     #[track_caller]
     pub(crate) fn finds(dev: &Dev, alerts: &[&str]) {
         Self::of_cluster(dev).iter().for_each(|prometheus| prometheus.fires("rondel", alerts));
@@ -87,7 +87,7 @@ impl Prometheus {
         self.fires_while(job, alerts, || {});
     }
 
-    /// The same of a fault that has to last, and is caused again before each look.
+    /// Like `fires`, but repeats the fault before each check.
     #[track_caller]
     pub(crate) fn fires_while(&self, job: &str, alerts: &[&str], mut cause: impl FnMut()) {
         let wanted: BTreeSet<String> = alerts.iter().map(ToString::to_string).collect();
@@ -101,7 +101,7 @@ impl Prometheus {
     }
 }
 
-/// What a node alone shows. What befalls a cluster is in [`super::failures`].
+/// Single-node alerts. Cluster failures are in [`super::failures`].
 #[test]
 fn an_alert_fires_by_its_fault_and_ends_with_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -126,7 +126,7 @@ fn an_alert_fires_by_its_fault_and_ends_with_it() {
     prometheus.fires("rondel-crowded", &[]);
 }
 
-/// Those that need an hour, or a broken disk: on figures as such a cluster would have them.
+/// Tests the rules on synthetic series, including those that need an hour or a broken disk.
 #[test]
 fn the_rules_fire_in_their_cases_and_in_no_other() {
     if Command::new("promtool").arg("--version").output().is_err() {

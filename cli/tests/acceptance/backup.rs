@@ -54,7 +54,7 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     let before = objects(&dev, "b");
     assert_eq!((before.len(), before["\"key 7\""].len()), (2_999, 2));
 
-    // Others write, and a node fails in the middle of it.
+    // Clients write, and a node fails during the backup.
     let records = dev.scratch("more");
     fs::write(&records, crate::harness::records("more", 20_000).join("\n")).unwrap();
     let hosts = ["node2", "node3"].map(|name| dev.address(name, "pb")).join(",");
@@ -71,7 +71,7 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     writer.ended().ok();
     dev.steer("start", "node1").ok();
 
-    // Then what has changed.
+    // An incremental backup.
     run(&["dt", "counter", "add", "hits", "page", "1"]);
     dev.kv(&["set", "b", "key 9", "changed"]).ok();
     dev.kv(&["delete", "b", "key 10"]).ok();
@@ -82,7 +82,7 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     let listed = json(&rondel(["backup", "list", copies, "--format", "json"]).ok());
     let first = listed["copies"][0]["name"].as_str().unwrap();
 
-    // Everything is gone: another cluster, of another size.
+    // Restore into a new cluster of another size.
     let new = Dev::start(1);
     let tried = backup(&new, &["restore", copies, "--dry-run"]);
     assert!(tried.contains("would come back: access/role/ann"), "{tried}");
@@ -97,7 +97,7 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     assert_eq!(counter(&new).trim(), "4");
     assert_eq!(new.kv(&["get", "--type", "short", "s", "k"]).ok().trim_end(), "of two");
 
-    // Again, and nothing changes; then as it was at first.
+    // A repeated restore changes nothing. Then restore the first backup.
     backup(&new, &["restore", copies]);
     are_the_same(&objects(&new, "b"), &after);
     assert_eq!(counter(&new).trim(), "4");

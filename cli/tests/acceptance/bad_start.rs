@@ -9,7 +9,7 @@ use std::{
     process::Command,
 };
 
-/// Whom a test runs a process as that must not be let in, if the test itself may go everywhere.
+/// The unprivileged user id for permission tests that run as root.
 const NOBODY: u32 = 65_534;
 
 #[test]
@@ -32,7 +32,7 @@ fn what_is_not_there_is_named_in_text_and_in_json() {
         (&["start", "--config", "none.toml"][..], 1, "cannot read the configuration file none.toml"),
         (&["kv", "get", "b", "k", "--hosts", "nowhere"], 1, "HOST:PORT"),
         (&["status", "--admin", &nobody], 5, "no node answers"),
-        // By this the start script of containers tells a host without a node from one that is not up.
+        // The container start script uses this to tell a host without a node from one that is down.
         (&["status", "--health", "--admin", &nobody], 5, "Connection refused"),
         (&["store", "verify", folder], 1, "there is no store in"),
     ] {
@@ -144,7 +144,7 @@ fn a_folder_that_this_user_may_not_enter_is_named() {
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o000)).unwrap();
     let mut command = crate::harness::start(&dir, &[] as &[&str]);
     if fs::read_dir(&dir).is_ok() {
-        // Permissions do not bind this user: let the process run as one whom they do, from where that one may look.
+        // This user bypasses permissions, so run the process as another user, from a directory that it can read.
         let program = folder.path().join("rondel");
         fs::copy(RONDEL, &program).unwrap();
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();

@@ -8,7 +8,7 @@ fn program(dir: &Path, name: &str, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// What a script says that finds the programs of this folder first.
+/// Runs a script with this directory first on its `PATH`.
 fn run(dir: &Path, script: &mut Command) -> (String, String) {
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").unwrap());
     let ran = script.env("PATH", path).output().unwrap();

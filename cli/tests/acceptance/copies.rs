@@ -3,7 +3,7 @@
 use crate::harness::{Dev, Http, SHORT_DEADLINES, eventually, rondel};
 
 const JSON: &str = "Content-Type: application/json";
-/// What a node says when it has made them, and when those that are too many are to go.
+/// Log messages for completed replica creation, and for the scheduled removal of excess replicas.
 const MADE: &str = "every object has n_val replicas";
 const REMOVED: &str = "no object has more than n_val replicas";
 

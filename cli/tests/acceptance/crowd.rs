@@ -16,7 +16,7 @@ use std::{
 const CLIENTS: usize = 5_000;
 /// What the node keeps for itself before it counts its places.
 const OWN_FILES: usize = 512;
-/// So many ask for a large object and take nothing of it; half of them have also closed their side.
+/// Clients that request a large object and never read it. Half of them also close their sending side.
 const SLOW: usize = 20;
 const LARGE_BYTES: usize = 4 << 20;
 /// What a client may cost the node, with all that it may ask for at its leisure.
@@ -65,15 +65,15 @@ fn ten_thousand_clients_leave_the_node_to_others() {
     }
     eventually("a node with ten thousand clients", || {
         let open = ["rondel_cli_pb_connections", "rondel_cli_http_connections"].map(|name| node.gauge(name));
-        // The slow ones are not waited for for ever.
+        // Slow clients time out.
         (open[0] + open[1] >= (2 * (CLIENTS - SLOW)) as f64).then_some(())
     });
 
-    // Who was there before is served as ever …
+    // Existing clients are still served …
     assert_eq!(http.put("/buckets/b/keys/k", &[], "w").status, 204);
     assert_eq!(http.get("/buckets/b/keys/k").status, 300, "two values");
     assert_eq!(pb.get(&get("k")).content.len(), 2);
-    // … and who comes too late is told so.
+    // … and clients over the limit are refused.
     let late = eventually("a client without a place", || {
         let mut late = Http::connect(node.http());
         let answer = late.get("/ping");

@@ -14,10 +14,10 @@ use std::{
 
 const RECORDS: usize = 200;
 
-/// What befalls a directory, and the words that say so.
+/// A fault of a data directory, and the expected message.
 type Case = (&'static str, fn(&Path), &'static [&'static str]);
 
-/// What is told where the files themselves help most.
+/// The advice to put the original files back.
 const PUT_BACK: &str = "if they are lost, start the node under its old name";
 
 const CASES: &[Case] = &[
@@ -70,9 +70,9 @@ fn a_directory_that_is_damaged_swapped_or_rolled_back_stays_out_and_says_what_to
     copy_dir(&dev.data("node3").join("store"), &other_store);
     let other_cluster = other_cluster(&dev);
     dev.start_again();
-    // Who has not heard of a run can't tell that another one is older.
+    // Peers can recognise an older run only after they have heard of the newer one.
     dev.settle();
-    // What its log holds is not in its tables yet.
+    // These rows are in the write-ahead log, but not yet in the data files.
     load(&dev, "late");
     dev.settle();
     dev.steer("kill", "node2").ok();
@@ -129,7 +129,7 @@ fn a_directory_that_is_damaged_swapped_or_rolled_back_stays_out_and_says_what_to
     verify(&dev, "late");
 }
 
-/// Every fifth row of one node has a flipped bit, in its tables.
+/// Every fifth row in one node's data files has a flipped bit.
 #[test]
 fn a_row_with_a_flipped_bit_is_never_shown_and_is_repaired_when_it_is_read() {
     let mut dev = Dev::start(3);
@@ -153,7 +153,7 @@ fn a_row_with_a_flipped_bit_is_never_shown_and_is_repaired_when_it_is_read() {
     verify(&dev, "b");
 }
 
-/// What befalls one file of rows, its number, and whether there is anything to be set aside.
+/// A fault of one data file, its number, and whether there is anything to set aside.
 type LostFile = (&'static str, fn(&Path), u32, bool);
 
 const LOST: &[LostFile] = &[
@@ -170,7 +170,7 @@ fn a_file_of_rows_that_is_damaged_is_set_aside_and_filled_by_the_other_nodes() {
     dev.settle();
     let file = |number: u32| dev.data("node2").join(format!("store/rows-{number:03}.redb"));
     for (what, damage, number, is_left) in LOST {
-        // What its log holds of the rows goes into the tables when it stops, and out of the log when it starts again.
+        // A stop flushes the log to the data files, and the next start removes the rows from the log.
         for _ in 0..2 {
             dev.steer("stop", "node2").ok();
             dev.steer("start", "node2").ok();
@@ -197,7 +197,7 @@ fn a_file_of_rows_that_is_damaged_is_set_aside_and_filled_by_the_other_nodes() {
     verify(&dev, "b");
 }
 
-/// What befalls the log of a node that was killed.
+/// A fault of a killed node's write-ahead log.
 type LostLog = (&'static str, fn(&Path));
 
 const LOST_LOGS: &[LostLog] = &[
@@ -300,7 +300,7 @@ fn a_node_without_room_refuses_writes_says_so_and_goes_on_reading() {
     assert_eq!(rondel(["kv", "get", "b", "small", "--hosts", node.pb()]).ok(), "first");
 }
 
-/// A file system that has no more files to give than a start needs: the second one of the log is not to be had.
+/// The file system runs out of inodes after the start, so the second log segment cannot be created.
 #[test]
 fn a_node_that_can_make_no_more_files_says_so_to_writers_and_serves_readers() {
     let folder = tempfile::tempdir().unwrap();
@@ -325,8 +325,8 @@ fn put(node: &Node, key: &str, value: &[&str]) -> Ended {
     rondel([&["kv", "put", "b", key], value, &["--hosts", node.pb()]].concat())
 }
 
-/// Writes large values until one is refused for good: how often, and the refusal. A node whose disk is slow asks for
-/// patience first.
+/// Writes large values until one is permanently refused, and returns the count and the refusal. A node with a slow disk
+/// first asks for retries.
 fn until_refused(node: &Node) -> (u32, Ended) {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(6 << 20).unwrap();
@@ -388,7 +388,7 @@ fn empty(path: &Path) {
     File::create(path).unwrap();
 }
 
-/// One bit about the middle of what is written, if anything is. Zeroes fill up pages: nobody looks at those.
+/// Flips a bit near the middle of the written data, if any. The zero padding of pages is never checked.
 fn flip(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     let last_of = |bytes: &[u8]| bytes.iter().rposition(|byte| *byte != 0);

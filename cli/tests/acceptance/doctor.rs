@@ -21,7 +21,7 @@ fn doctor_reports_a_staged_change_a_hung_node_and_a_corrupt_file() {
     finds(&flags, "change-unfinished", &["1 change is staged", "`rondel cluster plan`"]);
     dev.members(&["clear"]).ok();
 
-    // A node that hangs is as good as dead to the others.
+    // The others treat a frozen node as down.
     dev.steer("pause", "node2").ok();
     finds(
         &flags,

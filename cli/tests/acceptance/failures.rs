@@ -18,7 +18,7 @@ use std::{
 /// What a node leaves free on its disk.
 const RESERVE: u64 = 64 << 20;
 
-/// A cluster that somebody looks after.
+/// A monitored cluster.
 struct Ward {
     dev: Dev,
     prometheus: Option<Prometheus>,
@@ -30,7 +30,7 @@ impl Ward {
         Self { dev, prometheus }
     }
 
-    /// Waits until the doctor, the page of a node, and these alerts say what is wrong; all of these words are in it.
+    /// Waits until `doctor`, the dashboard and these alerts report the problem, with all these words.
     #[track_caller]
     fn suffers(&self, rule: &str, page_of: &str, words: &[&str], alerts: &[&str]) {
         let dir = self.dev.dir();
@@ -51,7 +51,7 @@ impl Ward {
         }
     }
 
-    /// Waits until nobody has to act any more.
+    /// Waits until the cluster is healthy.
     #[track_caller]
     fn is_well(&self) {
         let dir = self.dev.dir();
@@ -207,7 +207,7 @@ fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
     let is_over = AtomicBool::new(false);
     thread::scope(|beside| {
         let _ends = Ends(&is_over);
-        // It stands still for most of the time.
+        // The node is frozen most of the time.
         beside.spawn(|| {
             while !is_over.load(Relaxed) {
                 send(node2, Signal::SIGSTOP);

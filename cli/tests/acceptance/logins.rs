@@ -20,17 +20,17 @@ use std::{
 
 /// A test goes on when a program has written and read so many values.
 const VALUES: usize = 100;
-/// A client's wish for TLS, as a frame. So is the answer.
+/// The StartTls frame, which is both the request and the response.
 const START_TLS: [u8; 5] = [0, 0, 0, 1, 255];
 /// A frame that asks for the server's version.
 const SERVER_INFO: [u8; 5] = [0, 0, 0, 1, 7];
-/// Strangers who begin a handshake at once.
+/// Concurrent TLS handshakes of unauthenticated clients.
 const HANDSHAKES: usize = 300;
-/// Strangers who begin one and do not go on, at each listener.
+/// Abandoned handshakes per listener.
 const HALF_HANDSHAKES: usize = 100;
 /// Wrong passwords that one connection over HTTP brings, each for another user.
 const GUESSES: usize = 100;
-/// What all strangers together may cost the node, and what each password costs it while it is being looked at.
+/// The node's memory budget for all unauthenticated clients, and for each password check in progress.
 const STRANGERS_BYTES_MAX: f64 = 100e6;
 const PASSWORD_BYTES: f64 = 20e6;
 
@@ -117,7 +117,7 @@ fn whoever_has_a_login_is_served_whatever_strangers_try() {
         let (grown, allowed) =
             (resident() - before, STRANGERS_BYTES_MAX + passwords_at_once * PASSWORD_BYTES);
         assert!(grown < allowed, "{grown} bytes more than before, where {allowed} are allowed");
-        // Nor does the log: whoever has failed so often would have filled it.
+        // Repeated authentication failures must not flood the log either.
         go_on([&strangers[2]], VALUES);
         let told = node.log().matches("could not begin TLS").count();
         assert!((1..VALUES).contains(&told), "told {told} times");
@@ -321,7 +321,7 @@ fn guess_over_pb(address: &str, authority: &str) {
     let _ = begin_tls(wish_for_tls(address), authority).write_all(&guesses);
 }
 
-/// Who has wished for TLS and speaks plainly gets no answer, but perhaps an alert.
+/// Plain text after StartTls gets no response, except perhaps a TLS alert.
 fn speak_plainly(pb: &str) {
     let (mut stream, mut said) = (wish_for_tls(pb), Vec::new());
     let _ = stream.write_all(&SERVER_INFO).and_then(|()| stream.read_to_end(&mut said));

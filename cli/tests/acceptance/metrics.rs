@@ -34,7 +34,7 @@ fn a_node_reports_every_metric_of_its_store_that_the_page_has() {
     }
 }
 
-/// Otherwise the system fills up, page by page, what a node has given back.
+/// Otherwise huge pages would fill up memory that the node has released.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_node_takes_memory_in_small_pages() {

@@ -22,7 +22,7 @@ fn counters(sim: &Sim, shape: Shape, mutants: Mutants) -> TestCluster {
     )
 }
 
-/// Counts every key once, through one node. One that is slow to see that the others are gone is asked again.
+/// Increments every key once through one node, retrying while that node has not yet detected the failures.
 async fn count_all(cluster: &TestCluster, node: u32) {
     let counts = cluster.node(node).await.table::<Count>();
     for key in 0..KEYS {
@@ -34,7 +34,7 @@ async fn count_all(cluster: &TestCluster, node: u32) {
     }
 }
 
-/// How many keys a node says that nobody has ever counted. All are read at once.
+/// Reads all keys concurrently through a node, and counts those not found.
 async fn not_found(cluster: &TestCluster, node: u32) -> usize {
     let counts = &cluster.node(node).await.table::<Count>();
     let is_missing = async |key: u32| {
@@ -118,7 +118,7 @@ fn a_key_on_a_rack_that_is_down_is_not_reported_absent() {
     assert!(missing_after_racks_fail_in_turn(Mutants::only_recovery(RecoveryMutant::TrustSilentMembers)) > 0);
 }
 
-/// Stand-ins without a slot take the writes, and all owners come back at once.
+/// Fallbacks without a slot take the writes, and all owners return at once.
 #[test]
 fn owners_that_were_all_away_find_what_their_stand_ins_took() {
     let sim = Sim::new(6);
@@ -130,7 +130,7 @@ fn owners_that_were_all_away_find_what_their_stand_ins_took() {
         sim.sleep(Duration::from_secs(12)).await;
         count_all(&cluster, 0).await;
         cluster.heal();
-        // Until they see each other again, nobody can ask the other side.
+        // The two sides cannot query each other until they detect that the partition has healed.
         sim.sleep(Duration::from_secs(2)).await;
         for node in [5, 3, 0] {
             assert_eq!(not_found(&cluster, node).await, 0, "through node {node}");
@@ -139,7 +139,7 @@ fn owners_that_were_all_away_find_what_their_stand_ins_took() {
     });
 }
 
-/// Nobody waits for a node that is seen to be down.
+/// A request does not wait for a node that is marked down.
 #[test]
 fn a_question_to_one_replica_or_to_all_is_answered_when_a_node_dies() {
     let sim = Sim::new(7);
@@ -157,8 +157,8 @@ fn a_question_to_one_replica_or_to_all_is_answered_when_a_node_dies() {
     });
 }
 
-/// How many keys read as absent through the nodes that were cut off, though one owner has them all. Those that stood in for
-/// the others have lost their disks, and the hints with them.
+/// How many keys read as absent through the nodes that were cut off, although one owner has them all. The fallbacks
+/// have lost their disks, and with them the hints.
 fn missing_after_hints_were_lost(seed: u64, mutants: Mutants) -> Vec<usize> {
     let sim = Sim::new(seed);
     let cluster = counters(&sim, Shape::of(5), mutants);
@@ -202,10 +202,11 @@ fn owners_whose_hints_were_lost_ask_the_others_until_they_have_been_compared() {
     assert_eq!(missing_after_hints_were_lost(seed, Mutants::default()), [0, 0, 0]);
 }
 
-/// The machine on which a copy of a node's directory runs.
+/// The machine that runs a clone of a node.
 const COPY: u32 = 100;
 
-/// The copy counts as a later run of its node, which withdraws. Nobody reaches the copy, since the node has its address.
+/// The clone counts as a later run of the node, which goes out of service. The clone is unreachable, since the node
+/// holds its address.
 #[test]
 fn two_nodes_answer_while_the_third_is_out_and_a_copy_of_it_runs() {
     let sim = Sim::new(9);
@@ -231,7 +232,7 @@ fn two_nodes_answer_while_the_third_is_out_and_a_copy_of_it_runs() {
     });
 }
 
-/// Nobody is left whose gossip would have the other one look again.
+/// No third node is left whose gossip would trigger another check.
 #[test]
 fn one_node_goes_on_when_the_other_is_out_because_of_a_copy_that_is_gone() {
     let sim = Sim::new(10);

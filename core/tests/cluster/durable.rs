@@ -40,7 +40,7 @@ async fn counters(cluster: &TestCluster, node: u32, slow: &[u32]) -> Service<Key
     counts
 }
 
-/// Gives all disks a sync to do that takes long: what comes after it waits in memory.
+/// Occupies every disk with a slow sync, so that later writes wait in memory.
 async fn keep_disks_busy(cluster: &TestCluster, counts: &Service<Keyed<Count>>) {
     let counts = counts.clone();
     cluster.control().spawn("busy", async move {
@@ -60,7 +60,7 @@ async fn time<T>(
     cluster.control().elapsed() - began
 }
 
-/// The power goes everywhere at this moment. What is left when all are back?
+/// Cuts the power of all nodes, and returns what survives their restart.
 async fn left_after_a_blackout(cluster: &TestCluster) -> u64 {
     for node in ALL {
         cluster.crash(node, CrashMode::LoseAll);
@@ -167,7 +167,7 @@ fn an_update_that_does_not_say_waits_for_as_many_disks_as_replicas() {
     sim.run_until(async {
         cluster.form().await;
         let counts = counters(&cluster, 0, &[1, 2]).await;
-        // A hedge would have nobody to go to.
+        // There is no other node for a hedged request.
         assert!(time(&cluster, counts.update(KEY, Add { amount: 5 })).await > SOON);
         assert_eq!(left_after_a_blackout(&cluster).await, 5);
     });
@@ -216,7 +216,8 @@ fn a_retry_waits_for_what_it_asks_for_itself() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// Two of three refuse their copies and count as up. They get them later: to say "failed" would have it counted again.
+/// Two of three replicas refuse the write but count as up, and receive it later. Reporting a failure would make the
+/// client count it twice.
 #[test]
 fn an_increment_that_has_run_is_never_said_to_have_failed() {
     let sim = Sim::new(98);
@@ -241,8 +242,8 @@ fn an_increment_that_has_run_is_never_said_to_have_failed() {
     });
 }
 
-/// A write is hopeless once too many have failed: of a quorum one may still be silent then, with its word for memory given.
-/// Where one copy is enough, all have failed.
+/// A write fails once too many replicas have failed. With a quorum, one that acknowledged from memory may still be
+/// silent then. If one replica suffices, all have failed.
 #[test]
 fn a_store_that_fails_after_its_word_for_memory_is_no_durable_copy() {
     for (need, silent) in [(Need::Quorum, 1), (Need::Count(1), 0)] {
@@ -253,7 +254,7 @@ fn a_store_that_fails_after_its_word_for_memory_is_no_durable_copy() {
                 cluster.form().await;
                 let counts = counters(&cluster, 0, &[]).await;
                 ALL.iter().for_each(|node| cluster.control().disk(*node).set_write_error_chance(1.0));
-                // As if it did no harm twice: for what does, see below.
+                // Treat the update as idempotent. The other case is tested below.
                 let options = Options { retry_elsewhere: true, ..Options::default() };
                 let update = counts.update(KEY, Add { amount: 5 }).options(options).strict().need(need);
                 let error =

@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 const LASTS: Duration = Duration::from_secs(100);
 const REAP_AFTER: Duration = Duration::from_secs(60);
 
-/// How often somebody came by, until he has not for a while.
+/// A visit count that expires after a period without visits.
 #[wire]
 #[derive(Default)]
 struct Visits {

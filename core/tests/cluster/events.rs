@@ -8,10 +8,10 @@ use rondel_core::{
 };
 use std::time::Duration;
 
-/// Longer than it takes until everybody has seen what has become of a member.
+/// Longer than all nodes need to notice a member's change.
 const SEEN: Duration = Duration::from_secs(10);
 
-/// What a reader that has slept is told, until there is nothing more to tell.
+/// Drains the pending events.
 async fn told(cluster: &TestCluster, events: &mut MemberEvents) -> Vec<String> {
     let mut told = Vec::new();
     loop {
@@ -45,7 +45,7 @@ fn a_program_hears_who_is_there_who_is_away_and_who_comes_and_goes() {
 
         cluster.start(2);
         assert_eq!(told(&cluster, &mut events).await, ["node-2 up"]);
-        // It is back before anybody has missed it, and is another process all the same.
+        // The node returns before it is marked down, but as a new process.
         cluster.restart(1);
         assert_eq!(told(&cluster, &mut events).await, ["node-1 down", "node-1 up"]);
 

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-/// By then nobody sends anything to a node that was killed.
+/// By then all nodes have marked a killed node as down.
 const SEEN_DOWN: Duration = Duration::from_secs(12);
 const QUEUES: u32 = 8;
 
@@ -175,8 +175,8 @@ fn one_node_runs_all_updates_of_a_key_and_the_next_one_while_it_is_down() {
     });
 }
 
-/// What the first owner of some queues gives out that was away while others gave out their first jobs. Who keeps these
-/// writes for it does not reach it.
+/// The jobs that a first owner hands out after it was down while others handed out the first ones. The holder of its
+/// hints cannot reach it.
 fn given_out_after_an_absence(mutants: Mutants) -> Vec<u32> {
     let sim = Sim::new(503);
     let cluster = cluster(&sim, 4, mutants);
@@ -267,7 +267,7 @@ fn two_owners_that_cannot_reach_each_other_do_not_give_out_the_same_jobs() {
     assert!(twice > 0, "the switch works");
 }
 
-/// What is on the disk of the first owner can't grow: the next one runs the updates, and hands them back afterwards.
+/// The first owner's disk is full. The next owner coordinates the updates, and hands them off afterwards.
 #[test]
 fn the_next_owner_runs_updates_while_the_first_has_no_room() {
     let sim = Sim::new(506);
@@ -293,7 +293,8 @@ fn the_next_owner_runs_updates_while_the_first_has_no_room() {
     });
 }
 
-/// Who can't reach the first owner asks the second, which passes the update on. Then the second one's answer is lost.
+/// A node that cannot reach the first owner asks the second, which forwards the update. The second owner's response is
+/// then lost.
 #[test]
 fn what_came_of_an_update_is_asked_where_it_was_passed_on_to() {
     let sim = Sim::new(508);
@@ -367,7 +368,7 @@ fn an_update_that_nobody_before_it_can_run_stays_with_the_third_owner() {
     });
 }
 
-/// Each read before an update costs a way to another node and back.
+/// Each read before an update costs a round trip.
 #[test]
 fn while_nothing_happens_a_key_is_read_once() {
     let sim = Sim::new(507);

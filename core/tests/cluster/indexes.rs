@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-/// Where somebody lives, as told last.
+/// A person's latest city.
 macro_rules! person {
     ($entry:ident, $entries:literal) => {
         #[wire]
@@ -138,7 +138,7 @@ fn pages_are_in_order_and_exact_whatever_changes_meanwhile() {
         assert_eq!(found(&cluster, ("Pisa", Some("Pisa\0")), 100).await.unwrap(), expected("Pisa", 30..40));
         assert_eq!(found(&cluster, ("Q", Some("R")), 7).await.unwrap(), Vec::<String>::new());
 
-        // A node that is down misses that some have moved on: what it says must not count alone.
+        // A node that is down misses some updates, so its stale entries must not decide a result.
         cluster.kill(2);
         sim.sleep(Duration::from_secs(5)).await;
         tell(&cluster, 0, 0..20, "Rome").await;
@@ -190,7 +190,7 @@ fn rows_of_a_program_without_an_index_are_found_once_they_have_been_gone_through
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// A node with the earlier program has no entries of the kind, and would say that there is nobody.
+/// A node with the earlier program has no such index entries, and would return an empty result.
 #[test]
 fn terms_of_a_later_program_are_found_once_all_nodes_run_it() {
     let sim = Sim::new(46);
@@ -213,7 +213,7 @@ fn terms_of_a_later_program_are_found_once_all_nodes_run_it() {
             sim.sleep(Duration::from_secs(20)).await;
             let people = cluster.node(0).await.table::<Later>();
             assert_eq!(people.query(&query).await.unwrap().entries.len(), 30);
-            // Each partition is answered for by one of its owners, or nobody can say.
+            // An owner covers each partition, or the query fails.
             for asked in 0..=node {
                 match cluster.node(asked).await.table::<Later>().query_since(&query, 2).await {
                     Err(RequestError::Uncovered { .. }) if node < 2 => refusals += 1,
@@ -226,7 +226,7 @@ fn terms_of_a_later_program_are_found_once_all_nodes_run_it() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// Nobody is found any more by where they lived before.
+/// Checks that no stale index entries remain.
 async fn assert_no_strays(cluster: &TestCluster) {
     for node in cluster.nodes() {
         let strays = cluster.node(node).await.stray_entries().await.unwrap();
@@ -281,7 +281,7 @@ fn who_moves_on_while_a_store_is_filled_is_not_found_in_the_old_place() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// What a damaged row was found by is not known when the row is replaced.
+/// The index terms of a corrupt row are unknown when the row is replaced.
 #[test]
 fn a_row_that_was_damaged_is_not_found_by_what_it_said_before() {
     let sim = Sim::new(45);

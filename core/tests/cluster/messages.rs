@@ -154,7 +154,7 @@ fn a_question_goes_to_the_next_replica_when_one_is_gone() {
     });
 }
 
-/// The replica dies with the write in its hands. Whether it is done nobody can tell; it must not be done twice.
+/// The replica dies while it processes the write. The outcome is unknown, and the write must not be applied twice.
 #[test]
 fn a_message_that_writes_is_not_asked_of_another_replica_once_it_may_have_been_done() {
     with_notes(43, |cluster, notes| async move {

@@ -41,7 +41,7 @@ fn changes_that_meet_are_all_made_and_known_by_all_members_that_answer() {
         for node in cluster.nodes() {
             sets.push(cluster.node(node).await.properties::<Keyed<Count>>());
         }
-        // Until then the founder alone decides.
+        // Until then the first node is the only voter.
         sim.sleep(Duration::from_secs(10)).await;
         cluster.kill(4);
         let changes = sets[..4].iter().flat_map(|set| [set.change("n", one_more), set.change("n", one_more)]);

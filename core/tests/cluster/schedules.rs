@@ -13,7 +13,7 @@ use rondel_core::{
 use std::{cell::Cell, time::Duration};
 
 const KEY: &str = "k";
-/// Longer than it takes to give up a node that is not heard.
+/// Longer than failure detection takes.
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 /// The total that a schedule leaves, with all rules or with one of them broken.
@@ -45,7 +45,7 @@ async fn add(cluster: &TestCluster, node: u32, amount: u64) {
     cluster.node(node).await.table::<Count>().update(KEY, Add { amount }).await.unwrap();
 }
 
-/// A node that owns no slot of the key counts alone, hands its copy back, forgets it, and counts again.
+/// A fallback coordinates an increment alone, hands off and drops its replica, and coordinates another.
 async fn a_stand_in_drains_and_counts(cluster: TestCluster) {
     let outsider = cluster.outsiders_of(position_of(&[KEY.as_bytes()]))[0];
     for amount in [5, 7] {
@@ -64,14 +64,14 @@ fn a_stand_in_that_has_handed_back_its_count_begins_another() {
     assert_eq!(total(4, Some(Mutant::KeepMine), a_stand_in_drains_and_counts), 7, "the switch works");
 }
 
-/// The others have made a step durable that the coordinator itself has only sent when its power goes.
+/// The coordinator loses power after the other replicas have synced an increment, but before it has.
 async fn a_coordinator_forgets_its_step(cluster: TestCluster) {
     cluster.control().disk(0).set_ignore_sync(true);
     add(&cluster, 0, 5).await;
     cluster.crash(0, CrashMode::LoseAll);
     cluster.control().disk(0).set_ignore_sync(false);
     cluster.control().sleep(GIVEN_UP).await;
-    // Nobody tells it of what it has lost before it counts again.
+    // It increments again before it learns what it has lost.
     cluster.partition(&[&[0], &[1, 2]]);
     cluster.start(0);
     cluster.node(0).await.serving().await.unwrap();
@@ -94,7 +94,7 @@ fn an_answer_is_lost(restart: bool, broken: Option<Mutant>) -> (Result<u64, Requ
     let total = total(4, broken, |cluster| {
         let told = &told;
         async move {
-            // By then everybody has a connection to everybody.
+            // By then all nodes are connected.
             cluster.control().sleep(GIVEN_UP).await;
             let position = position_of(&[KEY.as_bytes()]);
             let (coordinator, outsider) = (cluster.owners_of(position)[0], cluster.outsiders_of(position)[0]);
@@ -106,7 +106,7 @@ fn an_answer_is_lost(restart: bool, broken: Option<Mutant>) -> (Result<u64, Requ
                     cluster.restart(coordinator);
                     cluster.node(coordinator).await.serving().await.unwrap();
                 }
-                // Longer than a connection lives without a word.
+                // Longer than a connection's idle timeout.
                 control.sleep(Duration::from_secs(6)).await;
                 control.net().mend(coordinator, outsider);
             };

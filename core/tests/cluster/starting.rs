@@ -13,7 +13,7 @@ use rondel_core::{
 };
 use std::{cell::Cell, time::Duration};
 
-/// Longer than it takes to miss a node.
+/// Longer than failure detection takes.
 const MISSED: Duration = Duration::from_secs(12);
 /// Enough that the node counts its hints for a while.
 const HINTS: u32 = 3_000;
@@ -39,7 +39,7 @@ fn hints_are_counted_once_however_much_is_decided_meanwhile() {
     let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.table::<Count>(Storage::Durable));
     sim.run_until(async {
         cluster.form().await;
-        // Until then the founder alone decides.
+        // Until then the first node is the only voter.
         sim.sleep(MISSED).await;
         cluster.kill(2);
         sim.sleep(MISSED).await;

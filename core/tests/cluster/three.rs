@@ -87,7 +87,7 @@ fn a_node_that_only_hung_gets_what_it_missed_soon_after() {
         counts.update("before", Add { amount: 1 }).await.unwrap();
         // The walks at the start find nothing and go to rest.
         sim.sleep(Duration::from_secs(10)).await;
-        // Too short for a node to be taken for down, long enough for its writes to be given to a stand-in.
+        // Too short to mark the node as down, but long enough to send its writes to a fallback.
         cluster.pause(2);
         for key in 0..20 {
             counts.update(format!("during-{key}"), Add { amount: 7 }).await.unwrap();
@@ -133,7 +133,7 @@ fn a_node_that_returns_to_a_cluster_where_nothing_happens_has_soon_caught_up() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// A message of the forming is lost for good on one of these seeds or another; who lacks a decided state asks again.
+/// Some of these seeds lose a bootstrap message. A node without a cluster state must ask again.
 #[test]
 fn a_cluster_is_formed_over_a_network_that_loses_every_other_message_at_first() {
     for seed in 60..68 {
@@ -173,7 +173,7 @@ fn what_one_node_took_alone_is_not_denied_by_the_others_when_all_have_been_resta
         for node in [0, 1, 2] {
             cluster.node(node).await.serving().await.unwrap();
         }
-        // The hints are on their way. Until they have come an error is an honest answer, and "nothing" is none.
+        // The hints are in flight. Until they arrive a read may fail, but must not return "not found".
         let counts = cluster.node(1).await.table::<Count>();
         let mut answered = 0;
         for key in 0..KEYS {

@@ -10,7 +10,7 @@ use rondel_core::{
 };
 use std::time::Duration;
 
-/// What somebody has rented until a time, and has to pay for when it is over.
+/// A rental that must be paid when it ends.
 #[wire]
 #[derive(Default, Mergeable)]
 struct Rent {
@@ -41,7 +41,7 @@ impl Rent {
     }
 }
 
-/// Somebody holds a thing until a time, and is warned before.
+/// A lease with a warning before it ends.
 #[wire]
 #[derive(Default, Mergeable)]
 struct Lease {
@@ -290,7 +290,7 @@ fn every_key_is_woken_whoever_is_killed_moved_or_restarted() {
     assert!(woken.contains(&0), "the switch works");
 }
 
-/// How often keys are woken while faults of all kinds befall a cluster, drawn from a seed.
+/// How often timers fire under random faults drawn from a seed.
 fn woken_through_faults(seed: u64) -> Vec<u64> {
     let sim = Sim::new(seed);
     let cluster = cluster(&sim, 5, Mutants::default());

@@ -180,7 +180,7 @@ fn watch(cluster: &TestCluster, node: u32, room: u32, seen: &Seen) {
     });
 }
 
-/// Says something in one room after the other, through all nodes that run, while something happens.
+/// Writes to each room in turn through all running nodes, while an action runs.
 async fn while_all_talk(cluster: &TestCluster, happens: impl Future<Output = ()>) {
     let stops = Arc::new(AtomicBool::new(false));
     for node in cluster.nodes() {
@@ -263,8 +263,8 @@ fn every_watcher_sees_the_last_value_whatever_befalls_the_owners() {
     assert!(!broken.is_empty(), "the switch works");
 }
 
-/// How many rooms of which one program does not see the last value, after most have got other owners. Those of before are
-/// there all the same, and have nothing to tell.
+/// The rooms whose last value a watcher misses after most have changed owners. The previous owners still run, but see
+/// no updates.
 fn missed_after_a_move(mutants: Mutants) -> usize {
     let sim = Sim::new(341);
     let shape = Shape { replicas: 1, ..Shape::of(1) };

@@ -163,8 +163,8 @@ fn what_was_acknowledged_on_both_sides_of_a_split_and_over_a_crash_is_there_once
     assert!(perhaps > 0, "some answer was lost");
 }
 
-/// Who restores asks another node when the first has not answered. That one may have done it, and none of those that the
-/// second asks may know.
+/// A restore retries on another node after a timeout. The first node may have applied it without any replica that the
+/// second contacts knowing.
 #[test]
 fn what_is_brought_back_on_both_sides_of_a_split_counts_once() {
     let sim = Sim::new(7);

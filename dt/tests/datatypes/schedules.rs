@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// Longer than it takes to give up a node that is not heard.
+/// Longer than failure detection takes.
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 /// Runs a schedule on a new cluster of so many nodes.
@@ -80,8 +80,8 @@ async fn in_the_end(cluster: &TestCluster) -> i128 {
     counter(cluster, 0).await.with_options(all_replicas()).value().await.unwrap()
 }
 
-/// A coordinator loses power when the others have its step and its own disk has not. Then it counts on alone, from nothing:
-/// under its old name it would take the place of what the others have.
+/// A coordinator loses power after the others have its increment, but before its own sync. It then increments alone
+/// from an empty row. Reusing its actor would overwrite the earlier increment.
 #[test]
 fn a_step_that_its_coordinator_has_lost_is_not_replaced_by_its_next() {
     let [kept, broken] = counted(3, Mutant::KeepIncarnation, |cluster| async move {
@@ -101,7 +101,7 @@ fn a_step_that_its_coordinator_has_lost_is_not_replaced_by_its_next() {
     assert!(broken < 8, "one dot for two steps: {broken}");
 }
 
-/// A stand-in counts, hands its copy over and forgets it, and counts again.
+/// A fallback increments, hands off and drops its replica, and increments again.
 async fn a_stand_in_counts_twice(cluster: TestCluster) -> i128 {
     let outsider = cluster.outsiders_of(position_of(&[b"counters", b"b", b"k"]))[0];
     for _ in 0..2 {

@@ -7,7 +7,7 @@ use crate::{
 use rondel_core::mutant::Mutants;
 use std::{collections::BTreeSet, time::Duration};
 
-/// The keys of all objects that a copy of a cluster has which goes back to a time.
+/// The keys in an incremental backup since a given time.
 async fn copied(nodes: &Nodes, by: u32, since_ms: u64) -> BTreeSet<String> {
     let mut objects = nodes.client(by).await.whole_objects(2, since_ms).unwrap();
     let mut keys = BTreeSet::new();
@@ -21,8 +21,8 @@ async fn copied(nodes: &Nodes, by: u32, since_ms: u64) -> BTreeSet<String> {
     keys
 }
 
-/// An object keeps its time when it comes over a link. A copy that has what was written since the one before would leave it
-/// out, and a delete that comes so would return with a restore.
+/// A replicated object keeps its timestamp. A backup of only the writes since the previous one would omit it, and a
+/// restore would undo a delete that arrived late.
 #[test]
 fn what_comes_late_over_a_link_says_how_far_back_a_copy_has_to_go() {
     with_clusters(31, shapes(), Mutants::default(), set_up, |clusters| async move {
@@ -52,7 +52,7 @@ fn what_comes_late_over_a_link_says_how_far_back_a_copy_has_to_go() {
     });
 }
 
-/// Copies have what others kept for it meanwhile.
+/// Backups include the hints that others stored for the member.
 #[test]
 fn a_member_that_was_away_sends_no_copy_back() {
     with_nodes(32, 3, |nodes| async move {
@@ -68,8 +68,8 @@ fn a_member_that_was_away_sends_no_copy_back() {
     });
 }
 
-/// A node that is cut off takes writes alone. Later the others get them with their old times: who asks for what was
-/// written since the last copy misses them, unless he goes back to when everybody was there.
+/// An isolated node accepts writes, which reach the others later with their old timestamps. An incremental backup
+/// misses them unless it starts from the last time that all nodes were up.
 #[test]
 fn what_was_written_alone_is_in_a_copy_that_goes_back_to_when_nobody_was_away() {
     with_nodes(33, 3, |nodes| async move {

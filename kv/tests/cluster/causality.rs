@@ -8,7 +8,7 @@ use rondel_core::{
 };
 use rondel_kv::{Content, Context, DeleteOptions, Deleted, GetOptions, Need, PutOptions, Sibling};
 
-/// A stand-in coordinates, hands its copy back and forgets it, and coordinates again.
+/// A fallback coordinates a write, hands off and drops its replica, and coordinates another.
 #[test]
 fn a_stand_in_that_has_handed_back_its_copy_overwrites_nothing_later() {
     with_nodes(31, 4, |nodes| async move {
@@ -109,8 +109,8 @@ fn the_mutant_that_drops_siblings_would_be_noticed() {
     });
 }
 
-/// A client claims to have seen writes that a node has yet to make. They must not be taken for overwritten when it
-/// makes them, and the node goes on writing.
+/// A forged context claims writes that a node has not yet made. They must not count as superseded when the node makes
+/// them, and the node must keep accepting writes.
 #[test]
 fn a_made_up_context_overwrites_nothing_that_is_written_later() {
     with_nodes(38, 3, |nodes| async move {

@@ -15,9 +15,9 @@ use rondel_core::{
 use rondel_kv::{Content, GetOptions, KvVnode, PutOptions};
 use std::{cell::RefCell, collections::BTreeSet, future::Future, time::Duration};
 
-/// Long enough for what is over to be noticed, asked about twice with four minutes in between, and removed.
+/// Long enough for tombstones to be found, checked twice four minutes apart, and collected.
 const REAPED: Duration = Duration::from_secs(400);
-/// Long enough for a node to be missed.
+/// Longer than failure detection takes.
 const MISSED: Duration = Duration::from_secs(12);
 
 /// What a schedule finds, with all rules or with one of them broken.
@@ -55,7 +55,7 @@ async fn holders(clusters: &[Nodes]) -> BTreeSet<u32> {
     holders
 }
 
-/// Everything that any cluster says of `k`, and whoever still has a row of it once that could be gone.
+/// What each cluster returns for `k`, and which nodes still have its row after garbage collection could have run.
 async fn what_is_left(clusters: &[Nodes]) -> Vec<String> {
     let mut left = Vec::new();
     for nodes in clusters {
@@ -217,7 +217,7 @@ fn a_cluster_has_no_say_in_what_it_does_not_get() {
     assert_eq!(found(27, shapes(), None, nothing_of_it_travels), [] as [&str; 0]);
 }
 
-/// A stand-in in the other cluster has an old value for an owner that it can't reach.
+/// A fallback in the other cluster holds an old value for an owner that it cannot reach.
 async fn a_stray_copy_is_over_there(clusters: [Nodes; 2]) -> Vec<String> {
     let [east, west] = &clusters;
     link([east, west], ["west", "east"]).await;
@@ -253,7 +253,7 @@ fn whoever_may_have_something_older_is_asked_over_there() {
 /// The outcome of a run in which both clusters collect the tombstone at the same time, so that none is left with it.
 const BOTH_ASKED: &str = "both clusters have asked";
 
-/// One cluster lets go of a tombstone, and the link is cut before the other one hears that it did.
+/// One cluster collects a tombstone, and the link is cut before the other learns of it.
 async fn letting_go_is_not_heard_of(clusters: [Nodes; 2]) -> Vec<String> {
     let [east, west] = &clusters;
     link([east, west], ["west", "east"]).await;
@@ -288,7 +288,7 @@ fn a_tombstone_that_was_left_somewhere_goes_later() {
 async fn data_goes_one_way([east, west]: [Nodes; 2]) -> Vec<String> {
     link_for([&east, &west], ["west", "east"], LinkWay::Gives).await;
     put(&east, 0, "k", "older").await;
-    // It remembers the first write, until nobody needs that any more.
+    // It keeps the history of the first write until no cluster needs it.
     let client = east.client(1).await;
     let context = client.get(&bucket(), b"k", GetOptions::default()).await.unwrap().unwrap().context;
     let replace = PutOptions { context, ..PutOptions::default() };

@@ -18,13 +18,13 @@ use rondel_kv::{Content, DeleteOptions, GetOptions, KvVnode, PutOptions};
 use std::{cell::RefCell, collections::BTreeSet, future::Future, time::Duration};
 
 const REAP_AFTER: Duration = Duration::from_secs(60);
-/// Between the two times that everybody is asked.
+/// The pause between the two checks of tombstone garbage collection.
 const PAUSE: Duration = Duration::from_secs(20);
-/// Within this time it is noticed that something is over.
+/// The time within which a collectable tombstone is found.
 const NOTICED: Duration = Duration::from_secs(9);
-/// Long enough for what is over to be noticed and removed.
+/// Long enough for tombstone garbage collection.
 const REAPED: Duration = Duration::from_secs(120);
-/// Long enough for a node to be missed.
+/// Longer than failure detection takes.
 const MISSED: Duration = Duration::from_secs(12);
 
 fn set_up(config: &mut NodeConfig) {
@@ -79,7 +79,7 @@ async fn keys_at(nodes: &Nodes, node: u32) -> BTreeSet<Vec<u8>> {
     rows.filter(is_object).map(|row| row.key.to_vec()).collect()
 }
 
-/// Who has no row any more.
+/// The nodes that no longer have the row.
 async fn without(nodes: &Nodes) -> Vec<String> {
     let mut without = Vec::new();
     for node in 0..3 {
@@ -90,7 +90,7 @@ async fn without(nodes: &Nodes) -> Vec<String> {
     without
 }
 
-/// Who has no tombstone any more, half the time before it may go.
+/// The nodes that have dropped a tombstone at half its minimum age.
 async fn a_tombstone_is_young(nodes: Nodes) -> Vec<String> {
     put(&nodes, 0, "k", "a").await;
     delete(&nodes, 1, "k").await;
@@ -104,7 +104,7 @@ fn a_tombstone_stays_until_nothing_older_can_be_on_its_way() {
     assert_eq!(found(3, Some(HealMutant::RemoveYoung), a_tombstone_is_young), ["0", "1", "2"]);
 }
 
-/// The same when everybody has been asked once: what was on its way then may not have arrived.
+/// The same after the first check, when writes that were in flight may not have arrived.
 async fn a_tombstone_was_asked_about(nodes: Nodes) -> Vec<String> {
     put(&nodes, 0, "k", "a").await;
     delete(&nodes, 1, "k").await;
@@ -118,7 +118,8 @@ fn a_tombstone_stays_until_what_was_on_its_way_has_arrived() {
     assert_eq!(found(3, Some(HealMutant::AskTwiceAtOnce), a_tombstone_was_asked_about), ["0", "1", "2"]);
 }
 
-/// A stand-in has an old value for an owner, and can't reach that one, or nobody, while the key is deleted.
+/// A fallback holds an old value for an owner, and is cut off from that owner or from all nodes while the key is
+/// deleted.
 async fn a_stand_in_is_cut_off(nodes: Nodes, from_all: bool) -> Vec<String> {
     let owners = nodes.owners_of(position_of(&[bucket().kind(), bucket().name(), b"k"]));
     let away = owners[0];
@@ -182,7 +183,7 @@ fn what_was_written_meanwhile_stays() {
     assert_ne!(found(3, Some(HealMutant::RemoveUncompared), keys_are_written_as_they_go), [] as [&str; 0]);
 }
 
-/// A row is lost on a disk. Gives who lacks it a minute later.
+/// A disk loses a row. Returns the nodes that lack it a minute later.
 async fn a_disk_forgets_a_row(nodes: Nodes) -> Vec<String> {
     put(&nodes, 0, "k", "a").await;
     nodes.come_to_rest().await;
@@ -289,8 +290,8 @@ fn clocks_that_are_ahead_for_a_while_delete_nothing_for_good() {
     assert_eq!(found(3, None, schedule), ["a"]);
 }
 
-/// An owner was away for longer than deletes are remembered, and believes an earlier calendar than the others. What
-/// they let go of without it would come back from there.
+/// An owner was down for longer than tombstones are kept, and its clock is behind. It would resurrect what the others
+/// collect without it.
 #[test]
 fn owners_let_go_together_of_what_expired_while_one_was_away() {
     let schedule = async |nodes: Nodes| {
@@ -318,7 +319,7 @@ fn owners_let_go_together_of_what_expired_while_one_was_away() {
     assert_eq!(found(3, None, schedule), ["0", "1", "2"], "all go, and at one time");
 }
 
-/// The same, but the node ends while it waits for somebody to compare with.
+/// The same, but the node stops while its stale replica check waits for a peer.
 async fn an_old_copy_is_interrupted(nodes: Nodes) -> Vec<String> {
     put(&nodes, 0, "gone", "a").await;
     nodes.come_to_rest().await;
@@ -346,7 +347,7 @@ fn an_old_copy_that_is_interrupted_begins_again() {
     assert_eq!(found(3, Some(HealMutant::PassAtOnce), an_old_copy_is_interrupted), ["a"]);
 }
 
-/// Two of three disks are put back to before a key was deleted. Neither can say what has become of it, and each would wait for
+/// Two of three disks are rolled back to before a delete. Neither node knows the key's fate, and each would wait for
 /// the other.
 async fn two_disks_are_put_back(nodes: Nodes) -> Vec<String> {
     put(&nodes, 0, "gone", "a").await;

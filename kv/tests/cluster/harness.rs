@@ -135,7 +135,7 @@ impl Nodes {
         Client::new(&cluster, config)
     }
 
-    /// Waits until all nodes see each other and have handed back what they keep for others.
+    /// Waits until all nodes see each other and have delivered their hints.
     pub(crate) async fn come_to_rest(&self) {
         self.settle().await.unwrap();
     }
@@ -145,7 +145,7 @@ pub(crate) fn bucket() -> Bucket {
     Bucket::new("b").unwrap()
 }
 
-/// Writes a text for somebody who has read `read`.
+/// Writes a text with the causal context of `read`.
 pub(crate) async fn put(client: &Client, text: &str, read: Option<&Fetched>) -> Result<Stored, PutError> {
     let context = read.map(|read| read.context.clone()).unwrap_or_default();
     let options = PutOptions { context, ..PutOptions::default() };
@@ -164,7 +164,7 @@ pub(crate) async fn all_texts(nodes: &Nodes) -> Vec<String> {
     texts(read.as_ref())
 }
 
-/// What a node holds by itself: whatever the others hold, nobody is asked.
+/// A node's local values, without asking other replicas.
 pub(crate) async fn alone_texts(nodes: &Nodes, node: u32) -> Vec<String> {
     let rows = nodes.rows(node).await.unwrap();
     let item = rows.into_iter().filter(|row| row.key.ends_with(b"k")).find_map(|row| match row.kind {

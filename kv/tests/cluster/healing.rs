@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Long enough for two rounds in which a difference is seen, and for fetching what is missing.
 const COMPARED: Duration = Duration::from_secs(60);
 const REAP_AFTER: Duration = Duration::from_secs(60);
-/// Long enough for what is over to be noticed and removed.
+/// Long enough for tombstone garbage collection.
 const REAPED: Duration = Duration::from_secs(120);
 
 fn exchanging(config: &mut NodeConfig) {
@@ -101,7 +101,7 @@ fn what_is_deleted_or_has_expired_leaves_nothing_behind() {
     });
 }
 
-/// It has the object, and not the delete. Nothing may be forgotten before it has.
+/// The node has the object but not the delete, so the tombstone must be kept until it has both.
 #[test]
 fn a_member_that_is_away_keeps_what_was_deleted_from_being_forgotten() {
     with_config(303, 4, reaping, |nodes| async move {
@@ -136,7 +136,7 @@ fn position() -> rondel_core::ring::Position {
     rondel_core::ring::position_of(&[bucket.kind(), bucket.name(), b"k"])
 }
 
-/// Puts the disk of node 2 back to a time before a delete that everybody has forgotten since. The node does not run.
+/// Rolls node 2's disk back to before a delete whose tombstone has been collected. The node stays stopped.
 async fn put_a_disk_back(nodes: &Nodes) {
     put(&nodes.client(0).await, "a", None).await.unwrap();
     let options = PutOptions::default();
@@ -153,7 +153,7 @@ async fn put_a_disk_back(nodes: &Nodes) {
     nodes.control().disk(2).restore(&image);
 }
 
-/// What each member has set aside, sorted.
+/// Each member's quarantined keys, sorted.
 async fn set_aside(nodes: &Nodes) -> Vec<u64> {
     let mut aside: Vec<u64> = nodes.node(0).await.set_aside().await.into_values().collect();
     aside.sort_unstable();
@@ -173,7 +173,7 @@ async fn assert_nothing_is_back(nodes: &Nodes) {
 fn an_old_copy_of_a_disk_brings_back_nothing_that_was_deleted() {
     with_config(305, 3, reaping, |nodes| async move {
         put_a_disk_back(&nodes).await;
-        // Nobody remembers how far its store had got.
+        // No peer remembers the store's last position.
         for node in 0..2 {
             nodes.restart(node);
         }
@@ -183,7 +183,7 @@ fn an_old_copy_of_a_disk_brings_back_nothing_that_was_deleted() {
         }
         assert_nothing_is_back(&nodes).await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 1]);
-        // It was written after all, says its owner.
+        // The operator restores the quarantined row.
         nodes.node(0).await.restore_set_aside().await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 0]);
         nodes.control().sleep(COMPARED).await;
@@ -208,7 +208,7 @@ fn what_was_set_aside_can_be_forgotten() {
     });
 }
 
-/// Nobody can tell it that its disk is old until it serves. The next removal does.
+/// No peer can tell the node that its disk is stale before it serves. The next garbage collection does.
 #[test]
 fn an_old_copy_that_hears_of_it_late_withdraws_and_is_compared_then() {
     with_config(308, 3, reaping, |nodes| async move {
@@ -232,7 +232,7 @@ fn an_old_copy_that_hears_of_it_late_withdraws_and_is_compared_then() {
     });
 }
 
-/// Whether a copy of a disk is old is a matter of what it took part in, not of what any clock says.
+/// A disk is stale if it missed a garbage collection, regardless of any clock.
 #[test]
 fn a_clock_that_is_ahead_keeps_no_node_out() {
     with_config(306, 4, reaping, |nodes| async move {
@@ -244,7 +244,7 @@ fn a_clock_that_is_ahead_keeps_no_node_out() {
         for node in 0..4 {
             assert_eq!(items(&nodes, node).await.len(), 0);
         }
-        // A stand-in keeps what the one that is away has missed.
+        // A fallback stores hints for the node that is down.
         nodes.kill(0);
         nodes.control().sleep(Duration::from_secs(12)).await;
         for number in 0..20 {
@@ -282,7 +282,7 @@ fn a_key_that_outlives_many_restarts_does_not_remember_them_for_ever() {
         assert_eq!(texts(now.as_ref()), ["17"]);
         assert!(items(&nodes, 0).await[0].1.len() + 16 * 20 < long);
         assert!(context_bytes(&now) + 16 * 8 < context_bytes(&stale));
-        // Who has read it before still replaces what it has read.
+        // A context that was read before the pruning still replaces what it had seen.
         put(&nodes.client(0).await, "last", stale.as_ref()).await.unwrap();
         assert_eq!(alone_texts(&nodes, 0).await, ["last"]);
     });

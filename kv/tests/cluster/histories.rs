@@ -10,7 +10,7 @@ use rondel_core::{
 use std::{cell::RefCell, future::Future, time::Duration};
 
 const REAP_AFTER: Duration = Duration::from_secs(60);
-/// Long enough for a node to be missed.
+/// Longer than failure detection takes.
 const MISSED: Duration = Duration::from_secs(12);
 /// More than a vector may have for long.
 const RESTARTS: u32 = 20;
@@ -26,7 +26,7 @@ fn with<F: Future<Output = ()>>(nodes: u32, broken: Option<HealMutant>, test: im
     with_all(321, Shape::of(nodes), mutants, set_up, test);
 }
 
-/// Reads the key and writes it; gives how many bytes it takes to say what has been read.
+/// Reads and rewrites the key, and returns the size of the causal context.
 async fn go_on(nodes: &Nodes, by: u32, text: &str) -> usize {
     let client = nodes.client(by).await;
     let seen = read(nodes, &client).await;
@@ -34,7 +34,7 @@ async fn go_on(nodes: &Nodes, by: u32, text: &str) -> usize {
     seen.map_or(0, |read| read.context.to_bytes().len())
 }
 
-/// Whoever coordinates a write has started anew since the last one.
+/// Restarts the coordinator before each write.
 async fn go_on_through_restarts(nodes: &Nodes, these: &[u32]) {
     for number in 0..RESTARTS {
         these.iter().for_each(|node| nodes.restart(*node));
@@ -66,13 +66,13 @@ fn a_key_that_is_written_all_the_time_forgets_who_wrote_it_long_ago() {
     });
 }
 
-/// A stand-in has an old value, and is cut off while the key is written again and again.
+/// A fallback holds an old value, and is cut off while the key is rewritten repeatedly.
 async fn a_stand_in_is_cut_off(nodes: Nodes) -> Vec<String> {
     let owners = nodes.owners_of(position_of(&[bucket().kind(), bucket().name(), b"k"]));
     nodes.kill(owners[0]);
     nodes.control().sleep(MISSED).await;
     go_on(&nodes, owners[1], "old").await;
-    // Two owners are enough for an answer: the copy of the stand-in may still be on its way.
+    // Two owners form a quorum, so the write to the fallback may still be in flight.
     nodes.control().sleep(MISSED).await;
     let mut keeper = None;
     for node in (0..5).filter(|node| !owners.contains(node)) {

@@ -192,8 +192,8 @@ fn what_is_acknowledged_is_found_though_an_owner_has_not_heard_of_it_yet() {
     });
 }
 
-/// The log goes, and with it the items of rows whose entries are in the tables. What comes back from the others replaces rows
-/// that can't be read, so nobody can say which entries they had.
+/// The log is lost, and with it the items of rows whose index entries are in the data files. The rebuilt rows replace
+/// unreadable ones, whose entries are unknown.
 #[test]
 fn entries_whose_items_were_lost_are_not_found_once_newer_ones_have_come_back() {
     with_nodes(54, 3, |nodes| async move {
@@ -230,7 +230,7 @@ fn entries_whose_items_were_lost_are_not_found_once_newer_ones_have_come_back() 
     });
 }
 
-/// What an owner had not got yet of the writes of a node that ends and is back at once, nobody remembers.
+/// A node restarts immediately, and no hint records the writes that it had not yet delivered to an owner.
 #[test]
 fn a_listing_has_what_was_on_its_way_when_its_coordinator_was_restarted() {
     with_nodes(227, 3, |nodes| async move {

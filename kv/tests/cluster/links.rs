@@ -56,7 +56,7 @@ impl Carries for Objects {
     }
 }
 
-/// Has a node keep its links, as each start of a program does.
+/// Starts a node's links, as a server does at startup.
 pub(crate) async fn keep(nodes: &Nodes, node: u32) {
     let carries = Objects(nodes.client(node).await);
     nodes.node(node).await.keep_links(Arc::new(carries));
@@ -155,7 +155,7 @@ fn a_write_does_not_wait_for_the_next_comparison() {
             put(east, key % 3, &format!("east {key}"), "e").await;
             put(west, FAR + key % 2, &format!("west {key}"), "w").await;
         }
-        // Cells that differ are looked at a second time after two seconds.
+        // Differing hash tree leaves are compared again after two seconds.
         east.control().sleep(Duration::from_secs(1)).await;
         for key in 0..KEYS {
             assert_eq!(texts(west, FAR, &format!("east {key}")).await, ["e"], "{key}");
@@ -280,8 +280,8 @@ fn what_belongs_to_a_lost_node_alone_does_not_hold_up_the_rest() {
     });
 }
 
-/// Where data goes one way, what was deleted at the end of it differs for ever, and comes along whenever something near
-/// it is written.
+/// With one-way replication, a key deleted at the destination differs permanently, and is sent again whenever a nearby
+/// key is written.
 #[test]
 fn what_was_deleted_at_the_end_of_a_link_does_not_count_as_copied_again() {
     with_clusters(16, shapes(), Mutants::default(), set_up, |clusters| async move {

@@ -6,7 +6,7 @@ use rondel_core::ring::{Position, position_of};
 use rondel_kv::{GetError, GetOptions, RequestError, Requirement};
 use std::time::Duration;
 
-/// Longer than it takes to give up a node that is not heard.
+/// Longer than failure detection takes.
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 fn position() -> Position {
@@ -26,7 +26,7 @@ async fn leave_one_owner(nodes: &Nodes) -> (u32, u32) {
     (last, outsider)
 }
 
-/// The stand-ins for the others have nothing of what was there before, and say so first.
+/// The fallbacks have no earlier data, and respond first.
 #[test]
 fn what_a_slow_owner_has_is_found() {
     with_nodes(81, 5, |nodes| async move {
@@ -47,7 +47,7 @@ fn without_its_owners_nobody_says_of_a_key_that_it_is_not_there() {
     with_nodes(82, 5, |nodes| async move {
         let (owner, outsider) = leave_one_owner(&nodes).await;
         let client = nodes.client(outsider).await;
-        // Nobody has seen yet that it is down.
+        // The failure is not yet detected.
         nodes.kill(owner);
         for _ in 0..2 {
             let read = client.get(&bucket(), b"k", GetOptions::default()).await;
@@ -59,7 +59,7 @@ fn without_its_owners_nobody_says_of_a_key_that_it_is_not_there() {
             );
             assert!(error.to_string().contains("is down"), "{error}");
         }
-        // What is written now is kept by those who stand in, and found there.
+        // Fallbacks store new writes, and reads find them there.
         put(&client, "b", None).await.unwrap();
         assert_eq!(texts(get(&client).await.as_ref()), ["b"]);
     });
@@ -77,7 +77,7 @@ fn a_key_that_is_not_there_is_missing_while_one_owner_says_so() {
     });
 }
 
-/// A write that was sent to the dead waits until they are given up, and is done then; none is refused meanwhile.
+/// A write to dead owners waits until they are marked down, and then succeeds. None is refused meanwhile.
 #[test]
 fn the_last_of_three_takes_writes_as_soon_as_the_others_are_given_up() {
     for seed in 84..94 {
@@ -96,8 +96,8 @@ fn the_last_of_three_takes_writes_as_soon_as_the_others_are_given_up() {
     }
 }
 
-/// A node was cut off, and has taken x alone. One member reaches it again; to the owners of x it is down for a moment longer,
-/// so they name nobody who keeps anything for them.
+/// An isolated node has accepted x alone. One member reaches it again while the owners of x still mark it as down, so
+/// they report no holder of hints.
 async fn read_by_the_first_who_sees_it(nodes: &Nodes, before: Option<&str>) -> Vec<String> {
     let [back, reader] = nodes.outsiders_of(position())[..] else {
         unreachable!("three of five own the key")

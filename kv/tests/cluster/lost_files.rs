@@ -12,7 +12,7 @@ use rondel_kv::{
 use std::{path::Path, time::Duration};
 
 pub(crate) const KEYS: u32 = 60;
-/// Longer than it takes to give up a node that is not heard.
+/// Longer than failure detection takes.
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 pub(crate) fn key(number: u32) -> String {
@@ -49,7 +49,7 @@ pub(crate) async fn read_one(client: &Client, number: u32) -> Result<Option<Fetc
     client.get(&bucket(), key(number).as_bytes(), one).await
 }
 
-/// Ends a node in order, so that all that it has is in its tables; and once more, so that its log has it no more.
+/// Stops a node cleanly to flush it, and once more so that the rows leave its log.
 pub(crate) async fn stop(nodes: &Nodes, node: u32) {
     nodes.node(node).await.shutdown().await;
     nodes.restart(node);
@@ -99,7 +99,7 @@ pub(crate) async fn assert_has_alone(nodes: &Nodes, node: u32, expected: impl Fn
     }
 }
 
-/// A store that takes its time with refilling.
+/// A store that rebuilds slowly.
 pub(crate) fn slow(refill_bytes_per_s: u64) -> impl Fn(&mut StoreConfig) + Send + Sync {
     move |config| config.refill_bytes_per_s = refill_bytes_per_s
 }
@@ -127,7 +127,7 @@ fn a_file_that_is_lost_comes_back_from_the_other_owners() {
     }
 }
 
-/// How many keys a node that has lost a file, and hears nobody, calls absent; and how many it does not tell of.
+/// For an isolated node that has lost a file, counts the keys that read as absent and the reads that fail.
 fn alone(mutants: Mutants) -> (usize, usize) {
     let mut answers = (0, 0);
     with_mutants(62, 3, mutants, |nodes| async {
@@ -163,8 +163,8 @@ fn what_is_absent_in_a_gap_is_unknown() {
     assert!(absent > 10, "{absent}");
 }
 
-/// Two owners have the deletes. One loses the file with them, the other one dies, and the third was away: it has the deleted
-/// keys still, and may not list them for the others.
+/// Two owners have the deletes. One loses that file, and the other dies. The third was down and still has the deleted
+/// keys, which it must not list.
 #[test]
 fn who_was_away_does_not_tell_for_an_owner_that_has_lost_its_rows() {
     with_stores(67, 3, Mutants::default(), slow(200), |nodes| async move {
@@ -226,7 +226,7 @@ fn a_restart_goes_on_filling_where_it_was() {
     });
 }
 
-/// One owner knows alone what was acknowledged by it and by the one that has lost it: until it is back nothing is filled.
+/// Only one owner still has what it acknowledged together with the damaged node, so the rebuild waits for it.
 #[test]
 fn an_owner_that_is_down_is_waited_for() {
     with_mutants(65, 3, Mutants::default(), |nodes| async move {
@@ -249,8 +249,8 @@ fn an_owner_that_is_down_is_waited_for() {
     });
 }
 
-/// What the owner that has lost a file gets back first is older than what it had acknowledged. Whoever asks for two owners
-/// is not answered by it and by the one that was away.
+/// The first replica that a damaged owner gets back is older than what it had acknowledged. That owner and the one that
+/// was down must not satisfy PR = 2.
 #[test]
 fn a_read_of_owners_does_not_count_one_that_has_lost_rows() {
     with_stores(70, 3, Mutants::default(), slow(1), |nodes| async move {
@@ -360,7 +360,7 @@ fn a_node_that_has_lost_every_file_stays_out() {
     }
 }
 
-/// Nobody reads the row but the scrubber.
+/// Only the scrubber reads the row.
 #[test]
 fn a_row_that_rots_unread_is_found_and_filled() {
     let diligent = |config: &mut StoreConfig| config.scrub_pause = Duration::from_secs(60);
@@ -395,7 +395,7 @@ fn many_rows_that_rot_come_back_together() {
     });
 }
 
-/// The row is read before it rots, and stays in memory: nobody would notice before it has left it.
+/// The row is cached before it becomes corrupt on disk, which reads would not notice until it is evicted.
 #[test]
 fn a_row_that_rots_while_memory_has_it_is_written_anew() {
     let forgetful = |config: &mut StoreConfig| {
@@ -420,8 +420,8 @@ fn a_row_that_rots_while_memory_has_it_is_written_anew() {
     });
 }
 
-/// A file of the log goes that no start reads, and with it the values of rows whose keys are in the tables: the node that
-/// has lost it and hears nobody calls none of them absent, and gets all of them back from the others.
+/// A log segment that no start reads is lost, with the values of rows whose keys are in the data files. The isolated
+/// node reports none of them as absent, and rebuilds all from the others.
 #[test]
 fn values_that_are_lost_with_a_file_of_the_log_are_unknown_until_they_have_come_back() {
     for how in Spoil::ALL {
@@ -456,8 +456,8 @@ fn values_that_are_lost_with_a_file_of_the_log_are_unknown_until_they_have_come_
     }
 }
 
-/// What is in the log of a node that was killed is nowhere else on it. It had acknowledged all of it, and calls nothing
-/// absent before it has come back.
+/// A killed node's log holds its only copy of acknowledged writes. After losing it, the node reports nothing as absent
+/// until it has rebuilt them.
 #[test]
 fn what_is_lost_with_the_log_comes_back_from_the_other_owners() {
     // Of a segment that still grows, the first half looks like one whose newest writes were cut off by the power.
@@ -495,8 +495,8 @@ fn is_of_store(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == "store")
 }
 
-/// Two owners have x, and the third has missed it. x rots on one of the two, and what comes there next is a write of
-/// somebody who has not read x, through the third.
+/// Two owners have x, and the third has missed it. x becomes corrupt on one of the two, which then receives a
+/// concurrent write through the third.
 #[test]
 fn a_damaged_row_is_not_whole_again_with_the_first_copy_that_comes() {
     let forgetful = |config: &mut StoreConfig| (config.cache_bytes, config.page_cache_bytes) = (0, 0);
@@ -517,7 +517,7 @@ fn a_damaged_row_is_not_whole_again_with_the_first_copy_that_comes() {
         start(&nodes, 1).await;
         nodes.come_to_rest().await;
         nodes.control().sleep(GIVEN_UP).await;
-        // Nobody has read it meanwhile.
+        // No read has repaired it meanwhile.
         assert_eq!(alone_texts(&nodes, 0).await, ["later", first]);
         assert_eq!(nodes.running(0).unwrap().status().store.stats.damaged_rows, 0);
     });

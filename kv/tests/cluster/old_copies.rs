@@ -9,7 +9,7 @@ use crate::{
 use rondel_core::{mutant::Mutants, testing::DiskImage};
 use std::time::Duration;
 
-/// Longer than it takes until the others have heard how far a store has got, or that a node is down.
+/// Longer than the peers need to learn a store's position, or to detect a failure.
 const HEARD: Duration = Duration::from_secs(12);
 
 /// Writes everything once more, which the image does not have, and starts the node with the image.
@@ -43,7 +43,7 @@ fn a_copy_of_a_running_node_is_filled_from_the_others() {
     });
 }
 
-/// A later run of it is known: whether that still runs, nobody can tell, until the node is started once more.
+/// The peers know a later run of the node, and cannot tell whether it still runs until the node is started again.
 #[test]
 fn a_copy_of_a_stopped_node_stays_out_once_and_is_filled_then() {
     with_stores(92, 3, Mutants::default(), slow(2_000), |nodes| async move {
@@ -103,7 +103,7 @@ fn a_restart_alone_makes_nobody_doubt_a_store() {
     });
 }
 
-/// The disk took what it was told to sync, and has lost some of it since: so much its errors may mean.
+/// An I/O error may mean that the disk has lost data that it had synced.
 #[test]
 fn a_store_that_stopped_with_its_disk_is_filled_from_the_others() {
     with_stores(95, 3, Mutants::default(), slow(2_000), |nodes| async move {
@@ -141,7 +141,7 @@ fn a_copy_that_the_others_have_met_is_filled_all_the_same() {
     }
 }
 
-/// Nobody has been running since the store had more.
+/// All nodes have been stopped since the store had the newer data.
 #[test]
 fn a_copy_is_recognised_after_all_nodes_were_restarted() {
     with_stores(102, 3, Mutants::default(), slow(2_000), |nodes| async move {
@@ -151,7 +151,7 @@ fn a_copy_is_recognised_after_all_nodes_were_restarted() {
         for number in 0..KEYS {
             write(&client, number, "later").await;
         }
-        // What is known of each other is written once a minute.
+        // Nodes persist what they know about their peers once a minute.
         nodes.control().sleep(Duration::from_secs(70)).await;
         (0..3).for_each(|node| nodes.kill(node));
         nodes.control().disk(0).restore(&image);

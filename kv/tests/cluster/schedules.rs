@@ -16,7 +16,7 @@ use rondel_core::{
 use rondel_kv::{Condition, Content, GetOptions, ListOptions, Need, PutError, PutOptions, RequestError};
 use std::{cell::Cell, time::Duration};
 
-/// Longer than it takes to give up a node that is not heard.
+/// Longer than failure detection takes.
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 /// What a schedule leaves, with all rules and with one of them broken.
@@ -38,7 +38,7 @@ fn position() -> Position {
     position_of(&[bucket.kind(), bucket.name(), b"k"])
 }
 
-/// Lets a node write alone, as a stand-in for everybody else.
+/// Lets an isolated node write, as the fallback for all owners.
 async fn write_alone(nodes: &Nodes, node: u32, text: &str) {
     nodes.isolate(node);
     nodes.control().sleep(GIVEN_UP).await;
@@ -46,7 +46,8 @@ async fn write_alone(nodes: &Nodes, node: u32, text: &str) {
     nodes.heal();
 }
 
-/// The node coordinates, hands its copy back, forgets it, and coordinates again: its new dot must not claim the old one.
+/// The node coordinates a write, hands off and drops its replica, and coordinates another. The new dot must not cover
+/// the old one.
 async fn a_stand_in_drains_and_writes_blindly(nodes: Nodes) -> Vec<String> {
     let outsider = nodes.outsiders_of(position())[0];
     for text in ["a", "b"] {
@@ -68,8 +69,8 @@ fn mine_goes_with_its_row() {
     assert_eq!((kept, broken), (vec!["a".into(), "b".into()], vec!["b".into()]));
 }
 
-/// The power goes after the item was sent to the others and before it was synced here: what the others acknowledged is
-/// nothing that this store remembers.
+/// Power fails after the item was sent but before the local sync, so the others have acknowledged a write that this
+/// store has lost.
 #[test]
 fn a_store_that_was_opened_anew_has_an_incarnation_of_its_own() {
     let [kept, broken] = outcomes(3, Mutant::KeepIncarnation, |nodes| async move {
@@ -80,7 +81,7 @@ fn a_store_that_was_opened_anew_has_an_incarnation_of_its_own() {
         nodes.control().sleep(GIVEN_UP).await;
         nodes.isolate(0);
         nodes.start(0);
-        // Nobody has told it yet of what it has lost.
+        // The node has not yet learned what it lost.
         let client = nodes.client(0).await;
         nodes.control().sleep(GIVEN_UP).await;
         put(&client, "b", None).await.unwrap();
@@ -129,8 +130,8 @@ fn what_a_client_has_seen_is_superseded_where_the_coordinator_has_not_seen_it() 
     });
 }
 
-/// All nodes have just begun, and their disks are slow: whoever writes owes the others something all the time. That a key is
-/// not there can be said all the same.
+/// In a new cluster with slow disks, every coordinator always has undelivered writes. Reads must still be able to
+/// return "not found".
 fn a_young_cluster_under_load_says_of_a_key_that_it_is_not_there(seed: u64, count: u32) {
     with_mutants(seed, count, Mutants::default(), |nodes| async move {
         for node in nodes.nodes() {
@@ -164,13 +165,13 @@ fn a_young_cluster_under_load_says_of_a_key_that_it_is_not_there(seed: u64, coun
     });
 }
 
-/// The owners are the only ones that owe anybody anything.
+/// Only the owners hold hints.
 #[test]
 fn owners_that_owe_each_other_writes_can_say_of_a_key_that_it_is_not_there() {
     a_young_cluster_under_load_says_of_a_key_that_it_is_not_there(58, 3);
 }
 
-/// Others owe them something, too, and are asked; so are those that do so only then.
+/// Other nodes hold hints too and are asked, including those that acquire hints during the read.
 #[test]
 fn owners_that_others_owe_writes_can_say_of_a_key_that_it_is_not_there() {
     for seed in [58, 5058] {
@@ -178,8 +179,8 @@ fn owners_that_others_owe_writes_can_say_of_a_key_that_it_is_not_there() {
     }
 }
 
-/// A stand-in that is no owner takes a write, and `others`, while everybody else is out of its sight. Then they see each
-/// other again, and the owners have been away not long ago.
+/// A fallback that is no owner accepts a write, and `others`, while it is isolated. The partition then heals, which
+/// leaves the owners possibly stale.
 async fn a_stand_in_owes_the_owners(nodes: &Nodes, stand_in: u32, others: u32) {
     nodes.isolate(stand_in);
     nodes.control().sleep(GIVEN_UP).await;
@@ -189,7 +190,7 @@ async fn a_stand_in_owes_the_owners(nodes: &Nodes, stand_in: u32, others: u32) {
         let (key, content) = (format!("other-{number}"), Content::text("-".repeat(20_000)));
         alone.put(&bucket(), Some(key.as_bytes()), content, PutOptions::default()).await.unwrap();
     }
-    // Its writes are done with: nobody is to be found for them any more.
+    // Its writes are complete, and need no further fallback.
     nodes.control().sleep(GIVEN_UP).await;
     nodes.heal();
     for owner in nodes.owners_of(position()) {
@@ -213,7 +214,8 @@ async fn learn_of_hints(nodes: &Nodes, node: u32, of: NodeId) {
     }
 }
 
-/// What a stand-in may still have for the owners, none of these may deny, not even all together. What it has counts.
+/// Even all owners together must not report "not found" for a key that a fallback may hold. The fallback's value
+/// counts.
 #[test]
 fn owners_do_not_deny_what_a_stand_in_is_known_to_keep_for_them() {
     with_mutants(59, 4, Mutants::default(), |nodes| async move {
@@ -244,9 +246,9 @@ fn owners_do_not_deny_what_a_stand_in_is_known_to_keep_for_them() {
     });
 }
 
-/// The stand-in is long in hearing the question. Meanwhile it has brought the owners what they had not when they were asked,
-/// and has nothing itself any more. An owner that was started while it could not reach the stand-in does not know of it: who
-/// reads does.
+/// The request to the fallback is delayed. Meanwhile the fallback hands the item to the owners, which have already
+/// responded, and drops it. An owner that started while it could not reach the fallback does not know about it, but the
+/// coordinator does.
 #[test]
 fn owners_are_asked_once_more_after_those_that_kept_something_for_them() {
     let waited = Cell::new(0);
@@ -256,7 +258,7 @@ fn owners_are_asked_once_more_after_those_that_kept_something_for_them() {
     assert!(waited.get() > 0, "these are other schedules: nobody had to ask the stand-in");
 }
 
-/// Counts those that had to wait for the stand-in.
+/// Counts the reads that had to wait for the fallback.
 async fn reads_after_a_mend(nodes: Nodes, waited: &Cell<u32>) {
     let [stand_in, reader] = *nodes.outsiders_of(position()) else { panic!("two of five own nothing") };
     let (name, owners) = (nodes.node(stand_in).await.node(), nodes.owners_of(position()));
@@ -287,8 +289,8 @@ async fn reads_after_a_mend(nodes: Nodes, waited: &Cell<u32>) {
     }
 }
 
-/// Two stand-ins keep writes for the owners. The one that has the item dies before it could bring it: the other one, and the
-/// owners, can't say of the key that it is not there.
+/// Two fallbacks hold hints. The one with the item dies before the handoff, so neither the other one nor the owners may
+/// report "not found".
 #[test]
 fn owners_do_not_deny_what_a_stand_in_took_with_it() {
     with_mutants(61, 6, Mutants::default(), |nodes| async move {
@@ -305,7 +307,7 @@ fn owners_do_not_deny_what_a_stand_in_took_with_it() {
             let (key, content) = (format!("other-{number}"), Content::text("-"));
             alone.put(&bucket(), Some(key.as_bytes()), content, PutOptions::default()).await.unwrap();
         }
-        // Their writes are done with: nobody is to be found for them any more.
+        // Their writes are complete, and need no further fallback.
         nodes.control().sleep(GIVEN_UP).await;
         nodes.heal();
         for owner in &owners {
@@ -333,8 +335,8 @@ fn owners_do_not_deny_what_a_stand_in_took_with_it() {
     });
 }
 
-/// An owner was away, and most of what it missed was kept by one that dies while it hands it over. What that one kept for it
-/// alone, the third owner has: so every key is read, and that there is none can be said.
+/// An owner was down, and the node with most of its hints dies during the handoff. The third owner has those writes, so
+/// every key is readable and "not found" is a valid answer.
 #[test]
 fn what_a_dead_owner_kept_for_another_alone_the_third_one_tells() {
     with_mutants(62, 3, Mutants::default(), |nodes| async move {
@@ -366,8 +368,8 @@ fn what_a_dead_owner_kept_for_another_alone_the_third_one_tells() {
     });
 }
 
-/// A write is acknowledged by its coordinator and by a stand-in, and on its way to the third owner when the coordinator
-/// dies. Then the stand-in dies, too, which had told whom it keeps something for: nobody can say that there is nothing.
+/// A coordinator and a fallback acknowledge a write, and the coordinator dies before it reaches the third owner. The
+/// fallback announces its hints and dies too. No read may then return "not found".
 #[test]
 fn what_two_dead_nodes_had_is_not_denied_by_an_owner_that_it_was_on_its_way_to() {
     // So few partitions that no other has both of them as owners: else listings would be refused anyway.
@@ -418,7 +420,7 @@ fn a_row_that_rots_is_not_written_on_until_it_is_filled() {
     });
 }
 
-/// The item rots on the only node that has a hint for it. Its place gets what the others have.
+/// The item becomes corrupt on the only node with a hint for it. The hint's target gets the other replicas' item.
 #[test]
 fn a_hint_whose_item_rots_is_not_kept_for_ever() {
     with_mutants(54, 3, Mutants::default(), |nodes| async move {
@@ -439,7 +441,8 @@ fn a_hint_whose_item_rots_is_not_kept_for_ever() {
     });
 }
 
-/// A stray copy rots while it waits for an owner to return: it goes once all owners are there, as a sound one does.
+/// A stray replica becomes corrupt while it waits for an owner. Like an intact one, it is removed once all owners are
+/// up.
 #[test]
 fn a_stray_copy_that_rots_is_not_kept_for_ever() {
     with_mutants(55, 4, Mutants::default(), |nodes| async move {
@@ -462,8 +465,7 @@ async fn until_it_answers(nodes: &Nodes, node: u32) {
     }
 }
 
-/// Lets what a node's store holds of the key rot. No start reads it from the log any more, and its memory is that of a new
-/// process.
+/// Corrupts the key's row on a node, so that neither the log nor a cache has an intact copy.
 async fn rot(nodes: &Nodes, node: u32) {
     nodes.restart(node);
     nodes.client(node).await;
@@ -504,8 +506,8 @@ fn a_hint_stays_while_its_owner_has_not_made_its_item_durable() {
     assert_eq!((kept, broken), (vec!["a".into()], vec![]));
 }
 
-/// A node that owns no slot wrote alone; then one owner is down, and it must not forget its copy before that one has it:
-/// when that one comes, the others may be down.
+/// A fallback wrote alone, and one owner is down. The fallback must keep its replica until that owner has it, since the
+/// others may be down when it returns.
 #[test]
 fn a_stray_copy_stays_until_every_owner_has_it() {
     let [kept, broken] = outcomes(4, Mutant::DropStrayUnlicensed, |nodes| async move {
@@ -566,7 +568,7 @@ fn a_refusal_after_a_coordinator_was_lost_does_not_say_that_nothing_was_done() {
     with_mutants(52, 4, Mutants::default(), |nodes| async move {
         let [first, second, ..] = nodes.owners_of(position())[..] else { unreachable!("three own the key") };
         let edge = nodes.outsiders_of(position())[0];
-        // By then everybody has a connection to everybody.
+        // By then all nodes are connected.
         nodes.control().sleep(GIVEN_UP).await;
         for other in nodes.nodes().into_iter().filter(|other| *other != first) {
             nodes.control().net().cut(first, other);

@@ -13,7 +13,7 @@ use std::{
 };
 
 const KEYS: u32 = 40;
-/// Longer than it takes to give up a node that is not heard.
+/// Longer than failure detection takes.
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 async fn client(nodes: &Nodes, node: u32, n_val: u8) -> Client {
@@ -36,7 +36,7 @@ async fn write_all(client: &Client) {
     }
 }
 
-/// Who keeps each key, hints and all.
+/// The nodes that store each key, including fallbacks.
 async fn keepers(nodes: &Nodes) -> BTreeMap<Vec<u8>, BTreeSet<u32>> {
     let mut keepers: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for node in nodes.nodes() {
@@ -48,7 +48,7 @@ async fn keepers(nodes: &Nodes) -> BTreeMap<Vec<u8>, BTreeSet<u32>> {
     keepers
 }
 
-/// A node is down while all is written, and others stand in for it; in the end only owners keep anything.
+/// Fallbacks take the writes for a node that is down. In the end only owners store anything.
 #[test]
 fn whatever_the_shape_all_is_listed_and_ends_with_its_owners() {
     for (seed, nodes, replicas, n_val) in
@@ -61,7 +61,7 @@ fn whatever_the_shape_all_is_listed_and_ends_with_its_owners() {
                 .map(|number| (key(number).into_bytes(), owners(number).into_iter().collect()))
                 .collect();
             nodes.kill(1);
-            // Whoever coordinates a write alone and is lost leaves it unknown.
+            // A write has an unknown outcome if its coordinator is lost with the only replica.
             nodes.control().sleep(GIVEN_UP).await;
             write_all(&client).await;
             nodes.start(1);

@@ -26,7 +26,7 @@ fn what_one_node_wrote_every_node_reads() {
     });
 }
 
-/// The disks of two owners take seconds for a sync, and nobody could stand in for them.
+/// Two owners take seconds to sync, and there is no fallback for them.
 #[test]
 fn a_bucket_type_says_how_many_disks_a_write_waits_for() {
     with_nodes(27, 3, |nodes| async move {
@@ -121,7 +121,7 @@ fn from_one() -> GetOptions {
     GetOptions { r: Some(Need::Count(1)), ..GetOptions::default() }
 }
 
-/// A client that waits only for a moment has its answer before anybody knows that the third replica hears nothing.
+/// A request with a short timeout completes before the third replica is detected as unreachable.
 #[test]
 fn a_write_in_a_hurry_comes_to_a_replica_that_did_not_hear_of_it() {
     with_nodes(26, 3, |nodes| async move {
@@ -173,8 +173,8 @@ fn a_conditional_put_on_a_replica_that_lags_is_refused_by_the_quorum() {
     });
 }
 
-/// A node that hears from the others only that they do not serve yet would be the only one on its list, and a write to
-/// two of three nodes would be acknowledged by itself alone.
+/// A node whose peers are all not yet ready would be alone on its preference list, and would acknowledge a quorum write
+/// by itself.
 #[test]
 fn a_node_takes_requests_only_once_most_members_can_answer_it() {
     with_nodes(27, 3, |nodes| async move {

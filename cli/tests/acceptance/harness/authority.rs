@@ -23,7 +23,7 @@ impl Authority {
         Self { certificate, issuer: Issuer::new(params, key) }
     }
 
-    /// By which clients know those whom it has issued certificates.
+    /// The CA certificate in PEM format.
     pub(crate) fn pem(&self) -> String {
         self.certificate.pem()
     }

@@ -3,8 +3,7 @@
 use std::{fs, path::PathBuf, process::Command};
 use tempfile::TempDir;
 
-/// Stands before the system's own function in processes that load it: the clock of each is off by the seconds that the file
-/// with its number says.
+/// A preloaded library that shifts each process's clock by the seconds in the file named after its process id.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>

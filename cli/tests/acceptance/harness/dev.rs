@@ -112,8 +112,8 @@ impl Dev {
         self.start_again();
     }
 
-    /// The same, with a file system of its own for one of the nodes, which has these options of tmpfs. Gives where others
-    /// than the cluster find it; none, with a word about it, if this user may not have one, and then nothing is started.
+    /// Like `start_again`, with a tmpfs with these options for one node. Returns its path for other processes. If this
+    /// user may not mount it, reports a skipped test, starts nothing and returns `None`.
     #[track_caller]
     pub(crate) fn start_again_in_room(&mut self, name: &str, options: &str) -> Option<PathBuf> {
         on_own_file_system(&mut Command::new("true"), &self.data(name), options)?;
@@ -234,7 +234,7 @@ impl Dev {
         status(["--admin", &self.address(name, "admin")])
     }
 
-    /// Waits until every node says that all are up, that none lacks anything, and that no hint waits.
+    /// Waits until every node reports all members up, nothing missing, and no pending hints.
     #[track_caller]
     pub(crate) fn settle(&self) {
         let whole = |status: Value| {

@@ -42,10 +42,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_mins(2);
 const ADMIN_TIMEOUT_S: &str = "30";
 /// Shortens the waits that follow from the longest request deadline, such as those of tombstone garbage collection.
 pub(crate) const SHORT_DEADLINES: &str = "cluster.deadline_max_s=10";
-/// Between two looks at something that is awaited.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What `probe` finds, as soon as it finds something.
+/// Polls `probe` until it returns a value.
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     match look_for(probe) {
@@ -54,7 +54,7 @@ pub(crate) fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The same, or nothing after a long time.
+/// Like `eventually`, but returns `None` on timeout.
 #[expect(clippy::disallowed_methods, reason = "real processes take real time")]
 pub(crate) fn look_for<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let give_up = Instant::now() + PATIENCE;
@@ -182,8 +182,8 @@ pub(crate) fn rondel<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) ->
     Running::spawn(Command::new(RONDEL).args(arguments)).ended()
 }
 
-/// The cluster as the nodes that these flags name tell it, as soon as one of them does: a busy machine may keep one
-/// waiting for longer than the command waits.
+/// The cluster status from the nodes that these flags name. Retries, since a busy machine may exceed the command's
+/// timeout.
 #[track_caller]
 fn status<S: AsRef<OsStr>>(flags: impl IntoIterator<Item = S>) -> Value {
     let mut command = Command::new(RONDEL);
@@ -222,7 +222,7 @@ pub(crate) fn send(pid: u32, signal: Signal) {
     let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal);
 }
 
-/// Where a node could take its peers' messages and bulk data: two addresses that nobody uses.
+/// Two free addresses, for a node's cluster and bulk listeners.
 pub(crate) fn free_addresses() -> [String; 2] {
     let base = free_ports(2);
     [0, 1].map(|offset| format!("127.0.0.1:{}", base + offset))

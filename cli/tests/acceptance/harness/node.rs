@@ -79,7 +79,7 @@ impl Node {
         super::status(["--admin", &self.admin])
     }
 
-    /// What it tells Prometheus.
+    /// Its Prometheus metrics.
     pub(crate) fn metrics(&self) -> String {
         let mut connection = TcpStream::connect(&self.admin).unwrap();
         connection.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -28,7 +28,8 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// One that holds what a folder holds; none, with a word about it, if it could not do here all that it is for.
+    /// Creates a volume with a directory's contents. Returns `None` and reports a skipped test if this system lacks the
+    /// support.
     pub(crate) fn of(folder: &Path, image: PathBuf) -> Option<Self> {
         if let Err(why) = Self::is_possible() {
             skipped_without_mounts(&format!("no disk can be mounted, fail and be repaired here: {why}"));
@@ -37,7 +38,7 @@ impl Volume {
         Some(Self::made(folder, image, IMAGE_BYTES).unwrap())
     }
 
-    /// Does with an image of its own all that a test may do; what failed, if anything did.
+    /// Probes every operation that a test needs on a scratch image.
     fn is_possible() -> Result<(), String> {
         let scratch = tempfile::tempdir().unwrap();
         let at = scratch.path().join("at");
@@ -110,8 +111,8 @@ impl Volume {
     }
 }
 
-/// The same command, with a file system of its own in place of a folder, which has what the folder holds; it goes when the
-/// process ends. None, with a word about it, if this user may not do that.
+/// Wraps a command so that a private file system with the same contents replaces a directory until the process exits.
+/// Returns `None` and reports a skipped test if this user may not mount.
 ///
 /// # Panics
 /// Then, if `RONDEL_TEST_MOUNTS` is `required`.
@@ -164,7 +165,7 @@ pub(super) fn skipped_without_mounts(why: &str) {
 pub(crate) fn skipped(unless: &str, why: &str) {
     assert_ne!(env::var(unless).as_deref(), Ok("required"), "{why}");
     let thread = thread::current();
-    // What a macro prints is not shown of a test that passes.
+    // The test harness hides `println!` output of passing tests.
     let line = format!("SKIPPED {}: {why}\n", thread.name().unwrap_or_default());
     io::stderr().write_all(line.as_bytes()).unwrap();
 }

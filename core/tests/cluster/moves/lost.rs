@@ -122,7 +122,7 @@ fn a_member_that_dies_while_its_slots_move_can_be_taken_out_by_force() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// Applications go on writing through a node, whatever it says. Gives the writes of which it says that they are done.
+/// Keeps writing through a node regardless of errors, and returns the acknowledged writes.
 fn keep_writing(through: &Cluster) -> Arc<Mutex<Vec<String>>> {
     let done = Arc::new(Mutex::new(Vec::new()));
     for writer in 0..16 {
@@ -172,7 +172,7 @@ fn a_member_that_was_taken_out_while_it_hung_acknowledges_nothing_alone() {
     }
 }
 
-/// It is right to write alone: it hears nobody, and can't know that the others go on without it.
+/// The isolated node may accept writes, since it cannot know that the others continue without it.
 #[test]
 fn what_a_member_took_alone_before_it_was_taken_out_reaches_the_others() {
     for (seed, is_replaced) in [(30, false), (31, false), (32, true), (33, true)] {
@@ -420,7 +420,7 @@ fn those_that_are_left_decide_again_when_most_voters_are_gone() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// What an operator was told has failed must not be done behind their back when the lost nodes return.
+/// A change that was reported as failed must not be committed when the lost nodes return.
 #[test]
 fn what_could_not_be_decided_is_not_staged_once_the_voters_are_back() {
     let sim = Sim::new(26);

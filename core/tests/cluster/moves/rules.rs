@@ -24,7 +24,7 @@ fn missing<F: Future<Output = usize>>(
     schedule: impl Fn(TestCluster) -> F,
 ) -> usize {
     let sim = Sim::new(71);
-    // What a move leaves missing, the owners would otherwise find when they are compared.
+    // Anti-entropy would otherwise repair what the handoff omits.
     let mutants = Mutants::only_heal(HealMutant::TrustHints);
     let mutants = broken.map_or(mutants, |broken| mutants.and(Mutants::only_move(broken)));
     let cluster = TestCluster::with_config(
@@ -35,7 +35,7 @@ fn missing<F: Future<Output = usize>>(
             config.mutants = mutants;
             // A row is where its disk has it.
             config.store.cache_bytes = 0;
-            // What has rotted is found by the move, or not at all.
+            // Only the handoff may find the corruption.
             config.store.scrub_bytes_per_s = 0;
             config.store.log.value_bytes_min = usize::MAX;
         },
@@ -87,8 +87,8 @@ async fn id_of(cluster: &TestCluster, node: u32) -> NodeId {
     cluster.node(node).await.node()
 }
 
-/// A fifth node takes slots over while one of the others is away. What it lacks nobody brings: a stray copy is handed over
-/// only when all owners are there.
+/// A fifth node takes over slots while another is down. Nothing repairs omissions, since stray replicas are handed off
+/// only when all owners are up.
 async fn a_node_joins(cluster: TestCluster) -> usize {
     add(&cluster, keys()).await;
     cluster.join(4).await;
@@ -177,8 +177,8 @@ fn what_was_compared_before_a_slot_changed_hands_is_compared_again() {
     assert!(missing(5, Some(MoveMutant::KeepEvidence), slots_go_to_and_fro) > 10, "the switch works");
 }
 
-/// A node can't read what it has, and is to give some of it to another. It dies as soon as it has: what it repairs later it
-/// can't hand over.
+/// A node with corrupt rows is the source of a handoff. It dies right afterwards, so it cannot hand off what it repairs
+/// later.
 async fn a_source_has_rotten(cluster: TestCluster) -> usize {
     add(&cluster, keys()).await;
     let rows = cluster.rows(1).await.unwrap();

@@ -20,7 +20,7 @@ const SEEN_DOWN: Duration = Duration::from_secs(4);
 /// Longer than it takes to bring a node what it has missed.
 const CAUGHT_UP: Duration = Duration::from_secs(8);
 
-/// What is known of a counter: so much was acknowledged, and so much more may have been done.
+/// A counter's acknowledged total, and the additional amount with an unknown outcome.
 #[derive(Debug, Clone, Copy, Default)]
 struct Known {
     done: u64,
@@ -144,8 +144,8 @@ fn no_update_is_lost_when_nodes_die_in_the_middle_of_moves() {
     }
 }
 
-/// A write that a node is slow to take is owed to that node, and not to the one that it takes a slot over from: the latter
-/// can say what is not there.
+/// The hint for a slow new owner names that node, not the slot's previous owner. So the previous owner may answer "not
+/// found".
 #[test]
 fn that_a_key_is_not_there_can_be_said_while_a_slow_node_joins() {
     let sim = Sim::new(31);
@@ -180,7 +180,7 @@ fn that_a_key_is_not_there_can_be_said_while_a_slow_node_joins() {
     assert_eq!(sim.panicked_work(), 0);
 }
 
-/// Reads that failed through nodes that nothing befell, while another one was killed and came back.
+/// The reads that failed through healthy nodes while another node was killed and restarted.
 async fn failed_reads(cluster: &TestCluster, away: u32, comes_back: impl AsyncFnOnce()) -> Vec<String> {
     let failed = Arc::new(Mutex::new(Vec::new()));
     let stop = Arc::new(AtomicBool::new(false));

@@ -297,7 +297,7 @@ async fn balance(node: &Cluster, release: u8, key: &str) -> Result<u64, RequestE
 const QUIET: Duration = Duration::from_secs(180);
 /// Until all know that a node is down, or a start has been refused.
 const NOTICED: Duration = Duration::from_secs(20);
-/// Until all rows have the layout that was decided for: they are gone through each minute, and two times at least.
+/// Until all rows have the committed schema version. They are scanned every minute, and at least twice.
 const RENEWED: Duration = Duration::from_secs(300);
 
 impl Roll {
@@ -522,7 +522,7 @@ async fn write(
     (balance, owner)
 }
 
-/// A member that is away may return with the old program: nothing is decided before it has not.
+/// A member that is down may return with the old program, so no version is committed until it is back.
 #[test]
 fn the_cluster_decides_by_itself_once_all_members_have_known_the_layout_for_a_while() {
     let sim = Sim::new(3);
@@ -557,7 +557,7 @@ fn the_cluster_decides_by_itself_once_all_members_have_known_the_layout_for_a_wh
     });
 }
 
-/// The member that is away comes back with the old program, and nobody can bring it what it has missed.
+/// The member returns with the old program, and cannot receive the writes that it has missed.
 #[test]
 fn a_layout_is_not_decided_for_while_a_member_is_away() {
     for (mutants, is_decided) in

@@ -19,7 +19,7 @@ const NODES: u32 = 5;
 const WRITERS: u32 = 4;
 /// How long a writer waits for an answer: a node that is paused gives it late, and one that was killed never.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How often copies are compared.
+/// The anti-entropy interval.
 const COMPARED_EVERY: Duration = Duration::from_secs(5);
 
 /// What was acknowledged to the writer of a key.
@@ -70,8 +70,7 @@ fn key(writer: usize) -> String {
     format!("key-{writer}")
 }
 
-/// Gives each node the new program, and some nodes the old one again, while faults of all kinds befall them; a node joins
-/// in the middle.
+/// Upgrades every node and rolls some back, under random faults. A node joins midway.
 async fn upgrade_all(roll: &Roll, rng: &mut Rng) {
     let mut order: Vec<u32> = (0..NODES).collect();
     rng.shuffle(&mut order);
@@ -103,7 +102,7 @@ async fn befall(roll: &Roll, faults: Schedule) {
     faults.play(&roll.cluster, &Link::default()).await;
 }
 
-/// Has the cluster go over to the new layout while faults befall it.
+/// Switches the cluster to the new schema version under faults.
 async fn change_over(roll: &Roll, rng: &mut Rng) {
     let control = roll.cluster.control();
     let faults = Draw::new(NODES).schedule(rng);
