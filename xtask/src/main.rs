@@ -49,7 +49,7 @@ enum Task {
     Sim(Forwarded),
     /// Fuzz the decoders and a running node
     Fuzz(Forwarded),
-    /// Measure what an operation costs, on a cluster of real processes, and write it into docs/benchmarks.md
+    /// Benchmark a cluster of real processes, and write the results to docs/benchmarks.md
     Bench(Forwarded),
     /// Grow and shrink a cluster of real processes under load, while nodes are killed, frozen and wiped
     Elastic(Forwarded),

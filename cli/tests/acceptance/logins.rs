@@ -20,7 +20,7 @@ use std::{
 
 /// A test goes on when a program has written and read so many values.
 const VALUES: usize = 100;
-/// The StartTls frame, which is both the request and the response.
+/// The frame that starts TLS, which is both the request and the response.
 const START_TLS: [u8; 5] = [0, 0, 0, 1, 255];
 /// A frame that asks for the server's version.
 const SERVER_INFO: [u8; 5] = [0, 0, 0, 1, 7];
@@ -321,7 +321,7 @@ fn guess_over_pb(address: &str, authority: &str) {
     let _ = begin_tls(wish_for_tls(address), authority).write_all(&guesses);
 }
 
-/// Plain text after StartTls gets no response, except perhaps a TLS alert.
+/// Plain text after a request for TLS gets no response, except perhaps a TLS alert.
 fn speak_plainly(pb: &str) {
     let (mut stream, mut said) = (wish_for_tls(pb), Vec::new());
     let _ = stream.write_all(&SERVER_INFO).and_then(|()| stream.read_to_end(&mut said));

@@ -15,7 +15,7 @@ fn a_full_bucket_takes_no_more_until_something_is_deleted_and_tells_what_it_hold
     };
     json(&["quota", "set", "--bucket", "=1+2", "objects=3"]);
     let put = |key: &str| dev.kv(&["put", "=1+2", key, "x"]);
-    // What is written before the nodes have counted is let through.
+    // Writes are accepted until the nodes have counted the usage.
     let mut written = 0;
     let error = eventually("the bucket is full", || {
         let key = format!("k{written}");

@@ -4,7 +4,7 @@ use crate::harness::{Authority, Ended, Http, Node, PATIENCE, RONDEL, Running, fi
 use rondel_client::{Connection, Login, messages::RpbGetReq};
 use std::{fs, io::Write as _, process::Command};
 
-/// A node with closed security, where `ann` has the password `old` and may read `carts`.
+/// A node in enforcing mode, where `ann` has the password `old` and may read `carts`.
 fn closed_node(folder: &std::path::Path) -> Node {
     let node = Node::start(&folder.join("data"), &[]);
     node.serves();

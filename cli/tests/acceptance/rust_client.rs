@@ -25,7 +25,7 @@ fn objects_are_written_found_merged_and_deleted() {
         assert_eq!((ann.value().text(), &ann.context), (Some("Ann"), &seen));
         assert!(ann.value().written_at.is_some());
 
-        // Two who have not seen each other's value, and one who merges both.
+        // Two concurrent writes, and a third that merges both.
         users.put("labels", "red", &Context::default()).await?;
         users.put("labels", "blue", &Context::default()).await?;
         let labels = |object: &Object| -> BTreeSet<String> {

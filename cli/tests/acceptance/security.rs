@@ -62,7 +62,7 @@ fn a_stranger_and_a_wrong_grant_are_refused_on_every_interface() {
     assert!(status == 200 && told.contains("rondel_serving 1"), "Prometheus has a certificate: {status}");
     assert_eq!(curl.ask(&["--cacert", "ca.pem", "-u", "ann:rosebud", &metrics]).0, 403);
     assert_eq!(curl.ask(&["--cacert", "ca.pem", &metrics]).0, 401);
-    // Who may see the cluster may not see what is in it.
+    // Permission to view the cluster does not grant access to its data.
     let look_up = format!("https://{}/v1/object?bucket=carts&key=k", node.admin());
     let seen_by_bob = || curl.ask(&["--cacert", "ca.pem", "-u", "bob:kane", &look_up]);
     let (status, told) = seen_by_bob();
@@ -103,7 +103,7 @@ fn a_stranger_and_a_wrong_grant_are_refused_on_every_interface() {
     );
 }
 
-/// A page from elsewhere can have a browser send requests to the machine that it runs on.
+/// Cross-site request forgery: a web page can make a browser send requests to its own machine.
 #[test]
 fn what_a_browser_sends_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();

@@ -72,7 +72,7 @@ fn a_cut_file_of_rows_is_found_and_the_advice_is_to_start_the_node() {
     store("verify", &data, &[]).fails(1, &["1 file of the store is damaged", "start the node"]);
 }
 
-/// One node, one copy: what its log has lost never comes back.
+/// With a single replica, data lost from the log cannot be recovered.
 #[test]
 fn what_no_other_member_has_can_be_given_up() {
     let dev = Dev::start(1);
@@ -120,7 +120,7 @@ fn what_no_other_member_has_can_be_given_up() {
     assert_eq!(dev.kv(&["get", "rot", "key 0"]).ok(), "value 0 of rot");
 }
 
-/// Turns a bit of the first record that a start would read.
+/// Flips a bit of the first record that a start would read.
 fn flip_first_record(data: &Path) {
     let lines = store("log", data, &["--format", "json"]).ok();
     let first = json(lines.lines().next().unwrap());

@@ -48,7 +48,7 @@ fn garbage_and_oversized_frames_get_an_error_and_the_node_goes_on() {
     drop(open);
 }
 
-/// Each connection takes a file of those that the process may have open, and so do the store's.
+/// Connections and the store's files share the process's file descriptor limit.
 #[test]
 fn clients_leave_the_store_the_files_that_it_needs() {
     const FILES: usize = 560;
@@ -120,7 +120,7 @@ fn a_member_of_another_cluster_is_kept_out_by_its_certificate() {
     let stranger = Node::start(&dir("stranger"), &["--join", token.trim(), "--name", "stranger"]);
     stranger.serves();
     theirs.into_process().ended_by(Signal::SIGTERM).ok();
-    // … where one node of `ours` is now: the stranger knocks at the wrong door.
+    // … which a node of `ours` now has, so the join reaches the wrong cluster.
     let ours = ["--cluster", &at, "--bulk", &bulk_at, "--name", "ours"];
     // It could be `theirs` without its disk: clients would be told that nothing was ever written.
     let guesses = Running::spawn(&mut start(&dir("ours"), &ours)).ended();

@@ -52,7 +52,8 @@ fn what_comes_late_over_a_link_says_how_far_back_a_copy_has_to_go() {
     });
 }
 
-/// Backups include the hints that others stored for the member.
+/// A returning member does not force a backup to start earlier, since backups include the hints that others held for
+/// it.
 #[test]
 fn a_member_that_was_away_sends_no_copy_back() {
     with_nodes(32, 3, |nodes| async move {

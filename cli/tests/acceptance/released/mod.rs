@@ -27,7 +27,7 @@ const CFAB08F: &[u8] = include_bytes!("cfab08f.tar.zst");
 /// The hashes of each key's values, sorted.
 type Values = BTreeMap<String, Vec<String>>;
 
-/// What must be in a cluster, by paths over HTTP but for `values`.
+/// The expected contents of a cluster. All but `values` are keyed by HTTP path.
 #[derive(Deserialize, Default)]
 struct Expected {
     values: Values,
