@@ -45,7 +45,7 @@ pub(crate) struct Options {
     /// How many objects of 1 KiB the nodes hold
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     objects: u64,
-    /// Seconds from the last object to the first copy: the next one has once more what was written in the 11 minutes before
+    /// Seconds between the last write and the full backup. The incremental backup repeats the 11 minutes before it
     #[arg(long, default_value_t = 700)]
     wait: u64,
     /// Seconds of each run of the clients

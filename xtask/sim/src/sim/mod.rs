@@ -39,7 +39,7 @@ const FAILURES_MAX: usize = 5;
 /// What to simulate.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// One seed, with what happened in it
+    /// Run one seed, and print what happened
     #[arg(long, conflicts_with_all = ["runs", "mutants"])]
     seed: Option<u64>,
     /// Write every event of that seed to a file
@@ -54,16 +54,16 @@ pub(crate) struct Options {
     /// Print every operation of the clients
     #[arg(long, requires = "seed")]
     operations: bool,
-    /// So many seeds
+    /// How many seeds to run
     #[arg(long)]
     runs: Option<u64>,
-    /// The first of them
+    /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Begin no more runs after so many seconds
+    /// Start no new run after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// In each run two kinds of trouble meet, for minutes
+    /// Each run overlaps two kinds of fault for minutes
     #[arg(long)]
     pairs: bool,
     /// In each run there are several clusters, with links between them
@@ -72,13 +72,13 @@ pub(crate) struct Options {
     /// Each run combines backups, restores, voter rollback and recovery
     #[arg(long, conflicts_with_all = ["pairs", "links"])]
     recovery: bool,
-    /// Begin no more runs after so many failures
+    /// Start no new run after this many failures
     #[arg(long, default_value_t = FAILURES_MAX)]
     failures: usize,
-    /// Break one rule: the runs must notice
+    /// Enable one mutant, which the runs must catch
     #[arg(long)]
     mutant: Option<String>,
-    /// Break each rule in turn; each must be noticed within 100 seeds
+    /// Enable each mutant in turn; each must be caught within 100 seeds
     #[arg(long)]
     mutants: bool,
     /// Write the faults of each failed seed to a file in this folder, for `--schedule`
