@@ -217,21 +217,13 @@ fn describe() {
         count,
         "jobs refused because a lane's mailbox was full"
     );
-    describe_counter!(
-        "rondel_core_unreadable_rows_total",
-        count,
-        "reads of corrupt or lost rows"
-    );
+    describe_counter!("rondel_core_unreadable_rows_total", count, "reads of corrupt or lost rows");
     describe_counter!(
         "rondel_core_foreign_dots_total",
         count,
         "items that contained dots of this node that it never issued; should always be 0"
     );
-    describe_counter!(
-        "rondel_core_read_repairs_total",
-        count,
-        "items sent to stale owners by read repair"
-    );
+    describe_counter!("rondel_core_read_repairs_total", count, "items sent to stale owners by read repair");
     describe_counter!(
         "rondel_core_hedged_writes_total",
         count,
@@ -249,30 +241,30 @@ fn describe() {
         count,
         "items fetched from other owners to rebuild a lost data file"
     );
-    describe_counter!("rondel_core_refilled_bytes_total", Unit::Bytes, "bytes fetched to rebuild a lost data file");
     describe_counter!(
-        "rondel_core_moved_rows_total",
-        count,
-        "items received by ownership handoff"
+        "rondel_core_refilled_bytes_total",
+        Unit::Bytes,
+        "bytes fetched to rebuild a lost data file"
     );
+    describe_counter!("rondel_core_moved_rows_total", count, "items received by ownership handoff");
     describe_counter!("rondel_core_moved_bytes_total", Unit::Bytes, "bytes received by ownership handoff");
     describe_counter!(
         "rondel_core_compared_partitions_total",
         Unit::Count,
         "anti-entropy exchanges, each for one partition of one service"
     );
-    describe_counter!(
-        "rondel_core_exchanged_rows_total",
-        Unit::Count,
-        "items fetched by anti-entropy"
-    );
+    describe_counter!("rondel_core_exchanged_rows_total", Unit::Count, "items fetched by anti-entropy");
     describe_counter!("rondel_core_exchanged_bytes_total", Unit::Bytes, "bytes fetched by anti-entropy");
     describe_counter!(
         "rondel_core_linked_rows_total",
         Unit::Count,
         "items fetched by cross-cluster replication"
     );
-    describe_counter!("rondel_core_linked_bytes_total", Unit::Bytes, "bytes fetched by cross-cluster replication");
+    describe_counter!(
+        "rondel_core_linked_bytes_total",
+        Unit::Bytes,
+        "bytes fetched by cross-cluster replication"
+    );
     describe_gauge!(
         "rondel_core_link_lag_seconds",
         Unit::Seconds,
@@ -303,11 +295,7 @@ fn describe() {
         Unit::Count,
         "collectable items retained because a member is down or holds an older replica"
     );
-    describe_counter!(
-        "rondel_core_woken_keys_total",
-        count,
-        "timer updates sent by this node"
-    );
+    describe_counter!("rondel_core_woken_keys_total", count, "timer updates sent by this node");
     describe_gauge!("rondel_core_hints_kept", count, "hints on this node that await delivery");
     describe_gauge!("rondel_core_watched_keys", count, "keys watched by clients of this node");
     describe_gauge!("rondel_core_lane_mailbox_jobs", count, "jobs that wait in the lanes' mailboxes");
@@ -330,17 +318,13 @@ fn describe() {
 
 fn describe_store() {
     let count = Unit::Count;
+    describe_histogram!("rondel_core_store_group_batches", count, "lane batches per write-ahead log sync");
+    describe_histogram!("rondel_core_store_group_bytes", Unit::Bytes, "bytes per write-ahead log sync");
     describe_histogram!(
-        "rondel_core_store_group_batches",
-        count,
-        "lane batches per write-ahead log sync"
+        "rondel_core_store_sync_seconds",
+        Unit::Seconds,
+        "duration of a write-ahead log sync"
     );
-    describe_histogram!(
-        "rondel_core_store_group_bytes",
-        Unit::Bytes,
-        "bytes per write-ahead log sync"
-    );
-    describe_histogram!("rondel_core_store_sync_seconds", Unit::Seconds, "duration of a write-ahead log sync");
     describe_gauge!(
         "rondel_core_store_backlog_bytes",
         Unit::Bytes,
@@ -401,21 +385,9 @@ fn describe_store() {
     describe_counter!("rondel_core_store_commits_total", count, "groups of batches made durable together");
     describe_counter!("rondel_core_store_batches_total", count, "batches made durable");
     describe_counter!("rondel_core_store_hits_total", count, "row lookups served from memory");
-    describe_counter!(
-        "rondel_core_store_cache_hits_total",
-        count,
-        "row lookups served from the cache"
-    );
-    describe_counter!(
-        "rondel_core_store_misses_total",
-        count,
-        "row lookups that needed a disk read"
-    );
-    describe_gauge!(
-        "rondel_core_store_filter_bytes",
-        Unit::Bytes,
-        "memory used by the Bloom filter"
-    );
+    describe_counter!("rondel_core_store_cache_hits_total", count, "row lookups served from the cache");
+    describe_counter!("rondel_core_store_misses_total", count, "row lookups that needed a disk read");
+    describe_gauge!("rondel_core_store_filter_bytes", Unit::Bytes, "memory used by the Bloom filter");
     describe_counter!(
         "rondel_core_store_denied_total",
         count,
@@ -426,27 +398,19 @@ fn describe_store() {
         count,
         "disk reads that found no row: Bloom filter false positives, or the filter was not ready"
     );
-    describe_counter!(
-        "rondel_core_store_compactions_total",
-        count,
-        "data files compacted"
-    );
+    describe_counter!("rondel_core_store_compactions_total", count, "data files compacted");
     describe_counter!(
         "rondel_core_store_compacted_bytes_total",
         Unit::Bytes,
         "disk space reclaimed by compaction"
     );
+    describe_counter!("rondel_core_store_scrub_rounds_total", count, "completed scrub passes");
+    describe_counter!("rondel_core_store_scrubbed_rows_total", count, "rows verified by the scrubber");
     describe_counter!(
-        "rondel_core_store_scrub_rounds_total",
-        count,
-        "completed scrub passes"
+        "rondel_core_store_scrubbed_bytes_total",
+        Unit::Bytes,
+        "bytes verified by the scrubber"
     );
-    describe_counter!(
-        "rondel_core_store_scrubbed_rows_total",
-        count,
-        "rows verified by the scrubber"
-    );
-    describe_counter!("rondel_core_store_scrubbed_bytes_total", Unit::Bytes, "bytes verified by the scrubber");
     describe_gauge!(
         "rondel_core_store_damaged_rows",
         count,

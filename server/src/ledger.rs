@@ -121,7 +121,9 @@ impl Ledger {
         let today = Month::at(book.env.unix_ms());
         let buckets = match book.usage.of_all_buckets().await {
             Ok(buckets) => buckets,
-            Err(error) => return tracing::warn!(%error, "this month's usage lacks the current storage totals"),
+            Err(error) => {
+                return tracing::warn!(%error, "this month's usage lacks the current storage totals");
+            }
         };
         let all = buckets.iter().fold(Total::default(), |all, (_, total)| all.plus(*total));
         let buckets = buckets.into_iter().map(|(bucket, total)| (Target::Bucket(bucket), total));

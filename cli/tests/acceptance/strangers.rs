@@ -133,7 +133,8 @@ fn a_member_of_another_cluster_is_kept_out_by_its_certificate() {
         let peer = &status["node"]["connections"][0];
         (peer["connected"] == false && peer["failures"].as_u64()? >= 2).then_some(())
     });
-    for (node, told) in [(&stranger, "another node answers at its address"), (&ours, "a non-member tried to connect")]
+    for (node, told) in
+        [(&stranger, "another node answers at its address"), (&ours, "a non-member tried to connect")]
     {
         eventually(told, || {
             node.log().lines().any(|line| line.contains(" WARN ") && line.contains(told)).then_some(())

@@ -249,10 +249,7 @@ async fn rows_beyond(
     let last = upto.as_ref().map_or(part.partition.last(), |(position, _)| *position);
     let (rows, mut end) = rows(shared, part, after, last).await?;
     if lacks() {
-        return Err(Failure::because(
-            FailureCode::NotReady,
-            "its store is rebuilding lost rows",
-        ));
+        return Err(Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows"));
     }
     let known: FxHashSet<u64> = digests.into_iter().map(|digest| digest.0).collect();
     let mut reached = rows.last().map(|(at, _)| (at.position, at.key.clone()));

@@ -35,7 +35,7 @@ pub(crate) use peers::{PeerStatus, Presence, Reach};
 pub(crate) use reached::Reached;
 pub use state::NodeState;
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
-pub(crate) use watches::{Due, Followed, WatchedValue, Teller, Watches, What};
+pub(crate) use watches::{Due, Followed, Teller, WatchedValue, Watches, What};
 
 use crate::{
     env::{Env, Rng},

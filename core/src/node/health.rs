@@ -131,7 +131,12 @@ impl Health {
         self.lock().gossip.batches_before()
     }
 
-    pub(super) fn on_digest(&self, shared: &Shared, from: NodeId, digest: &Digest) -> (Answer, HealthEffects) {
+    pub(super) fn on_digest(
+        &self,
+        shared: &Shared,
+        from: NodeId,
+        digest: &Digest,
+    ) -> (Answer, HealthEffects) {
         let (mut answer, clock_ms) = (None, shared.env.unix_ms());
         let wanted = self.with(shared, |machines, now| {
             answer = Some(machines.gossip.handle_digest(digest, clock_ms));

@@ -270,10 +270,7 @@ impl Node {
             tracing::warn!(name, %error, "cannot readmit a member that lost its data");
             return None;
         }
-        tracing::info!(
-            name,
-            "readmitted a member that lost its data; it rebuilds from the other replicas"
-        );
+        tracing::info!(name, "readmitted a member that lost its data; it rebuilds from the other replicas");
         Some(self.sequence.state().await)
     }
 

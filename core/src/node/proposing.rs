@@ -317,10 +317,7 @@ impl Node {
                 .map(|member| member.name.as_str())
                 .collect();
             match self.sequence.change(&self, ChangeId(self.shared.env.random_u128()), deltas.clone()).await {
-                Ok(()) => tracing::info!(
-                    voters = names.join(", "),
-                    "the set of voters has changed"
-                ),
+                Ok(()) => tracing::info!(voters = names.join(", "), "the set of voters has changed"),
                 Err(error) => tracing::warn!(%error, "the set of voters should be changed"),
             }
         }

@@ -12,8 +12,8 @@ use crate::{
     membership::DataDirError,
     reply::{Failure, FailureCode, Outcome},
     sequence::{
-        AnyDelta, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, LearnError, Record, Recovery,
-        Replica, Reply, Report, Request, Root, StatePull, StatePullReply, AnyProposal,
+        AnyDelta, AnyProposal, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, LearnError,
+        Record, Recovery, Replica, Reply, Report, Request, Root, StatePull, StatePullReply,
     },
 };
 use rondel_proto::{
@@ -128,7 +128,12 @@ impl Sequence {
         self.decide(node, AnyProposal { change, deltas: Vec::new() }, ATTEMPT_MAX * 2).await.is_ok()
     }
 
-    async fn decide(&self, node: &Arc<Node>, wanted: AnyProposal, patience: Duration) -> Result<(), ChangeError> {
+    async fn decide(
+        &self,
+        node: &Arc<Node>,
+        wanted: AnyProposal,
+        patience: Duration,
+    ) -> Result<(), ChangeError> {
         if node.safeguards.current().fork_in(self.state().await.lineage).is_some() {
             return Err(ChangeError::Refused(FORKED.to_owned()));
         }

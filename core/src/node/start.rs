@@ -210,9 +210,7 @@ impl Builder {
     pub async fn start(self) -> Result<Cluster, StartError> {
         let Self { env, mut config, recorder, services, formers, upgrade_after, phase } = self;
         if services.is_empty() {
-            tracing::warn!(
-                "this node has no service, so the other members consider it down"
-            );
+            tracing::warn!("this node has no service, so the other members consider it down");
         }
         let mut services = former::together(services, formers);
         // A new cluster starts with the newest schema versions.

@@ -174,10 +174,7 @@ impl Node {
         }
         let id = ChangeId(self.shared.env.random_u128());
         self.propose(id, vec![AnyDelta::Change(Change::UseLayout(change))]).await?;
-        tracing::info!(
-            service = of.name,
-            "the cluster now uses this program's schema version"
-        );
+        tracing::info!(service = of.name, "the cluster now uses this program's schema version");
         Ok(())
     }
 

@@ -66,10 +66,7 @@ fn lacking(shared: &Shared, topology: &Topology) -> Lacking {
 /// Replies unless the requester has a later epoch: a member that has left since may have held hints.
 pub(crate) fn serve(shared: &Shared, topology: &Topology, mut body: Bytes) -> Outcome {
     if body.try_get_u64_le().is_ok_and(|epoch| epoch > topology.epoch.0) {
-        return Err(Failure::because(
-            FailureCode::NotReady,
-            "this node does not know the members yet",
-        ));
+        return Err(Failure::because(FailureCode::NotReady, "this node does not know the members yet"));
     }
     Ok(lacking(shared, topology).encode())
 }

@@ -397,8 +397,9 @@ impl Reading {
 
     fn disagreeing_holder(&self) -> Option<usize> {
         let on_its_way = |digest| {
-            let due =
-                |other: &ReplicaRequest| other.item_due && !other.hedged && other.state == ReplicaState::Holds(digest);
+            let due = |other: &ReplicaRequest| {
+                other.item_due && !other.hedged && other.state == ReplicaState::Holds(digest)
+            };
             self.asked.iter().any(due)
         };
         if self.first_item_due() {
@@ -429,7 +430,9 @@ impl Reading {
     /// Reports each response to the tally as soon as its trust is known.
     fn tell(&mut self) {
         for index in 0..self.asked.len() {
-            let ReplicaRequest { ask: Some(ask), state, counted, told: false, in_gap, .. } = self.asked[index] else {
+            let ReplicaRequest { ask: Some(ask), state, counted, told: false, in_gap, .. } =
+                self.asked[index]
+            else {
                 continue;
             };
             let answer = match state {

@@ -49,8 +49,8 @@ pub use message::{
 pub(crate) use plan::{OTHER_BASIS, Plan};
 pub use properties::{CATALOG_BYTES_MAX, PROPERTY_SET_BYTES_MAX};
 pub(crate) use properties::{CHANGED_MEANWHILE, Seen};
-pub use proposer::Proposal;
 pub(crate) use proposer::AnyProposal;
+pub use proposer::Proposal;
 pub(crate) use recovery::Recovery;
 pub(crate) use replica::Voting;
 pub use replica::{Effect, Replica, Report};

@@ -13,7 +13,7 @@ use super::{
     message::{
         AcceptReply, Decided, DecidedReply, PrepareReply, Refused, Reply, Request, StatePull, StatePullReply,
     },
-    proposer::{Attempt, Goal, Promised, Proposal, AnyProposal},
+    proposer::{AnyProposal, Attempt, Goal, Promised, Proposal},
     state::{ChangeId, DecidedState},
 };
 use crate::ring::Occupant;

@@ -132,8 +132,11 @@ impl Cluster {
     /// [`StoreError`] if the store fails.
     pub fn forget_row(&self, row: &StoredRow) -> Result<(), StoreError> {
         let shared = self.shared();
-        for service in
-            shared.master.services.iter().filter(|service| !service.is_former() && service.name == row.service)
+        for service in shared
+            .master
+            .services
+            .iter()
+            .filter(|service| !service.is_former() && service.name == row.service)
         {
             let at =
                 RowKey { table: items_table(service.code), position: row.position, key: row.key.clone() };

@@ -469,7 +469,8 @@ impl Caller {
             }
             bytes = answer_bytes(&outcome);
         }
-        let answer = Answer { correlation, said: ReplyContent::Outcome(outcome), _held: held, _credit: Some(credit) };
+        let answer =
+            Answer { correlation, said: ReplyContent::Outcome(outcome), _held: held, _credit: Some(credit) };
         if alone {
             lane.push(answer);
             lane.close();
@@ -497,7 +498,9 @@ impl Caller {
 /// that holds credit.
 fn accepted_on(lane: &Arc<Lane<Answer>>, correlation: u64) -> Accepted {
     let lane = lane.clone();
-    Box::new(move || lane.push(Answer { correlation, said: ReplyContent::Accepted, _held: None, _credit: None }))
+    Box::new(move || {
+        lane.push(Answer { correlation, said: ReplyContent::Accepted, _held: None, _credit: None })
+    })
 }
 
 fn frame_bytes(frame: &Frame) -> usize {

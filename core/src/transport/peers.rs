@@ -302,7 +302,12 @@ impl Remote {
     }
 
     /// Handles the end of a link, and sets the exponential backoff for the next.
-    fn lost(&self, shared: &Shared, link: &Arc<Link>, Disconnect { why, distrust, is_other_lineage }: Disconnect) {
+    fn lost(
+        &self,
+        shared: &Shared,
+        link: &Arc<Link>,
+        Disconnect { why, distrust, is_other_lineage }: Disconnect,
+    ) {
         shared.remove_link(link);
         let now = shared.env.now();
         let mut state = lock(&self.state);

@@ -364,7 +364,9 @@ impl ItemLayouts {
         // A version number, whose bound is checked below.
         self.aside = u8::try_from(aside).map_err(|_| unknown())?;
         // These get numbers in memory only, since no row uses them now.
-        for spoken in [SchemaVersion::Today].into_iter().chain(self.with_way_back().map(SchemaVersion::Earlier)) {
+        for spoken in
+            [SchemaVersion::Today].into_iter().chain(self.with_way_back().map(SchemaVersion::Earlier))
+        {
             if !self.known.contains(&spoken) {
                 self.known.push(spoken);
             }

@@ -158,7 +158,12 @@ impl Look {
         self.room.full_at.store(if full { 0 } else { taken + left / 2 }, Relaxed);
         self.room.look_at.store(taken + LOOK_AFTER_BYTES.min(left / 4 + 1), Relaxed);
         if full != was_full {
-            tracing::warn!(full, free, self.reserve, "free space on the store's disk has crossed the reserve");
+            tracing::warn!(
+                full,
+                free,
+                self.reserve,
+                "free space on the store's disk has crossed the reserve"
+            );
         }
         full
     }

@@ -86,7 +86,9 @@ impl Copier {
         match copied {
             Ok(0) => match self.client.note_copies(short).await {
                 Ok(()) => tracing::info!(of = what, "every object has n_val replicas"),
-                Err(error) => tracing::warn!(of = what, %error, "replicas were added, but that cannot be recorded"),
+                Err(error) => {
+                    tracing::warn!(of = what, %error, "replicas were added, but that cannot be recorded")
+                }
             },
             Ok(left) => tracing::info!(of = what, left, "some objects lack replicas; retrying"),
             Err(error) => tracing::warn!(of = what, %error, "cannot add replicas now; retrying"),
@@ -98,14 +100,12 @@ impl Copier {
         match self.each(&surplus.kind, surplus.bucket.as_ref(), Self::is_nowhere_else).await {
             Ok(0) => match self.client.note_no_surplus(surplus).await {
                 Ok(()) => tracing::info!(of = what, "no object has more than n_val replicas"),
-                Err(error) => tracing::warn!(of = what, %error, "replicas were removed, but that cannot be recorded"),
+                Err(error) => {
+                    tracing::warn!(of = what, %error, "replicas were removed, but that cannot be recorded")
+                }
             },
             Ok(left) => {
-                tracing::info!(
-                    of = what,
-                    left,
-                    "some objects still have too many replicas; retrying"
-                );
+                tracing::info!(of = what, left, "some objects still have too many replicas; retrying");
             }
             Err(error) => {
                 tracing::warn!(of = what, %error, "cannot remove replicas now; retrying");

@@ -58,9 +58,7 @@ enum End {
     BadMessage(#[from] DecodeError),
     #[error("connection lost: {0}")]
     Lost(#[from] io::Error),
-    #[error(
-        "plaintext arrived between STARTTLS and the TLS handshake, and may have been injected"
-    )]
+    #[error("plaintext arrived between STARTTLS and the TLS handshake, and may have been injected")]
     Smuggled,
     #[error("too many wrong logins")]
     Stranger,

@@ -3,7 +3,7 @@
 //! It runs in the background, after the client has its answer. It first waits for late replies and fetches any version
 //! that the read has not merged. Repair writes are not retried; anti-entropy catches those that are lost.
 
-use super::{ReplicaRequest, Incoming, Reading, ReplicaState, ReplicaResponse};
+use super::{Incoming, Reading, ReplicaRequest, ReplicaResponse, ReplicaState};
 use crate::{
     dispatch::Outgoing,
     reply::{Outcome, ReplyTo},

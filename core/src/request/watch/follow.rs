@@ -2,7 +2,7 @@
 
 use super::{super::Request, listen, over};
 use crate::{
-    dispatch::{Followed, Shared, WatchedValue, Teller, What},
+    dispatch::{Followed, Shared, Teller, WatchedValue, What},
     mutant::WatchMutant,
     request::read::RawFound,
     ring::Use,

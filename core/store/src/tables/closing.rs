@@ -41,10 +41,7 @@ impl<T> Drop for Closing<T> {
             drop(held);
             Ok(())
         }) {
-            tracing::error!(
-                what,
-                "a corrupt data file did not close cleanly; no durable data is lost"
-            );
+            tracing::error!(what, "a corrupt data file did not close cleanly; no durable data is lost");
         }
     }
 }

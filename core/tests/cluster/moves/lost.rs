@@ -439,10 +439,7 @@ fn what_could_not_be_decided_is_not_staged_once_the_voters_are_back() {
             sim.sleep(wait).await;
             let began = sim.elapsed();
             let told = operator.stage(Wish::Leave { node: one, forced: true }).await.unwrap_err().to_string();
-            assert!(
-                told.contains("most of the voters") && told.contains("node-1, node-2"),
-                "{told}"
-            );
+            assert!(told.contains("most of the voters") && told.contains("node-1, node-2"), "{told}");
             assert!(told.ends_with("nothing was changed"), "{told}");
             assert!(sim.elapsed() - began < Duration::from_secs(10), "nobody waits for what can't come");
             cluster.start(1);
