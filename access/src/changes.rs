@@ -44,7 +44,7 @@ pub enum AccessError {
         why: &'static str,
     },
     /// The name is taken.
-    #[error("there is a {} `{name}` already", kind(*.is_group))]
+    #[error("the {} `{name}` already exists", kind(*.is_group))]
     Taken {
         /// The name of the user or group.
         name: String,
@@ -55,7 +55,7 @@ pub enum AccessError {
     #[error("there is no {0} `{1}`")]
     Unknown(&'static str, String),
     /// A group has no password.
-    #[error("a group has no password: nobody logs in as a group")]
+    #[error("a group cannot have a password: only users authenticate")]
     PasswordOfGroup,
     /// It is too long.
     #[error("a password has at most {PASSWORD_BYTES_MAX} bytes")]
@@ -64,13 +64,13 @@ pub enum AccessError {
     #[error("`{}` can't be granted to guests", Permission::Administer)]
     GuestsAdminister,
     /// A guest is whoever has not logged in.
-    #[error("guests don't log in, so nothing can be said of how they do")]
+    #[error("guests do not authenticate, so they cannot have a source")]
     GuestsLogIn,
     /// Security has not been enabled.
-    #[error("security is not on")]
+    #[error("security is not enabled")]
     Off,
     /// They would go on to serve as before.
-    #[error("these members are down, and would serve unchecked when they come back alone: {}", .0.join(", "))]
+    #[error("these members are down, and would not enforce grants if they restarted alone: {}", .0.join(", "))]
     Down(Vec<String>),
     /// Programs would be refused that are served now.
     #[error("some requests that are served now would be refused")]
@@ -371,11 +371,11 @@ fn is_reserved(name: &str) -> bool {
 fn check_name(name: &str) -> Result<(), AccessError> {
     let why = match name {
         "" => "it is empty",
-        _ if is_reserved(name) => "it stands for everybody",
+        _ if is_reserved(name) => "it is reserved for all users",
         _ if name.len() > NAME_BYTES_MAX => "it has more than 256 bytes",
         _ if name.trim() != name => "it begins or ends with a space",
         _ if name.contains(SEPARATORS) => "it has a comma, a colon or a slash",
-        _ if name.chars().any(char::is_control) => "it has a character that can't be printed",
+        _ if name.chars().any(char::is_control) => "it contains an unprintable character",
         _ => return Ok(()),
     };
     Err(AccessError::Name { name: name.to_owned(), why })

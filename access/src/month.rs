@@ -14,7 +14,7 @@ pub struct Month(u16);
 
 /// A text is no month.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no month like 2026-12")]
+#[error("invalid month `{0}`: expected a month like 2026-12")]
 pub struct NoMonth(String);
 
 impl Month {

@@ -70,7 +70,7 @@ fn parse_timeout(text: &OsStr) -> anyhow::Result<Duration> {
     let seconds = text.to_str().and_then(|text| text.parse::<u64>().ok()).filter(|seconds| *seconds > 0);
     seconds
         .map(Duration::from_secs)
-        .with_context(|| format!("{TIMEOUT_VARIABLE} is `{}`, which is no timeout", text.display()))
+        .with_context(|| format!("{TIMEOUT_VARIABLE} is `{}`, which is not a valid timeout", text.display()))
         .advise(|| "give a whole number of seconds, at least 1, or unset the variable".into())
 }
 
@@ -94,7 +94,7 @@ mod tests {
         let error = decode::<u64>(&answer, "host:1", "/health").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "http://host:1/health answers 200 OK and something else than a node does"
+            "http://host:1/health answers 200 OK with a body that is not from a node"
         );
         assert_eq!(crate::failure::advice(&error), Some("check that host:1 is the admin listener of a node"));
     }

@@ -11,80 +11,83 @@ use crate::{
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::{OsStr, OsString};
 
-/// A Dynamo-style cluster and its Riak-compatible store, in one binary.
+/// A Dynamo-style, eventually consistent key-value store that is compatible with Riak.
 #[derive(Parser, Debug)]
-#[command(name = "rondel", version, max_term_width = 110, disable_help_subcommand = true, after_help = EXIT_CODES)]
+#[command(name = "rondel", version, max_term_width = 110, disable_help_subcommand = true, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
-    /// How to write reports and errors
+    /// Output format of reports and errors
     #[arg(long, global = true, value_enum, default_value_t, env = "RONDEL_FORMAT")]
     pub(crate) format: Format,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-const EXIT_CODES: &str = "\
-Exit codes: 0 all went well, 1 something failed, 2 the command line is wrong, 3 an object has several values, 4 there is \
-nothing under this name, 5 nobody answers or too few nodes are up, \
-130 Ctrl-C has ended an import or an export";
+const AFTER_HELP: &str = "Environment: RONDEL_USER is the user to authenticate as, with the password in \
+    RONDEL_PASSWORD or in the file that RONDEL_PASSWORD_FILE names. RONDEL_CERTIFICATE names a PEM file with a \
+    client certificate and its key, to use instead of a password. RONDEL_CA names a PEM file with the CA \
+    certificates that verify the servers, and enables TLS. RONDEL_ADMIN_TIMEOUT_S is the timeout of an admin \
+    request, in seconds.\n\nExit codes: 0 success, 1 failure, 2 invalid command line, 3 the object has \
+    siblings, 4 not found, 5 no node answers or too few nodes are up, 130 an import or export was interrupted \
+    by Ctrl-C";
 
 /// What to do.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Run one node until it is told to stop
+    /// Run a node in the foreground
     Start(Box<start::Options>),
-    /// Run a local cluster of real processes until Ctrl-C, or steer one that runs
+    /// Run a local development cluster until Ctrl-C, or control a running one
     Dev(dev::Options),
     /// Show the cluster as one of its nodes sees it
     Status(status::Options),
-    /// Let nodes join, leave and be replaced: see first what would move, then do it
+    /// Add, decommission and replace nodes: stage changes, review the plan, then commit it
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Show what moves between the nodes, or limit how fast it may
+    /// Show ownership handoff between nodes, or limit its rate
     Transfers(transfers::Options),
-    /// See whether all replicas are equal, or have them compared now
+    /// Show the status of anti-entropy, or run it now
     #[command(subcommand)]
     Repair(repair::Command),
     /// Read and write the key-value store
     #[command(subcommand)]
     Kv(kv::Command),
-    /// Type one command after the other, with a history and completion
+    /// Start an interactive shell with history and completion
     Shell(shell::Options),
-    /// Read and change counters, sets, maps and other data types
+    /// Read and update CRDTs: counters, sets, maps and HyperLogLogs
     #[command(subcommand)]
     Dt(dt::Command),
-    /// Say what is wrong with a cluster, why it matters, and what mends it; the exit code is 0 if nobody has to act
+    /// Diagnose a cluster: report each problem, its impact and its fix. Exits with 0 if no action is needed
     Doctor(doctor::Options),
-    /// Show what the nodes do as it happens: requests, latencies, hints
+    /// Show live request rates, latencies and hints of each node
     Top(top::Options),
-    /// Create and change bucket types: what holds for groups of buckets
+    /// Create and update bucket types, which hold the properties of groups of buckets
     #[command(subcommand)]
     BucketType(bucket_type::Command),
-    /// Copy a cluster into a folder while it serves, and bring back what is there
+    /// Back up a running cluster to a directory, and restore from it
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Keep two clusters equal: show all links to others, make one or end one
+    /// Manage cross-cluster replication: list, create and remove links
     Link(link::Options),
-    /// Say who may do what: users, groups, grants, and whether they are checked
+    /// Manage authentication and authorization: users, groups, grants and the security mode
     #[command(subcommand)]
     Security(security::Command),
-    /// Limit what a bucket or a type may hold, and how often a user may ask
+    /// Manage storage quotas of buckets and types, and rate limits of users
     #[command(subcommand)]
     Quota(quota::Command),
-    /// Show how many objects each bucket holds, and how many bytes they take
+    /// Show the number of objects and bytes in each bucket
     Usage(usage::Options),
-    /// Look at the files of a node that does not run
+    /// Inspect the data directory of a stopped node
     #[command(subcommand)]
     Store(store::Command),
-    /// Measure a cluster: throughput, latency and errors of gets and puts
+    /// Benchmark a cluster: throughput, latency and errors of gets and puts
     Bench(bench::BenchArgs),
-    /// Make a program of your own on Rondel's framework, with a test in its simulator
+    /// Create a project on Rondel's framework, with a simulation test
     New(new::Options),
     /// Check, show or describe the configuration of a node
     #[command(subcommand)]
     Config(config::Command),
-    /// Print what completes these commands in a shell
+    /// Print a shell completion script
     Completions(manual::Completions),
-    /// Print the manual, or write its pages into a folder
+    /// Print the man page, or write all man pages to a directory
     Man(manual::Man),
     /// Show the help of a command
     Help(manual::Help),

@@ -48,7 +48,7 @@ pub(crate) fn read_cluster_file(dir: &Path) -> anyhow::Result<Option<ClusterFile
     let path = cluster_file(dir);
     match fs::read(&path) {
         Ok(bytes) => Ok(Some(
-            serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", path.display()))?,
+            serde_json::from_slice(&bytes).with_context(|| format!("{} is corrupt", path.display()))?,
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),

@@ -46,7 +46,7 @@ pub(crate) fn admin_client() -> anyhow::Result<AdminClient> {
 
 /// Returns the advice for a failed TLS handshake.
 pub(crate) fn tls_advice() -> String {
-    format!("see that {CA} names the authorities of this cluster: `rondel security ca` prints them")
+    format!("check that {CA} names this cluster's CA certificates: `rondel security ca` prints them")
 }
 
 /// Reads them.
@@ -100,7 +100,7 @@ fn ensure_authorities(is_there: bool) -> anyhow::Result<()> {
     let check = || {
         ensure!(
             is_there,
-            "{USER} is set, and {CA} is not: nobody could tell whether the password goes to a server of yours"
+            "{USER} is set, but {CA} is not: the server cannot be verified before the password is sent"
         );
         Ok(())
     };

@@ -24,7 +24,7 @@ thread_local! {
 pub(crate) fn in_small_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
-        tracing::debug!(%error, "the system may give memory in huge pages, which takes more of it");
+        tracing::debug!(%error, "transparent huge pages may be in use, which increases memory usage");
     }
 }
 

@@ -15,13 +15,18 @@ use std::{
     io::{self, BufWriter, Write},
 };
 
+/// Formats a count with its noun, which must have a regular plural: "1 row", "1,200 rows".
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", indicatif::HumanCount(count), if count == 1 { "" } else { "s" })
+}
+
 /// How to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable text
     #[default]
     Text,
-    /// For programs: one JSON value per line
+    /// One JSON value per line
     Json,
 }
 

@@ -27,7 +27,7 @@ const CA_VARIABLE: &str = "RONDEL_CA";
 /// Flags that name a local cluster.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct LocalCluster {
-    /// The folder of a local cluster made by `rondel dev` [default: ./rondel-dev, if it is there]
+    /// The directory of a local cluster made by `rondel dev` [default: ./rondel-dev, if it is there]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
 }
@@ -46,8 +46,8 @@ pub(crate) struct PbHosts {
 /// Flags that name an admin listener.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct AdminHosts {
-    /// Admin listeners to ask, also as http:// or https:// URLs: each node's word on itself counts; for --health, that of
-    /// the first that answers [env: RONDEL_ADMIN] [default: those of the local cluster, or 127.0.0.1:8093]
+    /// Admin listeners to query, also as http:// or https:// URLs: each node reports its own state; --health uses the
+    /// first that answers [env: RONDEL_ADMIN] [default: those of the local cluster, or 127.0.0.1:8093]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     admin: Vec<String>,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(crate) struct AdminHosts {
 /// Flags that name one thing of a cluster.
 #[derive(Args, Debug)]
 pub(crate) struct ByName {
-    /// Its name
+    /// The name of the node
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) hosts: AdminHosts,
@@ -186,7 +186,7 @@ fn resolve(
         running if !running.is_empty() => Ok(running),
         _ => Err(failure_of(
             Kind::Unavailable,
-            format!("no node of the local cluster in {} runs", dir.display()),
+            format!("no node of the local cluster in {} is running", dir.display()),
             format!(
                 "start it with `rondel dev --dir {}`, or a node of it with `rondel dev start NODE`, or name a server of \
                  another cluster",
@@ -200,7 +200,7 @@ fn check(host: &str) -> anyhow::Result<()> {
     let (name, port) =
         host.rsplit_once(':').with_context(|| format!("`{host}` has no port; give HOST:PORT"))?;
     if name.is_empty() || port.parse::<u16>().is_err() {
-        anyhow::bail!("`{host}` is no address; give HOST:PORT");
+        anyhow::bail!("invalid address `{host}`: expected HOST:PORT");
     }
     Ok(())
 }

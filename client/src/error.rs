@@ -40,7 +40,7 @@ pub enum ConnectionError {
     #[error("not Riak's protocol")]
     Decode(#[from] DecodeError),
     /// An answer to another request.
-    #[error("message {got} where {want} was due")]
+    #[error("received message {got}, expected {want}")]
     Unexpected {
         /// The code that came.
         got: u8,
@@ -51,7 +51,7 @@ pub enum ConnectionError {
     #[error("the request can't be sent")]
     TooLong(#[source] FrameError),
     /// An earlier request was given up before its answer had come. Nothing was sent.
-    #[error("an earlier request was given up; connect anew")]
+    #[error("an earlier request was cancelled; reconnect")]
     OutOfStep,
 }
 
@@ -62,7 +62,7 @@ impl ConnectionError {
         match self {
             Self::Server(text) => meaning(text).advice,
             Self::Connect { .. } => "check that a node runs there, or name others with --hosts",
-            Self::TooLong(_) => "send less at once",
+            Self::TooLong(_) => "send a smaller request",
             _ => "check the node with `rondel status`, or name others with --hosts",
         }
     }

@@ -16,7 +16,7 @@ pub(crate) struct Refusal {
 const FINAL: &[(&str, &str)] = &[
     (
         "too_many_siblings",
-        "read the object and write what it is to be: `rondel kv set` replaces all of its values",
+        "read the object and write the resolved value: `rondel kv set` replaces all of its siblings",
     ),
     ("too_large", "spread the value over several keys, or see whether it has siblings to resolve"),
     ("match_found", "read the object first"),
@@ -36,11 +36,11 @@ const FINAL: &[(&str, &str)] = &[
     ("Operation type is", "choose another type with --type: `rondel bucket-type list` shows what each holds"),
     ("non-counter operation", "name a bucket type with --type: without one there are only counters"),
     ("Counters require", "choose a bucket that keeps siblings"),
-    ("{precondition,{not_present,", "read the value: what is to be removed is not in it"),
+    ("{precondition,{not_present,", "read the value: it does not contain what you are removing"),
     ("Invalid bucket properties", "correct the properties that are named"),
     ("Invalid bucket", NO_TYPE),
     ("this bucket holds", "use `rondel dt`, or choose another type with --type"),
-    ("{n_val_violation,", "ask for no more replicas than the number that is named: so many copies there are"),
+    ("{n_val_violation,", "request no more replicas than the bucket's n_val, which is the number in the error"),
     ("Bucket cannot be zero-length", NAME),
     ("Key cannot be zero-length", NAME),
     ("Type cannot be zero-length", NAME),
@@ -50,9 +50,9 @@ const FINAL: &[(&str, &str)] = &[
     ("n_val ", "lower the n_val of the bucket, or add replicas: `rondel cluster replicas`"),
     ("the index ", INDEX),
     ("the regular expression can't be used", "correct the regular expression"),
-    ("the continuation is none", "give the continuation exactly as the page before gave it"),
-    ("the pre-commit hook ", "write what the hook lets pass, or take it out of the properties of the bucket"),
-    ("this node does not have the pre-commit hook", "take the hook out of the properties of the bucket"),
+    ("the continuation is none", "give the continuation exactly as the previous page returned it"),
+    ("the pre-commit hook ", "write a value that the hook accepts, or remove the hook from the bucket's properties"),
+    ("this node does not have the pre-commit hook", "remove the hook from the bucket's properties"),
     ("Bucket must be allow_mult=true", "choose a bucket that keeps siblings"),
     ("an update has exactly one operation", OTHER_CLIENT),
     ("no field of a map has the type", OTHER_CLIENT),
@@ -62,9 +62,9 @@ const FINAL: &[(&str, &str)] = &[
     ("Security is enabled, please", LOGIN),
     (
         "Authentication failed",
-        "correct user and password; `rondel security sources` shows from where they hold",
+        "check the user and password; `rondel security sources` shows from where the user may authenticate",
     ),
-    ("Permission denied: ", "`rondel security grant` allows it, by somebody who may administer the cluster"),
+    ("Permission denied: ", "an administrator can allow it with `rondel security grant`"),
     (
         "Security not enabled;",
         "leave out user and password, or turn security on with `rondel security enable`",
@@ -74,12 +74,12 @@ const FINAL: &[(&str, &str)] = &[
         "`rondel quota list` shows what is used; delete objects, or raise the quota with `rondel quota set`",
     ),
     ("Unknown message code", OTHER_SERVER),
-    ("Error processing incoming message: no ", "send less at once: no server takes so large an object"),
+    ("Error processing incoming message: no ", "send a smaller object: this one exceeds the servers' size limit"),
 ];
 const NO_TYPE: &str =
     "`rondel bucket-type list` shows the types that are active; for the default type leave out --type";
 const LOGIN: &str =
-    "log in: `rondel` takes RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, a program gives its client a login";
+    "authenticate: set RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA for `rondel`, or give the client library a login";
 const NAME: &str = "give it a name";
 const INDEX: &str = "fields are called NAME_bin, or NAME_int with integers; correct the name or the term";
 const LIMIT: &str = "keep the request within the limit that is named";

@@ -25,7 +25,7 @@ pub fn client_config(authorities: &[u8], own: Option<&[u8]>) -> Result<Arc<Clien
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = PemFile::parse(authorities)
         .and_then(|trusted| rondel_pki::server_verifier(&trusted, provider.clone()))
-        .map_err(|error| BadCertificate(format!("the file of the authorities: {error}")))?;
+        .map_err(|error| BadCertificate(format!("invalid CA certificate file: {error}")))?;
     let config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| BadCertificate(error.to_string()))?
@@ -37,7 +37,7 @@ pub fn client_config(authorities: &[u8], own: Option<&[u8]>) -> Result<Arc<Clien
         rondel_pki::certified_key(file.certificates()?, file.private_key()?, &provider)
     };
     let identity =
-        load().map_err(|error| BadCertificate(format!("the file of the user's certificate: {error}")))?;
+        load().map_err(|error| BadCertificate(format!("invalid client certificate file: {error}")))?;
     Ok(Arc::new(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
 }
 

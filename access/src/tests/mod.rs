@@ -218,7 +218,7 @@ fn names_that_could_be_mistaken_are_refused() {
         }
         access.add("Jürgen Müller", false, &Change::default()).await.unwrap();
         let again = access.add("Jürgen Müller", true, &Change::default()).await.unwrap_err();
-        assert_eq!(again.to_string(), "there is a user `Jürgen Müller` already");
+        assert_eq!(again.to_string(), "the user `Jürgen Müller` already exists");
         let guests = access.grant(&[Permission::Administer], &Target::Any, &names(&["guest"])).await;
         assert!(matches!(guests, Err(AccessError::GuestsAdminister)));
         assert!(access.grant(&[Permission::Get], &Target::Any, &names(&["nobody"])).await.is_err());

@@ -19,7 +19,7 @@ use std::io::{self, Write};
 pub(crate) enum Command {
     /// Create a bucket type; until it is activated it can be created again with other properties
     Create(Create),
-    /// Let a bucket type be used, on all nodes; there is no way back
+    /// Activate a bucket type on all nodes; this cannot be undone
     Activate(ByName),
     /// Change properties of an active bucket type
     Update(Properties),
@@ -34,14 +34,14 @@ pub(crate) enum Command {
 pub(crate) struct Create {
     #[command(flatten)]
     properties: Properties,
-    /// Activate it at once
+    /// Also activate the type
     #[arg(long)]
     activate: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Properties {
-    /// Its name
+    /// The name of the bucket type
     name: String,
     /// Properties: NAME=VALUE, such as allow_mult=false, or JSON as riak-admin takes it: {"props":{"n_val":2}}
     #[arg(value_name = "PROPERTY")]
@@ -62,7 +62,7 @@ impl Report for Done {
         let name = shell_word(&self.name);
         writeln!(out, "{name} {}", self.done)?;
         match self.done {
-            CREATED => writeln!(out, "`rondel bucket-type activate {name}` lets it be used"),
+            CREATED => writeln!(out, "`rondel bucket-type activate {name}` activates it"),
             _ => Ok(()),
         }
     }
@@ -151,7 +151,7 @@ fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
         if word.trim_start().starts_with('{') {
             let json: Value = serde_json::from_str(word).map_err(|error| {
                 failure(
-                    format!("the properties are no JSON: {error}"),
+                    format!("the properties are not valid JSON: {error}"),
                     r#"quote them for the shell: '{"props":{}}'"#,
                 )
             })?;
@@ -167,7 +167,7 @@ fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
         }
         let Some((name, value)) = word.split_once('=').filter(|(name, _)| !name.trim().is_empty()) else {
             return Err(failure(
-                format!("`{word}` is no property"),
+                format!("invalid property `{word}`"),
                 r#"give NAME=VALUE, such as allow_mult=false, or JSON: '{"props":{"allow_mult":false}}'"#,
             ));
         };
@@ -213,8 +213,8 @@ mod tests {
 
     #[test]
     fn what_is_neither_is_refused() {
-        assert!(given(&["{props:{}}"]).unwrap_err().to_string().contains("no JSON"));
-        assert!(given(&["allow_mult"]).unwrap_err().to_string().contains("`allow_mult` is no property"));
+        assert!(given(&["{props:{}}"]).unwrap_err().to_string().contains("not valid JSON"));
+        assert!(given(&["allow_mult"]).unwrap_err().to_string().contains("invalid property `allow_mult`"));
     }
 
     #[test]

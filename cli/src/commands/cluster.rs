@@ -22,32 +22,32 @@ use std::io::{self, Write};
 /// What to do with the members.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// List the members, and what is to change
+    /// List the members and the staged changes
     #[command(visible_aliases = ["status", "list", "ls"])]
     Members(Hosts),
-    /// Print a token with which a new node can join: `rondel start --join TOKEN`. The token before it ends
+    /// Generate a join token for `rondel start --join TOKEN`. The previous token becomes invalid
     Token(Hosts),
-    /// Show what the staged changes and the nodes that have joined would move; nothing changes yet
+    /// Show the transfers that staged changes and joined nodes would cause; nothing changes yet
     Plan(Hosts),
-    /// Do exactly what the plan has shown, or nothing if the cluster has changed since
+    /// Commit the plan; fails if the cluster has changed since it was made
     Commit(CommitOptions),
-    /// Forget all staged changes
+    /// Discard all staged changes
     Clear(Hosts),
-    /// Stage that a node hands over its data and leaves
+    /// Stage the decommissioning of a node: it hands off its data and leaves
     Leave(Leave),
-    /// Stage that a node takes over everything of another, which leaves
+    /// Stage the replacement of a node: the new node takes over all its data
     Replace(Replace),
-    /// Stage that a node takes another share of the data
+    /// Stage a change of a node's capacity, which sets its share of the data
     Capacity(Capacity),
-    /// Stage that a node stands in another zone; nodes of one zone fail together
+    /// Stage a change of a node's zone (failure domain)
     Zone(Zone),
-    /// Stage that the cluster keeps more copies of everything
+    /// Stage an increase of the cluster's replication factor
     Replicas(Replicas),
-    /// Wait no more for what a node has that was taken out by force: it is gone for good
+    /// Stop waiting for the data of a force-removed node that is permanently lost
     Forget(Forget),
-    /// Let the nodes that are left decide again, when most of those that vote are gone for good
+    /// Restore consensus among the remaining nodes after a majority of the voters is permanently lost
     Recover(Recover),
-    /// End a fork of the cluster state: keep one node's users, bucket types and members, and list what is dropped
+    /// Resolve a fork of the cluster state: keep one node's users, bucket types and members, and list what is dropped
     ResolveFork(ResolveFork),
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct ResolveFork {
 
 #[derive(Args, Debug)]
 pub(crate) struct Recover {
-    /// The nodes that do not answer are gone for good; the changes that only they have decided are lost
+    /// Confirm that the unreachable nodes are permanently lost, with any changes that only they have committed
     #[arg(long)]
     r#unsafe: bool,
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub(crate) struct Recover {
 
 #[derive(Args, Debug)]
 pub(crate) struct Forget {
-    /// Its name
+    /// The name of the node
     node: String,
     #[command(flatten)]
     hosts: AdminHosts,
@@ -88,7 +88,7 @@ pub(crate) struct Hosts {
 
 #[derive(Args, Debug)]
 pub(crate) struct CommitOptions {
-    /// The name of the plan [default: the one that was made last]
+    /// The name of the plan [default: the latest plan]
     plan: Option<String>,
     #[command(flatten)]
     hosts: AdminHosts,
@@ -96,9 +96,10 @@ pub(crate) struct CommitOptions {
 
 #[derive(Args, Debug)]
 pub(crate) struct Leave {
-    /// Its name
+    /// The name of the node
     node: String,
-    /// It is gone for good, and does not hand over anything: the other nodes fill in. What only it had is lost
+    /// Remove a permanently lost node without handoff. Its replicas are rebuilt from other nodes; data that only it had
+    /// is lost
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -107,11 +108,11 @@ pub(crate) struct Leave {
 
 #[derive(Args, Debug)]
 pub(crate) struct Replace {
-    /// Who leaves
+    /// The node to replace
     old: String,
-    /// Who takes its place
+    /// The node that replaces it
     new: String,
-    /// The old one is gone for good: the other nodes fill in. What only it had is lost
+    /// The old node is permanently lost. Its replicas are rebuilt from other nodes; data that only it had is lost
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -120,9 +121,9 @@ pub(crate) struct Replace {
 
 #[derive(Args, Debug)]
 pub(crate) struct Capacity {
-    /// Its name
+    /// The name of the node
     node: String,
-    /// How much it takes, in relation to the others: 200 is twice as much as 100
+    /// Its weight relative to other nodes: 200 gets twice as much data as 100
     capacity: u32,
     #[command(flatten)]
     hosts: AdminHosts,
@@ -130,9 +131,9 @@ pub(crate) struct Capacity {
 
 #[derive(Args, Debug)]
 pub(crate) struct Zone {
-    /// Its name
+    /// The name of the node
     node: String,
-    /// Where it stands
+    /// The new zone
     zone: String,
     #[command(flatten)]
     hosts: AdminHosts,
@@ -140,7 +141,7 @@ pub(crate) struct Zone {
 
 #[derive(Args, Debug)]
 pub(crate) struct Replicas {
-    /// How many
+    /// The new number of replicas
     replicas: u8,
     #[command(flatten)]
     hosts: AdminHosts,
@@ -161,7 +162,7 @@ impl Report for Staged {
             return writeln!(out, "the staged change is withdrawn: the cluster has this value already");
         }
         writeln!(out, "staged: {}", self.staged)?;
-        writeln!(out, "`rondel cluster plan` shows what would move, `rondel cluster commit` does it")
+        writeln!(out, "`rondel cluster plan` previews the transfers, `rondel cluster commit` starts them")
     }
 }
 
@@ -174,7 +175,7 @@ struct Committed {
 impl Report for Committed {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         write_plan(&self.committed, out)?;
-        writeln!(out, "`rondel transfers --wait` shows how far it is")
+        writeln!(out, "`rondel transfers --wait` shows the progress")
     }
 }
 
@@ -205,12 +206,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             }
             Command::Commit(CommitOptions { plan, hosts }) => {
                 change::<serde_json::Value>(&hosts, "/v1/cluster/commit", &Commit { plan }).await?;
-                let done = "the plan takes place; `rondel transfers` shows how far it is";
+                let done = "the plan is committed; `rondel transfers` shows the progress";
                 Ok(output.report(&Done { done })?)
             }
             Command::Clear(Hosts { hosts }) => {
                 change::<serde_json::Value>(&hosts, "/v1/cluster/clear", &json!({})).await?;
-                Ok(output.report(&Done { done: "nothing is staged any more" })?)
+                Ok(output.report(&Done { done: "the staged changes are discarded" })?)
             }
             Command::Leave(Leave { node, force: forced, hosts }) => {
                 stage(&hosts, Wish::Leave { node, forced }, output).await
@@ -230,7 +231,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Forget(Forget { node, hosts }) => {
                 let gone = api::Forget { node };
                 change::<serde_json::Value>(&hosts, "/v1/cluster/forget", &gone).await?;
-                Ok(output.report(&Done { done: "nobody waits any more for what it has" })?)
+                Ok(output.report(&Done { done: "the cluster no longer waits for its data" })?)
             }
             Command::Recover(Recover { r#unsafe: true, hosts }) => {
                 Ok(output.report(&change::<Recovered>(&hosts, "/v1/cluster/recover", &json!({})).await?)?)
@@ -240,9 +241,10 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&change::<ForkResolution>(&hosts, "/v1/cluster/resolve-fork", &request).await?)?)
             }
             Command::Recover(_) => Err(failure(
-                "this is only for a cluster that has lost most of the nodes that vote, for good: what they decided last, and \
-                 what only they had, is lost",
-                "if they can come back, start them; if not, say --unsafe. `rondel cluster members` shows who votes",
+                "recovery is only for a cluster that has permanently lost a majority of its voters: their latest \
+                 commits, and data that only they had, are lost",
+                "if they can be restarted, start them; otherwise add --unsafe. `rondel cluster members` shows \
+                 the voters",
             )),
         }
     })
@@ -252,7 +254,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 pub(super) async fn plan_and_commit(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
     let plan: Plan = change(hosts, "/v1/cluster/plan", &json!({})).await?;
     if !plan.staged.is_empty() {
-        output.note("other changes are staged, and would take place with this one: look at them first");
+        output.note("other changes are staged, and would be committed with this one: review them first");
         return Ok(output.report(&plan)?);
     }
     change::<serde_json::Value>(hosts, "/v1/cluster/commit", &Commit { plan: Some(plan.plan.clone()) })
@@ -301,7 +303,7 @@ async fn first<T: DeserializeOwned>(
 
 pub(super) fn refused(host: &str, answer: &Answer) -> anyhow::Error {
     let refusal = answer.refusal().unwrap_or_else(|| format!("{host} answers {}", answer.status));
-    let advice = answer.advice().unwrap_or_else(|| "see that the node runs this release".into());
+    let advice = answer.advice().unwrap_or_else(|| "check that the node runs this release".into());
     let kind = match answer.status {
         StatusCode::NOT_FOUND => Kind::NotFound,
         StatusCode::SERVICE_UNAVAILABLE => Kind::Unavailable,

@@ -17,18 +17,18 @@ use std::{
 /// What to do with the configuration.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Tell every problem of the file, the environment and the flags, and check the TLS files
+    /// Validate the configuration file, environment, flags and TLS files, and report every problem
     Check(Flags),
     /// Show every key's value and where it comes from
     Show(Flags),
-    /// Tell what keys there are, their kinds, defaults and meaning
+    /// Describe the configuration keys: type, default and meaning
     Describe(Describe),
 }
 
 /// What to describe.
 #[derive(Args, Debug)]
 pub(crate) struct Describe {
-    /// A key or a section; everything if none is given
+    /// A key or a section [default: all keys]
     key: Option<String>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 
 fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
     let config = Config::from_layers(config::read(flags)?)
-        .advise(|| "correct these places; `rondel config describe` tells what each key takes".into())?;
+        .advise(|| "fix these settings; `rondel config describe` shows the valid values of each key".into())?;
     config.check_tls(Duration::from_millis(rt::unix_ms())).advise(|| {
         "correct the files that tls.cert, tls.key, tls.client_ca and tls.client_crl name".into()
     })?;
@@ -54,7 +54,7 @@ fn show(flags: &Flags, output: Output) -> anyhow::Result<()> {
     let layers = config::read(flags)?;
     output.report(&Shown { keys: KEYS.iter().map(|key| shown(key, &layers)).collect() })?;
     for problem in layers.problems() {
-        output.note(format!("left out, as it is wrong: {problem}"));
+        output.note(format!("ignored as invalid: {problem}"));
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ struct Checked {
 
 impl Report for Checked {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "the configuration is right")
+        writeln!(out, "the configuration is valid")
     }
 }
 

@@ -29,7 +29,7 @@ struct Diagnosis {
 impl Report for Diagnosis {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.findings.is_empty() {
-            return writeln!(out, "nothing is wrong");
+            return writeln!(out, "no problems found");
         }
         write_findings(&self.findings, out)
     }
@@ -46,7 +46,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     output.report_outcome(&diagnosis)?;
     match diagnosis.findings.iter().filter(|finding| finding.severity < Severity::Note).count() {
         0 => Ok(()),
-        1 => Err(failure("one finding needs attention", "do what it says")),
+        1 => Err(failure("one finding needs attention", "follow its advice")),
         more => Err(failure(format!("{more} findings need attention"), "begin with the first")),
     }
 }

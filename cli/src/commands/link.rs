@@ -38,27 +38,27 @@ pub(crate) struct Options {
 
 #[derive(Subcommand, Debug)]
 enum Change {
-    /// Show all links, as `rondel link` does
+    /// List the replication links, as `rondel link` does
     #[command(visible_alias = "ls")]
     List(AdminHosts),
-    /// Print a token with which another cluster can take up a link to this one, within a day and once
+    /// Print a token with which another cluster can link to this one; it is valid once, for a day
     Offer(Offer),
-    /// Take up what another cluster has offered: from then on both have the same data, if it goes both ways
+    /// Accept another cluster's offer, and start replicating
     Accept(Accept),
-    /// Let nothing travel over a link, in either direction, until it is resumed
+    /// Pause replication over a link, in both directions
     Pause(Which),
-    /// Go on with a link that was paused
+    /// Resume a paused link
     Resume(Which),
-    /// Bound what each node takes over a link in a second
+    /// Limit the rate at which each node receives data over a link
     Limit(Limit),
-    /// End a link, here and on the other side. Both clusters keep what they have
+    /// Remove a link from both clusters. Both keep their data
     #[command(visible_aliases = ["delete", "del", "rm"])]
     Remove(Which),
 }
 
 #[derive(Args, Debug)]
 struct Which {
-    /// What this cluster calls the other one
+    /// The local name of the remote cluster
     name: String,
     #[command(flatten)]
     hosts: AdminHosts,
@@ -66,18 +66,18 @@ struct Which {
 
 #[derive(Args, Debug)]
 struct Offer {
-    /// What this cluster calls the other one
+    /// The local name of the remote cluster
     name: String,
-    /// The other cluster gets what this one has, and this one takes nothing
+    /// Outbound only: replicate from this cluster to the remote one
     #[arg(long, conflicts_with = "take")]
     give: bool,
-    /// This cluster takes what the other one has, and gives nothing
+    /// Inbound only: replicate from the remote cluster to this one
     #[arg(long)]
     take: bool,
-    /// Carry only this bucket type, and whatever else is named so [may be repeated]
+    /// Replicate only this bucket type, and other types and buckets that are named [may be repeated]
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<OsString>,
-    /// Carry only this bucket, of the default type or as TYPE/BUCKET [may be repeated]
+    /// Replicate only this bucket, of the default type or as TYPE/BUCKET [may be repeated]
     #[arg(long = "bucket", value_name = "BUCKET")]
     buckets: Vec<OsString>,
     #[command(flatten)]
@@ -107,9 +107,9 @@ impl Offer {
 
 #[derive(Args, Debug)]
 struct Limit {
-    /// What this cluster calls the other one
+    /// The local name of the remote cluster
     name: String,
-    /// MiB a second, or `none` for no bound but the one of `rondel transfers --limit`
+    /// MiB per second, or `none` to apply only `rondel transfers --limit`
     #[arg(value_name = "MIB", value_parser = Mib::parse)]
     limit: Mib,
     #[command(flatten)]
@@ -131,9 +131,9 @@ impl Mib {
 
 #[derive(Args, Debug)]
 struct Accept {
-    /// What this cluster calls the other one
+    /// The local name of the remote cluster
     name: String,
-    /// The token, or @FILE with it
+    /// The token, or @FILE to read it from a file
     token: String,
     /// Skip the safety checks after an earlier link or a restore. Deleted keys may come back, and restored counters may double
     #[arg(long)]
@@ -163,7 +163,7 @@ struct Linked {
 
 impl Report for Linked {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "linked with {}; `rondel link` shows how far the copies are", self.linked)
+        writeln!(out, "linked with {}; `rondel link` shows the replication progress", self.linked)
     }
 }
 
@@ -197,19 +197,19 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
             }
             Some(Change::Pause(Which { name, hosts })) => {
                 cluster::change::<Value>(&hosts, "/v1/links/pause", &LinkName { name: name.clone() }).await?;
-                let what = "nothing travels over it; `rondel link resume` goes on".to_owned();
+                let what = "replication is paused; `rondel link resume` resumes it".to_owned();
                 Ok(output.report(&Changed { link: name, what })?)
             }
             Some(Change::Resume(Which { name, hosts })) => {
                 cluster::change::<Value>(&hosts, "/v1/links/resume", &LinkName { name: name.clone() })
                     .await?;
-                Ok(output.report(&Changed { link: name, what: "the link goes on".to_owned() })?)
+                Ok(output.report(&Changed { link: name, what: "replication has resumed".to_owned() })?)
             }
             Some(Change::Limit(Limit { name, limit: Mib(mib), hosts })) => {
                 let limit = api::Limit { name: name.clone(), bytes_per_s: mib.map(|mib| mib << 20) };
                 cluster::change::<Value>(&hosts, "/v1/links/limit", &limit).await?;
                 let what = match mib {
-                    Some(mib) => format!("each node takes {mib} MiB/s over it at most"),
+                    Some(mib) => format!("each node receives at most {mib} MiB/s over the link"),
                     None => "the link has no limit of its own".to_owned(),
                 };
                 Ok(output.report(&Changed { link: name, what })?)
@@ -225,5 +225,5 @@ fn read(token: &str) -> anyhow::Result<String> {
     let Some(path) = token.strip_prefix('@') else { return Ok(token.to_owned()) };
     let text = rondel_import::read_text(Path::new(path))
         .with_context(|| format!("cannot read the token from {path}"));
-    text.advise(|| "name the file into which the output of `rondel link offer` went".into())
+    text.advise(|| "name the file that holds the output of `rondel link offer`".into())
 }

@@ -22,7 +22,7 @@ pub(crate) struct Help {
 /// Where the manual goes.
 #[derive(Args, Debug)]
 pub(crate) struct Man {
-    /// A folder that gets a page for each command; without it, the page of `rondel` itself is printed
+    /// The directory for one man page per command; without it, print the page of `rondel` itself
     dir: Option<PathBuf>,
 }
 
@@ -71,7 +71,7 @@ fn find<'a>(root: &'a mut Command, words: &[String]) -> anyhow::Result<&'a mut C
             failure_of(
                 Kind::Usage,
                 format!("`{known}` has no command `{word}`"),
-                format!("see those that there are with `{known} --help`"),
+                format!("`{known} --help` lists the commands"),
             )
         })?;
     }
@@ -89,8 +89,8 @@ pub(crate) fn man(options: &Man) -> anyhow::Result<()> {
     {
         return Err(failure_of(
             Kind::Usage,
-            format!("`{word}` is a command, and `rondel man` takes a folder"),
-            format!("`rondel help {word}` explains the command; give ./{word} to create such a folder"),
+            format!("`{word}` is a command, and `rondel man` takes a directory"),
+            format!("`rondel help {word}` explains the command; give ./{word} to create such a directory"),
         ));
     }
     fs::create_dir_all(dir)

@@ -16,12 +16,12 @@ const PATH: &str = "/v1/quotas";
 /// What to do with quotas.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// List all quotas, with what is used of them
+    /// List all quotas and their usage
     #[command(visible_alias = "ls")]
     List(AdminHosts),
-    /// Set what is allowed. Limits that are not named are none
+    /// Set a quota or rate limit. Limits that are not given are removed
     Set(Set),
-    /// Allow as much as there is room for
+    /// Remove a quota or rate limit
     #[command(visible_aliases = ["delete", "del", "rm"])]
     Remove(Remove),
 }
@@ -29,7 +29,7 @@ pub(crate) enum Command {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Of {
-    /// What a user asks for; `guest` is whoever has not logged in
+    /// The user to rate-limit; `guest` covers unauthenticated clients
     #[arg(long, conflicts_with_all = ["type", "bucket"])]
     user: Option<String>,
     /// All buckets of this type, or the type of the bucket; `any` is all types
@@ -44,7 +44,7 @@ pub(crate) struct Of {
 pub(crate) struct Set {
     #[command(flatten)]
     of: Of,
-    /// bytes=10GiB and objects=NUMBER of a bucket or type; requests=NUMBER and bandwidth=10MiB a second of a user
+    /// For a bucket or type: bytes=10GiB, objects=NUMBER. For a user, per second: requests=NUMBER, bandwidth=10MiB
     #[arg(required = true, value_name = "LIMIT")]
     limits: Vec<String>,
     #[command(flatten)]
@@ -87,13 +87,13 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::List(hosts) => return Ok(output.report(&get::<Quotas>(&hosts, PATH).await?)?),
             Command::Set(Set { of, limits, hosts }) => {
                 let quota = read(of.scope(&hosts, output).await?, &limits).advise(|| {
-                    "say it like `rondel quota set --bucket carts bytes=10GiB objects=1000000`".to_owned()
+                    "for example: `rondel quota set --bucket carts bytes=10GiB objects=1000000`".to_owned()
                 })?;
-                (hosts, quota, "the quota is set; it holds within seconds")
+                (hosts, quota, "the quota is set; it takes effect within seconds")
             }
             Command::Remove(Remove { of, hosts }) => {
                 let of = of.scope(&hosts, output).await?;
-                (hosts, Quota { of, ..Quota::default() }, "there is no quota any more")
+                (hosts, Quota { of, ..Quota::default() }, "the quota is removed")
             }
         };
         let answer: Value = change(&hosts, PATH, &quota).await?;
@@ -109,8 +109,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
     let mut quota = Quota { of, ..Quota::default() };
     for limit in limits {
-        let (name, value) = limit.split_once('=').with_context(|| format!("`{limit}` is no NAME=NUMBER"))?;
-        let number = || value.parse::<u64>().with_context(|| format!("`{value}` is no whole number"));
+        let (name, value) = limit.split_once('=').with_context(|| format!("invalid limit `{limit}`: expected \
+            NAME=NUMBER"))?;
+        let number = || value.parse::<u64>().with_context(|| format!("`{value}` is not an integer"));
         let (of, value) = match name {
             "bytes" => match parse_bytes(value) {
                 Ok(bytes) => (&mut quota.bytes, bytes),
@@ -122,9 +123,9 @@ fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
                 Ok(bytes) => (&mut quota.bandwidth, bytes),
                 Err(why) => bail!("bandwidth {why}"),
             },
-            _ => bail!("there is no limit `{name}`; there are bytes, objects, requests and bandwidth"),
+            _ => bail!("unknown limit `{name}`: expected bytes, objects, requests or bandwidth"),
         };
-        ensure!(of.replace(value).is_none(), "`{name}` is said twice");
+        ensure!(of.replace(value).is_none(), "`{name}` is given twice");
     }
     Ok(quota)
 }
@@ -143,12 +144,12 @@ mod tests {
         let quota = read(&["requests=5", "bandwidth=3MiB"]).unwrap();
         assert_eq!((quota.requests, quota.bandwidth), (Some(5), Some(3 << 20)));
         for (wrong, told) in [
-            (&["bytes=1 quart"][..], "no unit"),
+            (&["bytes=1 quart"][..], "not a unit"),
             (&["bandwidth=100Mb"], "bits or bytes"),
-            (&["objects=many"], "no whole number"),
-            (&["objects"], "no NAME=NUMBER"),
+            (&["objects=many"], "not an integer"),
+            (&["objects"], "expected NAME=NUMBER"),
             (&["keys=1"], "no limit `keys`"),
-            (&["objects=1", "objects=2"], "said twice"),
+            (&["objects=1", "objects=2"], "given twice"),
         ] {
             let error = format!("{:#}", read(wrong).unwrap_err());
             assert!(error.contains(told), "{error}");

@@ -17,11 +17,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// What to do about the replicas.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Say when the replicas of each partition were last equal, and what was fetched to make them so
+    /// Show when anti-entropy last found each partition's replicas in sync, and what it repaired
     Status(Status),
-    /// Compare all replicas now, and wait until they are equal
+    /// Run anti-entropy now, and wait until all replicas are in sync
     Now(Start),
-    /// Show how many items of an old data directory were set aside, as nobody can tell whether they had been deleted
+    /// Show the quarantined items: those from a stale data directory that may have been deleted since
     SetAside(Aside),
 }
 
@@ -48,10 +48,10 @@ pub(crate) struct Start {
 /// What becomes of items that were set aside.
 #[derive(Args, Debug)]
 pub(crate) struct Aside {
-    /// Bring them back: they were written, and not deleted
+    /// Restore the items: they were not deleted
     #[arg(long, conflicts_with = "discard")]
     restore: bool,
-    /// Forget them: they were deleted
+    /// Discard the items: they were deleted
     #[arg(long)]
     discard: bool,
     #[command(flatten)]
@@ -89,8 +89,8 @@ fn check_all_answered(items: &SetAside) -> anyhow::Result<()> {
     }
     Err(failure_of(
         Kind::Unavailable,
-        format!("no answer from {}, where items may still be set aside", items.silent.join(", ")),
-        "start the members that are down, and run the same again",
+        format!("no answer from {}, where items may still be quarantined", items.silent.join(", ")),
+        "start the members that are down, and run the command again",
     ))
 }
 

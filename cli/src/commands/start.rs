@@ -36,37 +36,37 @@ pub(crate) struct Options {
     /// The data directory [key: node.dir]
     #[arg(long, value_name = "DIR")]
     dir: Option<String>,
-    /// What people call the node [key: node.name]
+    /// The name of the node [key: node.name]
     #[arg(long)]
     name: Option<String>,
     /// The token of the cluster to join, or @FILE [key: cluster.join]
     #[arg(long, value_name = "TOKEN", conflicts_with = "founders")]
     join: Option<String>,
-    /// Members that a new cluster is formed of [key: cluster.founders]
+    /// Number of initial members of a new cluster [key: cluster.founders]
     #[arg(long, value_name = "N")]
     founders: Option<String>,
-    /// Where Protocol Buffers clients connect [key: listen.pb]
+    /// Listen address for Protocol Buffers clients [key: listen.pb]
     #[arg(long, value_name = "ADDRESS")]
     pb: Option<String>,
-    /// Where HTTP clients connect, or none [key: listen.http]
+    /// Listen address for HTTP clients, or none [key: listen.http]
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// Where administrators and Prometheus connect [key: listen.admin]
+    /// Listen address for the admin API, dashboard and metrics [key: listen.admin]
     #[arg(long, value_name = "ADDRESS")]
     admin: Option<String>,
-    /// Where nodes connect for requests [key: listen.cluster]
+    /// Listen address for requests between nodes [key: listen.cluster]
     #[arg(long, value_name = "ADDRESS")]
     cluster: Option<String>,
-    /// Where nodes connect for handoff and repair [key: listen.bulk]
+    /// Listen address for handoff and repair [key: listen.bulk]
     #[arg(long, value_name = "ADDRESS")]
     bulk: Option<String>,
-    /// What to log [key: log.level]
+    /// Log level or filter [key: log.level]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// How to log: text or json [key: log.format]
+    /// Log format: text or json [key: log.format]
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// Stop when standard input is closed: a node that another program runs does not outlive it
+    /// Stop when standard input is closed, so that the node does not outlive its parent process
     #[arg(long)]
     until_stdin_closes: bool,
 }
@@ -100,7 +100,7 @@ impl Options {
 /// Runs the node until a signal, or until its standard input is closed if that was asked for.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let config = Config::from_layers(options.layers()?)
-        .advise(|| "correct these places; `rondel config describe` tells what each key takes".into())?;
+        .advise(|| "fix these settings; `rondel config describe` shows the valid values of each key".into())?;
     logging::start(config.log_format, &config.log_filter)?;
     memory::in_small_pages();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -113,7 +113,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let reason = runtime.block_on(serve(&config, options.until_stdin_closes))?;
     drop(runtime);
     match reason {
-        StopReason::Restart => Err(restart()).context("cannot start the node once more"),
+        StopReason::Restart => Err(restart()).context("cannot restart the node"),
         _ => Ok(()),
     }
 }
@@ -148,7 +148,7 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<Stop
 fn restart() -> io::Error {
     let mut arguments = std::env::args_os();
     let Some(program) = arguments.next() else {
-        return io::Error::other("nothing says how this program was started");
+        return io::Error::other("cannot determine how this process was started");
     };
     Command::new(program).args(arguments).exec()
 }
@@ -173,7 +173,7 @@ fn end(until_stdin_closes: bool) -> io::Result<impl Future<Output = ()>> {
 async fn stdin_closed() {
     let stdin = std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned();
     let Ok(stdin) = stdin.and_then(tokio::net::unix::pipe::Receiver::from_owned_fd) else {
-        tracing::warn!("standard input is no pipe; the node runs until a signal");
+        tracing::warn!("standard input is not a pipe; the node runs until a signal");
         return std::future::pending().await;
     };
     let mut stdin = stdin;

@@ -28,7 +28,7 @@ const STATUS_WITHIN: Duration = Duration::from_secs(2);
 /// Whom to ask for what.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Only tell whether the node serves, and fail if it does not
+    /// Only check whether the node is ready, and fail if it is not
     #[arg(long)]
     health: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
             output.report_outcome(&health)?;
             return match health.reason {
                 Some(reason) if !health.serving => {
-                    Err(failure(format!("{host} does not serve: {reason}"), "see its log"))
+                    Err(failure(format!("{host} is not ready: {reason}"), "see its log"))
                 }
                 _ => Ok(()),
             };

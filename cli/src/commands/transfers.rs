@@ -21,10 +21,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What to show.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Go on until nothing moves any more
+    /// Wait until all transfers are complete
     #[arg(long)]
     wait: bool,
-    /// Let each node that --admin names take so many MiB of others in a second, from now until it ends
+    /// Limit inbound transfers of each node in --admin to this many MiB per second, until it restarts
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     limit: Option<u64>,
     #[command(flatten)]
@@ -40,7 +40,7 @@ struct Limited {
 impl Report for Limited {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let mib = self.bytes_per_s >> 20;
-        writeln!(out, "{} nodes take at most {mib} MiB of others in a second, until they end", self.nodes)
+        writeln!(out, "inbound transfers are limited to {mib} MiB/s until restart; nodes: {}", self.nodes)
     }
 }
 
@@ -81,8 +81,8 @@ async fn limit(options: &Options, bytes_per_s: u64, output: Output) -> anyhow::R
         let what = if nodes == 0 { "no node has" } else { "not every node has" };
         return Err(failure_of(
             Kind::Unavailable,
-            format!("{what} taken the limit: {}", problems.join("; ")),
-            "check the admin listeners that --admin names, and run the same again",
+            format!("{what} applied the limit: {}", problems.join("; ")),
+            "check the admin listeners that --admin names, and run the command again",
         ));
     }
     if let Ok(Members { members, .. }) = cluster::get(&options.hosts, "/v1/cluster").await

@@ -10,13 +10,13 @@ use std::io;
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Of this bucket type only
+    /// Only this bucket type
     #[arg(long = "type", value_name = "TYPE", id = "type")]
     kind: Option<String>,
-    /// What each user has asked for in a month like 2026-12, and what buckets held
+    /// Show each user's requests and each bucket's size for a month, such as 2026-12
     #[arg(long, conflicts_with = "type")]
     month: Option<Month>,
-    /// Write a table for spreadsheets
+    /// Write CSV
     #[arg(long, requires = "month")]
     csv: bool,
     #[command(flatten)]

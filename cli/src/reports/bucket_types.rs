@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 impl Report for BucketTypes {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let mut table = Table::new(["TYPE", "STATE", "COPIES", "SIBLINGS", "HOLDS"]);
+        let mut table = Table::new(["TYPE", "STATE", "N_VAL", "SIBLINGS", "HOLDS"]);
         for kind in &self.bucket_types {
             let truth = |name: &str| kind.props.get(name).and_then(Value::as_bool).unwrap_or(false);
             let siblings = truth("allow_mult") && !truth("last_write_wins") && !truth("write_once");
@@ -15,7 +15,7 @@ impl Report for BucketTypes {
                 visible(kind.name.as_bytes()),
                 if kind.active { "active" } else { "created" }.to_owned(),
                 kind.props.get("n_val").map(Value::to_string).unwrap_or_default(),
-                if siblings { "kept" } else { "newest wins" }.to_owned(),
+                if siblings { "kept" } else { "last write wins" }.to_owned(),
                 kind.props.get("datatype").and_then(Value::as_str).unwrap_or("values").to_owned(),
             ]);
         }

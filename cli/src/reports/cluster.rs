@@ -29,7 +29,7 @@ impl Report for Members {
         for node in &self.removed {
             writeln!(
                 out,
-                "removed: {node}, which may still bring what only it has; if it is gone for good, \
+                "removed: {node}, which may still hand off data that only it has; if it is permanently lost, \
                  `rondel cluster forget {node}`"
             )?;
         }
@@ -39,7 +39,7 @@ impl Report for Members {
         let joining = self.members.iter().any(|member| member.status == "joining");
         match joining || !self.staged.is_empty() {
             true => {
-                writeln!(out, "`rondel cluster plan` shows what would move, `rondel cluster commit` does it")
+                writeln!(out, "`rondel cluster plan` previews the transfers, `rondel cluster commit` starts them")
             }
             false => Ok(()),
         }
@@ -50,7 +50,7 @@ impl Report for Recovered {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
-            "These nodes go on, and decide changes of the cluster again: {}",
+            "These nodes now form the consensus group, and can commit cluster changes again: {}",
             self.survivors.join(", ")
         )?;
         if self.lost.is_empty() {
@@ -58,13 +58,13 @@ impl Report for Recovered {
         }
         writeln!(
             out,
-            "These did not answer: {}. One that returns with its data rejoins, or says why not",
+            "These did not answer: {}. One that returns with its data rejoins, or reports why it cannot",
             self.lost.join(", ")
         )?;
         writeln!(
             out,
-            "Take out those that are gone for good: `rondel cluster leave NODE --force`, or `rondel cluster replace NODE NEW --force`, then \
-             `rondel cluster plan`"
+            "Remove those that are permanently lost: `rondel cluster leave NODE --force`, or `rondel cluster \
+             replace NODE NEW --force`, then `rondel cluster plan`"
         )
     }
 }
@@ -72,7 +72,7 @@ impl Report for Recovered {
 impl Report for Plan {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         write_plan(self, out)?;
-        writeln!(out, "`rondel cluster commit` does exactly this; `rondel cluster clear` forgets it")
+        writeln!(out, "`rondel cluster commit` applies exactly this plan; `rondel cluster clear` discards it")
     }
 }
 
@@ -92,17 +92,17 @@ pub(crate) fn write_plan(plan: &Plan, out: &mut dyn Write) -> io::Result<()> {
     table.write(out)?;
     writeln!(
         out,
-        "{} slots move, about {}, in about {}; every partition keeps {} copies",
+        "{} slots move, about {}, in about {}; every partition keeps {} replicas",
         plan.moves,
         HumanBytes(plan.bytes),
         HumanDuration(Duration::from_secs(plan.seconds.max(1))),
         plan.replicas
     )?;
     if plan.under_replicated > 0 {
-        writeln!(out, "{} partitions have fewer nodes than copies then: add nodes", plan.under_replicated)?;
+        writeln!(out, "{} partitions will have fewer nodes than replicas: add nodes", plan.under_replicated)?;
     }
     if plan.sharing_zones > 0 {
-        writeln!(out, "{} partitions have two copies in one zone then", plan.sharing_zones)?;
+        writeln!(out, "{} partitions will have two replicas in one zone", plan.sharing_zones)?;
     }
     Ok(())
 }
@@ -139,12 +139,12 @@ impl Report for Transfers {
         for waiting in &self.waiting {
             let Waiting { node, arriving, leaving, .. } = waiting;
             match (arriving, leaving) {
-                (0, _) => writeln!(out, "{node} has {leaving} slots to give away")?,
+                (0, _) => writeln!(out, "{node} has {leaving} slots to hand off")?,
                 (_, 0) => writeln!(out, "{node} waits for {arriving} slots")?,
-                _ => writeln!(out, "{node} waits for {arriving} slots, and has {leaving} to give away")?,
+                _ => writeln!(out, "{node} waits for {arriving} slots, and has {leaving} to hand off")?,
             }
         }
-        self.silent.iter().try_for_each(|node| writeln!(out, "{node} does not say what it fetches"))
+        self.silent.iter().try_for_each(|node| writeln!(out, "no progress reported by {node} yet"))
     }
 }
 

@@ -29,7 +29,7 @@ impl Report for ForkResolution {
             writeln!(out, "these adopt that state when they are back: {}", self.pending.join(", "))?;
         }
         if !self.to_restart.is_empty() {
-            writeln!(out, "start these again, with their data: {}", self.to_restart.join(", "))?;
+            writeln!(out, "restart these with their data: {}", self.to_restart.join(", "))?;
         }
         match self.dry_run {
             true => writeln!(out, "nothing was changed"),

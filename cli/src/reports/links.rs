@@ -1,6 +1,6 @@
 //! The text of `rondel link`.
 
-use crate::output::{Report, Table, visible};
+use crate::output::{Report, Table, counted, visible};
 use indicatif::{HumanBytes, HumanCount};
 use rondel_admin::api::links::{Links, Removed, State};
 use rondel_server::links::of_part_name;
@@ -9,10 +9,10 @@ use std::io::{self, Write};
 impl Report for Links {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.links.is_empty() {
-            return writeln!(out, "there is no link to another cluster; `rondel link offer NAME` begins one");
+            return writeln!(out, "there is no link to another cluster; `rondel link offer NAME` creates one");
         }
         let mut table =
-            Table::new(["LINK", "CLUSTER", "CARRIES", "STATE", "LAG", "COPIED HERE", "", "DELETES KEPT"]);
+            Table::new(["LINK", "CLUSTER", "DIRECTION", "STATE", "LAG", "RECEIVED", "", "TOMBSTONES KEPT"]);
         for link in &self.links {
             let lags = !matches!(link.state, State::Offered | State::Giving);
             let lag =
@@ -26,7 +26,7 @@ impl Report for Links {
                 },
                 link.state.to_string(),
                 lag,
-                format!("{} rows", HumanCount(link.copied_rows)),
+                counted(link.copied_rows, "row"),
                 HumanBytes(link.copied_bytes).to_string(),
                 HumanCount(link.kept_deletes).to_string(),
             ]);
@@ -38,7 +38,7 @@ impl Report for Links {
                     let bucket = bucket.map(|bucket| format!("/{}", visible(&bucket))).unwrap_or_default();
                     format!("{}{bucket}", visible(&kind))
                 });
-                writeln!(out, "{} carries only {}", link.name, parts.collect::<Vec<_>>().join(", "))?;
+                writeln!(out, "{} replicates only {}", link.name, parts.collect::<Vec<_>>().join(", "))?;
             }
             for (node, error) in &link.errors {
                 writeln!(out, "{}, {node}: {error}", link.name)?;
@@ -47,7 +47,7 @@ impl Report for Links {
                 writeln!(out, "{}: {}", link.name, visible(remark.as_bytes()))?;
             }
             for node in &link.silent {
-                writeln!(out, "{}, {node} does not answer; others take over what it compares", link.name)?;
+                writeln!(out, "{}, {node} does not answer; others take over its partitions", link.name)?;
             }
         }
         Ok(())
@@ -57,10 +57,10 @@ impl Report for Links {
 impl Report for Removed {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         match self.told {
-            true => writeln!(out, "the link has ended, on both sides"),
+            true => writeln!(out, "the link is removed from both clusters"),
             false => writeln!(
                 out,
-                "the link has ended here; the other cluster did not answer: remove it there, too"
+                "the link is removed here; the other cluster did not answer: remove it there, too"
             ),
         }
     }

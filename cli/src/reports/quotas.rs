@@ -88,7 +88,7 @@ fn no_formula(name: String) -> String {
 impl Report for Month {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.lines.is_empty() {
-            return writeln!(out, "nothing is known of {}", self.month);
+            return writeln!(out, "no usage is known for {}", self.month);
         }
         let mut table = Table::new(["TYPE", "BUCKET", "USER", "REQUESTS", "IN", "OUT", "OBJECTS", "SIZE"]);
         for line in &self.lines {

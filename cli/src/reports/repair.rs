@@ -1,6 +1,6 @@
 //! The text of `rondel repair`.
 
-use crate::output::{Report, Table};
+use crate::output::{Report, Table, counted};
 use indicatif::HumanBytes;
 use rondel_admin::api::repair::{Repairs, SetAside};
 use std::{
@@ -14,10 +14,10 @@ impl Report for SetAside {
         self.silent.iter().try_for_each(|node| writeln!(out, "{node} does not answer"))?;
         if some.is_empty() {
             let elsewhere = if self.silent.is_empty() { "" } else { " on the other members" };
-            return writeln!(out, "nothing is set aside{elsewhere}");
+            return writeln!(out, "nothing is quarantined{elsewhere}");
         }
         let verb = if self.settled { "had" } else { "has" };
-        some.into_iter().try_for_each(|(node, items)| writeln!(out, "{node} {verb} {items} items set aside"))
+        some.into_iter().try_for_each(|(node, items)| writeln!(out, "{node} {verb} {} in quarantine", counted(*items, "item")))
     }
 }
 
@@ -33,14 +33,15 @@ impl Report for Repairs {
         if all.is_empty() {
             writeln!(
                 out,
-                "nothing has been compared: no partition has two owners, or the first comparison is still to come"
+                "anti-entropy has not compared anything: no partition has two owners, or the first exchange has \
+                 not run yet"
             )?;
         } else if !differing.is_empty() {
             let named: Vec<String> = differing.iter().take(10).map(u16::to_string).collect();
             let more = if differing.len() > named.len() { ", …" } else { "" };
             writeln!(
                 out,
-                "{} of {} partitions differ ({}{more}): what is missing is being fetched",
+                "{} of {} partitions differ ({}{more}): anti-entropy is repairing them",
                 differing.len(),
                 all.len(),
                 named.join(", ")
@@ -49,7 +50,7 @@ impl Report for Repairs {
             writeln!(out, "{} of {} partitions have not been compared yet", unknown.len(), all.len())?;
         } else {
             let ago = oldest_ms.div_ceil(1000);
-            writeln!(out, "all replicas of {} partitions were equal within the last {ago} s", all.len())?;
+            writeln!(out, "all replicas of {} partitions were in sync within the last {ago} s", all.len())?;
         }
         let mut table = Table::new(["NODE", "PARTITIONS", "EQUAL", "FETCHED", "", "REMOVED"]);
         for member in &self.members {
@@ -58,21 +59,21 @@ impl Report for Repairs {
                 member.node.clone(),
                 member.partitions.len().to_string(),
                 equal.count().to_string(),
-                format!("{} items", member.fetched_items),
+                counted(member.fetched_items, "item"),
                 HumanBytes(member.fetched_bytes).to_string(),
-                format!("{} items", member.removed_items),
+                counted(member.removed_items, "item"),
             ]);
         }
         table.write(out)?;
         for member in self.members.iter().filter(|member| !member.waits_for.is_empty()) {
-            writeln!(out, "{} can't compare itself with {}", member.node, member.waits_for.join(", "))?;
+            writeln!(out, "{} can't run anti-entropy with {}", member.node, member.waits_for.join(", "))?;
         }
         let waiting: u64 = self.members.iter().map(|member| member.removable_items).sum();
         let held_up_by: BTreeSet<&str> =
             self.members.iter().flat_map(|member| &member.held_up_by).map(String::as_str).collect();
         if waiting > 0 && !held_up_by.is_empty() {
             let nodes: Vec<&str> = held_up_by.into_iter().collect();
-            writeln!(out, "{waiting} deleted and expired items wait for {}", nodes.join(", "))?;
+            writeln!(out, "{waiting} tombstones and expired items wait for {}", nodes.join(", "))?;
         }
         self.silent.iter().try_for_each(|node| writeln!(out, "{node} does not answer"))
     }
@@ -112,10 +113,10 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "nothing has been compared: no partition has two owners, or the first comparison is still to come",
-                "all replicas of 2 partitions were equal within the last 2 s",
+                "anti-entropy has not compared anything: no partition has two owners, or the first exchange has not run yet",
+                "all replicas of 2 partitions were in sync within the last 2 s",
                 "1 of 2 partitions have not been compared yet",
-                "1 of 2 partitions differ (1): what is missing is being fetched",
+                "1 of 2 partitions differ (1): anti-entropy is repairing them",
             ]
         );
     }

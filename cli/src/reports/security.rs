@@ -12,12 +12,12 @@ use std::{
 impl Report for Security {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         match self.security.as_str() {
-            "off" => writeln!(out, "security is off: everybody may do everything"),
+            "off" => writeln!(out, "security is off: all requests are allowed"),
             "open" => writeln!(
                 out,
-                "security is on. Clients without a login are guests, and may do what they did before"
+                "security is on, in permissive mode (open): unauthenticated clients are guests, and keep their access"
             ),
-            _ => writeln!(out, "security is closed: what has not been granted is refused"),
+            _ => writeln!(out, "security is enforcing (closed): requests without a grant are refused"),
         }
     }
 }
@@ -33,7 +33,7 @@ pub(crate) struct Preview {
 impl Report for Preview {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.would_refuse.is_empty() {
-            writeln!(out, "nothing that was served lately would be refused")?;
+            writeln!(out, "no recent request would be refused")?;
         }
         let mut table = Table::new(["FROM", "USER", "LAST", "PERMISSION", "ON"]);
         for request in &self.would_refuse {
@@ -63,7 +63,7 @@ impl Report for Roles {
         for (name, role) in &self.roles {
             let options = role.options.iter().map(|(name, value)| format!("{name}={value}"));
             let kind = match name.as_str() {
-                "all" => "everybody who has logged in",
+                "all" => "all authenticated users",
                 "guest" => "everybody",
                 _ if role.is_group => "group",
                 _ => "user",

@@ -59,9 +59,9 @@ pub(crate) fn member_state(member: &MemberStatus) -> String {
     }
     let besides = [
         (member.slow, ", slow"),
-        (member.behind, ", behind"),
-        (member.reluctant, ", reluctant"),
-        (member.lacking_ppm > 0, ", refilling"),
+        (member.behind, ", catching up"),
+        (member.reluctant, ", avoiding coordination"),
+        (member.lacking_ppm > 0, ", rebuilding"),
     ];
     let besides = besides.into_iter().filter_map(|(holds, what)| holds.then_some(what));
     format!("{}{}", member.state, besides.collect::<String>())
@@ -72,7 +72,7 @@ fn write_node(node: &NodeStatus, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "{name}: store {}, {} on disk", store.state, HumanBytes(store.file_bytes))?;
     if store.lacking_ppm > 0 {
         let percent = store.lacking_ppm as f64 / 1e4;
-        writeln!(out, "{name} refills {percent:.2} % of its positions from the other nodes")?;
+        writeln!(out, "{name} is rebuilding {percent:.2} % of the ring from the other nodes")?;
     }
     for kept in &node.hints {
         writeln!(out, "{name} keeps {} for {}{}", hints(kept.hints), kept.member, kept.pace())?;
@@ -83,14 +83,14 @@ fn write_node(node: &NodeStatus, out: &mut dyn Write) -> io::Result<()> {
 fn write_cluster(cluster: &ClusterStatus, out: &mut dyn Write) -> io::Result<()> {
     let ClusterStatus { present, partitions, replicas, .. } = cluster;
     if let Some(needed) = cluster.needed {
-        return writeln!(out, "the cluster is being formed: {present} of {needed} members have joined");
+        return writeln!(out, "the cluster is bootstrapping: {present} of {needed} members have joined");
     }
     let (Some(name), Some(epoch)) = (&cluster.name, cluster.epoch) else {
         return writeln!(out, "the node is in no cluster yet");
     };
     writeln!(
         out,
-        "cluster {name}: {present} members, {partitions} partitions x {replicas} copies, epoch {epoch}"
+        "cluster {name}: {present} members, {partitions} partitions x {replicas} replicas, epoch {epoch}"
     )?;
     match cluster.hints_outstanding {
         0 => writeln!(out, "no hints outstanding"),
@@ -120,9 +120,9 @@ mod tests {
     #[test]
     fn the_text_tells_what_is_wrong_and_who_was_asked() {
         let text = text(&sample());
-        assert!(text.starts_with("cluster rondel: 2 members, 64 partitions x 3 copies, epoch 4\n"), "{text}");
+        assert!(text.starts_with("cluster rondel: 2 members, 64 partitions x 3 replicas, epoch 4\n"), "{text}");
         assert!(text.contains("\ncritical: node2 is down\n  It does not answer"), "{text}");
-        assert!(text.contains("\nwarning: 64 partitions have fewer nodes than copies\n"), "{text}");
+        assert!(text.contains("\nwarning: 64 partitions have fewer nodes than replicas\n"), "{text}");
         assert!(text.contains("\n12 hints outstanding\n"), "{text}");
         assert!(text.contains("\nnode1*  up        64          12  default"), "{text}");
         assert!(text.contains("\nnode2   down      64           0  default"), "{text}");
@@ -135,7 +135,7 @@ mod tests {
         (status.node.hints[0].hints, status.node.hints[0].per_s) = (90_000, 1_500);
         status.cluster.trouble = Some("2 of 3 are down".into());
         let text = text(&status);
-        let hints = "node1 keeps 90,000 hints for node2; 1,500 a second are handed over, which takes another 60 seconds\n";
+        let hints = "node1 keeps 90,000 hints for node2; 1,500 a second are handed off, which takes another 60 seconds\n";
         assert!(text.contains(hints), "{text}");
         assert!(text.contains("\ncritical: 2 of 3 are down\n"), "{text}");
     }
@@ -147,8 +147,8 @@ mod tests {
             (member.slow, member.behind, member.reluctant) = (true, true, true);
         }
         let text = text(&status);
-        assert!(text.contains("\nnode1*  up, slow, behind, reluctant  "), "{text}");
-        assert!(text.contains("\nwarning: node1 leaves coordinating updates to others\n"), "{text}");
+        assert!(text.contains("\nnode1*  up, slow, catching up, avoiding coordination  "), "{text}");
+        assert!(text.contains("\nwarning: node1 is avoiding coordination of writes\n"), "{text}");
         assert!(text.contains("\nnode2   down  ") && !text.contains("node2 leaves coordinating"), "{text}");
     }
 
@@ -159,10 +159,10 @@ mod tests {
         status.node.store.lacking_ppm = 62_500;
         status.node.store.set_aside = vec!["/data/store/rows-003.redb.damaged".into()];
         let text = text(&status);
-        assert!(text.contains("\nnode1*  up, refilling"), "{text}");
+        assert!(text.contains("\nnode1*  up, rebuilding"), "{text}");
         assert!(text.contains("node1 refills 6.25 % of its positions"), "{text}");
         assert!(
-            text.contains("node1 has set aside a damaged file: /data/store/rows-003.redb.damaged"),
+            text.contains("node1 has set aside a corrupt file: /data/store/rows-003.redb.damaged"),
             "{text}"
         );
     }
@@ -174,8 +174,8 @@ mod tests {
         status.node.serving = false;
         status.node.reason = Some("it waits for the other founders".into());
         let text = text(&status);
-        assert!(text.starts_with("the cluster is being formed: 2 of 3 members have joined\n"), "{text}");
-        assert!(text.contains("node1 does not serve\n  It waits for the other founders.\n"), "{text}");
+        assert!(text.starts_with("the cluster is bootstrapping: 2 of 3 members have joined\n"), "{text}");
+        assert!(text.contains("node1 is not ready\n  It waits for the other founders.\n"), "{text}");
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
         let text = text(&asked);
         assert!(text.contains("node1: store ok") && text.contains("node2: store disk-full"), "{text}");
         assert!(
-            text.contains("node3 has withdrawn from service\n  Hearsay.\n")
+            text.contains("node3 is out of service\n  Hearsay.\n")
                 && !text.contains("  Hearsay.\n  node2"),
             "{text}"
         );

@@ -114,7 +114,7 @@ fn an_alert_fires_by_its_fault_and_ends_with_it() {
     let jobs = [("rondel-crowded", vec![crowded.admin()]), ("rondel-old", vec![old.admin()])];
     let Some(prometheus) = Prometheus::of(&jobs) else { return };
     prometheus.fires("rondel-old", &["RondelCertificateEnds"]);
-    finds(&["--admin", old.admin()], "certificate-ends", &[" ends in ", "tls.cert and tls.key"]);
+    finds(&["--admin", old.admin()], "certificate-ends", &[" expires in ", "tls.cert and tls.key"]);
     authority.issue_until("localhost", &path("old"), 90);
     prometheus.fires("rondel-old", &[]);
 

@@ -77,7 +77,7 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     dev.kv(&["set", "b", "key 9", "changed"]).ok();
     dev.kv(&["delete", "b", "key 10"]).ok();
     backup(&dev, &["create", copies]);
-    assert!(rondel(["backup", "verify", copies]).ok().contains("all copies are whole: 2"));
+    assert!(rondel(["backup", "verify", copies]).ok().contains("all backups are intact: 2"));
     let (after, more) = (objects(&dev, "b"), objects(&dev, "more"));
     assert_eq!((after.len(), more.len()), (2_998, 20_000));
     let listed = json(&rondel(["backup", "list", copies, "--format", "json"]).ok());
@@ -86,7 +86,7 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     // Everything is gone: another cluster, of another size.
     let new = Dev::start(1);
     let tried = backup(&new, &["restore", copies, "--dry-run"]);
-    assert!(tried.contains("would come back: access/role/ann"), "{tried}");
+    assert!(tried.contains("would be restored: access/role/ann"), "{tried}");
     assert!(objects(&new, "b").is_empty());
     backup(&new, &["restore", copies]);
     are_the_same(&objects(&new, "b"), &after);
@@ -113,12 +113,12 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     assert_eq!(counter(&new).trim(), "4", "other buckets stay as they are");
 
     // The backup job goes on in the new cluster. Restored objects have old timestamps, so no backup is incremental yet.
-    assert!(backup(&new, &["create", copies]).contains("everything"));
-    assert!(backup(&new, &["create", copies]).contains("everything"));
+    assert!(backup(&new, &["create", copies]).contains(": full"));
+    assert!(backup(&new, &["create", copies]).contains(": full"));
     let (dir, last) = (new.dir(), json(&rondel(["backup", "list", copies, "--format", "json"]).ok()));
     let last_of_lost = last["copies"][1]["name"].as_str().unwrap();
     let restore = ["backup", "restore", copies, "--dir", dir.to_str().unwrap()];
-    rondel(restore).fails(1, &["another cluster", &format!("--at {last_of_lost}")]);
+    rondel(restore).fails(1, &["a different cluster", &format!("--at {last_of_lost}")]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_restore_changes_only_what_is_selected_and_fails_if_that_is_nothing() {
     assert!(objects(&dev, "b").is_empty());
     restore(&["--bucket", "b", "--key", "key 1"]).ok();
     assert_eq!(dev.kv(&["list", "b"]).ok(), "key 1\n");
-    assert!(backup(&dev, &["create", folder]).contains("what changed since"));
+    assert!(backup(&dev, &["create", folder]).contains("incremental since"));
 }
 
 #[test]
@@ -164,5 +164,5 @@ fn a_backup_names_the_bucket_whose_only_replica_is_down_and_keeps_the_others() {
 
     dev.steer("start", "node3").ok();
     dev.settle();
-    assert!(run(&["backup", "create", folder]).ok().contains(": everything, 100 rows"));
+    assert!(run(&["backup", "create", folder]).ok().contains(": full, 100 rows"));
 }

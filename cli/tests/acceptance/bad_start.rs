@@ -111,7 +111,7 @@ fn an_occupied_port_is_named_before_anything_is_written() {
     let _pb = TcpListener::bind(("127.0.0.1", base)).unwrap();
     let cluster = folder.path().join("cluster");
     let words = ["dev", "--nodes", "1", "--base-port", &base.to_string(), "--dir", cluster.to_str().unwrap()];
-    rondel(words).fails(1, &["ports are taken", &format!("127.0.0.1:{base} (pb of node1)"), "--base-port"]);
+    rondel(words).fails(1, &["ports are in use", &format!("127.0.0.1:{base} (pb of node1)"), "--base-port"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_folder_that_this_user_may_not_enter_is_named() {
 
 #[test]
 fn a_read_only_and_a_full_file_system_are_told_apart() {
-    for (options, words) in [("ro", "read-only file system"), ("size=64k", "make room on the disk")] {
+    for (options, words) in [("ro", "read-only file system"), ("size=64k", "free disk space")] {
         let folder = tempfile::tempdir().unwrap();
         let mut command = crate::harness::start(folder.path(), &[] as &[&str]);
         let Some(mut command) = on_own_file_system(&mut command, folder.path(), options) else { return };

@@ -10,7 +10,7 @@ fn an_object_ends_when_it_is_told_to_and_a_delete_says_what_was_there() {
     node.serves();
     let kv = |words: &[&str]| rondel(["kv"].iter().chain(words).chain(&["--hosts", node.pb()]));
     kv(&["put", "b", "k", "hello", "--meta", "by=ada", "--index", "age_int=7"]).ok();
-    assert_eq!(kv(&["ttl", "b", "k"]).ok(), "b/k does not end by itself\n");
+    assert_eq!(kv(&["ttl", "b", "k"]).ok(), "b/k has no TTL\n");
     let told = kv(&["ttl", "b", "k", "12h", "--format", "json"]).ok();
     let left = json(&told)["ttl_s"].as_u64().unwrap();
     assert!((12 * 3600 - 600..=12 * 3600 + 1).contains(&left), "{told}");
@@ -22,14 +22,14 @@ fn an_object_ends_when_it_is_told_to_and_a_delete_says_what_was_there() {
     );
     assert_eq!(object["values"][0]["metadata"]["by"], "ada", "{object}");
     assert_eq!(kv(&["query", "b", "age_int", "7"]).ok(), "k\n");
-    assert_eq!(kv(&["ttl", "b", "k", "none"]).ok(), "b/k does not end by itself\n");
+    assert_eq!(kv(&["ttl", "b", "k", "none"]).ok(), "b/k has no TTL\n");
     kv(&["ttl", "b", "nothing"]).fails(4, &["not found: b/nothing"]);
     kv(&["put", "b", "k", "other"]).ok();
     kv(&["ttl", "b", "k", "5m"]).fails(3, &["2 siblings", "--ttl TIME"]);
 
     let deleted = kv(&["delete", "b", "k"]).ok();
     assert!(deleted.starts_with("deleted b/k, 2 siblings (text/plain, 5 B; "), "{deleted}");
-    assert_eq!(kv(&["delete", "b", "k"]).ok(), "b/k was not there\n");
+    assert_eq!(kv(&["delete", "b", "k"]).ok(), "b/k did not exist\n");
     kv(&["put", "b", "/w==", "binary", "--key-base64"]).ok();
     assert_eq!(kv(&["list", "b", "--prefix", "/w==", "--prefix-base64", "--count"]).ok(), "1\n");
     let set =

@@ -68,7 +68,7 @@ fn delete_reports_surviving_values_and_deleted_counters(node: &Node) {
     let stored = json(&run(node, "kv set b k old --format json", &[]).ok());
     run(node, "kv set b k new", &[]).ok();
     let told = run(node, "kv del b k --context", &[stored["context"].as_str().unwrap()]).ok();
-    assert_eq!(told, "b/k is still there: the context does not cover 1 of its values\n");
+    assert_eq!(told, "b/k still exists: the context does not cover 1 of its values\n");
     run(node, "dt counter add b hits --type default", &[]).ok();
     assert!(run(node, "kv del b hits", &[]).ok().starts_with("deleted b/hits (application/riak_counter"));
 }
@@ -79,7 +79,7 @@ fn csv_export_imports_into_another_bucket_unchanged(node: &Node, folder: &Path) 
     run(node, "kv set live 007 =1+2 --type archive --meta by=ann --index age_int=7 --ttl 1d", &[]).ok();
     feed(node, "kv set live binary --type archive", b"\xff\0").ok();
     let export = run(node, "kv export live --type archive --output", file);
-    assert!(export.err.contains("1 rows have cells that are not text"), "{export:?}");
+    assert!(export.err.contains("rows with binary cells, written in Base64: 1"), "{export:?}");
     run(node, "kv import --replace", file).fails(2, &["names the bucket type `archive`"]);
     run(node, "kv import --into copy --type default", file).ok();
     let original = run(node, "kv export live --type archive", &[]).ok();

@@ -144,7 +144,7 @@ fn commands_for_whole_buckets_see_data_types() {
         let erase = |words: &[&str]| kv(&[&["erase", "b"], words].concat()).ok();
         assert_eq!(
             erase(&["--older-than", "1", "--type", "sets"]),
-            "deleted 0 objects; 3 are data types, which have no time, and stay\n"
+            "deleted 0 objects; kept as CRDTs, which have no timestamp: 3\n"
         );
         assert_eq!(erase(&["--prefix", "k", sets[0], sets[1]]), "deleted 2 objects\n");
         assert_eq!(kv(&["list", "b", "--type", "sets"]).ok(), "other\n");

@@ -26,7 +26,7 @@ fn doctor_reports_a_staged_change_a_hung_node_and_a_corrupt_file() {
     finds(
         &flags,
         "node-down",
-        &["node2 is down", "start it again", "`rondel cluster replace node2 NEW --force`"],
+        &["node2 is down", "restart it", "`rondel cluster replace node2 NEW --force`"],
     );
 
     // `status`, `doctor` and the dashboard report the same finding.
@@ -50,14 +50,14 @@ fn doctor_reports_a_staged_change_a_hung_node_and_a_corrupt_file() {
     let rows = File::options().write(true).open(dev.data("node2").join("store/rows-003.redb")).unwrap();
     rows.set_len(rows.metadata().unwrap().len() / 2).unwrap();
     dev.steer("start", "node2").ok();
-    finds(&flags, "file-set-aside", &["rows-003.redb.damaged", "delete it once nothing is refilled"]);
+    finds(&flags, "file-set-aside", &["rows-003.redb.damaged", "delete it once the rebuild is complete"]);
 }
 
 #[test]
 fn a_node_that_waits_for_other_founders_is_told_of() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &["--founders", "3"]);
-    finds(&["--admin", node.admin()], "forming", &["1 of 3 nodes are there", "start the others"]);
+    finds(&["--admin", node.admin()], "forming", &["1 of 3 nodes have joined", "start the others"]);
 }
 
 #[test]

@@ -131,7 +131,7 @@ fn a_node_whose_disk_turns_read_only_says_so_while_the_others_serve_and_has_ever
     assert!(dev.log("node2").contains(cause), "{}", dev.log("node2"));
     assert_eq!(dev.status_of("node2")["node"]["serving"], false);
     let admin = dev.address("node2", "admin");
-    rondel(["status", "--health", "--admin", &admin]).fails(1, &["does not serve", cause]);
+    rondel(["status", "--health", "--admin", &admin]).fails(1, &["is not ready", cause]);
     eventually("the others know why", || {
         let knows = |name: &&str| {
             let status = dev.status_of(name);
@@ -142,7 +142,7 @@ fn a_node_whose_disk_turns_read_only_says_so_while_the_others_serve_and_has_ever
         ["node1", "node3"].iter().all(knows).then_some(())
     });
     let other = dev.address("node1", "admin");
-    let words = ["node2 has withdrawn", cause, "check it and mount it again", "start the node"];
+    let words = ["node2 is out of service", cause, "check it and mount it again", "start the node"];
     finds(&["--admin", &other], "disk-error", &words);
     Prometheus::finds(&dev, &["RondelStoreStopped"]);
     verify(&dev, &written, &[]).ok();

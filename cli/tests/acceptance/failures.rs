@@ -116,7 +116,7 @@ fn what_befalls_a_cluster_is_named_once_and_goes_by_its_remedy() {
 
     // A node dies.
     dev.steer("kill", "node3").ok();
-    let words = ["node3 is down", "start it again", "`rondel cluster leave node3 --force`"];
+    let words = ["node3 is down", "restart it", "`rondel cluster leave node3 --force`"];
     ward.suffers("node-down", "node1", &words, &["RondelNodeDoesNotServe"]);
     dev.load("while down", 500);
     ward.alerts(&["RondelNodeDoesNotServe"]);
@@ -138,7 +138,7 @@ fn what_befalls_a_cluster_is_named_once_and_goes_by_its_remedy() {
     dev.steer("stop", "node2").ok();
     let stranger = dev.scratch("stranger");
     let stranger = Node::start(&stranger, &["--founders", "1", "--cluster", &at, "--bulk", &bulk]);
-    let words = ["somebody else answers at the address of node2", &at, "see which process listens there"];
+    let words = ["another process answers at the address of node2", &at, "find which process listens there"];
     ward.suffers("address-taken", "node1", &words, &["RondelNodeDoesNotServe"]);
     stranger.into_process().ended_by(Signal::SIGTERM).ok();
     dev.steer("start", "node2").ok();
@@ -174,7 +174,7 @@ fn a_node_that_is_left_of_three_goes_on_alone_when_the_others_are_gone_for_good(
     finds(
         &["--dir", dev.dir().to_str().unwrap()],
         "majority-down",
-        &["gone for good: `rondel cluster recover --unsafe`"],
+        &["permanently lost: `rondel cluster recover --unsafe`"],
     );
     dev.members(&["recover", "--unsafe"]).ok();
     ["node2", "node3"].iter().for_each(|name| drop(dev.members(&["leave", name, "--force"]).ok()));
@@ -221,7 +221,7 @@ fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
                 dev.kv_at("node1", &["put", "b", "key", "for all", "--w", "all"]);
             }
         });
-        let words = ["node2 is slow", "is asked last", "look at its disk and its load"];
+        let words = ["node2 is slow", "is read last", "check its disk and its load"];
         ward.suffers("slow", "node1", &words, &["RondelRequestsSlow"]);
     });
     ward.is_well();
@@ -240,7 +240,7 @@ fn a_linked_cluster_that_is_gone_is_missed_until_it_is_back() {
     eventually("a link at rest", || said(&east.dev, &["link"]).contains("equal").then_some(()));
     west.steer("kill", "node1").ok();
     let words =
-        ["node1 may lack what a linked cluster has written", "`rondel link` says what holds the link up"];
+        ["the replication lag of node1 behind a linked cluster", "`rondel link` shows what blocks the link"];
     east.suffers("link-lags", "node1", &words, &["RondelLinkLags"]);
     assert!(said(&east.dev, &["link"]).contains("no connection"));
     west.steer("start", "node1").ok();

@@ -30,7 +30,7 @@ fn the_doctor_names_a_node_that_is_down_and_top_shows_what_the_others_do() {
     let ask = |words: &[&str]| rondel(words.iter().copied().chain(["--dir", dir.to_str().unwrap()]));
     eventually("a cluster without findings", || {
         let ended = ask(&["doctor"]);
-        (ended.code == Some(0) && ended.out == "nothing is wrong\n").then_some(())
+        (ended.code == Some(0) && ended.out == "no problems found\n").then_some(())
     });
     dev.steer("kill", "node2").ok();
     let told = ask(&["doctor"]);

@@ -109,7 +109,7 @@ fn linked_clusters_become_equal_and_stay_so() {
         assert_eq!((&link["name"], &link["direction"]), (&name.into(), &"both_ways".into()));
         assert!(link["copied_rows"].as_u64() > Some(0), "{link}");
     }
-    assert!(run(&west, &["link", "remove", "east"]).ok().contains("on both sides"));
+    assert!(run(&west, &["link", "remove", "east"]).ok().contains("from both clusters"));
     for dev in [&east, &west] {
         assert!(run(dev, &["link"]).ok().contains("there is no link"));
     }

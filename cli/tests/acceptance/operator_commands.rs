@@ -29,8 +29,8 @@ fn operator_commands_accept_common_spellings_and_report_only_what_they_did() {
 
     assert!(admin("transfers --limit 8 --wait").ok().ends_with("nothing moves\n"));
     let partly = admin(&format!("transfers --limit 8 --admin 127.0.0.1:{}", free_ports(1)));
-    partly.fails(5, &["not every node has taken the limit"]);
-    assert_eq!(admin("repair set-aside --discard").ok(), "nothing is set aside\n");
+    partly.fails(5, &["not every node has applied the limit"]);
+    assert_eq!(admin("repair set-aside --discard").ok(), "nothing is quarantined\n");
 
     bench(&dev);
     // `setsid`, which gives a process its terminal, is a Linux program.

@@ -17,7 +17,7 @@ fn a_node_can_be_frozen_stopped_killed_and_started_again_from_another_terminal()
     for verb in ["stop", "kill"] {
         dev.steer(verb, "node1").ok();
         assert_eq!(dev.pid("node1"), None, "{verb}");
-        dev.steer("kill", "node1").fails(1, &["node1 does not run"]);
+        dev.steer("kill", "node1").fails(1, &["node1 is not running"]);
         dev.steer("start", "node1").ok();
         assert_ne!(dev.pid("node1").unwrap(), before, "{verb}");
         dev.steer("start", "node1").fails(1, &["node1 runs already"]);
@@ -44,5 +44,5 @@ fn a_second_cluster_in_the_same_folder_or_on_the_same_ports_is_refused() {
     let (_, port) = pb.rsplit_once(':').unwrap();
     let other = dev.scratch("other");
     let words = ["dev", "--nodes", "1", "--base-port", port, "--dir", other.to_str().unwrap()];
-    rondel(words).fails(1, &["ports are taken", &format!("{pb} (pb of node1)")]);
+    rondel(words).fails(1, &["ports are in use", &format!("{pb} (pb of node1)")]);
 }

@@ -24,7 +24,7 @@ fn every_acknowledged_record_is_in_the_logs_of_two_nodes_that_were_killed() {
     let logs = NODES.map(|name| {
         dev.steer("kill", name).ok();
         let data = dev.data(name);
-        assert!(store("verify", &data, &[]).ok().contains("sound"));
+        assert!(store("verify", &data, &[]).ok().contains("intact"));
         let lines = store("log", &data, &["--format", "json"]).ok();
         lines.lines().map(json).collect::<Vec<_>>()
     });
@@ -55,7 +55,7 @@ fn a_bit_that_turned_in_the_log_is_found_and_told() {
     flip_first_record(&data);
     let verified = store("verify", &data, &["--format", "json"]);
     let reports = verified.out.lines().map(json).collect::<Vec<_>>();
-    verified.fails(1, &["1 file of the store is damaged", "start the node"]);
+    verified.fails(1, &["1 file of the store is corrupt", "start the node"]);
     let damaged = reports.iter().filter(|report| report["sound"] == false).collect::<Vec<_>>();
     assert_eq!(damaged.len(), 1, "{damaged:?}");
     assert!(damaged[0]["findings"][0].as_str().unwrap().contains("acknowledged"), "{damaged:?}");
@@ -69,7 +69,7 @@ fn a_cut_file_of_rows_is_found_and_the_advice_is_to_start_the_node() {
     let data = dev.data("node1");
     let rows = File::options().write(true).open(data.join("store/rows-000.redb")).unwrap();
     rows.set_len(rows.metadata().unwrap().len() / 2).unwrap();
-    store("verify", &data, &[]).fails(1, &["1 file of the store is damaged", "start the node"]);
+    store("verify", &data, &[]).fails(1, &["1 file of the store is corrupt", "start the node"]);
 }
 
 /// One node, one copy: what its log has lost never comes back.
@@ -94,8 +94,8 @@ fn what_no_other_member_has_can_be_given_up() {
     finds(&doctor, "refilling", &["node1 refills a part", "`rondel store accept-loss DIR`"]);
     Prometheus::finds(&dev, &["RondelPartOfStoreLost"]);
     dev.steer("stop", "node1").ok();
-    assert!(store("accept-loss", &data, &[]).ok().contains("accepted: at 100.0 %"));
-    assert!(store("accept-loss", &data, &[]).ok().contains("lacks nothing"));
+    assert!(store("accept-loss", &data, &[]).ok().contains("accepted: in 100.0 %"));
+    assert!(store("accept-loss", &data, &[]).ok().contains("has lost no data"));
     dev.steer("start", "node1").ok();
     dev.kv(&["get", "b", "key 7"]).fails(4, &["not found"]);
     dev.kv(&["put", "b", "key 7", "new"]).ok();
@@ -109,11 +109,11 @@ fn what_no_other_member_has_can_be_given_up() {
     dev.steer("start", "node1").ok();
     dev.kv(&["get", "rot", "key 1"]).fails(5, &["unsatisfied"]);
     dev.kv(&["put", "rot", "key 1", "new"]).fails(5, &["the row is damaged"]);
-    finds(&doctor, "rows-damaged", &["node1: a row is damaged", "`rondel store accept-loss DIR`"]);
+    finds(&doctor, "rows-damaged", &["node1: a row is corrupt", "`rondel store accept-loss DIR`"]);
     Prometheus::finds(&dev, &["RondelRowsDamaged"]);
     dev.steer("stop", "node1").ok();
     assert!(store("verify", &data, &[]).out.contains("rotkey 1"));
-    assert!(store("accept-loss", &data, &[]).ok().contains("accepted: a damaged row"));
+    assert!(store("accept-loss", &data, &[]).ok().contains("accepted: 1 corrupt row"));
     dev.steer("start", "node1").ok();
     dev.kv(&["get", "rot", "key 1"]).fails(4, &["not found"]);
     dev.kv(&["put", "rot", "key 1", "new"]).ok();

@@ -56,7 +56,7 @@ fn clients_leave_the_store_the_files_that_it_needs() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::with_files(&folder.path().join("data"), FILES);
     node.serves();
-    assert!(node.log().contains("takes few clients at a time"), "{}", node.log());
+    assert!(node.log().contains("limits client connections"), "{}", node.log());
     let clients: Vec<_> = (0..FILES).map(|_| TcpStream::connect(node.pb()).unwrap()).collect();
     eventually("clients that are turned away", || {
         let turned_away = "rondel_cli_pb_connections_refused_total ";
@@ -125,7 +125,7 @@ fn a_member_of_another_cluster_is_kept_out_by_its_certificate() {
     let ours = ["--cluster", &at, "--bulk", &bulk_at, "--name", "ours"];
     // It could be `theirs` without its disk: clients would be told that nothing was ever written.
     let guesses = Running::spawn(&mut start(&dir("ours"), &ours)).ended();
-    guesses.fails(1, &["others look for one", &at, "mount its disk", "--founders 1"]);
+    guesses.fails(1, &["a cluster expects one", &at, "mount its disk", "--founders 1"]);
     let ours = Node::start(&dir("ours"), &[&ours[..], &["--founders", "1"]].concat());
     ours.serves();
     crate::harness::rondel(["kv", "put", "b", "k", "ours", "--hosts", ours.pb()]).ok();
@@ -155,7 +155,7 @@ fn a_member_of_another_cluster_is_kept_out_by_its_certificate() {
     });
     let waits = |words: &[&str]| crate::harness::rondel([&["status", "--admin", &admin], words].concat());
     let why = ["it waits to be let into its cluster", "another certificate"];
-    waits(&["--health"]).fails(1, &["does not serve: it is starting", why[0], why[1]]);
+    waits(&["--health"]).fails(1, &["is not ready: it is starting", why[0], why[1]]);
     waits(&[]).fails(5, &["the node is starting", why[0], why[1]]);
     lost.ended_by(Signal::SIGTERM).ok();
 }

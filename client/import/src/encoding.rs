@@ -66,7 +66,7 @@ pub fn decode_text(source: impl Read) -> io::Result<impl Read> {
 fn text_of(source: impl Read, bytes_max: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     if decode_text(source)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
-        let message = format!("it is longer than {} MiB; see that it is the right file", bytes_max >> 20);
+        let message = format!("it is longer than {} MiB; check that it is the right file", bytes_max >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     let wrong = |_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as UTF-8");

@@ -31,8 +31,8 @@ pub enum ReadError {
     },
     /// A table row exceeds the size limit inside a quoted cell, which suggests an unbalanced quote.
     #[error(
-        "the record in line {line} is longer than {} MiB, and the cell that begins with a quote in line {quote_line} has \
-         no end until there",
+        "the record in line {line} is longer than {} MiB, and the cell that begins with a quote in line \
+         {quote_line} is not closed by then",
         bytes_max >> 20
     )]
     TooLongInQuotes {
@@ -78,7 +78,7 @@ pub enum ReadError {
         cause: RecordError,
     },
     /// Two columns of a table have the same name.
-    #[error("line {line}: two columns are called `{name}`")]
+    #[error("line {line}: two columns are named `{name}`")]
     DuplicateColumn {
         /// The line of the header.
         line: u64,
@@ -160,7 +160,7 @@ pub enum RecordError {
     #[error("the {0} is empty")]
     Empty(&'static str),
     /// The JSON object lacks the field that [`ReadOptions::key_column`](crate::ReadOptions::key_column) names.
-    #[error("it has no `{wanted}`, which is to be its key")]
+    #[error("it has no `{wanted}`, which is the key column")]
     NoKey {
         /// The name of the key field.
         wanted: String,
@@ -168,7 +168,7 @@ pub enum RecordError {
         fields: FieldNames,
     },
     /// A table row has a non-blank cell in a column that the header does not name.
-    #[error("its cell {column} has no column in the header: is a cell not quoted that should be?")]
+    #[error("its cell {column} has no column in the header: are quotes missing around a cell?")]
     ExtraCell {
         /// The position of the cell, from 1.
         column: usize,
@@ -196,7 +196,7 @@ impl RecordError {
 #[non_exhaustive]
 pub enum QuoteError {
     /// The file ends inside a quoted cell.
-    #[error("the cell that begins with a quote in line {opened} has no end: see that the file is whole")]
+    #[error("the cell that begins with a quote in line {opened} is not closed: check that the file is complete")]
     Unclosed {
         /// The line of the opening quote.
         opened: u64,

@@ -81,7 +81,7 @@ impl fmt::Display for ForeignFormat {
             Self::Xz => "an xz file",
             Self::SevenZip => "a 7-Zip archive",
             Self::Tar => "a tar archive",
-            Self::CompressedTwice => "a file that was packed twice",
+            Self::CompressedTwice => "a file that was compressed twice",
             Self::Parquet => "a Parquet file",
             Self::Avro => "an Avro file",
             Self::Sqlite => "an SQLite database",

@@ -262,7 +262,7 @@ impl Answer {
 #[non_exhaustive]
 pub enum AdminError {
     /// The address has characters that no host name has.
-    #[error("`{address}` is no address")]
+    #[error("invalid address `{address}`")]
     Address {
         /// The listener's address.
         address: String,
@@ -284,7 +284,7 @@ pub enum AdminError {
         source: io::Error,
     },
     /// The TLS handshake failed.
-    #[error("no TLS with {address}")]
+    #[error("TLS handshake with {address} failed")]
     Tls {
         /// The listener's address.
         address: String,
@@ -292,7 +292,7 @@ pub enum AdminError {
         source: io::Error,
     },
     /// No HTTP response arrived on the connection.
-    #[error("{address} does not speak HTTP as a node does")]
+    #[error("{address} does not answer like a node's admin listener")]
     Protocol {
         /// The listener's address.
         address: String,
@@ -316,7 +316,7 @@ pub enum AdminError {
         silence: Duration,
     },
     /// The response body ended early, or exceeded the bound for buffered bodies.
-    #[error("the answer of {address} broke off")]
+    #[error("the answer of {address} was interrupted")]
     Truncated {
         /// The listener's address.
         address: String,
@@ -324,7 +324,7 @@ pub enum AdminError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The response body is not the JSON that the route returns.
-    #[error("http://{address}{path} answers {status} and something else than a node does")]
+    #[error("http://{address}{path} answers {status} with a body that is not from a node")]
     UnexpectedBody {
         /// The listener's address.
         address: String,

@@ -24,16 +24,16 @@ pub enum NodeError {
         source: io::Error,
     },
     /// The configured certificates can't be used.
-    #[error("clients can't be given TLS")]
+    #[error("cannot set up TLS for clients")]
     Tls(#[source] TlsError),
     /// The audit log can't be opened.
     #[error("cannot write the audit log (audit.file)")]
     Audit(#[source] io::Error),
     /// The data directory is relative, and the working directory is unknown.
-    #[error("cannot tell the working directory")]
+    #[error("cannot determine the working directory")]
     WorkingDir(#[source] io::Error),
     /// The properties of the default bucket type contradict each other or the cluster.
-    #[error("the default bucket type can't be like this (buckets.default)")]
+    #[error("invalid properties of the default bucket type (buckets.default)")]
     DefaultType(#[source] PropsError),
     /// No ring has the configured number of partitions.
     #[error(transparent)]
@@ -67,14 +67,15 @@ pub enum NodeError {
         bulk_port: u16,
     },
     /// The data directory holds no member, and the configuration says neither to found a cluster nor to join one.
-    #[error("there is no node in {}, and nothing says whether to start a cluster or to join one", dir.display())]
+    #[error("there is no node in {}, and the configuration does not say whether to start a cluster or to join one", dir.display())]
     NoOrigin {
         /// The data directory.
         dir: PathBuf,
     },
     /// The data directory holds no member, but an existing cluster expects one at the node's address.
     #[error(
-        "there is no node in {}, and others look for one: {peer} tries to reach a member of its cluster at {address}",
+        "there is no node in {}, but a cluster expects one: {peer} tries to reach a member of its cluster at \
+         {address}",
         dir.display()
     )]
     MemberExpected {

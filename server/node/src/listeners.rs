@@ -34,7 +34,7 @@ pub(crate) fn listen_for_clients(
             Ok((listener, address)) => bound.push(BoundInterface { interface, listener, address }),
             Err(ref error @ NodeError::Listen { ref source, .. }) if !wanted.is_meant => tracing::warn!(
                 error = format!("{error}: {source}"),
-                "this node does not serve these clients: choose another port with --set {}=ADDRESS:PORT, or none",
+                "this listener is disabled: choose another port with --set {}=ADDRESS:PORT, or none",
                 interface.key
             ),
             Err(error) => return Err(error),
@@ -86,8 +86,7 @@ pub(crate) fn connections_max(listeners: usize) -> usize {
         tracing::warn!(
             files = allowed,
             connections = left,
-            "this process may open few files, and so takes few clients at a time: raise its limit (`ulimit -n`, \
-             LimitNOFILE)"
+            "the open file limit is low, which limits client connections: raise it (`ulimit -n`, LimitNOFILE)"
         );
     }
     left.min(of_all)

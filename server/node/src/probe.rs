@@ -16,7 +16,8 @@ const INITIAL_BYTES_MIN: usize = 1200;
 
 /// Refuses to start a cluster at the address of another one's member.
 pub(crate) async fn refuse(env: &Env, config: &Config) -> Result<(), NodeError> {
-    tracing::info!(at = %config.cluster, "this node is to start a cluster; first it listens whether others look for a member here");
+    tracing::info!(at = %config.cluster, "before bootstrapping a cluster, checking whether an existing one \
+        expects a member at this address");
     match env.timeout(LISTEN_FOR, knock(config.cluster)).await {
         Ok(Some(peer)) => {
             Err(NodeError::MemberExpected { dir: config.dir.clone(), peer, address: config.cluster })

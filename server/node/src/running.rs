@@ -59,7 +59,7 @@ impl Node {
         let env = self.cluster.env();
         self.stop_clients.send_replace(true);
         if env.timeout(DRAIN_TIMEOUT, self.clients_drained).await.is_err() {
-            tracing::warn!("clients' requests are cut off: they took longer than {DRAIN_TIMEOUT:?}");
+            tracing::warn!("aborting client requests that did not finish within {DRAIN_TIMEOUT:?}");
         }
         // Counters that are not saved in time are lost, as if the node had been killed.
         let _ = env.timeout(SETTLE_TIMEOUT, self.guard.settle()).await;

@@ -18,7 +18,7 @@ pub(crate) async fn can_go_on(cluster: &Cluster, config: &Config) {
         return std::future::pending().await;
     }
     tracing::warn!(
-        "the node has run short of room, or of files that it may open: it goes on as soon as there is some"
+        "the node is out of disk space or file descriptors, and resumes once some are free"
     );
     loop {
         env.sleep(LOOK_EVERY).await;

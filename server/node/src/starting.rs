@@ -176,6 +176,6 @@ fn save_token(dir: &Path, token: &str) -> Result<(), NodeError> {
     let path = dir.join(TOKEN_FILE);
     write_private(&path, format!("{token}\n").as_bytes())
         .map_err(|source| NodeError::TokenUnwritable { path: path.clone(), source })?;
-    tracing::info!(file = %path.display(), "other founders join with `rondel start --join @FILE`");
+    tracing::info!(file = %path.display(), "other initial members join with `rondel start --join @FILE`");
     Ok(())
 }

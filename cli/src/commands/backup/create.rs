@@ -8,10 +8,10 @@ use super::{
 use crate::{
     commands::progress::Progress,
     failure::{Kind, failure_of},
-    output::{Output, Report, message},
+    output::{Output, Report, counted, message},
     rt,
 };
-use indicatif::{HumanBytes, HumanCount};
+use indicatif::HumanBytes;
 use rondel_backup::{CreateEvent, CreateOptions, Directory};
 use serde::Serialize;
 use std::{
@@ -47,21 +47,21 @@ impl Report for Created {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Listed { name, after, rows, bytes, gaps, .. } = &self.copy;
         let what =
-            after.as_ref().map_or("everything".to_owned(), |after| format!("what changed since {after}"));
+            after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
         writeln!(
             out,
-            "{name}: {what}{}, {} rows in {}",
+            "{name}: {what}{}, {} in {}",
             except(gaps),
-            HumanCount(*rows),
+            counted(*rows, "row"),
             HumanBytes(*bytes)
         )?;
         if let Some(why) = &self.not_removed {
-            return writeln!(out, "no old copy was removed: {why}");
+            return writeln!(out, "no old backup was removed: {why}");
         }
         match self.removed {
             0 => Ok(()),
-            1 => writeln!(out, "removed an old copy"),
-            more => writeln!(out, "removed {more} old copies"),
+            1 => writeln!(out, "removed 1 old backup"),
+            more => writeln!(out, "removed {more} old backups"),
         }
     }
 }
@@ -83,7 +83,7 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
                     output.report_outcome(&created)?;
                     created.check_complete().unwrap_or_else(|error| output.error(&error));
                 }
-                Err(error) => output.error(&error.context("no copy was taken")),
+                Err(error) => output.error(&error.context("no backup was created")),
             }
             rt::sleep((begun + every).saturating_duration_since(rt::now())).await;
             anyhow::Ok(())
@@ -103,12 +103,12 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
     let mut progress = None;
     let show = move |event| match event {
         CreateEvent::CorruptBase { name, error } => {
-            output.note(format!("copying everything, as {name} is damaged: {}", message(&error.into())));
+            output.note(format!("creating a full backup, as {name} is corrupt: {}", message(&error.into())));
         }
         CreateEvent::DownloadStarted => progress = Some(Progress::new("rows", None, output.is_json())),
         CreateEvent::Downloaded(rows) => progress.iter().for_each(|progress| progress.set(rows, rows)),
         CreateEvent::DownloadEnded => progress.iter().for_each(Progress::finish),
-        CreateEvent::Retrying(error) => output.note(format!("beginning anew: {}", message(&error.into()))),
+        CreateEvent::Retrying(error) => output.note(format!("starting over: {}", message(&error.into()))),
         _ => {}
     };
     let report = rondel_backup::create(directory, &cluster(&flags.hosts), &options, show).await;

@@ -26,7 +26,7 @@ pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
         CreateError::Directory(error) => directory_failure(error),
         CreateError::Cluster(error) => cluster_failure(error, "see `rondel status`, and try again"),
         CreateError::ClockBehind(_) => {
-            failure(error, "see that the clocks of the nodes are right, or name another folder")
+            failure(error, "check the nodes' clocks, or choose another directory")
         }
         _ => error.into(),
     }
@@ -35,14 +35,15 @@ pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
 pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
     match error {
         RestoreError::Directory(error) => directory_failure(error),
-        RestoreError::Cluster(error) => cluster_failure(error, "see `rondel status`, and run the same again"),
+        RestoreError::Cluster(error) => cluster_failure(error, "see `rondel status`, and run the command again"),
         RestoreError::NoBackup | RestoreError::NoBackupThatOld { .. } => {
             failure(error, "see `rondel backup list`")
         }
         RestoreError::AmbiguousCluster { ref newest, ref previous } => failure(
             &error,
             format!(
-                "say which cluster is to come back: the one before with --at {previous}, the later one with --at {newest}"
+                "choose the cluster to restore: the earlier one with --at {previous}, the later one with --at \
+                 {newest}"
             ),
         ),
         RestoreError::NothingSelected { .. } => failure_of(
@@ -51,7 +52,7 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
             "check the spelling and --type, or name an earlier backup with --at",
         ),
         RestoreError::MissingValues(_) => {
-            failure(error, "restore an older copy as well: `rondel backup list` has their names")
+            failure(error, "restore an older backup as well: `rondel backup list` shows their names")
         }
         _ => error.into(),
     }
@@ -59,18 +60,18 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
 
 fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
     Some(match error {
-        DirectoryError::NotFound(_) => "name the folder that `rondel backup create` was given",
-        DirectoryError::NotEmpty(_) => "name a folder that is empty or not there yet",
-        DirectoryError::Locked(_) => "wait until the other `rondel backup` ends, or name another folder",
+        DirectoryError::NotFound(_) => "name the directory that `rondel backup create` was given",
+        DirectoryError::NotEmpty(_) => "choose a directory that is empty or does not exist",
+        DirectoryError::Locked(_) => "wait until the other `rondel backup` ends, or name another directory",
         DirectoryError::LocksUnavailable { .. } => {
-            "enable locks on this mount, or name a folder on another file system"
+            "enable locks on this mount, or name a directory on another file system"
         }
         DirectoryError::Url(_) => {
-            "name a local or mounted folder, and copy it to the object store with that store's tools"
+            "name a local or mounted directory, and copy it to the object store with that store's tools"
         }
-        DirectoryError::NewerFormat { .. } => "use the release that has written it, or a later one",
+        DirectoryError::NewerFormat { .. } => "use the release that wrote it, or a later one",
         DirectoryError::UnreadableFile { .. } | DirectoryError::CorruptFile(_) => {
-            "take another copy: `rondel backup verify` says which are whole"
+            "use another backup: `rondel backup verify` shows which are intact"
         }
         DirectoryError::UnreadableBase { source, .. } => directory_advice(source)?,
         _ => return None,
@@ -95,7 +96,7 @@ fn cluster_failure(error: ClusterError, retry_advice: &str) -> anyhow::Error {
             cluster::refused(&address, &Answer { status, body })
         }
         ClusterError::EarlierRelease(_) => {
-            failure(error, "upgrade all nodes of the cluster, and run the same again")
+            failure(error, "upgrade all nodes of the cluster, and run the command again")
         }
         ClusterError::InvalidResponse(error) => admin_client::explain(error),
         ClusterError::Transfer(_)

@@ -27,36 +27,36 @@ use std::{
 /// What to do with copies.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Copy the cluster: everything at first, and then what has changed since the copy before
+    /// Create a backup: a full one at first, then incremental ones
     Create(Create),
-    /// List the copies in a folder
+    /// List the backups in a directory
     #[command(visible_alias = "ls")]
     List(Of),
-    /// Read all copies, and say whether they are whole
+    /// Read all backups and check their integrity
     Verify(Of),
-    /// Bring back what a copy has and the cluster has not: objects, data types, bucket types and users
+    /// Restore what a backup has and the cluster lacks: objects, CRDTs, bucket types and users
     Restore(Restore),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Of {
-    /// The folder with the copies
+    /// The backup directory
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Create {
-    /// The folder for the copies. Only you can read it
+    /// The backup directory. Only its owner can read it
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// Go on, and take the next copy after so long: 5m, 1h
+    /// Keep running, and create a backup at this interval: 5m, 1h
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     every: Option<u64>,
-    /// Remove copies that are older than this, with a unit: 12h, 30d. Those that later ones build on stay
+    /// Remove backups older than this, with a unit: 12h, 30d. Those that later backups depend on are kept
     #[arg(long, value_name = "TIME", value_parser = retention)]
     keep: Option<u64>,
-    /// Copy everything, whatever the copy before has
+    /// Create a full backup instead of an incremental one
     #[arg(long)]
     full: bool,
     #[command(flatten)]
@@ -65,34 +65,35 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug)]
 pub(crate) struct Restore {
-    /// The folder with the copies
+    /// The backup directory
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// As it was then (ISO 8601, in UTC unless it has an offset): the newest copy that was begun before counts [default: the newest copy]
+    /// Restore the newest backup begun before this time (ISO 8601, UTC unless it has an offset) [default: the newest
+    /// backup]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<String>,
-    /// Only what belongs to this bucket type
+    /// Only this bucket type
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
     /// Only this bucket [default type: default]
     #[arg(long, value_name = "BUCKET")]
     bucket: Option<OsString>,
-    /// The bucket is given in Base64, as `rondel kv list --format json` lists one that is no text
+    /// The bucket is in Base64, as `--format json` prints binary names
     #[arg(long, requires = "bucket")]
     bucket_base64: bool,
     /// Only this key of the bucket
     #[arg(long, value_name = "KEY", requires = "bucket")]
     key: Option<OsString>,
-    /// The key is given in Base64
+    /// The key is in Base64, as `--format json` prints binary names
     #[arg(long, requires = "key")]
     key_base64: bool,
-    /// Also where the cluster has something newer; otherwise that stays
+    /// Also overwrite newer data in the cluster, which is otherwise kept
     #[arg(long)]
     replace: bool,
-    /// Leave out users, groups and grants
+    /// Do not restore users, groups and grants
     #[arg(long)]
     no_users: bool,
-    /// Change nothing, and say what would be done
+    /// Report what would be restored, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -177,7 +178,7 @@ impl Report for Copies {
                 continue;
             }
             let has =
-                copy.after.as_ref().map_or("everything".to_owned(), |after| format!("changes since {after}"));
+                copy.after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
             let has = has + &except(&copy.gaps);
             let (rows, size) = (HumanCount(copy.rows).to_string(), HumanBytes(copy.bytes).to_string());
             table.row([copy.name.clone(), copy.cluster.clone(), has, rows, size]);
@@ -200,14 +201,14 @@ struct Verified {
 impl Report for Verified {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         for (copy, why) in &self.damaged {
-            writeln!(out, "{copy} is damaged: {why}")?;
+            writeln!(out, "{copy} is corrupt: {why}")?;
         }
         for (copy, gaps) in &self.gaps {
             gaps.iter().try_for_each(|gap| writeln!(out, "{copy} lacks {gap}"))?;
         }
         match (self.copies, self.damaged.len()) {
-            (copies, 0) => writeln!(out, "all copies are whole: {}", HumanCount(copies)),
-            (copies, damaged) => writeln!(out, "{damaged} of {copies} copies can't be restored whole"),
+            (copies, 0) => writeln!(out, "all backups are intact: {}", HumanCount(copies)),
+            (copies, damaged) => writeln!(out, "{damaged} of {copies} backups can't be restored completely"),
         }
     }
 }
@@ -226,8 +227,8 @@ fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
         return Ok(());
     }
     Err(failure(
-        "some copies are damaged",
-        "take a new one with `rondel backup create DIR --full`, on another disk",
+        "some backups are corrupt",
+        "create a new one with `rondel backup create DIR --full`, on another disk",
     ))
 }
 

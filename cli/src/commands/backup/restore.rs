@@ -32,13 +32,13 @@ struct Restored {
 
 impl Report for Restored {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let back = if self.dry_run { "would come back" } else { "came back" };
-        writeln!(out, "the copy {}", self.copy)?;
+        let back = if self.dry_run { "would be restored" } else { "restored" };
+        writeln!(out, "the backup {}", self.copy)?;
         for name in &self.settings {
             writeln!(out, "  {back}: {name}")?;
         }
         for name in &self.differing_settings {
-            writeln!(out, "  differs from the backup, and stays as the cluster has it: {name}")?;
+            writeln!(out, "  differs from the backup, and is left unchanged: {name}")?;
         }
         for gap in &self.gaps {
             writeln!(out, "  is not in the backup: {gap}")?;
@@ -46,10 +46,10 @@ impl Report for Restored {
         let Tally { restored, stayed, deleted } = self.tally;
         writeln!(out, "  {back}: {}", HumanCount(restored))?;
         if stayed > 0 {
-            writeln!(out, "  left as the cluster has them: {}; --replace changes that", HumanCount(stayed))?;
+            writeln!(out, "  left unchanged: {}; --replace overwrites them", HumanCount(stayed))?;
         }
         if deleted > 0 {
-            writeln!(out, "  were deleted by then, or have expired: {}", HumanCount(deleted))?;
+            writeln!(out, "  deleted before the backup, or expired: {}", HumanCount(deleted))?;
         }
         Ok(())
     }
@@ -67,7 +67,7 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
         RestoreEvent::Uploaded(rows) => {
             progress.iter().for_each(|progress| progress.set(rows - rows % 64 + 1, rows))
         }
-        RestoreEvent::Refused(reason) => output.note(format!("not there again: {reason}")),
+        RestoreEvent::Refused(reason) => output.note(format!("not restored: {reason}")),
         _ => {}
     };
     let report = rondel_backup::restore(&directory, &cluster(&flags.hosts), &options, show).await;
@@ -84,8 +84,8 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
         tally,
     })?;
     if refused > 0 {
-        let advice = "the lines above say why; mend that, and run the same again";
-        return Err(failure(format!("{refused} objects and values could not be brought back"), advice));
+        let advice = "fix the causes listed above, and run the command again";
+        return Err(failure(format!("{refused} objects and values could not be restored"), advice));
     }
     match gap {
         Some(gap) => Err(failure(

@@ -58,25 +58,25 @@ pub(crate) struct BenchArgs {
     /// As whom, to servers with security: from the environment.
     #[arg(skip)]
     login: Option<Login>,
-    /// Connections, over all hosts
+    /// Total number of connections
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) connections: u32,
-    /// How long is measured, in seconds
+    /// Duration of the measurement, in seconds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) seconds: u32,
-    /// How long the load runs before it is measured, in seconds
+    /// Duration of the warm-up before the measurement, in seconds
     #[arg(long, default_value_t = 5)]
     pub(crate) warmup: u32,
-    /// Bytes of a value
+    /// Size of a value, in bytes
     #[arg(long, default_value_t = 1024, conflicts_with = "datatype", value_parser = clap::value_parser!(u32).range(0..=50_000_000))]
     pub(crate) value_size: u32,
-    /// How many keys there are
+    /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(crate) keys: u64,
-    /// Which keys are asked for how often
+    /// Distribution of requests over the keys
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub(crate) distribution: Distribution,
-    /// The share of gets, 0 to 1; the rest are puts
+    /// Fraction of gets, 0 to 1; the rest are puts
     #[arg(long, default_value_t = 0.5)]
     pub(crate) read_share: f64,
     /// Bucket
@@ -94,28 +94,28 @@ pub(crate) struct BenchArgs {
     /// Replicas that must acknowledge a put: a number, one, quorum, all
     #[arg(long, value_parser = super::kv::quorum)]
     pub(crate) w: Option<QuorumArg>,
-    /// Replicas among them that must have it on disk, at least one [default: all of them]
+    /// Replicas that must have the write on disk, at least one [default: all that must acknowledge]
     #[arg(long, value_parser = super::kv::quorum)]
     pub(crate) dw: Option<QuorumArg>,
-    /// Requests per second, due at fixed times (open loop); without it every connection is always busy
+    /// Requests per second on a fixed schedule (open loop) [default: closed loop]
     #[arg(long)]
     pub(crate) rate: Option<f64>,
-    /// Write every key once before the load, replacing what is there
+    /// Write every key once before the run, replacing existing values
     #[arg(long)]
     pub(crate) preload: bool,
-    /// Puts carry no causal context: in a bucket that keeps siblings, each adds one
+    /// Send puts without a causal context: each adds a sibling if the bucket keeps siblings
     #[arg(long)]
     pub(crate) blind: bool,
-    /// Change data types instead of writing values; the bucket type must hold them
+    /// Update CRDTs instead of writing values; the bucket type must have this data type
     #[arg(long, value_enum, requires = "bucket_type", conflicts_with = "blind")]
     pub(crate) datatype: Option<Datatype>,
     /// Elements of a set: a preload adds them all, and each write adds one of them again
     #[arg(long, default_value_t = 10, requires = "datatype", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) elements: u32,
-    /// How long a request may take, in seconds
+    /// Request timeout, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) timeout: u32,
-    /// Seed of the choice of keys and operations
+    /// Random seed for the choice of keys and operations
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
 }
@@ -135,7 +135,7 @@ pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
     let mut errors = report.gets.errors.keys().chain(report.puts.errors.keys());
     match errors.next().filter(|_| report.gets.ops + report.puts.ops == 0) {
         Some(error) => {
-            Err(failure(format!("no request succeeded: {error}"), "correct that, and run it again"))
+            Err(failure(format!("no request succeeded: {error}"), "fix the cause, and run the benchmark again"))
         }
         None => Ok(()),
     }
@@ -168,11 +168,11 @@ async fn measure(args: BenchArgs, output: Output) -> anyhow::Result<BenchReport>
 fn check(args: &BenchArgs) -> anyhow::Result<()> {
     ensure!(
         (0.0..=1.0).contains(&args.read_share),
-        "--read-share is between 0 and 1, not {}",
+        "--read-share must be between 0 and 1, not {}",
         args.read_share
     );
     if let Some(rate) = args.rate {
-        ensure!((0.001..=10_000_000.0).contains(&rate), "--rate is between 0.001 and 10000000, not {rate}");
+        ensure!((0.001..=10_000_000.0).contains(&rate), "--rate must be between 0.001 and 10000000, not {rate}");
     }
     Ok(())
 }

@@ -294,8 +294,8 @@ impl fmt::Display for Load {
         writeln!(out, "server  {}", self.server)?;
         write!(out, "load    {} connections, {} s, ", self.connections, self.seconds)?;
         match self.rate {
-            Some(rate) => write!(out, "{rate} ops/s due")?,
-            None => write!(out, "always busy")?,
+            Some(rate) => write!(out, "target {rate} ops/s")?,
+            None => write!(out, "closed loop")?,
         }
         let gets = self.read_share * 100.0;
         write!(out, ", {gets:.0} % gets, {} keys, ", self.keys)?;
@@ -305,7 +305,7 @@ impl fmt::Display for Load {
             (Some(_), Some(elements)) => writeln!(out, "sets of {elements} elements")?,
         }
         if self.not_started > 0 {
-            writeln!(out, "        {} requests were due and not begun by the end", self.not_started)?;
+            writeln!(out, "        {} requests were scheduled but never sent", self.not_started)?;
         }
         Ok(())
     }

@@ -22,9 +22,9 @@ const SCRATCH_BYTES: usize = 4 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Distribution {
-    /// All alike
+    /// All keys are equally likely
     Uniform,
-    /// A few very often, most hardly ever (exponent 0.99)
+    /// A few hot keys get most requests (exponent 0.99)
     Zipf,
 }
 
@@ -32,9 +32,9 @@ pub(crate) enum Distribution {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Datatype {
-    /// A write counts by one
+    /// Each write increments a counter
     Counter,
-    /// A write adds one element
+    /// Each write adds an element to a set
     Set,
 }
 

@@ -31,13 +31,13 @@ const PATH: &str = "/v1/dev";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Verb {
-    /// End it at once (SIGKILL)
+    /// Kill it (SIGKILL)
     Kill,
     /// Freeze it (SIGSTOP)
     Pause,
-    /// Let it go on (SIGCONT)
+    /// Resume it (SIGCONT)
     Resume,
-    /// End it gracefully (SIGTERM)
+    /// Stop it gracefully (SIGTERM)
     Stop,
     /// Start it again with the same data and ports
     Start,
@@ -51,9 +51,9 @@ impl Verb {
         match self {
             Self::Kill => "is killed",
             Self::Pause => "is paused",
-            Self::Resume => "goes on",
+            Self::Resume => "has resumed",
             Self::Stop => "has stopped",
-            Self::Start => "serves again",
+            Self::Start => "is ready again",
             Self::Add => "has joined",
         }
     }
@@ -169,7 +169,7 @@ pub(super) async fn command(dir: &Path, verb: Verb, node: &str) -> anyhow::Resul
         failure_of(
             Kind::Unavailable,
             format!("no `rondel dev` runs on {}", dir.display()),
-            format!("start it with `rondel dev --dir {}`, or give its folder with --dir", dir.display()),
+            format!("start it with `rondel dev --dir {}`, or give its directory with --dir", dir.display()),
         )
     };
     let Ok(bytes) = fs::read(door_file(dir)) else { return Err(none()) };

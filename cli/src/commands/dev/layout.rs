@@ -78,7 +78,7 @@ impl Layout {
         let plan = match fs::read(&file) {
             Ok(bytes) => {
                 let plan = serde_json::from_slice::<Plan>(&bytes)
-                    .with_context(|| format!("{} is damaged", file.display()))
+                    .with_context(|| format!("{} is corrupt", file.display()))
                     .advise(|| format!("choose another --dir, or remove {}", dir.display()))?;
                 agree(dir, &plan, nodes, base_port)?;
                 plan
@@ -97,7 +97,7 @@ impl Layout {
             Err(error) => {
                 return Err(error)
                     .with_context(|| format!("cannot read {}", file.display()))
-                    .advise(|| "make the folder readable for this user, or choose another --dir".into());
+                    .advise(|| "make the directory readable for this user, or choose another --dir".into());
             }
         };
         // Children are given paths, and must find them from wherever they run.
@@ -200,7 +200,7 @@ fn agree(dir: &Path, plan: &Plan, nodes: Option<u16>, base_port: Option<u16>) ->
     let differs = |flag: &str, has: u16, wanted: Option<u16>| match wanted {
         Some(wanted) if wanted != has => Err(failure(
             format!("the cluster in {} was made with {flag} {has}, not {wanted}", dir.display()),
-            format!("leave {flag} out to start it again, or choose another --dir for a new one"),
+            format!("leave {flag} out to restart it, or choose another --dir for a new one"),
         )),
         _ => Ok(()),
     };
@@ -225,13 +225,13 @@ fn check_ports(plan: &Plan) -> anyhow::Result<()> {
 
 fn make(dir: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(dir)
-        .with_context(|| format!("cannot make the folder {}", dir.display()))
+        .with_context(|| format!("cannot create the directory {}", dir.display()))
         .advise(|| "choose another --dir".into())?;
     let mut entries = fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     if let Some(entry) = entries.next() {
         let found = entry.map(|entry| entry.file_name().to_string_lossy().into_owned()).unwrap_or_default();
         return Err(failure(
-            format!("{} holds something else than a local cluster (for one, `{found}`)", dir.display()),
+            format!("{} holds something other than a local cluster (for one, `{found}`)", dir.display()),
             "choose a --dir that is empty or does not exist",
         ));
     }

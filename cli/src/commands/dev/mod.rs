@@ -32,10 +32,10 @@ use supervisor::{OWN_KEYS, Supervisor};
 pub(crate) struct Options {
     #[command(subcommand)]
     steer: Option<Steer>,
-    /// The folder of the cluster; what it stores stays there
+    /// The directory of the cluster; its data persists there
     #[arg(long, global = true, value_name = "DIR", default_value = DIR_DEFAULT)]
     dir: PathBuf,
-    /// How many nodes [default: 3, or as many as the folder's cluster has]
+    /// Number of nodes [default: 3, or that of the existing cluster]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
     /// The first port [default: 18000]: node i, from 0, has P + 10 i for Protocol Buffers, and the next four for admin,
@@ -54,7 +54,7 @@ impl Options {
         {
             return Err(failure_of(
                 Kind::Usage,
-                "--nodes, --base-port and --set have no effect on a cluster that runs",
+                "--nodes, --base-port and --set have no effect on a running cluster",
                 "leave them out here, and give them to the `rondel dev` that starts the cluster",
             ));
         }
@@ -73,24 +73,24 @@ impl Options {
 /// Commands for a cluster that runs.
 #[derive(Subcommand, Debug)]
 enum Steer {
-    /// End a node at once (SIGKILL)
+    /// Kill a node (SIGKILL)
     Kill(Which),
     /// Freeze a node (SIGSTOP)
     Pause(Which),
-    /// Let a frozen node go on (SIGCONT)
+    /// Resume a paused node (SIGCONT)
     Resume(Which),
-    /// End a node gracefully (SIGTERM)
+    /// Stop a node gracefully (SIGTERM)
     Stop(Which),
-    /// Start a node again, with the same data and ports
+    /// Restart a node with the same data and ports
     Start(Which),
-    /// Start one more node, and give it its share of the data
+    /// Add a node, and give it its share of the data
     Add,
 }
 
 /// Which node.
 #[derive(Args, Debug)]
 struct Which {
-    /// Its name: node1, node2, …
+    /// The name of the node: node1, node2, …
     node: String,
 }
 
@@ -162,7 +162,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(failure(
             format!("another `rondel dev` runs on {}", dir.display()),
-            "end it first (Ctrl-C in its terminal), or choose another --dir and --base-port",
+            "stop it first (Ctrl-C in its terminal), or choose another --dir and --base-port",
         )),
         Err(TryLockError::Error(error)) => {
             Err(error).with_context(|| format!("cannot lock {}", path.display()))
@@ -192,7 +192,7 @@ impl Report for Ready {
         writeln!(out)?;
         writeln!(
             out,
-            "All nodes serve. Ctrl-C stops them; what they store stays in {}.",
+            "All nodes are ready. Ctrl-C stops them; their data stays in {}.",
             self.dir.display()
         )?;
         writeln!(out, "Try in another terminal:")?;

@@ -110,7 +110,7 @@ impl Supervisor {
             layout: Mutex::new(layout),
             env: Env::production(),
             output,
-            program: env::current_exe().context("cannot tell where this program is")?,
+            program: env::current_exe().context("cannot determine the path of this executable")?,
             extra,
             stopping: AtomicBool::new(false),
         }))
@@ -161,7 +161,7 @@ impl Supervisor {
 
     /// A token of any node that runs.
     async fn new_token(&self) -> anyhow::Result<String> {
-        let mut last = failure("no node runs", "start one with `rondel dev start NODE`");
+        let mut last = failure("no node is running", "start one with `rondel dev start NODE`");
         for node in self.nodes().iter().filter(|node| node.process.borrow().pid().is_some()) {
             let admin = node.home.admin.to_string();
             match admin_client::post(&admin, "/v1/cluster/token", &serde_json::json!({})).await {
@@ -175,7 +175,7 @@ impl Supervisor {
                 Err(error) => last = failure(message(&error), "see `rondel status`"),
             }
         }
-        Err(last.context("no node lets another in"))
+        Err(last.context("no node can issue a join token"))
     }
 
     fn layout(&self) -> Layout {
@@ -212,7 +212,7 @@ impl Supervisor {
     pub(super) async fn start(self: &Arc<Self>, name: &str) -> anyhow::Result<()> {
         let node = self.node(name)?;
         if let Some(pid) = node.process.borrow().pid() {
-            return Err(failure(format!("{name} runs already (process {pid})"), "stop it first"));
+            return Err(failure(format!("{name} is already running (process {pid})"), "stop it first"));
         }
         self.check_ports(std::slice::from_ref(&node))?;
         let is_empty = fs::read_dir(&node.home.data).map_or(true, |mut entries| entries.next().is_none());
@@ -261,8 +261,8 @@ impl Supervisor {
         match rt::timeout(STOP_WITHIN, node.ended()).await {
             Ok(_) => Ok(()),
             Err(_) => Err(failure(
-                format!("{name} has not ended within {} s", STOP_WITHIN.as_secs()),
-                format!("look into {}; `rondel dev kill {name}` ends it at once", node.home.log.display()),
+                format!("{name} has not exited within {} s", STOP_WITHIN.as_secs()),
+                format!("see {}; `rondel dev kill {name}` kills it", node.home.log.display()),
             )),
         }
     }
@@ -282,7 +282,7 @@ impl Supervisor {
         };
         if rt::timeout(STOP_WITHIN, all_ended).await.is_err() {
             self.output
-                .note(format!("some nodes have not ended within {} s; killing them", STOP_WITHIN.as_secs()));
+                .note(format!("some nodes have not exited within {} s; killing them", STOP_WITHIN.as_secs()));
             self.kill_all().await;
         }
     }
@@ -328,19 +328,19 @@ impl Supervisor {
             return Ok(());
         }
         Err(failure(
-            format!("ports are taken:\n  {}", taken.join("\n  ")),
+            format!("ports are in use:\n  {}", taken.join("\n  ")),
             "stop what uses them, or choose another --base-port (with another --dir if this one has a cluster)",
         ))
     }
 
     fn spawn(self: &Arc<Self>, node: &Node) -> anyhow::Result<()> {
         let home = &node.home;
-        fs::create_dir_all(&home.data).with_context(|| format!("cannot make {}", home.data.display()))?;
+        fs::create_dir_all(&home.data).with_context(|| format!("cannot create {}", home.data.display()))?;
         let log = fs::File::options().create(true).append(true).open(&home.log);
         let log = log.with_context(|| format!("cannot open {}", home.log.display()))?;
         node.has_http.store(home.free_http().is_some(), Ordering::Relaxed);
         if node.http().is_none() {
-            self.output.note(format!("{} starts without HTTP: its port is taken", home.name));
+            self.output.note(format!("{} starts without HTTP: its port is in use", home.name));
         }
         let mut child = Command::new(&self.program)
             .args(self.arguments(node))
@@ -417,7 +417,7 @@ impl Supervisor {
                 Err(error) => Err(NotReady::Yet(message(&error))),
             }
         };
-        self.until(node, "does not serve", serves).await
+        self.until(node, "is not ready", serves).await
     }
 
     /// Asks again and again until the answer is good, the process has ended, or the time is up.
@@ -431,11 +431,11 @@ impl Supervisor {
         loop {
             if let Process::Ended { status } = *node.process.borrow() {
                 let how = status.map_or_else(|| "in an unknown way".to_owned(), |status| status.to_string());
-                return Err(self.failed(node, &format!("ended ({how})")));
+                return Err(self.failed(node, &format!("exited ({how})")));
             }
             match ask().await {
                 Ok(()) => return Ok(()),
-                Err(NotReady::Ever) => return Err(self.failed(node, "has withdrawn from service")),
+                Err(NotReady::Ever) => return Err(self.failed(node, "is out of service")),
                 Err(NotReady::Yet(why)) if rt::now() >= give_up => {
                     let within = READY_WITHIN.as_secs();
                     return Err(self.failed(node, &format!("{what} within {within} s: {why}")));
@@ -452,7 +452,7 @@ impl Supervisor {
         let shown = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n  ");
         failure(
             format!("{} {what}; its log ends:\n  {shown}", node.home.name),
-            format!("the whole log is {}", node.home.log.display()),
+            format!("the full log is {}", node.home.log.display()),
         )
     }
 
@@ -467,7 +467,7 @@ impl Supervisor {
         let name = &node.home.name;
         let Some(pid) = node.process.borrow().pid() else {
             return Err(failure(
-                format!("{name} does not run"),
+                format!("{name} is not running"),
                 format!("`rondel dev start {name}` starts it"),
             ));
         };
@@ -494,7 +494,7 @@ impl Supervisor {
         self.publish();
         if !self.stopping.load(Ordering::Relaxed) {
             let how = status.map_or_else(|| "in an unknown way".to_owned(), |status| status.to_string());
-            self.output.note(format!("{name} ended ({how})"));
+            self.output.note(format!("{name} exited ({how})"));
         }
     }
 

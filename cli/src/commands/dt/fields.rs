@@ -58,7 +58,7 @@ impl FromStr for FieldChange {
         match MapFieldType::try_from(update.field.r#type) {
             Ok(MapFieldType::Counter) => {
                 let by =
-                    change.parse().map_err(|_| format!("`{change}` is no amount; give +1 or -1, say"))?;
+                    change.parse().map_err(|_| format!("invalid amount `{change}`: expected a number such as +1 or -1"))?;
                 update.counter_op = Some(CounterOp { increment: Some(by) });
             }
             Ok(MapFieldType::Set) => {
@@ -157,7 +157,7 @@ mod tests {
         for (text, says) in [
             ("name", "give FIELD=CHANGE"),
             ("name=Ada", "names no type"),
-            ("n_counter=many", "is no amount"),
+            ("n_counter=many", "invalid amount"),
             ("tags_set=red", "tags_set=+red to add"),
             ("vip_flag=maybe", "neither on nor off"),
             ("address_map=x", "address_map.name_register"),

@@ -24,19 +24,19 @@ use std::ffi::OsString;
 /// What to do with data types.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// A number that is counted up and down
+    /// A counter that can be incremented and decremented
     #[command(subcommand)]
     Counter(Counter),
     /// A set
     #[command(subcommand)]
     Set(Set),
-    /// A set that only grows
+    /// A grow-only set
     #[command(subcommand)]
     Gset(Growing),
     /// Named fields: counters, sets, registers, flags and maps
     #[command(subcommand)]
     Map(Map),
-    /// About how many different things there were (HyperLogLog)
+    /// A HyperLogLog: an estimate of the number of distinct elements
     #[command(subcommand)]
     Hll(Growing),
 }
@@ -44,13 +44,13 @@ pub(crate) enum Command {
 /// What to do with a counter.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Counter {
-    /// Show what it stands at
+    /// Show the value
     Get(Target),
-    /// Count up, or down with a negative amount
+    /// Increment, or decrement with a negative amount
     Add {
         #[command(flatten)]
         target: Target,
-        /// By how much
+        /// The amount to add
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         amount: i64,
     },
@@ -59,11 +59,11 @@ pub(crate) enum Counter {
 /// What to do with a set.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Set {
-    /// Show its elements, one a line
+    /// Show the elements, one per line
     Get(Reading),
     /// Add elements
     Add(Elements),
-    /// Remove elements; what others add at the same time stays
+    /// Remove elements; a concurrent add wins
     Remove {
         #[command(flatten)]
         elements: Elements,
@@ -75,33 +75,33 @@ pub(crate) enum Set {
 /// What to do with what only grows.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Growing {
-    /// Show it
+    /// Show the value
     Get(Target),
-    /// Add to it
+    /// Add elements
     Add(Elements),
 }
 
 /// What to do with a map.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Map {
-    /// Show its fields
+    /// Show the fields
     Get(Reading),
-    /// Change fields, all at once
+    /// Update fields atomically
     Update {
         #[command(flatten)]
         target: Target,
-        /// name_register=TEXT, visits_counter=+1, vip_flag=on, tags_set=+ELEMENT or -ELEMENT; in a map in it:
+        /// name_register=TEXT, visits_counter=+1, vip_flag=on, tags_set=+ELEMENT or -ELEMENT; in a nested map:
         /// address_map.city_register=TEXT
         #[arg(required = true, value_name = "FIELD=CHANGE")]
         changes: Vec<FieldChange>,
         #[command(flatten)]
         read: Read,
     },
-    /// Remove fields; what others change in them at the same time stays
+    /// Remove fields; a concurrent update wins
     Remove {
         #[command(flatten)]
         target: Target,
-        /// Their names with their types, such as name_register
+        /// Field names with their type suffix, such as name_register
         #[arg(required = true, value_name = "FIELD")]
         fields: Vec<FieldPath>,
         #[command(flatten)]
@@ -126,7 +126,7 @@ pub(crate) struct Target {
 pub(crate) struct Reading {
     #[command(flatten)]
     target: Target,
-    /// Show only the context: with it, a later change removes nothing that was not there now
+    /// Print only the causal context, for a later removal with --context
     #[arg(long)]
     context: bool,
 }
@@ -134,7 +134,7 @@ pub(crate) struct Reading {
 /// What was read before something is removed.
 #[derive(Args, Debug)]
 pub(crate) struct Read {
-    /// Remove what was there when `get --context` gave this; without it, what is there now
+    /// The causal context from `get --context`: remove only what that read saw [default: the current state]
     #[arg(long, value_name = "BASE64")]
     context: Option<String>,
 }
@@ -147,7 +147,7 @@ pub(crate) struct Elements {
     /// The elements
     #[arg(required = true, value_name = "ELEMENT")]
     elements: Vec<OsString>,
-    /// The elements are given in Base64, for those that are no text
+    /// The elements are in Base64, for binary elements
     #[arg(long)]
     elements_base64: bool,
 }
@@ -378,7 +378,7 @@ impl<'a> Value<'a> {
             Err(error) if !error.is_unknown() => Err(gave_up(error)),
             Err(error) => Err(failure_of(
                 Kind::Unavailable,
-                format!("it is unknown whether this was done: {}", message(&gave_up(error))),
+                format!("the update may or may not have been applied: {}", message(&gave_up(error))),
                 "read the value before you try again",
             )),
         }

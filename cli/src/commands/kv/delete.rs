@@ -24,13 +24,13 @@ use std::io::{self, Write};
 pub(crate) struct Options {
     #[command(flatten)]
     address: Address,
-    /// Delete what was read with this context; without it, what is there now
+    /// The causal context of a read: delete only what that read saw [default: the current values]
     #[arg(long, value_name = "BASE64")]
     context: Option<String>,
     /// Replicas that must acknowledge: a number, one, quorum, all
     #[arg(long, value_parser = super::quorum)]
     w: Option<QuorumArg>,
-    /// Replicas among them that must have it on disk, at least one [default: all of them]
+    /// Replicas that must have the write on disk, at least one [default: all that must acknowledge]
     #[arg(long, value_parser = super::quorum)]
     dw: Option<QuorumArg>,
     #[command(flatten)]
@@ -78,7 +78,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let mut remaining = 0;
     if let Some(recheck) = recheck {
         let now = client.call(&recheck).await.map_err(gave_up);
-        remaining = values(&now.context("the delete was done, but what remains cannot be read")?).len();
+        remaining = values(&now.context("the delete succeeded, but the remaining values cannot be read")?).len();
     }
     Ok(output.report(&Deleted { names: object.told(), was, remaining, shown: object.shown() })?)
 }
@@ -133,10 +133,10 @@ impl Report for Deleted {
         match &was[..] {
             _ if self.remaining > 0 => writeln!(
                 out,
-                "{} is still there: the context does not cover {} of its values",
+                "{} still exists: the context does not cover {} of its values",
                 self.shown, self.remaining
             ),
-            [] => writeln!(out, "{} was not there", self.shown),
+            [] => writeln!(out, "{} did not exist", self.shown),
             [only] => writeln!(out, "deleted {} ({only})", self.shown),
             several => {
                 writeln!(out, "deleted {}, {} siblings ({})", self.shown, several.len(), several.join("; "))

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     commands::times::seconds,
     failure::{Kind, advice, failure_of, kind},
-    output::{Output, Report, message},
+    output::{Output, Report, counted, message},
     rt,
 };
 use bytes::Bytes;
@@ -56,16 +56,16 @@ pub(crate) struct Options {
     /// Objects whose keys begin with this, which must not be empty
     #[arg(long, value_name = "TEXT", group = "which")]
     prefix: Option<OsString>,
-    /// The prefix is given in Base64, for one that is no text
+    /// The prefix is in Base64, for a binary prefix
     #[arg(long, requires = "prefix")]
     prefix_base64: bool,
-    /// Objects that nobody has written for so long: seconds, or a time such as 12h or 30d
+    /// Objects last written longer ago than this: seconds, or a duration such as 12h or 30d
     #[arg(long, value_name = "TIME", group = "which", value_parser = seconds)]
     older_than: Option<u64>,
-    /// Look at so many objects a second at most
+    /// Maximum number of objects to examine per second
     #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Only count them
+    /// Count the objects, and delete nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -85,9 +85,9 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         Err(error) => Err(failure_of(
             kind(&error),
             format!(
-                "{}; at least {} objects had been deleted",
+                "{}; at least {} had been deleted",
                 message(&error),
-                HumanCount(erased.get().erased)
+                counted(erased.get().erased, "object")
             ),
             format!("{}; then run the same command again", advice(&error).unwrap_or("fix the cause")),
         )),
@@ -251,13 +251,13 @@ impl Erased {
         let what = if self.dry_run { "would delete" } else { "deleted" };
         let kept = match self.kept {
             0 => String::new(),
-            kept => format!("; {} are younger and stay", HumanCount(kept)),
+            kept => format!("; kept as newer: {}", HumanCount(kept)),
         };
         let undated = match self.undated {
             0 => String::new(),
-            undated => format!("; {} are data types, which have no time, and stay", HumanCount(undated)),
+            undated => format!("; kept as CRDTs, which have no timestamp: {}", HumanCount(undated)),
         };
-        format!("{what} {} objects{kept}{undated}", HumanCount(self.erased))
+        format!("{what} {}{kept}{undated}", counted(self.erased, "object"))
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// Replicas that must answer: a number, one, quorum, all
     #[arg(long, value_parser = super::quorum)]
     r: Option<QuorumArg>,
-    /// Owners among them that must answer
+    /// Primary replicas that must answer
     #[arg(long, value_parser = super::quorum)]
     pr: Option<QuorumArg>,
     /// Write the value to a file
@@ -76,10 +76,10 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             let (shown, count, words) = (names.shown(), several.len(), options.address.words(&names));
             Err(failure_of(
                 Kind::SeveralValues,
-                format!("{shown} has {count} siblings: writes that had not seen each other"),
+                format!("{shown} has {count} siblings: concurrently written values"),
                 format!(
-                    "`rondel kv set {words} VALUE` replaces them; `--format json` gives them to a program, with the \
-                     --context for a put that replaces these alone"
+                    "`rondel kv set {words} VALUE` replaces them; `--format json` prints them with the --context \
+                     for a put that replaces only these"
                 ),
             ))
         }

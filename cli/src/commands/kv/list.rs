@@ -35,9 +35,9 @@ const ATTEMPTS: u32 = 20;
 /// Arguments of `rondel kv list`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// The bucket whose keys are listed; without it, the buckets are
+    /// The bucket whose keys to list; without it, list the buckets
     bucket: Option<OsString>,
-    /// The bucket is given in Base64, as --format json lists one that is no text
+    /// The bucket is in Base64, as `--format json` prints binary names
     #[arg(long, requires = "bucket")]
     bucket_base64: bool,
     /// The bucket type [default: default]
@@ -45,10 +45,10 @@ pub(crate) struct Options {
     bucket_type: Option<String>,
     #[command(flatten)]
     prefix: PrefixArgs,
-    /// So many keys at most, the first in their order
+    /// List only the first LIMIT keys in sort order
     #[arg(long, value_name = "COUNT", requires = "bucket")]
     limit: Option<u64>,
-    /// Only say how many there are
+    /// Print only the count
     #[arg(long)]
     count: bool,
     #[command(flatten)]
@@ -67,7 +67,8 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     }
     if names.is_for_terminal && names.odd > 0 {
         output.note(format!(
-            "{} of these names are no text; `--format json` gives them in Base64, as --key-base64 and --bucket-base64 take them",
+            "{} of these names are not UTF-8; `--format json` gives them in Base64, as --key-base64 and \
+             --bucket-base64 take them",
             names.odd
         ));
     }
@@ -81,7 +82,7 @@ async fn list(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()> {
         }
         Some(bucket) => keys(options, name(bucket, options.bucket_base64)?, names).await,
         None if options.prefix.is_given() => {
-            Err(failure_of(Kind::Usage, "a prefix is one of keys, and no bucket is named", "name a bucket"))
+            Err(failure_of(Kind::Usage, "a prefix selects keys, but no bucket is given", "name a bucket"))
         }
         None => buckets(options, names).await,
     }
@@ -124,7 +125,7 @@ async fn keys(options: &Options, bucket: Bytes, names: &mut Names<'_>) -> anyhow
     listed.map_err(|error| {
         failure_of(
             kind_of(&error),
-            format!("the listing broke off: {error}"),
+            format!("the listing was interrupted: {error}"),
             "some names are missing; list again, with a longer --timeout if the servers are slow",
         )
     })
@@ -179,7 +180,7 @@ async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()>
         true => gave_up(error),
         false => failure_of(
             kind_of(&error.cause),
-            format!("the listing broke off: {}", error.cause),
+            format!("the listing was interrupted: {}", error.cause),
             "some names are missing; list again",
         ),
     })

@@ -43,27 +43,27 @@ use std::time::Duration;
 pub(crate) enum Command {
     /// Read an object; with several values (siblings) the exit code is 3
     Get(get::Options),
-    /// Write an object, in place of whatever is there
+    /// Write an object, replacing all existing values
     Set(put::Write),
-    /// Write an object, beside what the writer has not seen
+    /// Write an object; values that its causal context does not cover remain as siblings
     Put(put::Options),
     /// Delete an object
     #[command(visible_alias = "del")]
     Delete(delete::Options),
-    /// Delete many objects: those of a bucket, with a prefix or of some age
+    /// Delete objects in bulk: by bucket, key prefix or age
     Erase(erase::Options),
-    /// Say when an object ends by itself, or change that
+    /// Show or change an object's time to live
     Ttl(ttl::Options),
-    /// Show what becomes of a key, or of all keys with a prefix, as it happens
+    /// Poll a key, or all keys with a prefix, and print changes
     Watch(watch::Options),
     /// List the keys of a bucket, or the buckets
     #[command(visible_alias = "ls")]
     List(list::Options),
-    /// Find objects by an index
+    /// Query a secondary index
     Query(query::Options),
-    /// Write the objects of a file: JSON Lines, a JSON array, CSV or TSV
+    /// Import objects from a file: JSON Lines, a JSON array, CSV or TSV
     Import(import::Options),
-    /// Write the objects of a bucket as JSON Lines or CSV
+    /// Export a bucket as JSON Lines or CSV
     Export(export::Options),
 }
 
@@ -95,7 +95,7 @@ const LISTING_MS: Option<u32> = Some(u32::MAX);
 pub(super) struct Connection {
     #[command(flatten)]
     hosts: PbHosts,
-    /// How long a server may take for one answer, in seconds
+    /// Timeout of each request, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     timeout: u32,
 }

@@ -21,7 +21,7 @@ use std::{
 pub(crate) struct BucketArgs {
     /// The bucket
     bucket: OsString,
-    /// The bucket is given in Base64, as --format json lists one that is no text
+    /// The bucket is in Base64, as `--format json` prints binary names
     #[arg(long)]
     bucket_base64: bool,
 }
@@ -42,7 +42,7 @@ pub(super) struct PrefixArgs {
     /// Only keys that begin with this
     #[arg(long, value_name = "TEXT")]
     prefix: Option<OsString>,
-    /// The prefix is given in Base64, for one that is no text
+    /// The prefix is in Base64, for a binary prefix
     #[arg(long, requires = "prefix")]
     prefix_base64: bool,
 }
@@ -68,7 +68,7 @@ pub(crate) struct ObjectArgs {
     bucket: BucketArgs,
     /// The key
     key: OsString,
-    /// The key is given in Base64, as --format json lists one that is no text
+    /// The key is in Base64, as `--format json` prints binary names
     #[arg(long)]
     key_base64: bool,
 }

@@ -33,10 +33,10 @@ const VALUE_BYTES_MAX: u64 = rondel_import::ReadOptions::RECORD_BYTES_MAX;
 pub(crate) struct Options {
     #[command(flatten)]
     write: Write,
-    /// Replace what was read with this context; without it the value is written beside what is there
+    /// The causal context of a read: replace what that read saw. Without it, existing values remain as siblings
     #[arg(long, value_name = "BASE64")]
     context: Option<String>,
-    /// Replace whatever is there, as `rondel kv set` does
+    /// Replace all existing values, as `rondel kv set` does
     #[arg(long, conflicts_with = "context")]
     replace: bool,
 }
@@ -49,29 +49,28 @@ pub(crate) struct Write {
     /// The value [default: standard input, which must not be empty]
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
-    /// Take the value from a file
+    /// Read the value from a file
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The value's type
+    /// The content type of the value
     #[arg(long, value_name = "TYPE", default_value = "text/plain")]
     content_type: String,
     /// Replicas that must acknowledge: a number, one, quorum, all
     #[arg(long, value_parser = super::quorum)]
     w: Option<QuorumArg>,
-    /// Owners among them that must acknowledge
+    /// Primary replicas that must acknowledge
     #[arg(long, value_parser = super::quorum)]
     pw: Option<QuorumArg>,
-    /// Replicas among them that must have it on disk, at least one [default: all of them]
+    /// Replicas that must have the write on disk, at least one [default: all that must acknowledge]
     #[arg(long, value_parser = super::quorum)]
     dw: Option<QuorumArg>,
-    /// After which time it reads as deleted: seconds, or a time such as 90s, 12h or 30d [default: as the bucket has it]
+    /// Time to live: seconds, or a duration such as 90s, 12h or 30d [default: the bucket's TTL]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     ttl: Option<u64>,
-    /// Metadata that is kept with the value; can be given several times
+    /// User metadata to store with the value; may be repeated
     #[arg(long, value_name = "NAME=TEXT", value_parser = pair)]
     meta: Vec<RpbPair>,
-    /// An index under which `rondel kv query` finds it, such as email_bin=ann@example.org or age_int=42; can be given several
-    /// times
+    /// A secondary index entry for `rondel kv query`, such as email_bin=ann@example.org or age_int=42; may be repeated
     #[arg(long, value_name = "FIELD=TERM", value_parser = pair)]
     index: Vec<RpbPair>,
     #[command(flatten)]
@@ -79,7 +78,7 @@ pub(crate) struct Write {
 }
 
 fn pair(text: &str) -> Result<RpbPair, String> {
-    let (name, value) = text.split_once('=').ok_or("give a name, `=` and what it is")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok(RpbPair { key: name.to_owned().into(), value: Some(value.to_owned().into()) })
 }
 

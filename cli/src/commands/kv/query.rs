@@ -33,19 +33,19 @@ pub(crate) struct Options {
     /// The term, or the first one of a range
     #[arg(allow_hyphen_values = true)]
     from: OsString,
-    /// The last term of a range; integers in their order, all others in the order of their bytes
+    /// The last term of a range; integers are ordered numerically, other terms bytewise
     #[arg(allow_hyphen_values = true)]
     to: Option<OsString>,
-    /// Show the terms, too
+    /// Also print the terms
     #[arg(long)]
     terms: bool,
     /// Only terms that match this regular expression; for ranges of text
     #[arg(long, value_name = "REGEX", requires = "to")]
     matching: Option<String>,
-    /// So many at most; how to go on is said after them [default: all]
+    /// Maximum number of results; a continuation is printed if there are more [default: all]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
-    /// Go on where a query with --limit has ended
+    /// Continue a query that --limit cut short
     #[arg(long, value_name = "TEXT")]
     continuation: Option<String>,
     /// The bucket type [default: default]
@@ -65,7 +65,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         let found = report_stalls(page(&client, &request), || Some(0), |notice| output.note(notice));
         let found = found.await.map_err(gave_up);
         let found =
-            if has_begun { found.context("the query broke off, and some keys are missing") } else { found }?;
+            if has_begun { found.context("the query was interrupted, and some keys are missing") } else { found }?;
         let continuation = found.continuation.clone();
         let matches: Vec<_> = options.matches(found).collect();
         left = left.map(|left| left.saturating_sub(u32::try_from(matches.len()).unwrap_or(u32::MAX)));

@@ -31,8 +31,8 @@ const ATTEMPTS: usize = 5;
 pub(crate) struct Options {
     #[command(flatten)]
     address: Address,
-    /// It ends after this time, from now: seconds, or a time such as 90s, 12h or 30d; `none` if it is to stay for as long as
-    /// its bucket lets it. Without it, only say what is left
+    /// The new time to live, from now: seconds, or a duration such as 90s, 12h or 30d; `none` leaves only the bucket's
+    /// TTL. Without it, print the remaining time
     #[arg(value_name = "TIME", value_parser = life)]
     life: Option<Life>,
     #[command(flatten)]
@@ -91,11 +91,11 @@ impl Options {
             [] => Err(failure_of(
                 Kind::NotFound,
                 format!("not found: {}", names.shown()),
-                "it may have ended; `rondel kv list BUCKET` lists the keys",
+                "it may have expired; `rondel kv list BUCKET` lists the keys",
             )),
             several => Err(failure_of(
                 Kind::SeveralValues,
-                format!("{} has {} siblings, each with an end of its own", names.shown(), several.len()),
+                format!("{} has {} siblings, each with its own TTL", names.shown(), several.len()),
                 format!("`rondel kv set {} VALUE --ttl TIME` replaces them", self.address.words(names)),
             )),
         }
@@ -157,9 +157,9 @@ impl Report for Left {
                 let left = HumanDuration(Duration::from_secs(left_s));
                 let at = rondel_backup::name_at(at_ms);
                 let (day, hour) = at.split_once('T').unwrap_or((&at, ""));
-                writeln!(out, "{} ends in {left}, on {day} at {}", self.shown, hour.replace('-', ":"))
+                writeln!(out, "{} expires in {left}, on {day} at {}", self.shown, hour.replace('-', ":"))
             }
-            _ => writeln!(out, "{} does not end by itself", self.shown),
+            _ => writeln!(out, "{} has no TTL", self.shown),
         }
     }
 }

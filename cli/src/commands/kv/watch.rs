@@ -39,9 +39,9 @@ const SHOWN_CHARS: usize = 200;
 /// Arguments of `rondel kv watch`.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "It looks at the version of each key again and again: what is written twice between two looks is told once, \
-and what was there before is not told. Many keys are looked at less often than --every says, as --rate limits what this costs \
-the cluster."
+    after_help = "The command polls the version of each key. Several writes between two polls are reported as \
+        one, and existing values are not reported. With many keys, --rate makes polls less frequent than \
+        --every."
 )]
 pub(crate) struct Options {
     /// The bucket
@@ -49,10 +49,10 @@ pub(crate) struct Options {
     /// The key; without it, all keys of the bucket are watched, or those with --prefix
     #[arg(conflicts_with = "prefix")]
     key: Option<OsString>,
-    /// The bucket is given in Base64, as --format json lists one that is no text
+    /// The bucket is in Base64, as `--format json` prints binary names
     #[arg(long)]
     bucket_base64: bool,
-    /// The key is given in Base64, as --format json lists one that is no text
+    /// The key is in Base64, as `--format json` prints binary names
     #[arg(long, requires = "key")]
     key_base64: bool,
     #[command(flatten)]
@@ -60,13 +60,13 @@ pub(crate) struct Options {
     /// The bucket type [default: default]
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
-    /// Look every so many seconds, if there are not too many keys
+    /// Polling interval, in seconds; --rate may lengthen it
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=3600))]
     every: u64,
-    /// Look at so many keys a second at most
+    /// Maximum number of keys to poll per second
     #[arg(long, value_name = "COUNT", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// End after so many changes [default: go on]
+    /// Exit after this many changes [default: no limit]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     #[command(flatten)]
@@ -106,7 +106,7 @@ impl Options {
         let mut known = look().await.map_err(gave_up)?;
         let keys = HumanCount(known.len() as u64);
         let what = if key.is_some() { "this key".to_owned() } else { format!("{keys} keys, and new ones") };
-        output.note(format!("watching {what}; Ctrl-C ends it"));
+        output.note(format!("watching {what}; Ctrl-C stops"));
         let (mut left, mut is_away) = (self.count, false);
         'rounds: loop {
             rt::sleep(Duration::from_secs(self.every)).await;

@@ -29,7 +29,7 @@ const RESERVED: &str = "Self abstract alloc as async await become box break buil
 /// What to make, and from where it takes its dependencies.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// A new folder. Its name is that of the program
+    /// The directory to create, which also names the project
     name: PathBuf,
     /// Take `rondel-core` from a checkout of Rondel; without it, from the one that this binary was built in, if there is one
     #[arg(long, value_name = "DIR", conflicts_with = "git")]
@@ -47,7 +47,7 @@ struct Made {
 impl Report for Made {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let dir = shell_word(&self.dir.display().to_string());
-        writeln!(out, "made {dir}: a counter for each word, kept by several nodes. Next:\n")?;
+        writeln!(out, "created {dir}: a counter for each word, replicated on several nodes. Next:\n")?;
         writeln!(out, "    cd {dir}")?;
         writeln!(out, "    cargo test                        # three simulated nodes, of which each fails")?;
         writeln!(out, "    cargo run -- --data alone         # one real node; README.md has three")
@@ -60,8 +60,8 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let name = package(dir)?;
     let source = source(options)?;
     fs::create_dir(dir)
-        .with_context(|| format!("cannot make {}", dir.display()))
-        .advise(|| "name a folder that is not there yet, in one that is".into())?;
+        .with_context(|| format!("cannot create {}", dir.display()))
+        .advise(|| "choose a directory that does not exist, inside one that does".into())?;
     for (file, text) in [
         ("Cargo.toml", manifest(&name, &source, is_in_workspace(dir))),
         ("README.md", filled(README, &name)),
@@ -89,7 +89,7 @@ fn package(dir: &Path) -> anyhow::Result<String> {
     Err(failure_of(
         Kind::Usage,
         format!("`{name}` can't be the name of a program"),
-        "take letters, digits, `-` and `_`, a letter first, and no word that Rust or cargo needs itself",
+        "use letters, digits, `-` and `_`, begin with a letter, and avoid names that Rust or cargo reserves",
     ))
 }
 
@@ -101,7 +101,7 @@ fn source(options: &Options) -> anyhow::Result<impl Fn(&str) -> String + use<>> 
         Some(path) => Some(path.canonicalize().ok().filter(|path| is_checkout(path)).ok_or_else(|| {
             failure(
                 format!("{} has no `core/app`", path.display()),
-                "name the top folder of a checkout of Rondel",
+                "name the top directory of a checkout of Rondel",
             )
         })?),
         None => std::env::current_exe()

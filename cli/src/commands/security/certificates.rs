@@ -21,7 +21,7 @@ use std::{
 pub(crate) struct Revoke {
     /// The user
     name: String,
-    /// Revoke the first certificate in this PEM file, which any authority may have issued
+    /// Revoke the first certificate in this PEM file, which any CA may have issued
     #[arg(long, group = "which")]
     file: Option<PathBuf>,
     /// Revoke every certificate that `rondel security certificate` has issued to the user so far

@@ -27,55 +27,55 @@ use std::{
 
 const PATH: &str = "/v1/security";
 const SWITCH_PATH: &str = "/v1/security/switch";
-const CLOSED: &str = "security is closed: what has not been granted is refused";
+const CLOSED: &str = "security is enforcing (closed): requests without a grant are refused";
 
 /// What to do about users and what they may do.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Say whether requests are checked
+    /// Show the security mode: off, permissive (open) or enforcing (closed)
     Status(AdminHosts),
-    /// Turn security on. Guests may do what clients did before, until it is closed
+    /// Enable security in permissive mode: users can authenticate, and guests keep their access until `close`
     Enable(Enable),
-    /// Show what `close` would refuse
+    /// Show the recent requests that enforcing mode would refuse
     Preview(AdminHosts),
-    /// Refuse what has not been granted
+    /// Switch to enforcing mode: refuse requests without a grant
     Close(Close),
-    /// End all checks. Users and grants stay
+    /// Disable security. Users and grants are kept
     Disable(AdminHosts),
     /// Add a user: `add-user ann groups=web --password-stdin`
     AddUser(Change),
-    /// Change a user. What is not named stays
+    /// Change a user. Options that are not given are kept
     AlterUser(Change),
-    /// Remove a user, with what was granted to it
+    /// Remove a user and its grants
     DelUser(ByName),
-    /// Add a group, whose members have what is granted to it
+    /// Add a group, whose members inherit its grants
     AddGroup(Change),
-    /// Change a group. What is not named stays
+    /// Change a group. Options that are not given are kept
     AlterGroup(Change),
-    /// Remove a group, with what was granted to it
+    /// Remove a group and its grants
     DelGroup(ByName),
-    /// Allow something: `grant riak_kv.get,riak_kv.put on default carts to web`
+    /// Grant permissions: `grant riak_kv.get,riak_kv.put on default carts to web`
     Grant(Words),
-    /// Allow it no longer: `revoke riak_kv.put on default carts from web`
+    /// Revoke permissions: `revoke riak_kv.put on default carts from web`
     Revoke(Revoke),
-    /// Say how users log in from a network: `add-source all 10.0.0.0/8 certificate`
+    /// Set how users authenticate from a network: `add-source all 10.0.0.0/8 certificate`
     AddSource(AddSource),
-    /// Say nothing of that any more: `del-source all 10.0.0.0/8`
+    /// Remove a source: `del-source all 10.0.0.0/8`
     DelSource(DelSource),
     /// List users and groups
     #[command(visible_aliases = ["print-users", "print-groups"])]
     Users(AdminHosts),
-    /// List what has been granted
+    /// List the grants
     #[command(visible_alias = "print-grants")]
     Grants(AdminHosts),
-    /// List how users log in
+    /// List the authentication sources
     #[command(visible_alias = "print-sources")]
     Sources(AdminHosts),
-    /// List what can be granted
+    /// List the permissions that can be granted
     Permissions,
-    /// Print the certificate of the cluster's own authority: with it clients know all nodes
+    /// Print the cluster's CA certificate, with which clients verify the nodes
     Ca(AdminHosts),
-    /// Print a certificate and its key with which a user logs in
+    /// Issue a client certificate for a user, and print it with its private key
     Certificate(ByName),
     /// Revoke one or all certificates of a user, on open connections too
     RevokeCertificate(certificates::Revoke),
@@ -83,10 +83,10 @@ pub(crate) enum Command {
 
 #[derive(Args, Debug)]
 pub(crate) struct Enable {
-    /// Close it at once: for a cluster without clients
+    /// Start in enforcing mode: for a cluster that has no clients yet
     #[arg(long)]
     closed: bool,
-    /// Close it even if a member is down, which serves guests until it reconnects
+    /// Enforce even if a member is down; that member serves guests until it reconnects
     #[arg(long, requires = "closed")]
     anyway: bool,
     #[command(flatten)]
@@ -95,7 +95,7 @@ pub(crate) struct Enable {
 
 #[derive(Args, Debug)]
 pub(crate) struct Close {
-    /// Whoever is refused, and whatever member is down
+    /// Enforce even if current clients would be refused, or a member is down
     #[arg(long)]
     anyway: bool,
     #[command(flatten)]
@@ -125,7 +125,7 @@ pub(crate) struct AddSource {
     /// Users and groups, or `all`
     #[arg(value_delimiter = ',', required = true, num_args = 1, action = ArgAction::Set)]
     whose: Vec<String>,
-    /// Such as 10.0.0.0/8
+    /// A network in CIDR notation, such as 10.0.0.0/8
     network: String,
     /// trust, password or certificate
     by: String,
@@ -138,7 +138,7 @@ pub(crate) struct DelSource {
     /// Users and groups, or `all`
     #[arg(value_delimiter = ',', required = true, num_args = 1, action = ArgAction::Set)]
     whose: Vec<String>,
-    /// Such as 10.0.0.0/8
+    /// A network in CIDR notation, such as 10.0.0.0/8
     network: String,
     /// Succeed even if there is no such source
     #[arg(long)]
@@ -187,11 +187,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 // A setup that runs again must not let anybody in.
                 let said = match now["security"].as_str() {
                     Some("closed") => {
-                        "security stays closed: what has not been granted is refused. To open it, \
-                         `rondel security disable` it first"
+                        "security stays enforcing (closed): requests without a grant are refused. For permissive \
+                         mode, run `rondel security disable` first"
                     }
                     _ => {
-                        "security is on. Clients without a login are guests, and may do what they did before"
+                        "security is on, in permissive mode (open): unauthenticated clients are guests, and keep \
+                         their access"
                     }
                 };
                 done(output, said)
@@ -201,11 +202,11 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Disable(hosts) => {
                 let warnings = match switch(&hosts, "off").await?["security"].as_str() {
                     Some("closed") => {
-                        vec!["this node goes on checking: it has security.required = true".into()]
+                        vec!["this node still enforces grants: it has security.required = true".into()]
                     }
                     _ => Vec::new(),
                 };
-                done_with(output, "security is off: everybody may do everything", warnings)
+                done_with(output, "security is off: all requests are allowed", warnings)
             }
             Command::AddUser(change) => roles::change(change, RoleAction::Add, false, output).await,
             Command::AlterUser(change) => roles::change(change, RoleAction::Alter, false, output).await,
@@ -335,7 +336,7 @@ async fn close(hosts: &AdminHosts, anyway: bool, output: Output) -> anyhow::Resu
         }
         if !not_asked.is_empty() {
             return Err(failure(
-                format!("nobody knows what these members have served: {}", not_asked.join(", ")),
+                format!("it is unknown what these members have served: {}", not_asked.join(", ")),
                 "name the admin listeners of all members with --admin, or close with --anyway",
             ));
         }
@@ -351,7 +352,7 @@ async fn grant(Words { words, hosts }: &Words, revoke: bool) -> anyhow::Result<O
         } else {
             "grant riak_kv.get on any to ann"
         };
-        format!("say it like `rondel security {example}`")
+        format!("for example: `rondel security {example}`")
     })?;
     apply(hosts, "/v1/security/grant", &wanted).await
 }
@@ -372,11 +373,11 @@ fn read_grant(words: &[String], revoke: bool) -> anyhow::Result<Grant> {
         [kind] => (kind.clone(), None),
         [kind, bucket] => (kind.clone(), Some(bucket.clone())),
         _ => anyhow::bail!(
-            "between `on` and `{last}` stands `any`, a bucket type, or a bucket type and a bucket"
+            "expected `any`, a bucket type, or a bucket type and a bucket between `on` and `{last}`"
         ),
     };
     anyhow::ensure!(!permissions.is_empty(), "there is no permission before `on`");
-    anyhow::ensure!(!whose.is_empty(), "there is nobody behind `{last}`");
+    anyhow::ensure!(!whose.is_empty(), "there is no user or group after `{last}`");
     Ok(Grant { permissions, r#type, bucket, whose, revoke })
 }
 

@@ -20,12 +20,12 @@ const INPUT_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Args, Debug)]
 pub(crate) struct Change {
-    /// Its name
+    /// The name of the user or group
     name: String,
-    /// groups=A,B for those that it belongs to, password=TEXT, or anything else to remember. An empty value removes it
+    /// groups=A,B, password=TEXT, or any other NAME=VALUE to store. An empty value removes the option
     #[arg(value_name = "NAME=VALUE")]
     options: Vec<String>,
-    /// Read the password from standard input: on the command line other users of the machine see it
+    /// Read the password from standard input; other local users can see a command line
     #[arg(long)]
     password_stdin: bool,
     #[command(flatten)]
@@ -86,7 +86,8 @@ fn request(r#do: RoleAction, name: String, is_group: bool) -> ChangeRole {
 
 /// Adds `NAME=VALUE` to a request. A misspelt `password` is refused, since it would be stored and listed in clear text.
 fn add_option(request: &mut ChangeRole, option: &str) -> anyhow::Result<()> {
-    let (name, value) = option.split_once('=').with_context(|| format!("`{option}` is no NAME=VALUE"))?;
+    let (name, value) = option.split_once('=').with_context(|| format!("invalid option `{option}`: expected \
+        NAME=VALUE"))?;
     let lower = name.trim().to_lowercase();
     let meant = match lower.as_str() {
         "password" | "groups" | "roles" => None,

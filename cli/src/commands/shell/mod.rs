@@ -59,14 +59,14 @@ fn interact(runner: &Runner) -> anyhow::Result<()> {
     if let Some(path) = &history {
         // There is none at first.
         let _ = editor.load_history(path);
-        runner.output.note("Tab completes commands and buckets, `help` lists them, Ctrl-D ends");
+        runner.output.note("Tab completes commands and buckets, `help` lists them, Ctrl-D exits");
     }
     loop {
         let line = match editor.readline(PROMPT) {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => break,
-            Err(error) => return Err(error).context("cannot read what is typed"),
+            Err(error) => return Err(error).context("cannot read from the terminal"),
         };
         match runner.run(&line) {
             Outcome::Exit => break,
@@ -81,7 +81,7 @@ fn interact(runner: &Runner) -> anyhow::Result<()> {
     editor
         .save_history(path)
         .with_context(|| format!("cannot write {}", path.display()))
-        .advise(|| "make the folder writable, or name another one in XDG_STATE_HOME".to_owned())
+        .advise(|| "make the directory writable, or name another one in XDG_STATE_HOME".to_owned())
 }
 
 fn run_script(runner: &Runner) -> anyhow::Result<()> {
@@ -106,8 +106,8 @@ fn run_script(runner: &Runner) -> anyhow::Result<()> {
     }
     match failed {
         0 => Ok(()),
-        1 => Err(failure("one command failed", "see what it says above")),
-        more => Err(failure(format!("{more} commands failed"), "see what they say above")),
+        1 => Err(failure("one command failed", "see the errors above")),
+        more => Err(failure(format!("{more} commands failed"), "see the errors above")),
     }
 }
 
@@ -133,7 +133,7 @@ struct Runner {
 
 impl Options {
     fn runner(&self, output: Output) -> anyhow::Result<Runner> {
-        let program = env::current_exe().context("cannot tell where this program is")?;
+        let program = env::current_exe().context("cannot determine the path of this executable")?;
         let Self { hosts, admin, local } = self;
         Ok(Runner { program, hosts: hosts.clone(), admin: admin.clone(), dir: local.dir.clone(), output })
     }

@@ -18,7 +18,7 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
         }
         NodeError::TokenInvalid { .. } => "copy the whole token, in one line".into(),
         NodeError::LoopbackOnly { cluster_port, bulk_port, .. } => format!(
-            "give it an address of this machine that they reach: --cluster ADDRESS:{cluster_port} --bulk \
+            "give it an address of this machine that they can reach: --cluster ADDRESS:{cluster_port} --bulk \
              ADDRESS:{bulk_port} (listen.cluster and listen.bulk)"
         ),
         NodeError::NoOrigin { .. } => {
@@ -27,13 +27,14 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
                 .into()
         }
         NodeError::MemberExpected { .. } => {
-            "if there should be a node, mount its disk; if its data is gone, start it with a new join token (`rondel cluster \
-             token`); to start another cluster here all the same, set cluster.founders (--founders 1)"
+            "if there should be a node, mount its disk; if its data is gone, start it with a new join token \
+             (`rondel cluster token`); to start another cluster here anyway, set cluster.founders (--founders 1)"
                 .into()
         }
         NodeError::Start { ref source, .. } => match **source {
             StartError::Transport(_) => "stop what uses that address, or choose another for listen.cluster or listen.bulk".into(),
-            StartError::StoreFailed(_) | StartError::Store(OpenError::Io { .. }) => "make room on the disk, or mend it, and start the node again".into(),
+            StartError::StoreFailed(_) | StartError::Store(OpenError::Io { .. }) => "free disk space or fix the \
+                disk, and restart the node".into(),
             // The other messages include their own advice.
             _ => return error.into(),
         },

@@ -68,7 +68,7 @@ fn tell(news: &str) {
         return;
     };
     if let Err(error) = send(&socket, news) {
-        tracing::warn!(%error, socket = %socket.display(), "systemd can't be told how this node is");
+        tracing::warn!(%error, socket = %socket.display(), "cannot notify systemd of the node's state");
     }
 }
 

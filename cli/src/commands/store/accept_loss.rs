@@ -47,19 +47,19 @@ impl Report for Accepted {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Self { lacking_ppm, damaged_rows } = *self;
         if lacking_ppm == 0 && damaged_rows == 0 {
-            return writeln!(out, "the store lacks nothing: nothing was changed");
+            return writeln!(out, "the store has lost no data: nothing was changed");
         }
         if lacking_ppm > 0 {
             let percent = lacking_ppm as f64 / 1e4;
             writeln!(
                 out,
-                "accepted: at {percent:.1} % of all positions, what is not there now was never written"
+                "accepted: in {percent:.1} % of the ring, missing keys now count as never written"
             )?;
         }
         match damaged_rows {
             0 => Ok(()),
-            1 => writeln!(out, "accepted: a damaged row was never written"),
-            more => writeln!(out, "accepted: {} damaged rows were never written", HumanCount(more)),
+            1 => writeln!(out, "accepted: 1 corrupt row now counts as never written"),
+            more => writeln!(out, "accepted: {} corrupt rows now count as never written", HumanCount(more)),
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// The first batch to show
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// How many records to show at most
+    /// Maximum number of records to show
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true)]
     limit: u64,
 }
@@ -154,7 +154,7 @@ impl Report for End {
         let Summary { segments, records, last, segment, offset, lost_from, lost_durable } = &self.end;
         write!(out, "{records} records in {segments} segments")?;
         if let (Some(last), Some(segment), Some(offset)) = (last, segment, offset) {
-            write!(out, "; the last whole batch is {last}, before {segment}+{offset}")?;
+            write!(out, "; the last complete batch is {last}, before {segment}+{offset}")?;
         }
         writeln!(out)?;
         if let (Some(from), Some(durable)) = (lost_from, lost_durable) {

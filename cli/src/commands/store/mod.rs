@@ -16,18 +16,18 @@ use std::path::PathBuf;
 /// What to do with it.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Show the records of the log that a start would read, oldest first
+    /// Show the write-ahead log records that startup would replay, oldest first
     Log(log::Options),
-    /// Try every checksum of every file, and fail if one is wrong
+    /// Verify every checksum of every file, and fail if one is wrong
     Verify(verify::Options),
-    /// Take what the store has lost for never written, where no other member has it
+    /// Accept the loss of data that no other member has: treat it as never written
     AcceptLoss(accept_loss::Options),
 }
 
 /// Which store.
 #[derive(Args, Debug)]
 pub(crate) struct Target {
-    /// The data directory of a node that does not run
+    /// The data directory of a stopped node
     directory: PathBuf,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 impl Target {
     /// Takes the store, so that no node begins to run on it meanwhile.
     fn open(&self) -> anyhow::Result<Inspection> {
-        let directory = std::path::absolute(&self.directory).context("cannot tell the working directory")?;
+        let directory = std::path::absolute(&self.directory).context("cannot determine the working directory")?;
         let disk = rt::single_threaded()?.block_on(async { Env::production().disk() });
         advised(Inspection::open(disk, &directory))
     }
@@ -56,10 +56,10 @@ fn advised<T>(result: Result<T, InspectError>) -> anyhow::Result<T> {
         Err(InspectError::NoStore { .. }) => {
             "name the directory that the node's configuration has as node.dir"
         }
-        Err(InspectError::InUse { .. }) => "a store can be looked at only while no node runs on it",
-        Err(InspectError::NoLog { .. }) => "`rondel store verify` tries its checksums",
-        Err(InspectError::Unusable(_)) => "a node would not start with it either, and say the same",
-        Err(InspectError::Io { .. }) => "see that this user may read and write the files",
+        Err(InspectError::InUse { .. }) => "stop the node before inspecting its store",
+        Err(InspectError::NoLog { .. }) => "`rondel store verify` verifies its checksums",
+        Err(InspectError::Unusable(_)) => "a node would fail to start with the same error",
+        Err(InspectError::Io { .. }) => "check that this user may read and write the files",
     };
     result.advise(|| advice.into())
 }

@@ -11,8 +11,8 @@ use serde::Serialize;
 use std::io::{self, Write};
 
 /// What to do, whatever is damaged.
-const ADVICE: &str = "start the node: what it can't read comes back from the other members; if it can't, it stays out and \
-                      says so";
+const ADVICE: &str = "start the node: it rebuilds unreadable data from the other members, or reports why it \
+    cannot and stays out of service";
 
 /// What to verify.
 #[derive(Args, Debug)]
@@ -34,8 +34,8 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     closed?;
     if damaged > 0 {
         let what = match damaged {
-            1 => "1 file of the store is damaged".to_owned(),
-            more => format!("{more} files of the store are damaged"),
+            1 => "1 file of the store is corrupt".to_owned(),
+            more => format!("{more} files of the store are corrupt"),
         };
         return Err(failure(what, ADVICE));
     }
@@ -75,11 +75,11 @@ impl Line {
 
 impl Report for Line {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let state = if self.sound { "sound" } else { "DAMAGED" };
+        let state = if self.sound { "intact" } else { "CORRUPT" };
         let what = if self.kind == "rows" { "rows" } else { "records" };
         if self.kind == "values" && self.sound {
             // They are counted with their rows.
-            return writeln!(out, "{}: sound, values of rows in {} bytes", self.file, self.bytes);
+            return writeln!(out, "{}: intact, values of rows in {} bytes", self.file, self.bytes);
         }
         writeln!(
             out,

@@ -35,10 +35,10 @@ const OPTIONAL_COLUMNS: [&str; 5] = ["DISK", "P99.9", "P50", "HINTS", "P99"];
 /// What to show.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// Look every so many seconds
+    /// Refresh interval, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
     every: u64,
-    /// Show so many looks, and end [default: until q or Ctrl-C]
+    /// Exit after this many refreshes [default: run until q or Ctrl-C]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     #[command(flatten)]

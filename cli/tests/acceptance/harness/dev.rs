@@ -60,7 +60,7 @@ impl Dev {
             match dev.launch(&["--nodes", &nodes.to_string(), "--base-port", &base.to_string()]) {
                 None => Some(()),
                 Some(ended) => {
-                    assert!(ended.err.contains("ports are taken"), "{ended:?}");
+                    assert!(ended.err.contains("ports are in use"), "{ended:?}");
                     fs::remove_dir_all(dev.dir()).unwrap();
                     None
                 }
@@ -78,7 +78,7 @@ impl Dev {
         eventually("a cluster whose ports are free", || match dev.launch(&[]) {
             None => Some(()),
             Some(ended) => {
-                assert!(ended.err.contains("ports are taken"), "{ended:?}");
+                assert!(ended.err.contains("ports are in use"), "{ended:?}");
                 None
             }
         });

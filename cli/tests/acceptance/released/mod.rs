@@ -112,7 +112,7 @@ fn a_backup_of_cfab08f_verifies_and_restores() {
     assert_eq!((restored.values.len(), restored.types.len(), restored.index.len()), (3002, 196, 3));
     let backup = unpacked.join("backup");
     let backup = backup.to_str().unwrap();
-    assert!(rondel(["backup", "verify", backup]).ok().contains("all copies are whole: 2"));
+    assert!(rondel(["backup", "verify", backup]).ok().contains("all backups are intact: 2"));
     run(&dev, &["backup", "restore", backup]);
     assert_contents(&dev, "node2", &restored, Vec::dedup);
     assert_has_quota(&dev);

@@ -63,9 +63,9 @@ struct Download<'a> {
 enum StreamError {
     #[error(transparent)]
     Frame(#[from] BadFrame),
-    #[error("{received} of {sent} rows came")]
+    #[error("{received} of {sent} rows were received")]
     RowCount { received: u64, sent: u64 },
-    #[error("the disk does not take it")]
+    #[error("cannot write to the disk")]
     Write,
 }
 

@@ -75,10 +75,10 @@ pub enum CreateError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// A downloaded row cannot be written, typically because the disk is full.
-    #[error("cannot keep what the cluster has")]
+    #[error("cannot save the cluster's data")]
     WriteRow(#[source] DirectoryError),
     /// The named backup is newer than the cluster's clock, so a new backup would sort before it.
-    #[error("the copy {0} is from the future")]
+    #[error("the backup {0} is dated in the future")]
     ClockBehind(String),
 }
 

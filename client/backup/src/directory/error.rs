@@ -12,10 +12,10 @@ use std::{
 #[non_exhaustive]
 pub enum DirectoryError {
     /// The path is not a backup directory.
-    #[error("{} has no copies", .0.display())]
+    #[error("{} has no backups", .0.display())]
     NotFound(PathBuf),
     /// The path cannot become a backup directory, because it holds other files.
-    #[error("{} has something else than copies", .0.display())]
+    #[error("{} contains files other than backups", .0.display())]
     NotEmpty(PathBuf),
     /// Another process holds the directory's write lock.
     #[error("{} is being written by another process", .0.display())]
@@ -48,7 +48,7 @@ pub enum DirectoryError {
         source: io::Error,
     },
     /// A manifest is not valid JSON, or lacks a field.
-    #[error("{} is damaged", path.display())]
+    #[error("{} is corrupt", path.display())]
     CorruptManifest {
         /// The path of the manifest.
         path: PathBuf,
@@ -64,7 +64,7 @@ pub enum DirectoryError {
         format: u64,
     },
     /// The manifest of a backup on which an incremental backup builds cannot be read.
-    #[error("{name} builds on {base}")]
+    #[error("{name} depends on {base}")]
     UnreadableBase {
         /// The incremental backup.
         name: String,
@@ -74,7 +74,7 @@ pub enum DirectoryError {
         source: Box<DirectoryError>,
     },
     /// The named backup is not older than a backup that builds on it, so the chain may be a cycle.
-    #[error("{0} is not older than what builds on it")]
+    #[error("{0} is not older than the backup that depends on it")]
     BaseNotOlder(String),
     /// A data file or settings file is missing, or its content cannot be read.
     #[error("cannot read {}", path.display())]
@@ -85,16 +85,16 @@ pub enum DirectoryError {
         source: io::Error,
     },
     /// A file's content does not match the hash that names it, or a manifest does not match its checksum.
-    #[error("{} is damaged", .0.display())]
+    #[error("{} is corrupt", .0.display())]
     CorruptFile(PathBuf),
     /// A data file has more rows than the manifest states.
-    #[error("a file has more rows than its copy says")]
+    #[error("a file has more rows than the backup's manifest lists")]
     TooManyRows,
     /// A data file has fewer rows than the manifest states, or ends inside a row.
-    #[error("a file has fewer rows than its copy says")]
+    #[error("a file has fewer rows than the backup's manifest lists")]
     TooFewRows,
     /// A data file has a control frame, which is valid only on the wire.
-    #[error("a file ends before its end")]
+    #[error("a file is truncated")]
     ControlFrame,
     /// A reference to an unchanged value is too short to hold the value's hash.
     #[error("a value has no mark")]

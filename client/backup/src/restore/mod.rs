@@ -87,16 +87,16 @@ pub enum RestoreError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// The directory has no backup.
-    #[error("the folder has no copy yet")]
+    #[error("the directory has no backup yet")]
     NoBackup,
     /// All backups are newer than [`RestoreOptions::at`].
-    #[error("the oldest copy is {oldest}")]
+    #[error("the oldest backup is {oldest}")]
     NoBackupThatOld {
         /// The name of the oldest backup.
         oldest: String,
     },
     /// The directory has backups of several clusters, and [`RestoreOptions::at`] does not choose one.
-    #[error("{newest} is a copy of another cluster than {previous} and those before")]
+    #[error("{newest} is a backup of a different cluster than {previous} and earlier ones")]
     AmbiguousCluster {
         /// The name of the newest backup.
         newest: String,
@@ -112,7 +112,7 @@ pub enum RestoreError {
         selection: String,
     },
     /// This many references to unchanged values have no target in the chain. All other rows were uploaded.
-    #[error("{0} values are not in the copies that they should be in")]
+    #[error("{0} values are missing from the backups that should contain them")]
     MissingValues(usize),
 }
 

@@ -63,7 +63,7 @@ mod tests {
             directory.commit(&began_ms.to_string(), &copy).unwrap();
         };
         let wanted = |at: Option<&str>| backup(&directory, at);
-        assert!(wanted(None).unwrap_err().to_string().contains("no copy yet"));
+        assert!(wanted(None).unwrap_err().to_string().contains("no backup yet"));
         add(1, "lost", &[]);
         add(2, "lost", &["a", "b"]);
         add(3, "recovered", &["b"]);

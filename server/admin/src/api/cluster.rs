@@ -249,14 +249,14 @@ impl fmt::Display for Wish {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leave { node, forced: false } => write!(out, "{node} leaves"),
-            Self::Leave { node, forced: true } => write!(out, "{node} is removed; what only it had is lost"),
+            Self::Leave { node, forced: true } => write!(out, "{node} is removed; data that only it had is lost"),
             Self::Replace { old, new, forced: false } => write!(out, "{new} replaces {old}"),
             Self::Replace { old, new, forced: true } => {
-                write!(out, "{new} replaces {old}, which is gone; what only it had is lost")
+                write!(out, "{new} replaces {old}, which is gone; data that only it had is lost")
             }
-            Self::Capacity { node, capacity } => write!(out, "{node} takes a share of {capacity}"),
-            Self::Zone { node, zone } => write!(out, "{node} stands in the zone {zone}"),
-            Self::Replicas { replicas } => write!(out, "{replicas} copies of each partition"),
+            Self::Capacity { node, capacity } => write!(out, "{node} gets the capacity {capacity}"),
+            Self::Zone { node, zone } => write!(out, "{node} moves to the zone {zone}"),
+            Self::Replicas { replicas } => write!(out, "{replicas} replicas of each partition"),
         }
     }
 }

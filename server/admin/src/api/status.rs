@@ -284,7 +284,7 @@ impl HintsFor {
         match self.hints.checked_div(self.per_s) {
             Some(left_s) => {
                 let left = HumanDuration(Duration::from_secs(left_s.max(1)));
-                format!("; {} a second are handed over, which takes another {left}", HumanCount(self.per_s))
+                format!("; {} a second are handed off, which takes another {left}", HumanCount(self.per_s))
             }
             None => String::new(),
         }

@@ -14,8 +14,8 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
     if let Some(needed) = cluster.needed {
         found.push(Finding::new(
             (Critical, "forming"),
-            format!("the cluster is being formed: {} of {needed} nodes are there", cluster.present),
-            "No node serves before all founders have found each other.",
+            format!("the cluster is bootstrapping: {} of {needed} nodes have joined", cluster.present),
+            "No node is ready until all initial members have joined.",
             "start the others, with the same `cluster.founders`",
         ));
     }
@@ -25,8 +25,9 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         Finding::new(
             (Warning, "link-types-differ"),
             remark,
-            "The link copies the data of the type, and clients of the other cluster cannot read it.",
-            "a type's `datatype` cannot change: create a new type alike in both clusters, and move the data there",
+            "The link replicates the type's data, but clients of the other cluster cannot read it.",
+            "a type's `datatype` cannot change: create an identical new type in both clusters, and move the data \
+             there",
         )
     }));
     if let Some(trouble) = &cluster.trouble {
@@ -34,26 +35,26 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             (Critical, MAJORITY_DOWN),
             // What follows is the remedy, which stands below.
             trouble.split(". ").next().unwrap_or(trouble),
-            "Data is served, and no member, bucket type or user can be changed.",
-            "start the nodes that are down; if they are gone for good: `rondel cluster recover --unsafe`",
+            "Data is served, but without a consensus majority no member, bucket type or user can be changed.",
+            "start the nodes that are down; if they are permanently lost: `rondel cluster recover --unsafe`",
         ));
     }
     if cluster.partitions_under_replicated > 0 {
         let few = HumanCount(cluster.partitions_under_replicated);
         found.push(Finding::new(
             (Warning, "under-replicated"),
-            format!("{few} partitions have fewer nodes than copies"),
-            "Some nodes hold more than one copy, and all of them are lost with the node.",
-            "add nodes: `rondel cluster token` prints what one needs",
+            format!("{few} partitions have fewer nodes than replicas"),
+            "Some nodes hold several replicas of a partition, which are all lost if the node fails.",
+            "add nodes: `rondel cluster token` prints a join token",
         ));
     }
     if cluster.set_aside_items > 0 {
         let items = HumanCount(cluster.set_aside_items);
         found.push(Finding::new(
             (Warning, "items-set-aside"),
-            format!("{items} items are set aside"),
-            "They were in an old data directory and nowhere else: either they were deleted, or written there alone.",
-            "`rondel repair set-aside` says where; `--restore` brings them back, `--discard` forgets them",
+            format!("quarantined items: {items}"),
+            "They were found only in a stale data directory: either they were deleted, or they were never replicated.",
+            "`rondel repair set-aside` shows where they are; add `--restore` or `--discard`",
         ));
     }
     found.extend(unfinished(status));
@@ -63,8 +64,8 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         found.push(Finding::new(
             (Note, "releases-differ"),
             format!("nodes run different releases: {}", releases.join(", ")),
-            "What only the newer release can do is refused until all nodes have it.",
-            "upgrade the others, one after the other",
+            "Features of the newer release are unavailable until all nodes run it.",
+            "finish the rolling upgrade, one node at a time",
         ));
     }
     found
@@ -102,8 +103,8 @@ fn unfinished(status: &Status) -> Option<Finding> {
         Finding::new(
             (Note, "change-unfinished"),
             what.join("; "),
-            "Nothing moves before it is planned and committed.",
-            "see what would move with `rondel cluster plan`, and do it with `rondel cluster commit`",
+            "No data moves until the change is planned and committed.",
+            "review the transfers with `rondel cluster plan`, and start them with `rondel cluster commit`",
         )
     })
 }

@@ -44,22 +44,23 @@ pub(super) fn findings(
 }
 
 fn withdrawn(name: &str, trouble: &str, own: Option<&NodeStatus>) -> Finding {
-    let what = format!("{name} has withdrawn from service");
+    let what = format!("{name} is out of service");
     if is_disk_failure(trouble) || own.is_some_and(|own| own.store.state == "failed") {
         let remedy = "free some space if the disk is full; if it is broken, move the data directory to another one; if its file \
                       system has become read-only, check it and mount it again; then start the node";
         return Finding::new((Critical, "disk-error"), what, sentence(trouble), remedy);
     }
-    Finding::new((Critical, "withdrawn"), what, sentence(trouble), "do what this says; its log has more")
+    Finding::new((Critical, "withdrawn"), what, sentence(trouble), "follow this advice; the node's log has details")
 }
 
 fn down(name: &str) -> Finding {
     let gone = shell_word(name);
     let remedy = format!(
-        "start it again; if it is gone for good: `rondel cluster replace {gone} NEW --force` with a node that has just \
-         joined, or `rondel cluster leave {gone} --force`, then `rondel cluster plan` and `rondel cluster commit`"
+        "restart it; if it is permanently lost: `rondel cluster replace {gone} NEW --force` with a node that has \
+         just joined, or `rondel cluster leave {gone} --force`, then `rondel cluster plan` and `rondel cluster \
+         commit`"
     );
-    let why = "It does not answer, or does not serve. The other members stand in for it.";
+    let why = "It does not answer, or is not ready. Fallback nodes take its requests.";
     Finding::new((Critical, "node-down"), format!("{name} is down"), why, remedy)
 }
 
@@ -76,10 +77,10 @@ fn other_lineage(name: &str) -> Finding {
 fn address_taken(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
     Finding::new(
         (Critical, "address-taken"),
-        format!("somebody else answers at the address of {name}, {address}"),
-        "The nodes know each other by their certificates, so no data goes there. The other members stand in for it.",
-        "see which process listens there, and end it or give it another address; then start the member with the data directory \
-         that it joined with",
+        format!("another process answers at the address of {name}, {address}"),
+        "Nodes authenticate each other by certificate, so no data is sent there. Fallback nodes take its requests.",
+        "find which process listens there, and stop it or give it another address; then start the member with \
+         the data directory that it joined with",
     )
 }
 
@@ -103,8 +104,8 @@ fn transfers_blocked(name: &str, speaking: &[&NodeStatus]) -> Option<Finding> {
     Some(Finding::new(
         (Warning, "transfers-blocked"),
         what,
-        "What others keep for it waits, its copies are not compared, and no data moves to it or away.",
-        "let the other nodes reach this port over UDP, in firewalls and network policies: it is that of `listen.bulk`",
+        "Hinted handoff, anti-entropy and ownership handoff cannot run with this node.",
+        "allow UDP from the other nodes to this port (`listen.bulk`) in firewalls and network policies",
     ))
 }
 
@@ -127,23 +128,23 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus]) -> Vec<Finding> {
             member.slow,
             (Warning, "slow"),
             "is slow",
-            "It answers much later than the others, and is asked last.",
-            "look at its disk and its load",
+            "It responds much more slowly than the others, and is read last.",
+            "check its disk and its load",
         ),
         (
             member.behind,
             (Note, "behind"),
-            "is behind",
-            "It may lack writes that other members keep for it. It takes new ones, and is asked last.",
+            "is catching up",
+            "Other members may hold hints for it. It accepts writes, and is read last.",
             &*catch_up,
         ),
         (
             member.lacking_ppm > 0,
             (Warning, "refilling"),
-            "refills a part of its store",
-            "It was damaged or lost, and is fetched from the other members.",
-            "wait, and start members that are down. Where no other member has a copy, nothing comes back: stop the node, and \
-             give the rest up with `rondel store accept-loss DIR`",
+            "is rebuilding part of its store",
+            "The data was corrupt or lost, and is being fetched from the other members.",
+            "wait, and start members that are down. Data without another replica cannot be rebuilt: stop the \
+             node, and accept its loss with `rondel store accept-loss DIR`",
         ),
     ];
     let conditions = conditions.into_iter().filter(|(holds, ..)| *holds);
@@ -162,8 +163,10 @@ fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding
         return Some(Finding::new(
             (Warning, "clock-off"),
             format!("the clock of {name} is {off:.1} s {side} the others"),
-            "Until it is right, other nodes coordinate updates for it, and items may expire too early or too late.",
-            "set it, and keep it set with NTP: `timedatectl` shows whether it is. The node notices it by itself",
+            "Until the clock skew is fixed, other nodes coordinate its writes, and items may expire too early or \
+             too late.",
+            "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction \
+             automatically",
         ));
     }
     let started_often = vitals.is_some_and(|vitals| vitals.started_often);
@@ -174,15 +177,14 @@ fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding
         return Some(Finding::new(
             (Warning, "restarts"),
             format!("{name} was started more than three times within an hour"),
-            "Connections to it break each time, and then it leaves coordinating updates to others for a minute.",
-            "see why it stopped at the end of its log; if that says nothing, the system may have killed it for want of \
-             memory: `journalctl -k` shows it",
+            "Each restart breaks its connections, and it then avoids coordinating writes for a minute.",
+            "check the end of its log for the cause; if there is none, look for the OOM killer in `journalctl -k`",
         ));
     }
     Some(Finding::new(
         (Warning, "reluctant"),
-        format!("{name} leaves coordinating updates to others"),
-        "It was started more than three times within an hour, or its clock is off.",
-        "wait a minute; if it stays so, set its clock: `timedatectl` shows whether NTP does",
+        format!("{name} is avoiding coordination of writes"),
+        "It was started more than three times within an hour, or its clock is skewed.",
+        "wait a minute; if this persists, synchronize its clock (`timedatectl` shows the NTP status)",
     ))
 }

@@ -79,7 +79,7 @@ impl Finding {
     /// Returns the finding for a cluster in which no admin listener answers.
     pub fn nobody_answers(why: String) -> Self {
         let remedy = "start the nodes, or name their admin listeners with --admin; if all have lost their data: \
-                      `rondel backup restore` brings a copy into a new cluster";
+            `rondel backup restore` restores a backup into a new cluster";
         Self::new((Severity::Critical, "no-node-answers"), "no node answers", why, remedy)
     }
 }
@@ -145,7 +145,7 @@ mod tests {
         let expected = [
             (Severity::Critical, "node2 is down"),
             (Severity::Critical, "node1: the disk is full"),
-            (Severity::Warning, "64 partitions have fewer nodes than copies"),
+            (Severity::Warning, "64 partitions have fewer nodes than replicas"),
             (Severity::Note, "node3 is behind"),
         ];
         assert_eq!(whats(&status), expected.map(|(severity, what)| (severity, what.to_owned())));
@@ -157,7 +157,7 @@ mod tests {
     fn writes_that_wait_for_a_member_that_is_up_are_told() {
         let mut status = sound();
         status.node.hints[0].hints = 5_000;
-        assert_eq!(whats(&status), [(Severity::Note, "5,000 writes wait at node1 for node2".to_owned())]);
+        assert_eq!(whats(&status), [(Severity::Note, "5,000 hints wait at node1 for node2".to_owned())]);
         let mut other = status.node.clone();
         (other.id, other.name) = ("id of node2".into(), "node2".into());
         other.hints.clear();

@@ -37,8 +37,8 @@ pub(super) fn findings(
     let mut found = Vec::new();
     if !node.serving && !has_withdrawn {
         let why = node.reason.as_ref().map_or("It is starting.".to_owned(), |reason| sentence(reason));
-        let remedy = "wait, and look at the other members; its log has more";
-        found.push(Finding::new((Critical, "does-not-serve"), format!("{name} does not serve"), why, remedy));
+        let remedy = "wait, and check the other members; its log has details";
+        found.push(Finding::new((Critical, "does-not-serve"), format!("{name} is not ready"), why, remedy));
     }
     if node.unconfirmed && !has_withdrawn {
         found.push(Finding::new(
@@ -46,7 +46,7 @@ pub(super) fn findings(
             format!("{name} does not vote, since its data directory was rolled back"),
             "It may have forgotten votes. It serves data, and counts as a voter that is down until all voters, or a majority \
              without it, are up.",
-            "start the voters that are down; if they are gone for good: `rondel cluster recover --unsafe`",
+            "start the voters that are down; if they are permanently lost: `rondel cluster recover --unsafe`",
         ));
     }
     found.extend(of_store(name, &node.store));
@@ -54,9 +54,10 @@ pub(super) fn findings(
     found.extend(of_hints(node, members, speaking));
     found.extend(node.vitals.iter().flat_map(|vitals| of_vitals(name, vitals)));
     for setting in &node.overruled {
-        let why = "What the cluster has decided holds.";
+        let why = "The value in the cluster state takes precedence.";
         let what = format!("{name}: {setting}");
-        found.push(Finding::new((Note, "overruled"), what, why, "change the one or the other"));
+        found.push(Finding::new((Note, "overruled"), what, why, "change the configuration or the cluster's \
+            setting, so that they agree"));
     }
     found.into_iter().map(|finding| finding.about(name)).collect()
 }
@@ -70,19 +71,19 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
         "disk-full" => Some((
             (Critical, "disk-full"),
             "the disk is full",
-            "Writes are refused there, and reads still work.",
-            "free some space: it goes on within seconds",
+            "The node refuses writes, but still serves reads.",
+            "free some space: writes resume within seconds",
         )),
         "full" => Some((
             (Critical, "disk-overloaded"),
             "too many writes wait for the disk",
-            "More are refused until some are written.",
+            "Further writes are refused until the backlog shrinks.",
             "lower the load, or give it a faster disk",
         )),
         "slow" => Some((
             (Warning, "disk-slow"),
             "the disk does not keep up",
-            "Writes wait for it.",
+            "Writes are delayed.",
             "lower the load, or give it a faster disk",
         )),
         _ => None,
@@ -95,20 +96,21 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
         found.push(Finding::new(
             (Warning, "rows-damaged"),
             match store.damaged_rows {
-                1 => format!("{name}: a row is damaged on disk"),
-                more => format!("{name}: {} rows are damaged on disk", HumanCount(more)),
+                1 => format!("{name}: a row is corrupt on disk"),
+                more => format!("{name}: {} rows are corrupt on disk", HumanCount(more)),
             },
-            "The other members answer for them, and they are fetched from there.",
-            "wait, and start members that are down. Where no other member has a copy, nothing comes back: stop the node; `rondel \
-             store verify DIR` names the rows, and `rondel store accept-loss DIR` gives them up",
+            "The other replicas serve these keys, and the node repairs its rows from them.",
+            "wait, and start members that are down. A row without another replica cannot be repaired: stop the \
+             node; `rondel store verify DIR` names the rows, and `rondel store accept-loss DIR` accepts their \
+             loss",
         ));
     }
     for file in &store.set_aside {
         found.push(Finding::new(
             (Note, "file-set-aside"),
-            format!("{name} has set aside a damaged file: {file}"),
-            "Its content comes from the other members.",
-            "delete it once nothing is refilled any more",
+            format!("{name} has set aside a corrupt file: {file}"),
+            "Its rows are rebuilt from the other members.",
+            "delete it once the rebuild is complete",
         ));
     }
     found
@@ -139,11 +141,11 @@ fn of_hints(node: &NodeStatus, members: &[MemberStatus], speaking: &[&NodeStatus
         let hints = HumanCount(kept.hints);
         Finding::new(
             (Note, "writes-wait"),
-            format!("{hints} writes wait at {} for {}{}", node.name, kept.member, kept.pace()),
-            "Until it has them, it is asked last.",
+            format!("{hints} hints wait at {} for {}{}", node.name, kept.member, kept.pace()),
+            "It is read last until hinted handoff is complete.",
             match member(&kept.member) {
-                Some(_) => "wait; if they do not become fewer, see what its log says",
-                None => "it is no member any more: start it once more, or `rondel cluster forget` it",
+                Some(_) => "wait; if the number does not fall, check its log",
+                None => "it is no longer a member: start it once more, or run `rondel cluster forget` for it",
             },
         )
     });
@@ -170,9 +172,9 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
                 HumanCount(lately.failed),
                 HumanCount(lately.requests)
             ),
-            "Clients got errors, which say what to do.",
-            "start nodes that are down, and free full disks; if there are none, clients may ask for more copies than are up (PR, \
-             PW)",
+            "Clients received errors, which name the cause.",
+            "start nodes that are down, and free full disks; if there are none, clients may ask for more \
+             replicas than are up (PR, PW)",
         );
     }
     if lately.turned_away > 0 {
@@ -184,41 +186,40 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
             rule,
             format!("{name} closed {} connections: it {has} too many", HumanCount(lately.turned_away)),
             why,
-            "spread the clients over more nodes, and let them keep their connections; if the node may open few files, raise its \
-             limit",
+            "spread the clients over more nodes, and reuse connections; raise the node's open file limit if it is low",
         );
     }
     if lately.unknown_writes > 0 {
         add(
             (Critical, "unknown-writes"),
-            format!("{name} does not know writes that others have in its name"),
+            format!("other replicas have writes from {name} that it does not have"),
             "It has lost them, or two processes run as the same node.",
-            "stop the second process, if there is one. If its data directory was restored from a copy, the writes come back by \
-             themselves. If neither is so, its disk has lost what it had confirmed: replace it",
+            "stop the second process, if there is one. If its data directory was restored from a snapshot, the \
+             writes are repaired automatically. Otherwise its disk has lost acknowledged writes: replace it",
         );
     }
     if lately.is_slow {
         add(
             (Warning, "requests-slow"),
-            format!("one of a hundred requests to {name} takes longer than a tenth of a second"),
-            "Clients wait.",
-            "see with `rondel top` whether it is one node or all; give a slow one a faster disk or more memory, and add nodes if \
-             all processors are busy",
+            format!("the p99 latency of {name} is above 100 ms"),
+            "Clients see slow requests.",
+            "check with `rondel top` whether it is one node or all; give a slow one a faster disk or more \
+             memory, and add nodes if all CPUs are busy",
         );
     }
     if lately.lacks_items {
         add(
             (Warning, "copies-differ"),
-            format!("{name} has lacked items of other owners for an hour"),
-            "A read of a single copy may give an old value.",
-            "`rondel repair status` names the partitions that differ, and `rondel repair now` compares them at once",
+            format!("anti-entropy has found items missing on {name} for an hour"),
+            "A read with R=1 may return a stale value.",
+            "`rondel repair status` names the partitions that differ, and `rondel repair now` repairs them now",
         );
     }
     if lately.compares_nothing {
         add(
             (Warning, "copies-not-compared"),
-            format!("{name} has compared nothing with other owners for an hour"),
-            "Copies that differ stay so, and a read of a single copy may give an old value.",
+            format!("{name} has completed no anti-entropy exchange for an hour"),
+            "Divergent replicas are not repaired, and a read with R=1 may return a stale value.",
             "start nodes that are down, and free full disks; `rondel repair status` names those that it waits for",
         );
     }
@@ -226,10 +227,10 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
         let lag = HumanDuration(Duration::from_secs(vitals.link_lag_s));
         add(
             (Warning, "link-lags"),
-            format!("{name} may lack what a linked cluster has written within {lag}"),
-            "Should the other cluster fail now, that would be lost.",
-            "`rondel link` says what holds the link up. Start nodes that are down, on both sides, and see that the nodes of both \
-             clusters reach each other. The first copy of a full cluster takes a while",
+            format!("the replication lag of {name} behind a linked cluster is {lag}"),
+            "If the remote cluster failed now, its writes of that period could be lost.",
+            "`rondel link` shows what blocks the link. Start nodes that are down, on both sides, and check that \
+             the nodes of both clusters reach each other. The initial sync of a large cluster takes a while",
         );
     }
     if vitals.memory_bytes * 100 > vitals.machine_memory_bytes * MEMORY_PERCENT
@@ -238,32 +239,32 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
         add(
             (Warning, "memory-short"),
             format!(
-                "{name} takes {} of {} of memory",
+                "{name} uses {} of {} of memory",
                 HumanBytes(vitals.memory_bytes),
                 HumanBytes(vitals.machine_memory_bytes)
             ),
-            "The system may kill it.",
-            "give it less to keep in memory (`store.cache_bytes`, `store.page_cache_bytes`), or the machine more",
+            "The OOM killer may terminate it.",
+            "reduce its caches (`store.cache_bytes`, `store.page_cache_bytes`), or add memory",
         );
     }
     if let Some(left_s) = vitals.certificate_ends_s.filter(|left_s| *left_s < CERTIFICATE_ENDS_S) {
         let (rule, ends, why) = match left_s {
             0 => (
                 (Critical, "certificate-ends"),
-                "has ended".to_owned(),
-                "Clients that check it can't connect.",
+                "has expired".to_owned(),
+                "Clients that verify it can't connect.",
             ),
             _ => {
                 let left = HumanDuration(Duration::from_secs(left_s));
-                let why = "After that, clients that check it can't connect.";
-                ((Warning, "certificate-ends"), format!("ends in {left}"), why)
+                let why = "After that, clients that verify it can't connect.";
+                ((Warning, "certificate-ends"), format!("expires in {left}"), why)
             }
         };
         add(
             rule,
             format!("the certificate of {name} {ends}"),
             why,
-            "put a new one into the files of tls.cert and tls.key: the node takes it by itself",
+            "replace the files that tls.cert and tls.key name: the node reloads them automatically",
         );
     }
     if vitals.tls_reload_fails {
@@ -277,9 +278,10 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
     if (1..FILES_MIN).contains(&vitals.files_max) {
         add(
             (Warning, "few-files"),
-            format!("{name} may open {} files", vitals.files_max),
-            "It takes fewer connections than it could, and may withdraw when it has none left.",
-            "raise its limit (`ulimit -n`, `LimitNOFILE` of systemd), and start it again",
+            format!("{name} has an open file limit of {}", vitals.files_max),
+            "It accepts fewer connections than it could, and may go out of service if it runs out of file \
+             descriptors.",
+            "raise its limit (`ulimit -n`, `LimitNOFILE` of systemd), and restart it",
         );
     }
     found

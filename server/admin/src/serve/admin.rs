@@ -127,8 +127,8 @@ async fn status<S: AdminService>(State(service): State<Arc<S>>, Query(Of { of })
 }
 
 async fn unknown(uri: Uri) -> Response {
-    let message = format!("there is no resource {}", uri.path());
-    let error = json!({ "error": { "message": message, "advice": "GET / lists the resources" } });
+    let message = format!("there is no endpoint {}", uri.path());
+    let error = json!({ "error": { "message": message, "advice": "GET / lists the endpoints" } });
     (StatusCode::NOT_FOUND, Json(error)).into_response()
 }
 
@@ -258,7 +258,7 @@ mod tests {
     fn an_unknown_resource_is_told_where_the_known_ones_are() {
         let [unknown, index] = ask(true, ["/v2/status", "/"]);
         assert_eq!(unknown.status.as_u16(), 404);
-        assert!(unknown.text().contains("there is no resource /v2/status"));
+        assert!(unknown.text().contains("there is no endpoint /v2/status"));
         assert!(index.text().contains("/v1/status"));
     }
 }

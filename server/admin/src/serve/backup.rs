@@ -117,7 +117,7 @@ async fn rows(
             Ok((piece, goes_on)) => return Some((Ok(piece), Some(sending).filter(|_| goes_on))),
             Err(error) => sending.rows.explain(&error),
         };
-        tracing::warn!(error = reason, "a backup can't go on");
+        tracing::warn!(error = reason, "the backup cannot continue");
         if !notices {
             return Some((Err(io::Error::other(reason)), None));
         }

@@ -30,8 +30,8 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// What to do while nothing can be decided.
-const WITHOUT_A_MAJORITY: &str = "start the nodes that are down, and try again; if most of those that vote are gone for good, \
-                                  `rondel cluster recover` lets the others decide";
+const WITHOUT_A_MAJORITY: &str = "start the nodes that are down, and try again; if a majority of the voters is \
+    permanently lost, `rondel cluster recover` restores consensus";
 
 /// The resources.
 pub(crate) fn router(gate: &Gate, node: Arc<NodeAdmin>) -> Router {
@@ -77,7 +77,7 @@ impl From<ChangeError> for Refused {
             ChangeError::Refused(message) => Self {
                 status: StatusCode::CONFLICT,
                 message,
-                advice: "`rondel cluster members` shows how things are",
+                advice: "`rondel cluster members` shows the current state",
             },
             ChangeError::Undecided(_) => Self {
                 status: StatusCode::SERVICE_UNAVAILABLE,
@@ -203,8 +203,8 @@ async fn forget(
     let is_meant = |member: &&sequence::Member| member.name == node || member.node.to_string() == node;
     let gone = removed.iter().find(is_meant).ok_or_else(|| Refused {
         status: StatusCode::NOT_FOUND,
-        message: format!("nobody waits for a removed node `{node}`"),
-        advice: "`rondel cluster members` lists those that may still bring something",
+        message: format!("the cluster is not waiting for a removed node `{node}`"),
+        advice: "`rondel cluster members` lists the removed nodes that may still hand off data",
     })?;
     cluster.forget_removed(gone.node).await?;
     Ok(Json(json!({})))
@@ -225,8 +225,8 @@ async fn recover(State(node): State<Arc<NodeAdmin>>) -> Answer<Recovered> {
 async fn ring(State(node): State<Arc<NodeAdmin>>) -> Answer<Ring> {
     let ring = ring_of(running(&node)?).ok_or_else(|| Refused {
         status: StatusCode::SERVICE_UNAVAILABLE,
-        message: "the cluster is being formed".into(),
-        advice: "start the other founding members",
+        message: "the cluster is bootstrapping".into(),
+        advice: "start the other initial members",
     })?;
     Ok(Json(ring))
 }
@@ -331,8 +331,8 @@ impl Names {
             Wish::Capacity { capacity, .. } if !(1..=CAPACITY_MAX).contains(&capacity) => {
                 return Err(Refused {
                     status: StatusCode::BAD_REQUEST,
-                    message: format!("a share is a number from 1 to {CAPACITY_MAX}, not {capacity}"),
-                    advice: "`rondel cluster leave` takes everything from a node",
+                    message: format!("a capacity is a number from 1 to {CAPACITY_MAX}, not {capacity}"),
+                    advice: "`rondel cluster leave` decommissions a node",
                 });
             }
             Wish::Capacity { node, capacity } => {

@@ -73,7 +73,7 @@ impl Gate {
         guard.may_on(who, &[Permission::Get], On::Bucket(bucket)).map_err(|denied| Refused {
             status: StatusCode::FORBIDDEN,
             message: denied.to_string(),
-            advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
+            advice: "an administrator can allow it with `rondel security grant`",
         })
     }
 
@@ -126,7 +126,7 @@ impl Gate {
             Denied::Lacks { .. } => Refused {
                 status: StatusCode::FORBIDDEN,
                 message: denied.to_string(),
-                advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
+                advice: "an administrator can allow it with `rondel security grant`",
             },
             Denied::NeedsLogin | Denied::NeedsTls => Refused {
                 status: StatusCode::UNAUTHORIZED,
@@ -158,8 +158,8 @@ impl Gate {
     }
 }
 
-const LOG_IN: &str = "give RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, or run the command on the machine of a node, as the \
-                      user that the node runs as";
+const LOG_IN: &str = "set RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA, or run the command on the machine of a \
+    node, as the user that the node runs as";
 
 /// What changes something is none that a browser sends: a page from elsewhere could make one send it to a listener on this
 /// machine.
@@ -187,7 +187,7 @@ async fn check(State((gate, needs)): State<(Gate, Needs)>, request: Request, nex
 
 async fn serve(gate: &Gate, needs: Needs, mut request: Request, next: Next) -> Response {
     if is_of_a_browser(&request) {
-        let message = "a browser's request changes nothing here".to_owned();
+        let message = "requests from a browser cannot change anything".to_owned();
         return Refused { status: StatusCode::FORBIDDEN, message, advice: "use `rondel`" }.into_response();
     }
     let caller = request.extensions().get::<ConnectInfo<Caller>>().map(|ConnectInfo(caller)| caller.clone());

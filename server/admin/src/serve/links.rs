@@ -50,7 +50,7 @@ impl From<LinkError> for Refused {
             }
             LinkError::Before => (
                 StatusCode::CONFLICT,
-                "empty one of the two clusters and link it then, or say `--again` if that may happen",
+                "empty one of the two clusters before linking them, or add `--again` to accept that risk",
             ),
             LinkError::Name(_) => (StatusCode::BAD_REQUEST, "choose another name"),
             LinkError::Token(_) => {
@@ -61,16 +61,16 @@ impl From<LinkError> for Refused {
             }
             LinkError::Unknown(_) => (StatusCode::NOT_FOUND, "`rondel link` shows all links"),
             LinkError::Member(_) => {
-                (StatusCode::CONFLICT, "start it, upgrade it, or have it leave; then try again")
+                (StatusCode::CONFLICT, "start it, upgrade it, or decommission it; then try again")
             }
-            LinkError::Oneself => (StatusCode::CONFLICT, "take the offer up in the other cluster"),
+            LinkError::Oneself => (StatusCode::CONFLICT, "accept the offer in the other cluster"),
             LinkError::Refused(_) => {
                 (StatusCode::CONFLICT, "make a new offer there with `rondel link offer`")
             }
             LinkError::NoAnswer { .. } => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "see that the nodes reach each other at the addresses for bulk transfers (listen.bulk), over UDP; if the other \
-                 cluster shows the link already, remove it there and offer it again",
+                "check that the nodes reach each other at the addresses for bulk transfers (listen.bulk), over \
+                 UDP; if the other cluster shows the link already, remove it there and offer it again",
             ),
         };
         Self { status, message: error.to_string(), advice }

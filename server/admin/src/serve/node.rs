@@ -80,7 +80,7 @@ impl NodeAdmin {
         env.spawn("metrics", keep_up(env.clone(), metrics.clone()));
         metrics::with_local_recorder(&*recorder, || {
             process.describe();
-            metrics::describe_gauge!(VOTERS_DOWN, "Nodes that decide changes of the cluster and are down");
+            metrics::describe_gauge!(VOTERS_DOWN, "Consensus voters that are down");
             metrics::describe_gauge!(SERVING, "1 while the node serves clients");
             metrics::describe_gauge!(
                 DISK_FULL,

@@ -103,7 +103,7 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
         _ => return Err(bad("it is not clear whose quota this is", "name a user, or a type and a bucket")),
     };
     if is_of_user && (bytes.is_some() || objects.is_some()) {
-        return Err(bad("a user's requests can be limited, not what buckets hold", "limit the bucket"));
+        return Err(bad("a user has rate limits, not a storage quota", "limit the bucket"));
     }
     if !is_of_user && (requests.is_some() || bandwidth.is_some()) {
         return Err(bad("requests and bandwidth are limited by user", "name a user, or `guest`"));
@@ -207,7 +207,7 @@ async fn month(
             message:
                 "the usage of a month names users and buckets, which needs `riak_kv.list_buckets` on any"
                     .into(),
-            advice: "`rondel security grant` allows it, by somebody who may administer the cluster",
+            advice: "an administrator can allow it with `rondel security grant`",
         });
     }
     let guard = node.gate.guard().ok_or_else(|| unable("the node is starting"))?;

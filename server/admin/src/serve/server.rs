@@ -140,7 +140,7 @@ fn open_socket(env: &Env, gate: &Gate, resources: Router, stopped: watch::Receiv
         }
         Err(error) => tracing::warn!(
             %error,
-            "no socket for this machine's owner: once security is on, every command here needs a password"
+            "no local admin socket: once security is enabled, every command on this machine needs a password"
         ),
     }
 }

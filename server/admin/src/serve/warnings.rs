@@ -38,8 +38,8 @@ pub(super) fn majority_lost(cluster: &Cluster) -> Option<String> {
     down.sort();
     (!down.is_empty() && 2 * down.len() >= voters.len()).then(|| {
         format!(
-            "{} of the {} nodes that decide changes of the cluster are down: {}. Nothing can be changed until they are back; \
-             if they are gone for good, `rondel cluster recover` lets the others decide",
+            "{} of the {} voters are down: {}. The cluster state cannot change until they are back; if they are \
+             permanently lost, `rondel cluster recover` restores consensus",
             down.len(),
             voters.len(),
             down.join(", ")
@@ -67,6 +67,6 @@ mod tests {
         let warnings = of(&told);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].starts_with("2 of 3 are down: Data is served"), "{warnings:?}");
-        assert_eq!(warnings[1], "node1: the disk is full: Writes are refused there, and reads still work");
+        assert_eq!(warnings[1], "node1: the disk is full: The node refuses writes, but still serves reads");
     }
 }

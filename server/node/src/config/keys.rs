@@ -31,90 +31,90 @@ pub const KEYS: &[Key] = &[
         name: "node.name",
         kind: Kind::Name,
         default: "",
-        about: "What people call this node, in `rondel status` and in logs. The machine's host name if empty. The node's \
-                identity is in its data directory, so a name may change.",
+        about: "The name of this node in `rondel status` and in logs. Defaults to the host name. The node's \
+            identity is in its data directory, so the name may change.",
     },
     Key {
         name: "node.dir",
         kind: Kind::Path,
         default: "rondel-data",
-        about: "The data directory. It is made if it is missing, and belongs to one node for ever.",
+        about: "The data directory. It is created if it is missing, and belongs to one node permanently.",
     },
     Key {
         name: "node.zone",
         kind: Kind::Name,
         default: "default",
-        about: "What this node shares its fate with: a rack, a data centre. Copies are spread over zones.",
+        about: "The failure domain of this node, such as a rack or a data center. Replicas are spread over zones.",
     },
     Key {
         name: "node.capacity",
         kind: Kind::Count { min: 1, max: CAPACITY_MAX as u64 },
         default: "100",
-        about: "How much of the data this node takes, in relation to the capacities of the others.",
+        about: "This node's share of the data, as a weight relative to the capacities of the other nodes.",
     },
     Key {
         name: "node.lanes",
         kind: Kind::Count { min: 1, max: 256 },
         default: "",
-        about: "How many threads run the partitions of this node. One for each core of the machine, at most 8, if empty.",
+        about: "Number of worker threads that run vnodes. Defaults to one per CPU core, at most 8.",
     },
     Key {
         name: "node.workers",
         kind: Kind::Count { min: 1, max: 256 },
         default: "",
-        about: "How many threads serve the network: clients' connections and those of other nodes. One for each core of the \
-                machine, at most 8, if empty.",
+        about: "Number of network threads, for connections of clients and other nodes. Defaults to one per CPU \
+            core, at most 8.",
     },
     Key {
         name: "listen.pb",
         kind: Kind::Address,
         default: "127.0.0.1:8087",
-        about: "Where Protocol Buffers clients connect (TCP).",
+        about: "Listen address for Protocol Buffers clients (TCP).",
     },
     Key {
         name: "listen.http",
         kind: Kind::AddressOrNone,
         default: "127.0.0.1:8098",
-        about: "Where HTTP clients of Riak connect (TCP); `none` for nowhere. If nothing sets it and the port is taken, the \
-                node starts without it.",
+        about: "Listen address for Riak's HTTP API (TCP); `none` disables it. If it is not set and the default \
+            port is in use, the node starts without it.",
     },
     Key {
         name: "listen.admin",
         kind: Kind::Address,
         default: "127.0.0.1:8093",
-        about: "Where `rondel status`, health checks and Prometheus connect (HTTP over TCP).",
+        about: "Listen address for the admin API, the dashboard, health checks and Prometheus (HTTP over TCP).",
     },
     Key {
         name: "listen.cluster",
         kind: Kind::Address,
         default: "127.0.0.1:8099",
-        about: "Where other nodes connect for requests and gossip (QUIC over UDP).",
+        about: "Listen address for internode requests and gossip (QUIC over UDP).",
     },
     Key {
         name: "listen.bulk",
         kind: Kind::Address,
         default: "127.0.0.1:8100",
-        about: "Where other nodes connect for handoff and repair (QUIC over UDP).",
+        about: "Listen address for internode handoff and repair (QUIC over UDP).",
     },
     Key {
         name: "advertise.host",
         kind: Kind::Host,
         default: "",
-        about: "The IP address under which the other nodes reach this one. The listening address if empty; required if \
-                that is 0.0.0.0 or [::].",
+        about: "The IP address at which other nodes reach this one. Defaults to the listen address; required if \
+            that is 0.0.0.0 or [::].",
     },
     Key {
         name: "advertise.links",
         kind: Kind::Host,
         default: "",
-        about: "The IP address under which the nodes of linked clusters reach this one, at the port of listen.bulk. The one \
-                for the nodes of its own cluster if empty.",
+        about: "The IP address at which nodes of linked clusters reach this one, on the port of listen.bulk. \
+            Defaults to the address advertised within the cluster.",
     },
     Key {
         name: "cluster.name",
         kind: Kind::Name,
         default: "rondel",
-        about: "What people call a new cluster. Only used by the node that starts it.",
+        about: "The name of a new cluster. Only used by the node that starts it.",
     },
     Key {
         name: "cluster.join",
@@ -127,228 +127,233 @@ pub const KEYS: &[Key] = &[
         name: "cluster.founders",
         kind: Kind::Count { min: 1, max: 64 },
         default: "1",
-        about: "How many members a new cluster is formed of. Until so many have joined, it stores nothing. Only used by \
-                the node that starts the cluster. A node with another address than a loopback one starts a cluster only if \
-                this is set.",
+        about: "Number of initial members of a new cluster, which stores nothing until all have joined. Only \
+            used by the node that starts the cluster. A node on a non-loopback address bootstraps a cluster \
+            only if this is set.",
     },
     Key {
         name: "cluster.partitions",
         kind: Kind::PowerOfTwo { min: 8, max: 32_768 },
         default: "64",
-        about: "Into how many partitions the ring of a new cluster is divided. Only used by the node that starts it.",
+        about: "Number of partitions in the ring of a new cluster. Only used by the node that starts it.",
     },
     Key {
         name: "cluster.replicas",
         kind: Kind::Count { min: 1, max: 7 },
         default: "3",
-        about: "How many copies a new cluster keeps of each partition. Only used by the node that starts it.",
+        about: "The replication factor of a new cluster: replicas per partition. Only used by the node that \
+            starts it.",
     },
     Key {
         name: "cluster.deadline_max_s",
         kind: Kind::Count { min: 1, max: 60 },
         default: "60",
-        about: "The longest deadline of a request, in seconds; longer timeouts of clients are cut to it. Lower it only in test \
-                clusters, and on all nodes at once: tombstone garbage collection waits twice this long, and at least 20 s, for \
-                the requests of other nodes.",
+        about: "The longest deadline of a request, in seconds; longer client timeouts are capped to it. Lower it \
+            only in test clusters, and on all nodes at once: tombstone garbage collection waits twice this \
+            long, and at least 20 s, for the requests of other nodes.",
     },
     Key {
         name: "store.backend",
         kind: Kind::Choice(&["log", "redb"]),
         default: "log",
-        about: "What keeps the rows: a commit log with tables behind it, or one plain redb file, which is slower. A data \
-                directory stays with the one that it was made with.",
+        about: "The storage engine: a write-ahead log with B-tree data files, or a single redb file, which is \
+            slower. A data directory keeps the engine that it was created with.",
     },
     Key {
         name: "store.files",
         kind: Kind::Count { min: 1, max: 256 },
         default: "16",
-        about: "In how many files a new data directory keeps its rows, rounded up to a power of two. One that is damaged \
-                is replaced, and filled by the other nodes; a directory with a single file needs all of it.",
+        about: "Number of data files in a new data directory, rounded up to a power of two. A corrupt file is \
+            replaced and rebuilt from other nodes; with a single file, that means all of the node's data.",
     },
     Key {
         name: "store.refill_bytes_per_s",
         kind: Kind::Bytes { min: 1 << 10 },
         default: "16MiB",
-        about: "How much is fetched from other nodes in a second, in place of rows that were lost with a damaged file.",
+        about: "Rate limit, in bytes per second, for rebuilding a corrupt data file from other nodes.",
     },
     Key {
         name: "store.reap_after_s",
         kind: Kind::Count { min: 1, max: 366 * 24 * 3600 },
         default: "86400",
-        about: "For how many seconds all replicas must have held a tombstone or an expired value before it is removed for \
-                good. Below 600 only for tests: a copy that is on its way for longer could bring back what was deleted.",
+        about: "Grace period of tombstone garbage collection: the seconds for which all replicas must have held \
+            a tombstone or an expired value before it is removed. Use less than 600 only in tests: a replica \
+            that is in transit for longer could resurrect deleted data.",
     },
     Key {
         name: "store.cache_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
         default: "64MiB",
-        about: "Memory for rows that are read often.",
+        about: "Size of the row cache.",
     },
     Key {
         name: "store.page_cache_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
         default: "64MiB",
-        about: "Memory for pages of the store's files.",
+        about: "Size of the page cache for the data files.",
     },
     Key {
         name: "store.filter_bytes",
         kind: Kind::Bytes { min: 0 },
         default: "16MiB",
-        about: "Memory that knows which rows the disk does not have, so that the first write of a key reads nothing. \
-                1.25 bytes for each row make it right 99 times in 100.",
+        about: "Memory for Bloom filters, which spare the first write of a key a disk read. 1.25 bytes per row \
+            give 1% false positives.",
     },
     Key {
         name: "store.scrub_bytes_per_s",
         kind: Kind::Bytes { min: 0 },
         default: "4MiB",
-        about: "How much of the rows on disk is read in a second, only to see whether it is still as it was written. A \
-                round begins an hour after the one before; 0 for none.",
+        about: "Rate, in bytes per second, at which the scrubber reads stored rows to detect corruption. A pass \
+            begins an hour after the previous one; 0 disables it.",
     },
     Key {
         name: "store.backlog_bytes_max",
         kind: Kind::Bytes { min: 1 << 20 },
         default: "160MiB",
-        about: "Memory for what the log has and the files of rows do not have yet. The more it is, the less has to be \
-                written for each row. From four fifths of it on clients' writes are slowed down, and refused at all of it.",
+        about: "Memory for writes that are in the write-ahead log but not yet in the data files. More memory \
+            reduces write amplification. Client writes are throttled when it is 80% full, and refused when it \
+            is full.",
     },
     Key {
         name: "store.disk_reserve_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
         default: "256MiB",
-        about: "Room on the disk that clients' writes leave alone: when less is free, they are refused.",
+        about: "Reserved disk space: client writes are refused when less is free.",
     },
     Key {
         name: "buckets.default.sync_on_write",
         kind: Kind::Choice(&["backend", "all", "one"]),
         default: "backend",
-        about: "Which copies of a write must be on disk when it is acknowledged, as in Riak. `backend`: as many as W and DW \
-                ask for, fewer only where a request's own DW says so; `all`: all that count for W, whatever its DW; `one`: \
-                one, and the others soon after, unless a request's own DW asks for more. To be the same on all nodes.",
+        about: "Which replicas must have a write on disk before it is acknowledged, as in Riak. `backend`: as \
+            many as W and DW require, or fewer if the request's own DW is lower; `all`: all that count for W, \
+            regardless of DW; `one`: one, with the others syncing soon after, unless the request's own DW is \
+            higher. Set the same value on all nodes.",
     },
     Key {
         name: "buckets.default.allow_mult",
         kind: Kind::Property("allow_mult"),
         default: "",
-        about: "Whether the default bucket type keeps siblings: values that were written without having read each \
-                other. Riak's does not: set `false` for programs that write without a vector clock. Of concurrent \
-                writes all but one are lost then. Without a value they are kept. Only used by the node that starts \
-                the cluster; later: `rondel bucket-type update default`.",
+        about: "Whether the default bucket type keeps siblings: concurrently written values. Riak's does not: \
+            set `false` for clients that write without a vector clock. All but one of concurrent writes are \
+            then lost. Siblings are kept by default. Only used by the node that starts the cluster; later: \
+            `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.last_write_wins",
         kind: Kind::Property("last_write_wins"),
         default: "",
-        about: "Whether the newest write wins in the default bucket type, whatever `allow_mult` says. Only used by \
-                the node that starts the cluster; later: `rondel bucket-type update default`.",
+        about: "Whether the last write wins in the default bucket type, regardless of `allow_mult`. Only used by \
+            the node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.n_val",
         kind: Kind::Property("n_val"),
         default: "",
-        about: "How many copies the default bucket type keeps of a key; more than `cluster.replicas` raise that. Only \
-                used by the node that starts the cluster; later: `rondel bucket-type update default`.",
+        about: "The replication factor (N) of the default bucket type; a value above `cluster.replicas` raises \
+            that too. Only used by the node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.r",
         kind: Kind::Property("r"),
         default: "",
-        about: "How many copies answer a read, in the default bucket type: a number, one, quorum or all. Only used \
-                by the node that starts the cluster; later: `rondel bucket-type update default`.",
+        about: "The read quorum (R) of the default bucket type: a number, one, quorum or all. Only used by the \
+            node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.w",
         kind: Kind::Property("w"),
         default: "",
-        about: "How many copies have a write before it is acknowledged, in the default bucket type: a number, one, \
-                quorum or all. Only used by the node that starts the cluster; later: `rondel bucket-type update \
-                default`.",
+        about: "The write quorum (W) of the default bucket type: a number, one, quorum or all. Only used by the \
+            node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.pr",
         kind: Kind::Property("pr"),
         default: "",
-        about: "How many of those that answer a read are owners of the key, in the default bucket type. Only used by \
-                the node that starts the cluster; later: `rondel bucket-type update default`.",
+        about: "How many primary replicas must answer a read (PR) in the default bucket type. Only used by the \
+            node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.pw",
         kind: Kind::Property("pw"),
         default: "",
-        about: "How many of those that have a write are owners of the key, in the default bucket type. Only used by \
-                the node that starts the cluster; later: `rondel bucket-type update default`.",
+        about: "How many primary replicas must acknowledge a write (PW) in the default bucket type. Only used by \
+            the node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "buckets.default.ttl",
         kind: Kind::Property("ttl"),
         default: "",
-        about: "After which time values of the default bucket type read as deleted: seconds, or a time such as 12h \
-                or 30d. Only used by the node that starts the cluster; later: `rondel bucket-type update default`.",
+        about: "The time to live of values in the default bucket type: seconds, or a duration such as 12h or \
+            30d. Only used by the node that starts the cluster; later: `rondel bucket-type update default`.",
     },
     Key {
         name: "tls.cert",
         kind: Kind::Path,
         default: "",
-        about: "The certificate that clients see (PEM), with those between it and its authority. It is looked at every few \
-                seconds, and a new one holds for new connections. Without one, the node has a certificate of the cluster's \
-                own authority: `rondel security ca`.",
+        about: "The server certificate (PEM), with its intermediate chain. The file is checked every few \
+            seconds, and a new certificate applies to new connections. By default the node uses a certificate \
+            from the cluster's own CA: `rondel security ca`.",
     },
     Key { name: "tls.key", kind: Kind::Path, default: "", about: "The private key of `tls.cert` (PEM)." },
     Key {
         name: "tls.names",
         kind: Kind::Hosts,
         default: "",
-        about: "More names by which clients reach this node, such as that of a load balancer, with commas between them. The \
-                certificate that it has of the cluster's own authority is for them, too.",
+        about: "Additional comma-separated host names for the certificate that the cluster's own CA issues to \
+            this node, such as that of a load balancer.",
     },
     Key {
         name: "tls.client_ca",
         kind: Kind::Path,
         default: "",
-        about: "The authorities whose certificates users may log in with (PEM). The cluster's own if empty.",
+        about: "The CA certificates that client certificates are verified against (PEM). Defaults to the \
+            cluster's own CA.",
     },
     Key {
         name: "tls.client_crl",
         kind: Kind::Path,
         default: "",
-        about: "Certificates of users that have been revoked (lists in PEM).",
+        about: "Revocation lists for client certificates (PEM).",
     },
     Key {
         name: "tls.plain_from",
         kind: Kind::Networks,
         default: "127.0.0.0/8,::1/128",
-        about: "Networks from which users may log in without TLS: there stand proxies that end it. `none` for nowhere.",
+        about: "Networks from which users may authenticate without TLS, such as those of TLS-terminating \
+            proxies; `none` for no network.",
     },
     Key {
         name: "security.required",
         kind: Kind::Choice(&["false", "true"]),
         default: "false",
-        about: "Whether this node refuses what has not been granted, even if it has not heard that security is on.",
+        about: "Whether this node enforces grants even if it has not learned that security is enabled.",
     },
     Key {
         name: "audit.file",
         kind: Kind::Path,
         default: "",
-        about: "Where the audit log goes: logins, refusals and changes, a line of JSON each, once security is on. To the \
-                node's log if empty.",
+        about: "The audit log file: one JSON line for each authentication, refusal and change while security is \
+            enabled. Defaults to the node's log.",
     },
     Key {
         name: "doctor.link_lag_s",
         kind: Kind::Count { min: 1, max: 366 * 24 * 3600 },
         default: "60",
-        about: "The replication lag of this node behind a linked cluster, in seconds, above which `rondel doctor`, `rondel \
-                status` and the admin page warn (`link-lags`).",
+        about: "The replication lag of this node behind a linked cluster, in seconds, above which `rondel \
+            doctor`, `rondel status` and the dashboard warn (`link-lags`).",
     },
     Key {
         name: "log.level",
         kind: Kind::Filter,
         default: "info",
-        about: "What to log: error, warn, info, debug, trace, or a list such as `info,rondel_core=debug`.",
+        about: "The log level: error, warn, info, debug, trace, or a list such as `info,rondel_core=debug`.",
     },
     Key {
         name: "log.format",
         kind: Kind::Choice(&["text", "json"]),
         default: "text",
-        about: "How to log, on standard error.",
+        about: "The format of the log, which goes to standard error.",
     },
 ];
 

@@ -157,7 +157,7 @@ impl Join {
 
 /// A configuration is invalid. The message lists every problem with its place.
 #[derive(Debug, thiserror::Error)]
-#[error("the configuration is wrong:{}", list(.0))]
+#[error("the configuration is invalid:{}", list(.0))]
 pub struct ConfigError(Vec<Problem>);
 
 fn list(problems: &[Problem]) -> String {
@@ -289,7 +289,7 @@ fn check_together(layers: &mut Layers) {
             if transport == earlier_transport && one == other && one.port() != 0 && both_meant {
                 layers.complain_about(
                     name,
-                    format!("is {other}, which {earlier} has already; give it another port"),
+                    format!("is {other}, which {earlier} already uses; give it another port"),
                 );
             }
         }

@@ -129,7 +129,7 @@ impl Kind {
             },
             Self::Filter => match check_filter(text) {
                 Ok(()) => Ok(Value::Text(text.into())),
-                Err(error) => Err(format!("is wrong: {error}")),
+                Err(error) => Err(format!("is invalid: {error}")),
             },
         }
     }
@@ -163,7 +163,7 @@ impl fmt::Display for Kind {
             Self::PowerOfTwo { min, max } => write!(out, "power of two from {min} to {max}"),
             Self::Bytes { .. } => out.write_str("amount such as 64MiB"),
             Self::Networks => out.write_str("networks, or none"),
-            Self::Hosts => out.write_str("names of hosts"),
+            Self::Hosts => out.write_str("host names"),
             Self::Choice(words) => out.write_str(&words.join(" | ")),
             Self::Filter => out.write_str("log level or list"),
             Self::Property(name) => write!(out, "as the bucket property {name}"),
@@ -227,9 +227,9 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
         "k" | "m" | "g" | "t" | "ki" | "mi" | "gi" | "ti" => {
-            return Err(format!("is `{text}`, and `{unit}` is no unit; give {}", spellings(digits, unit)));
+            return Err(format!("is `{text}`, and `{unit}` is not a unit; give {}", spellings(digits, unit)));
         }
-        _ => return Err(format!("is `{text}`, and `{unit}` is no unit; give one such as MiB or MB")),
+        _ => return Err(format!("is `{text}`, and `{unit}` is not a unit; give one such as MiB or MB")),
     };
     let amount = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_bytes));
     amount.ok_or_else(|| format!("is `{text}`; give a whole number and its unit, such as 64MiB"))
@@ -279,7 +279,7 @@ mod tests {
             (Kind::PowerOfTwo { min: 8, max: 64 }, "48", "a power of two from 8 to 64"),
             (Kind::Choice(&["text", "json"]), "yaml", "one of text, json"),
             (Kind::Bytes { min: 1024 }, "1", "at least 1024 bytes"),
-            (Kind::Bytes { min: 1024 }, "64M", "`M` is no unit; give 64MiB or 64MB"),
+            (Kind::Bytes { min: 1024 }, "64M", "`M` is not a unit; give 64MiB or 64MB"),
             (Kind::Bytes { min: 1024 }, "2Gi", "give 2GiB or 2GB"),
             (Kind::Bytes { min: 1024 }, "2 quarts", "give one such as MiB"),
             (Kind::Bytes { min: 1024 }, "1.5GiB", "a whole number"),

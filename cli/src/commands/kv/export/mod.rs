@@ -57,7 +57,7 @@ pub(crate) struct Options {
     /// Write CSV instead of JSON Lines [default: if --output ends in .csv]
     #[arg(long)]
     csv: bool,
-    /// Objects that are being read at once, of servers that can't stream them
+    /// Number of concurrent reads, for servers that cannot stream objects
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
     /// Replicas that must answer: a number, one, quorum, all
@@ -181,7 +181,7 @@ impl Options {
     }
 }
 
-const COPIES_DATA_TYPES: &str = "`rondel backup create` copies data types as well";
+const COPIES_DATA_TYPES: &str = "`rondel backup create` also backs up data types";
 
 /// Nobody is to take an empty file for a copy of his sets.
 async fn refuse_data_types(options: &Options, bucket: &Bytes) -> anyhow::Result<()> {
@@ -279,7 +279,7 @@ async fn keys(
     let kept = listed.await.map_err(gave_up).context("cannot list the keys")?;
     kept.and_then(|()| keys.finish())
         .context("cannot keep the keys in a temporary file")
-        .advise(|| "name a folder with more room in TMPDIR".into())
+        .advise(|| "set TMPDIR to a directory with more free space".into())
 }
 
 async fn read(options: &Options, bucket: &Bytes, client: &Client, key: &Bytes) -> anyhow::Result<RpbGetResp> {

@@ -1,6 +1,6 @@
 //! Writes the objects of an export as JSON Lines or CSV, and counts them.
 
-use crate::commands::{kv::get::distinct, progress::Progress};
+use crate::{commands::{kv::get::distinct, progress::Progress}, output::counted};
 use bytes::Bytes;
 use indicatif::HumanCount;
 use rondel_import::{Record, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row};
@@ -85,18 +85,18 @@ impl<'a> RecordWriter<'a> {
 impl Totals {
     /// Returns the lines of the final report.
     pub(super) fn summary(&self) -> Vec<String> {
-        let objects = HumanCount(self.objects);
+        let objects = counted(self.objects, "object");
         let mut lines = vec![match self.lines - self.objects {
-            0 => format!("exported {objects} objects"),
+            0 => format!("exported {objects}"),
             more => format!(
-                "exported {objects} objects in {} lines: {} are further siblings",
+                "exported {objects} in {} lines (additional siblings: {})",
                 HumanCount(self.lines),
                 HumanCount(more)
             ),
         }];
         if self.base64_rows > 0 {
             let rows = HumanCount(self.base64_rows);
-            lines.push(format!("{rows} rows have cells that are not text; these are written in Base64"));
+            lines.push(format!("rows with binary cells, written in Base64: {rows}"));
         }
         if self.long_rows > 0 {
             lines.push(format!(

@@ -14,7 +14,7 @@ pub(super) struct Destination {
     /// The bucket; a file whose records name another one is refused [default: the bucket that each record names]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     bucket: Option<String>,
-    /// Import every record into this bucket, whichever one it names
+    /// Import every record into this bucket, ignoring the bucket that it names
     #[arg(long, value_name = "BUCKET", conflicts_with = "bucket", value_parser = NonEmptyStringValueParser::new())]
     into: Option<String>,
     /// The bucket of records that name none; the others go to the bucket that they name

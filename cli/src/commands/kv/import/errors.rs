@@ -39,34 +39,34 @@ pub(super) fn read_failure(error: ReadError) -> anyhow::Error {
 fn advice(error: &ReadError) -> String {
     match error {
         ReadError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
-            "the packed file is not whole: copy or pack it again".into()
+            "the compressed file is truncated or corrupt: copy or compress it again".into()
         }
         ReadError::Io(error) if error.kind() == ErrorKind::InvalidData => NAME_ENCODING.into(),
         ReadError::NotText(format) => conversion(*format).into(),
         ReadError::TooLong { .. } => {
-            "see that the file is what it should be, and split the value: no server takes so large a one".into()
+            "check that this is the right file, and split the value: it exceeds the servers' size limit".into()
         }
         ReadError::TooLongInQuotes { .. } => {
-            format!("see that the file is whole, and its values no larger than servers take; {NO_QUOTES}")
+            format!("check that the file is complete, and its values within the servers' size limit; {NO_QUOTES}")
         }
         ReadError::TooManyColumns { .. } | ReadError::HeaderTooLong { .. } => {
-            "see that the file is a table with one row in each line, or give its rows as JSON Lines".into()
+            "check that the file is a table with one row in each line, or give its rows as JSON Lines".into()
         }
         ReadError::TruncatedJson { .. } | ReadError::InvalidJson { .. } => {
             "correct the file; nothing after this place was read".into()
         }
         ReadError::InvalidHeader { cause: RecordError::NotUtf8, .. } => NAME_ENCODING.into(),
         ReadError::InvalidHeader { .. } => "correct the header".into(),
-        ReadError::DuplicateColumn { .. } => "give each column a name of its own".into(),
+        ReadError::DuplicateColumn { .. } => "give each column a unique name".into(),
         ReadError::NoKeyColumn { columns, .. } => format!(
-            "--key-column takes one of {columns}; if this line is a title, delete what stands above the header"
+            "--key-column takes one of {columns}; if this line is a title, delete the lines above the header"
         ),
         ReadError::UnknownFormat { .. } => {
             "if this is the header, name the column of the keys with --key-column: each row is then stored as a JSON \
              object; if there is none, add it"
                 .into()
         }
-        _ => "see that the file is whole and can be read".into(),
+        _ => "check that the file is complete and readable".into(),
     }
 }
 
@@ -79,7 +79,7 @@ fn conversion(format: ForeignFormat) -> &'static str {
         | ForeignFormat::Xz
         | ForeignFormat::SevenZip
         | ForeignFormat::Tar
-        | ForeignFormat::CompressedTwice => "unpack it first; gzip and zstd are unpacked on the way",
+        | ForeignFormat::CompressedTwice => "decompress it first; only gzip and zstd are decompressed automatically",
         ForeignFormat::Utf32 => "save it as UTF-8",
         _ => "export its rows as JSON Lines or CSV",
     }

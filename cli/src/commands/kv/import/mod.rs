@@ -55,60 +55,56 @@ const PLAUSIBLE_MS_MIN: u64 = 100_000_000_000;
 #[derive(Args, Debug)]
 #[command(after_help = FILES)]
 pub(crate) struct Options {
-    /// A file of records, or `-` for standard input: JSON Lines, a JSON array, CSV or TSV; packed with gzip or zstd, or not
+    /// A file of records, or `-` for standard input: JSON Lines, a JSON array, CSV or TSV; optionally compressed with
+    /// gzip or zstd
     file: PathBuf,
     #[command(flatten)]
     destination: Destination,
     /// The column, or field, that holds the keys: each row is then stored as a JSON object
     #[arg(long, value_name = "NAME")]
     key_column: Option<String>,
-    /// Quotes in a table are text, as in dumps of databases; without it, a cell may stand in quotes
+    /// Treat quotes in CSV or TSV as literal text, as in database dumps
     #[arg(long)]
     no_quotes: bool,
     /// The encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
-    /// Replace what is there; without it, another value of a key stays as a sibling. With --verify, only the last record
-    /// of a key must match
+    /// Replace existing values instead of adding siblings. With --verify, only the last record of a key must match
     #[arg(long)]
     replace: bool,
-    /// Let every record expire after this time, in place of its own expires_at_ms: seconds, or a time such as 12h or 30d
+    /// Time to live of every record, overriding its expires_at_ms: seconds, or a duration such as 12h or 30d
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     ttl: Option<u64>,
-    /// Records that are being written at once, each over a connection of its own
+    /// Number of concurrent writes, each on its own connection
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
-    /// How often one record is tried, over all servers
+    /// Maximum attempts per record, across all servers
     #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     attempts: u32,
     /// Replicas that must acknowledge: a number, one, quorum, all
     #[arg(long, conflicts_with = "verify", value_parser = super::quorum)]
     w: Option<QuorumArg>,
-    /// Write nothing: read every record and compare; one that is missing or has other values fails
+    /// Compare each record with the stored object instead of writing it; a missing or different one fails
     #[arg(long)]
     verify: bool,
     /// With --verify, replicas that must answer
     #[arg(long, requires = "verify", value_parser = super::quorum)]
     r: Option<QuorumArg>,
-    /// Leave out so many records from the beginning of the file: as many as an import says that was interrupted
+    /// Skip this many records, to resume an interrupted import
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip: u64,
     #[command(flatten)]
     connection: Connection,
 }
 
-const FILES: &str = "\
-A record in JSON is an object with `key`, `value` and, optionally, `bucket`; `key_base64` and \
-`value_base64` hold bytes that are no text. It may have `content_type`, `charset`, `content_encoding`, `metadata`, `indexes` \
-and `links`, as `rondel kv export` writes them.
+const FILES: &str = "A record in JSON is an object with `key`, `value` and, optionally, `bucket`; `key_base64` and `value_base64` hold binary data. It may have `content_type`, `charset`, `content_encoding`, `metadata`, `indexes` and `links`, as `rondel kv export` writes them.
 
-A table has a header, with the columns `key` and `value` (unknown ones beside them are ignored), or any columns and \
---key-column.";
+CSV and TSV need a header, with the columns `key` and `value` (unknown ones beside them are ignored), or any columns and --key-column.";
 
 fn encoding(name: &str) -> Result<&'static Encoding, String> {
     let known = Encoding::for_label(name.as_bytes());
     known.ok_or_else(|| {
-        "no known encoding; common ones are windows-1252, iso-8859-2, shift_jis, gb18030".to_owned()
+        "unknown encoding; common ones are windows-1252, iso-8859-2, shift_jis, gb18030".to_owned()
     })
 }
 
@@ -249,7 +245,7 @@ impl Import<'_> {
             Err(Failed::Differs(why)) if self.options.replace => {
                 self.mismatches.borrow_mut().insert(key, Mismatch { number, line: *line, why });
                 if self.mismatches.borrow().is_full() {
-                    let advice = "see that the file was imported into this bucket, or split it";
+                    let advice = "check that the file was imported into this bucket, or split it";
                     self.stop(failure("too many records differ from what is stored", advice));
                 }
             }
@@ -330,7 +326,7 @@ impl Import<'_> {
             return Err(error).advise(|| match done {
                 0 => format!("{first}run the same command again"),
                 done => format!(
-                    "{first}run the same command with --skip {done}: so many records from the beginning are dealt with"
+                    "{first}run the same command with --skip {done}: that many records are done"
                 ),
             });
         }

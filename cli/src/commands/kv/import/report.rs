@@ -3,7 +3,7 @@
 use crate::{
     commands::progress::Progress,
     failure::failure,
-    output::{Output, Report},
+    output::{Output, Report, counted},
 };
 use indicatif::HumanCount;
 use serde::Serialize;
@@ -60,12 +60,12 @@ impl Failures {
     pub(super) fn sum_up(&self, output: Output) {
         let reasons = self.reasons.borrow();
         for reason in reasons.iter().filter(|reason| reason.lines > 1) {
-            output.note(format!("the same of {} more lines: {}", HumanCount(reason.lines - 1), reason.why));
+            output.note(format!("likewise for {}: {}", counted(reason.lines - 1, "more line"), reason.why));
         }
         let told = reasons.iter().map(|reason| reason.lines).sum::<u64>();
         if told < self.count() {
             output
-                .note(format!("{} more lines failed, which are not shown", HumanCount(self.count() - told)));
+                .note(format!("{} failed (not shown)", counted(self.count() - told, "more line")));
         }
     }
 
@@ -107,10 +107,10 @@ impl Imported {
         if self.failed > 0 {
             let all = self.failed + self.imported + self.expired + self.superseded;
             let advice = if self.verified && !replace {
-                "the lines are named; if the file repeats keys and only the last record of each counts, verify it with \
-                 --verify --replace"
+                "see the lines above; if the file repeats keys and only the last record of each counts, verify \
+                 it with --verify --replace"
             } else {
-                "the lines are named; correct or import them again"
+                "fix the lines listed above, or import them again"
             };
             return Err(failure(
                 format!("{} of {all} records were not {}", self.failed, self.verb()),
@@ -136,33 +136,33 @@ impl Report for Imported {
         let bytes = indicatif::HumanBytes(self.bytes);
         writeln!(
             out,
-            "{} {} records ({bytes}) in {time}; {} failed",
+            "{} {} ({bytes}) in {time}; {} failed",
             self.verb(),
-            HumanCount(self.imported),
+            counted(self.imported, "record"),
             HumanCount(self.failed)
         )?;
         if self.expired > 0 {
             writeln!(
                 out,
-                "{} records had already expired, and were not {}",
-                HumanCount(self.expired),
+                "{} had already expired (not {})",
+                counted(self.expired, "record"),
                 self.verb()
             )?;
         }
         if self.superseded > 0 {
             writeln!(
                 out,
-                "{} records are superseded by later ones of their keys",
-                HumanCount(self.superseded)
+                "{} superseded by a later record of the same key",
+                counted(self.superseded, "record")
             )?;
         }
         if self.siblings > 0 && self.verified {
             let siblings = HumanCount(self.siblings);
-            writeln!(out, "{siblings} of them are beside other values of their keys, as siblings")?;
+            writeln!(out, "stored with other values of their keys, as siblings: {siblings}")?;
         } else if self.siblings > 0 {
             writeln!(
                 out,
-                "{} of them are now beside other values of their keys, as siblings; with --replace they replace them",
+                "stored as siblings of existing values: {}; --replace overwrites those instead",
                 HumanCount(self.siblings)
             )?;
         }

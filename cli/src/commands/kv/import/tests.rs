@@ -203,10 +203,10 @@ fn what_can_not_be_imported_is_refused_with_its_cause_and_what_to_do() {
         (b"PK\x03\x04 and so on", "save the sheet as CSV"),
         (&gzip(&tar), "a tar archive"),
         (b"just some words\n", "neither JSON nor the header of a table"),
-        (b"a;a;value\n1;2;3\n", "two columns are called `a`"),
+        (b"a;a;value\n1;2;3\n", "two columns are named `a`"),
         (b"[{\"key\":1,\"value\":2},\n{\"key\":", "line 2: the file ends in the middle of a record"),
         (b"[{\"key\":1,\"value\":2}\n{", "line 2: not a record"),
-        (&cut[..cut.len() / 2], "the packed file is not whole"),
+        (&cut[..cut.len() / 2], "the compressed file is truncated"),
     ] {
         let refused = refusal(&server, file, &[]);
         assert!(refused.contains(told), "{told}: {refused}");

@@ -65,10 +65,10 @@ pub(super) fn compare(put: &RpbPutReq, found: &[RpbContent]) -> Result<usize, St
             Ok(distinct(found).len())
         }
         [found] if found.value == put.content.value && found.content_type == put.content.content_type => {
-            Err(format!("`{key}` has this value, and other metadata"))
+            Err(format!("`{key}` has this value, but different metadata"))
         }
         [found] if found.value == put.content.value => {
-            Err(format!("`{key}` has this value, and another content type"))
+            Err(format!("`{key}` has this value, but a different content type"))
         }
         [_] => Err(format!("`{key}` has another value")),
         found => Err(format!("`{key}` has {} siblings, and none of them is this record", found.len())),

@@ -2,11 +2,11 @@
 
 const ARROWS = { both_ways: "⇄", gives: "→", takes: "←" };
 const LINK_STATES = {
-  offered: ["good", "nobody has taken the offer up"],
-  comparing: ["good", "being compared for the first time"],
+  offered: ["good", "offer not accepted yet"],
+  comparing: ["good", "initial sync"],
   copying: ["good", "copying"],
   equal: ["good", "equal"],
-  giving: ["good", "gets what this cluster has"],
+  giving: ["good", "outbound only"],
   paused: ["warn", "paused"],
   held_up: ["warn", "held up"],
 };
@@ -32,7 +32,7 @@ function showLinks() {
         "thead",
         h(
           "tr",
-          ["Cluster", "State", "Behind", "Copied here", "Deletes kept"].map(title => h("th", { scope: "col" }, title)),
+          ["Cluster", "State", "Lag", "Received", "Tombstones kept"].map(title => h("th", { scope: "col" }, title)),
         ),
       ),
       h("tbody", seen.links.map(linkRow)),

@@ -4,9 +4,9 @@ const COLOURS = ["#77aadd", "#ee8866", "#44bb99", "#eedd88", "#ffaabb", "#bbcc33
 const CONDITIONS = [
   ["disk full", member => hasNoRoom(member.name)],
   ["slow", member => member.slow],
-  ["behind", member => member.behind],
-  ["reluctant", member => member.reluctant],
-  ["refilling", member => member.lacking_ppm > 0],
+  ["catching up", member => member.behind],
+  ["avoiding coordination", member => member.reluctant],
+  ["rebuilding", member => member.lacking_ppm > 0],
 ];
 
 /** Of all nodes together: rates add up, and the slowest node counts. */
@@ -29,7 +29,7 @@ function showLoad() {
     };
   });
   const minutes = Math.round(((kinds[0].rates.length - 1) * HISTORY_REFRESH_MS) / 60_000);
-  text("load-span", minutes > 0 ? `of all nodes; the curves show the last ${minutes < 2 ? "minute" : minutes < 59 ? `${minutes} minutes` : "hour"}` : "of all nodes");
+  text("load-span", minutes > 0 ? `of all nodes; the charts show the last ${minutes < 2 ? "minute" : minutes < 59 ? `${minutes} minutes` : "hour"}` : "of all nodes");
   draw("load", kinds, () =>
     kinds.map(({ title, per_s, failed, times, rates, p99 }) =>
       h(
@@ -38,7 +38,7 @@ function showLoad() {
         h("p.rate", figure(per_s), h("small", " per second")),
         h("p", { class: failed ? "bad" : "quiet" }, failed ? [sign("bad"), `${figure(failed)} failed`] : "none failed"),
         curve(rates, "", figure),
-        h("p.times", times.map((us, i) => h("span", h("small", ["half within ", "99 % within ", "99.9 % within "][i]), took(us)))),
+        h("p.times", times.map((us, i) => h("span", h("small", ["p50 ", "p99 ", "p99.9 "][i]), took(us)))),
         curve(p99, "99 % within", took),
       ),
     ),
@@ -98,9 +98,9 @@ function cardOf(card, isAlone) {
     h(
       "div",
       { class: isOld ? "old" : "" },
-      h("p", isOld ? "–" : requests(vitals), h("small", isOld ? " requests a second" : "")),
+      h("p", isOld ? "–" : requests(vitals), h("small", isOld ? " requests/s" : "")),
       curve(rates, "", figure),
-      meter("Processors", vitals?.processors_busy, vitals?.processors, value => figure(value)),
+      meter("CPU", vitals?.processors_busy, vitals?.processors, value => figure(value)),
       meter("Memory", vitals?.memory_bytes, vitals?.machine_memory_bytes, size),
       meter("Disk", vitals && vitals.disk_bytes - vitals.disk_free_bytes, vitals?.disk_bytes, size, isFull),
     ),
@@ -110,19 +110,19 @@ function cardOf(card, isAlone) {
         "p.hints",
         `Keeps ${count(hints, "write")} for `,
         bidi(member),
-        per_s ? `; ${figure(per_s)} a second go there, which takes ${ago((hints / per_s) * 1000)}` : "",
+        per_s ? `; ${figure(per_s)} a second are handed off, which takes ${ago((hints / per_s) * 1000)}` : "",
       ),
     ),
   );
 }
 
 function requests(vitals) {
-  if (!vitals?.reads) return [h("small", "counting its requests …")];
+  if (!vitals?.reads) return [h("small", "measuring …")];
   const { reads, writes } = vitals;
   const p99 = Math.max(...[reads, writes].filter(({ per_s }) => per_s > 0).map(({ p99_us }) => p99_us ?? Infinity));
   return [
     h("strong", figure(reads.per_s + writes.per_s)),
-    h("small", ` requests a second${p99 > 0 ? `, 99 % within ${took(p99)}` : ""}`),
+    h("small", ` requests/s${p99 > 0 ? `, p99 ${took(p99)}` : ""}`),
   ];
 }
 

@@ -1,12 +1,12 @@
 // One key: what it holds, and where each copy is.
 
 const COPIES = {
-  whole: ["good", "has it"],
-  differs: ["warn", "has another version; it is brought up to date by itself"],
-  absent: ["warn", "does not have it"],
-  damaged: ["bad", "has it damaged; it is repaired from the others"],
-  silent: ["bad", "does not say"],
-  down: ["bad", "is down; others keep for it what it misses"],
+  whole: ["good", "up to date"],
+  differs: ["warn", "has a different version; it will be repaired automatically"],
+  absent: ["warn", "missing"],
+  damaged: ["bad", "corrupt; it will be repaired from other replicas"],
+  silent: ["bad", "no response"],
+  down: ["bad", "down; fallbacks keep hints for it"],
 };
 
 async function lookUp(form) {
@@ -30,12 +30,12 @@ function showNoObject(message, advice) {
 
 function showObject(bucket, key, { partition, siblings, copies }) {
   const values = siblings.filter(({ deleted }) => !deleted).length;
-  const what = values > 1 ? `has ${values} values: siblings, which were written without having seen each other` : "has one value";
-  const none = siblings.length ? "was deleted" : "has never been written, or is long gone";
+  const what = values > 1 ? `has ${values} values: siblings, which were written concurrently` : "has one value";
+  const none = siblings.length ? "was deleted" : "was never written, or its tombstone has been collected";
   draw("object", [bucket, key, siblings, copies, Date.now()], () => [
     h("p", h("strong", bidi(`${bucket}/${key}`)), ` ${values ? what : none}.`),
     h("ol.siblings", siblings.map(siblingOf)),
-    copies.length > 0 && h("h3", `Its copies, in partition ${partition}`),
+    copies.length > 0 && h("h3", `Replicas in partition ${partition}`),
     h(
       "ul.copies",
       copies.map(({ node, is_owner, state, bytes }) => {
@@ -49,7 +49,7 @@ function showObject(bucket, key, { partition, siblings, copies }) {
           " ",
           h("span", { class: level }, level in SIGNS && sign(level), words),
           bytes != null && ` (${size(bytes)})`,
-          !is_owner && h("span.quiet", ", in place of an owner"),
+          !is_owner && h("span.quiet", ", as a fallback"),
         );
       }),
     ),

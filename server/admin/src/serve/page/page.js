@@ -82,13 +82,13 @@ function speaking() {
 
 function showStart(health) {
   id("view").hidden = true;
-  summarize("warn", `This node does not serve yet: ${health.reason ?? "it is starting"}`);
+  summarize("warn", `This node is not ready yet: ${health.reason ?? "it is starting"}`);
 }
 
 /** Who may not see the cluster may still look up keys. */
 function showRefused({ error }) {
   showSections(name => name === "object-section");
-  summarize("warn", `You may look up keys, and not see the cluster: ${error?.message ?? "the node refuses"}`);
+  summarize("warn", `You may look up keys, but not view the cluster: ${error?.message ?? "the node refuses"}`);
 }
 
 function showSections(isShown) {
@@ -101,8 +101,8 @@ function showLost(error) {
   seen.lostAt ??= new Date();
   id("view").classList.add("stale");
   const name = seen.status?.node.name ?? "The node";
-  const old = seen.status ? " What is below is from before. Another node's page may tell more." : "";
-  summarize("bad", `${name} has not answered since ${time(seen.lostAt)}. See whether it runs.${old}`);
+  const old = seen.status ? " The data below is stale. Try another node's dashboard." : "";
+  summarize("bad", `${name} has not answered since ${time(seen.lostAt)}. Check that it is running.${old}`);
 }
 
 function showStatus() {
@@ -112,7 +112,7 @@ function showStatus() {
   members.forEach(({ name }) => seen.members.set(name, seen.members.get(name) ?? seen.members.size));
   const size = `${count(cluster.partitions, "partition")} × ${count(cluster.replicas, "copy", "copies")}`;
   text("cluster", cluster.name ?? "No cluster yet");
-  text("about", `told by ${node.name} · ${size} · release ${node.release}`);
+  text("about", `reported by ${node.name} · ${size} · release ${node.release}`);
   showSummary(members, findings);
   showNotes(findings, members);
   showLoad();
@@ -127,11 +127,11 @@ function showSummary(members, findings) {
   const down = members.filter(({ state }) => state === "down").length;
   const act = findings.filter(({ severity }) => severity !== "note").length;
   const nodes = members.length === 1 ? "The only node" : `All ${members.length} nodes`;
-  if (!seen.status.node.serving) summarize("bad", `${seen.status.node.name} does not serve`);
-  else if (down === 1) summarize("bad", `1 of ${members.length} nodes is down; the others serve for it`);
-  else if (down) summarize("bad", `${down} of ${members.length} nodes are down; the rest serves what it has`);
-  else if (act) summarize("warn", `${nodes} serve${members.length === 1 ? "s" : ""}; something needs attention`);
-  else summarize("good", `${nodes} serve${members.length === 1 ? "s" : ""}`);
+  if (!seen.status.node.serving) summarize("bad", `${seen.status.node.name} is not ready`);
+  else if (down === 1) summarize("bad", `1 of ${members.length} nodes is down; fallbacks take its requests`);
+  else if (down) summarize("bad", `${down} of ${members.length} nodes are down; the others serve the data that they have`);
+  else if (act) summarize("warn", `${nodes} ${members.length === 1 ? "is" : "are"} ready; something needs attention`);
+  else summarize("good", `${nodes} ${members.length === 1 ? "is" : "are"} ready`);
 }
 
 function summarize(level, what) {
@@ -145,7 +145,7 @@ function showNotes(findings, members) {
   const levels = { critical: "bad", warning: "warn", note: "good" };
   const isQuiet = findings.every(({ severity }) => severity === "note");
   id("notes-section").hidden = !findings.length;
-  text("notes-title", isQuiet ? "What is going on" : "What needs attention");
+  text("notes-title", isQuiet ? "Activity" : "Needs attention");
   const since = ({ rule, node }) => {
     const member = members.find(({ name }) => name === node);
     return rule === "node-down" && member?.down_ms != null ? ` ${downSince(member.down_ms)}` : "";

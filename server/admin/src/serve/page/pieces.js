@@ -71,7 +71,7 @@ function curve(values, label, shown) {
       "vector-effect": "non-scaling-stroke",
     }),
   );
-  const highest = known.length && most > 0 ? `up to ${shown(most)}` : "";
+  const highest = known.length && most > 0 ? `peak ${shown(most)}` : "";
   return h("figure", drawn, h("figcaption", highest && `${label} ${highest}`.trim()));
 }
 

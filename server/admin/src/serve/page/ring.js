@@ -5,8 +5,8 @@ const PARTITIONS_SHOWN_MAX = 256;
 const TRANSFERS_SHOWN_MAX = 12;
 
 function whenTheyGo(member) {
-  if (isDown(member)) return "the others keep until it is back";
-  return hasNoRoom(member) ? "the others keep until its disk has room" : "are about to go there";
+  if (isDown(member)) return "other nodes keep as hints until it is back";
+  return hasNoRoom(member) ? "other nodes keep as hints until its disk has room" : "are about to be handed off";
 }
 
 function showMoves() {
@@ -20,7 +20,7 @@ function showMoves() {
     .slice(0, TRANSFERS_SHOWN_MAX);
   // The marks of members depend on who else there is.
   draw("moves", [hints, shares, running, silent, [...seen.members.keys()]], () => [
-    !running.length && !shares.length && !hints.length && h("p.quiet", "Nothing moves."),
+    !running.length && !shares.length && !hints.length && h("p.quiet", "No transfers."),
     ...hints.map(({ member, hints, per_s }) =>
       h(
         "p",
@@ -63,7 +63,7 @@ function showMoves() {
       ),
     running.length > shown.length && h("p.quiet", `and ${running.length - shown.length} more`),
     silent.length &&
-      h("p.quiet", `${silent.join(", ")} ${silent.length > 1 ? "do" : "does"} not say what arrives there.`),
+      h("p.quiet", `${silent.join(", ")} ${silent.length > 1 ? "do" : "does"} not report transfer progress.`),
   ]);
 }
 
@@ -170,11 +170,11 @@ function describe({ owner, next, phase }) {
     case "dual":
       return `${owner}, being copied to ${next}`;
     case "switch":
-      return `${owner}, handed over to ${next}`;
+      return `${owner}, handed off to ${next}`;
     case "back":
-      return `${owner}, whose move to ${next} was given up`;
+      return `${owner}, whose move to ${next} was cancelled`;
     case "fill":
-      return `${next}, filled by the others, as the data of ${owner} is gone`;
+      return `${next}, rebuilt from other replicas, as the data of ${owner} is gone`;
     default:
       return `${owner}, on its way to ${next} (${phase})`;
   }

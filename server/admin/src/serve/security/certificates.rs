@@ -52,8 +52,8 @@ pub(super) async fn revoke(State(node): State<Node>, wanted: Said<RevokeCertific
             access.revoke_certificate(&user, &Fingerprint::of(&info.signed_bytes), info.not_after_s).await?;
         }
         (None, true) if access.authority().is_none() => {
-            let advice = "revoke a certificate of another authority with --file, or in tls.client_crl";
-            return Err(bad("the cluster's authority has issued no certificate", advice));
+            let advice = "revoke a certificate of another CA with --file, or in tls.client_crl";
+            return Err(bad("the cluster's CA has issued no certificate", advice));
         }
         (None, true) => access.revoke_certificates(&user).await?,
         _ => {
@@ -89,7 +89,7 @@ async fn authority(node: &Node) -> Result<Authority, Refused> {
 fn unable(error: impl ToString) -> Refused {
     Refused {
         status: StatusCode::INTERNAL_SERVER_ERROR,
-        message: format!("no certificate can be made: {}", error.to_string()),
+        message: format!("cannot issue a certificate: {}", error.to_string()),
         advice: "see the node's log",
     }
 }

@@ -80,10 +80,10 @@ impl From<AccessError> for Refused {
             }
             AccessError::GuestsAdminister => (StatusCode::BAD_REQUEST, "grant it to a user or a group"),
             AccessError::GuestsLogIn => {
-                (StatusCode::BAD_REQUEST, "name users or groups, or `all` for everybody who logs in")
+                (StatusCode::BAD_REQUEST, "name users or groups, or `all` for all authenticated users")
             }
             AccessError::PasswordOfGroup => {
-                (StatusCode::BAD_REQUEST, "give users passwords, and let them be in it")
+                (StatusCode::BAD_REQUEST, "give passwords to users, and add them to the group")
             }
             AccessError::Name { .. } | AccessError::LongPassword => {
                 (StatusCode::BAD_REQUEST, "choose another")
@@ -218,13 +218,13 @@ async fn source(State(node): State<Node>, wanted: Said<Source>) -> Answer<Outcom
     let (access, Json(wanted)) = (node.access()?, wanted?);
     let networks = crate::api::security::networks(&wanted.network).unwrap_or_default();
     let [network] = networks[..] else {
-        return Err(bad(format!("`{}` is no network", wanted.network), "give one such as 10.0.0.0/8"));
+        return Err(bad(format!("invalid network `{}`", wanted.network), "give one such as 10.0.0.0/8"));
     };
     let proofs = [Proof::Trust, Proof::Password, Proof::Certificate];
     let proof = |word: String| {
         let known = proofs.into_iter().find(|proof| name_of(*proof).eq_ignore_ascii_case(&word));
         known.ok_or_else(|| {
-            bad(format!("nobody can log in by `{word}`"), "give trust, password or certificate")
+            bad(format!("unknown authentication method `{word}`"), "give trust, password or certificate")
         })
     };
     let (proof, roles, before) =
