@@ -40,7 +40,10 @@ const FINAL: &[(&str, &str)] = &[
     ("Invalid bucket properties", "correct the properties that are named"),
     ("Invalid bucket", NO_TYPE),
     ("this bucket holds", "use `rondel dt`, or choose another type with --type"),
-    ("{n_val_violation,", "request no more replicas than the bucket's n_val, which is the number in the error"),
+    (
+        "{n_val_violation,",
+        "request no more replicas than the bucket's n_val, which is the number in the error",
+    ),
     ("Bucket cannot be zero-length", NAME),
     ("Key cannot be zero-length", NAME),
     ("Type cannot be zero-length", NAME),
@@ -51,7 +54,10 @@ const FINAL: &[(&str, &str)] = &[
     ("the index ", INDEX),
     ("the regular expression can't be used", "correct the regular expression"),
     ("the continuation is none", "give the continuation exactly as the previous page returned it"),
-    ("the pre-commit hook ", "write a value that the hook accepts, or remove the hook from the bucket's properties"),
+    (
+        "the pre-commit hook ",
+        "write a value that the hook accepts, or remove the hook from the bucket's properties",
+    ),
     ("this node does not have the pre-commit hook", "remove the hook from the bucket's properties"),
     ("Bucket must be allow_mult=true", "choose a bucket that keeps siblings"),
     ("an update has exactly one operation", OTHER_CLIENT),
@@ -74,12 +80,14 @@ const FINAL: &[(&str, &str)] = &[
         "`rondel quota list` shows what is used; delete objects, or raise the quota with `rondel quota set`",
     ),
     ("Unknown message code", OTHER_SERVER),
-    ("Error processing incoming message: no ", "send a smaller object: this one exceeds the servers' size limit"),
+    (
+        "Error processing incoming message: no ",
+        "send a smaller object: this one exceeds the servers' size limit",
+    ),
 ];
 const NO_TYPE: &str =
     "`rondel bucket-type list` shows the types that are active; for the default type leave out --type";
-const LOGIN: &str =
-    "authenticate: set RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA for `rondel`, or give the client library a login";
+const LOGIN: &str = "authenticate: set RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA for `rondel`, or give the client library a login";
 const NAME: &str = "give it a name";
 const INDEX: &str = "fields are called NAME_bin, or NAME_int with integers; correct the name or the term";
 const LIMIT: &str = "keep the request within the limit that is named";

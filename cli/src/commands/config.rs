@@ -42,8 +42,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 }
 
 fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
-    let config = Config::from_layers(config::read(flags)?)
-        .advise(|| "fix these settings; `rondel config describe` shows the valid values of each key".into())?;
+    let config = Config::from_layers(config::read(flags)?).advise(|| {
+        "fix these settings; `rondel config describe` shows the valid values of each key".into()
+    })?;
     config.check_tls(Duration::from_millis(rt::unix_ms())).advise(|| {
         "correct the files that tls.cert, tls.key, tls.client_ca and tls.client_crl name".into()
     })?;

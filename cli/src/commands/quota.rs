@@ -109,8 +109,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
     let mut quota = Quota { of, ..Quota::default() };
     for limit in limits {
-        let (name, value) = limit.split_once('=').with_context(|| format!("invalid limit `{limit}`: expected \
-            NAME=NUMBER"))?;
+        let (name, value) = limit.split_once('=').with_context(|| {
+            format!(
+                "invalid limit `{limit}`: expected \
+            NAME=NUMBER"
+            )
+        })?;
         let number = || value.parse::<u64>().with_context(|| format!("`{value}` is not an integer"));
         let (of, value) = match name {
             "bytes" => match parse_bytes(value) {

@@ -99,8 +99,9 @@ impl Options {
 
 /// Runs the node until a signal, or until its standard input is closed if that was asked for.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    let config = Config::from_layers(options.layers()?)
-        .advise(|| "fix these settings; `rondel config describe` shows the valid values of each key".into())?;
+    let config = Config::from_layers(options.layers()?).advise(|| {
+        "fix these settings; `rondel config describe` shows the valid values of each key".into()
+    })?;
     logging::start(config.log_format, &config.log_filter)?;
     memory::in_small_pages();
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -39,7 +39,10 @@ impl Report for Members {
         let joining = self.members.iter().any(|member| member.status == "joining");
         match joining || !self.staged.is_empty() {
             true => {
-                writeln!(out, "`rondel cluster plan` previews the transfers, `rondel cluster commit` starts them")
+                writeln!(
+                    out,
+                    "`rondel cluster plan` previews the transfers, `rondel cluster commit` starts them"
+                )
             }
             false => Ok(()),
         }

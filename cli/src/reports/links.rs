@@ -9,7 +9,10 @@ use std::io::{self, Write};
 impl Report for Links {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.links.is_empty() {
-            return writeln!(out, "there is no link to another cluster; `rondel link offer NAME` creates one");
+            return writeln!(
+                out,
+                "there is no link to another cluster; `rondel link offer NAME` creates one"
+            );
         }
         let mut table =
             Table::new(["LINK", "CLUSTER", "DIRECTION", "STATE", "LAG", "RECEIVED", "", "TOMBSTONES KEPT"]);

@@ -17,7 +17,9 @@ impl Report for SetAside {
             return writeln!(out, "nothing is quarantined{elsewhere}");
         }
         let verb = if self.settled { "had" } else { "has" };
-        some.into_iter().try_for_each(|(node, items)| writeln!(out, "{node} {verb} {} in quarantine", counted(*items, "item")))
+        some.into_iter().try_for_each(|(node, items)| {
+            writeln!(out, "{node} {verb} {} in quarantine", counted(*items, "item"))
+        })
     }
 }
 

@@ -120,7 +120,10 @@ mod tests {
     #[test]
     fn the_text_tells_what_is_wrong_and_who_was_asked() {
         let text = text(&sample());
-        assert!(text.starts_with("cluster rondel: 2 members, 64 partitions x 3 replicas, epoch 4\n"), "{text}");
+        assert!(
+            text.starts_with("cluster rondel: 2 members, 64 partitions x 3 replicas, epoch 4\n"),
+            "{text}"
+        );
         assert!(text.contains("\ncritical: node2 is down\n  It does not answer"), "{text}");
         assert!(text.contains("\nwarning: 64 partitions have fewer nodes than replicas\n"), "{text}");
         assert!(text.contains("\n12 hints outstanding\n"), "{text}");
@@ -196,8 +199,7 @@ mod tests {
         let text = text(&asked);
         assert!(text.contains("node1: store ok") && text.contains("node2: store disk-full"), "{text}");
         assert!(
-            text.contains("node3 is out of service\n  Hearsay.\n")
-                && !text.contains("  Hearsay.\n  node2"),
+            text.contains("node3 is out of service\n  Hearsay.\n") && !text.contains("  Hearsay.\n  node2"),
             "{text}"
         );
     }

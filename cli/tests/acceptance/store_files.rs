@@ -91,7 +91,7 @@ fn what_no_other_member_has_can_be_given_up() {
     dev.kv(&["put", "b", "key 7", "new"]).fails(5, &["the row is damaged"]);
     let admin = dev.address("node1", "admin");
     let doctor = ["--admin", &*admin];
-    finds(&doctor, "refilling", &["node1 refills a part", "`rondel store accept-loss DIR`"]);
+    finds(&doctor, "refilling", &["node1 is rebuilding part", "`rondel store accept-loss DIR`"]);
     Prometheus::finds(&dev, &["RondelPartOfStoreLost"]);
     dev.steer("stop", "node1").ok();
     assert!(store("accept-loss", &data, &[]).ok().contains("accepted: in 100.0 %"));

@@ -196,7 +196,9 @@ impl RecordError {
 #[non_exhaustive]
 pub enum QuoteError {
     /// The file ends inside a quoted cell.
-    #[error("the cell that begins with a quote in line {opened} is not closed: check that the file is complete")]
+    #[error(
+        "the cell that begins with a quote in line {opened} is not closed: check that the file is complete"
+    )]
     Unclosed {
         /// The line of the opening quote.
         opened: u64,

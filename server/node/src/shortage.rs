@@ -17,9 +17,7 @@ pub(crate) async fn can_go_on(cluster: &Cluster, config: &Config) {
     if !failed || !cluster.has_run_short() {
         return std::future::pending().await;
     }
-    tracing::warn!(
-        "the node is out of disk space or file descriptors, and resumes once some are free"
-    );
+    tracing::warn!("the node is out of disk space or file descriptors, and resumes once some are free");
     loop {
         env.sleep(LOOK_EVERY).await;
         let free = env.disk().free_bytes(&config.dir);

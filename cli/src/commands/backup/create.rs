@@ -46,15 +46,8 @@ impl Created {
 impl Report for Created {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Listed { name, after, rows, bytes, gaps, .. } = &self.copy;
-        let what =
-            after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
-        writeln!(
-            out,
-            "{name}: {what}{}, {} in {}",
-            except(gaps),
-            counted(*rows, "row"),
-            HumanBytes(*bytes)
-        )?;
+        let what = after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
+        writeln!(out, "{name}: {what}{}, {} in {}", except(gaps), counted(*rows, "row"), HumanBytes(*bytes))?;
         if let Some(why) = &self.not_removed {
             return writeln!(out, "no old backup was removed: {why}");
         }

@@ -25,9 +25,7 @@ pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
     match error {
         CreateError::Directory(error) => directory_failure(error),
         CreateError::Cluster(error) => cluster_failure(error, "see `rondel status`, and try again"),
-        CreateError::ClockBehind(_) => {
-            failure(error, "check the nodes' clocks, or choose another directory")
-        }
+        CreateError::ClockBehind(_) => failure(error, "check the nodes' clocks, or choose another directory"),
         _ => error.into(),
     }
 }
@@ -35,7 +33,9 @@ pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
 pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
     match error {
         RestoreError::Directory(error) => directory_failure(error),
-        RestoreError::Cluster(error) => cluster_failure(error, "see `rondel status`, and run the command again"),
+        RestoreError::Cluster(error) => {
+            cluster_failure(error, "see `rondel status`, and run the command again")
+        }
         RestoreError::NoBackup | RestoreError::NoBackupThatOld { .. } => {
             failure(error, "see `rondel backup list`")
         }
@@ -62,7 +62,9 @@ fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
     Some(match error {
         DirectoryError::NotFound(_) => "name the directory that `rondel backup create` was given",
         DirectoryError::NotEmpty(_) => "choose a directory that is empty or does not exist",
-        DirectoryError::Locked(_) => "wait until the other `rondel backup` ends, or name another directory",
+        DirectoryError::Locked(_) => {
+            "wait until the other `rondel backup` has finished, or name another directory"
+        }
         DirectoryError::LocksUnavailable { .. } => {
             "enable locks on this mount, or name a directory on another file system"
         }

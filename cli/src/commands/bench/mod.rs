@@ -134,9 +134,10 @@ pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
     output.report_outcome(&report)?;
     let mut errors = report.gets.errors.keys().chain(report.puts.errors.keys());
     match errors.next().filter(|_| report.gets.ops + report.puts.ops == 0) {
-        Some(error) => {
-            Err(failure(format!("no request succeeded: {error}"), "fix the cause, and run the benchmark again"))
-        }
+        Some(error) => Err(failure(
+            format!("no request succeeded: {error}"),
+            "fix the cause, and run the benchmark again",
+        )),
         None => Ok(()),
     }
 }
@@ -172,7 +173,10 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
         args.read_share
     );
     if let Some(rate) = args.rate {
-        ensure!((0.001..=10_000_000.0).contains(&rate), "--rate must be between 0.001 and 10000000, not {rate}");
+        ensure!(
+            (0.001..=10_000_000.0).contains(&rate),
+            "--rate must be between 0.001 and 10000000, not {rate}"
+        );
     }
     Ok(())
 }

@@ -190,11 +190,7 @@ impl Report for Ready {
         let is_default = self.dir == Path::new(DIR_DEFAULT);
         let dir = if is_default { String::new() } else { format!(" --dir {}", self.dir.display()) };
         writeln!(out)?;
-        writeln!(
-            out,
-            "All nodes are ready. Ctrl-C stops them; their data stays in {}.",
-            self.dir.display()
-        )?;
+        writeln!(out, "All nodes are ready. Ctrl-C stops them; their data stays in {}.", self.dir.display())?;
         writeln!(out, "Try in another terminal:")?;
         for line in ["kv put greetings hello 'Hello, ring'", "kv get greetings hello", "status"] {
             writeln!(out, "  {program} {line}{dir}")?;

@@ -57,8 +57,9 @@ impl FromStr for FieldChange {
         let mut update = MapUpdate { field, ..MapUpdate::default() };
         match MapFieldType::try_from(update.field.r#type) {
             Ok(MapFieldType::Counter) => {
-                let by =
-                    change.parse().map_err(|_| format!("invalid amount `{change}`: expected a number such as +1 or -1"))?;
+                let by = change
+                    .parse()
+                    .map_err(|_| format!("invalid amount `{change}`: expected a number such as +1 or -1"))?;
                 update.counter_op = Some(CounterOp { increment: Some(by) });
             }
             Ok(MapFieldType::Set) => {

@@ -78,7 +78,8 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let mut remaining = 0;
     if let Some(recheck) = recheck {
         let now = client.call(&recheck).await.map_err(gave_up);
-        remaining = values(&now.context("the delete succeeded, but the remaining values cannot be read")?).len();
+        remaining =
+            values(&now.context("the delete succeeded, but the remaining values cannot be read")?).len();
     }
     Ok(output.report(&Deleted { names: object.told(), was, remaining, shown: object.shown() })?)
 }

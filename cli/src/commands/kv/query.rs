@@ -64,8 +64,11 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         request.max_results = Some(left.map_or(PAGE_MATCHES, |left| left.min(PAGE_MATCHES)));
         let found = report_stalls(page(&client, &request), || Some(0), |notice| output.note(notice));
         let found = found.await.map_err(gave_up);
-        let found =
-            if has_begun { found.context("the query was interrupted, and some keys are missing") } else { found }?;
+        let found = if has_begun {
+            found.context("the query was interrupted, and some keys are missing")
+        } else {
+            found
+        }?;
         let continuation = found.continuation.clone();
         let matches: Vec<_> = options.matches(found).collect();
         left = left.map(|left| left.saturating_sub(u32::try_from(matches.len()).unwrap_or(u32::MAX)));

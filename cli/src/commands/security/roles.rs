@@ -86,8 +86,12 @@ fn request(r#do: RoleAction, name: String, is_group: bool) -> ChangeRole {
 
 /// Adds `NAME=VALUE` to a request. A misspelt `password` is refused, since it would be stored and listed in clear text.
 fn add_option(request: &mut ChangeRole, option: &str) -> anyhow::Result<()> {
-    let (name, value) = option.split_once('=').with_context(|| format!("invalid option `{option}`: expected \
-        NAME=VALUE"))?;
+    let (name, value) = option.split_once('=').with_context(|| {
+        format!(
+            "invalid option `{option}`: expected \
+        NAME=VALUE"
+        )
+    })?;
     let lower = name.trim().to_lowercase();
     let meant = match lower.as_str() {
         "password" | "groups" | "roles" => None,

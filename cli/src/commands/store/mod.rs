@@ -43,7 +43,8 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 impl Target {
     /// Takes the store, so that no node begins to run on it meanwhile.
     fn open(&self) -> anyhow::Result<Inspection> {
-        let directory = std::path::absolute(&self.directory).context("cannot determine the working directory")?;
+        let directory =
+            std::path::absolute(&self.directory).context("cannot determine the working directory")?;
         let disk = rt::single_threaded()?.block_on(async { Env::production().disk() });
         advised(Inspection::open(disk, &directory))
     }

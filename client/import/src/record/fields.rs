@@ -51,7 +51,9 @@ impl<'de> Deserialize<'de> for Text {
                 BASE64.decode(base64).map_err(D::Error::custom)?
             }
             _ => {
-                return Err(D::Error::custom(format_args!("`{text:.40}` where a string or a number is expected")));
+                return Err(D::Error::custom(format_args!(
+                    "`{text:.40}` where a string or a number is expected"
+                )));
             }
         };
         Ok(Self(bytes.into()))

@@ -249,7 +249,9 @@ impl fmt::Display for Wish {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leave { node, forced: false } => write!(out, "{node} leaves"),
-            Self::Leave { node, forced: true } => write!(out, "{node} is removed; data that only it had is lost"),
+            Self::Leave { node, forced: true } => {
+                write!(out, "{node} is removed; data that only it had is lost")
+            }
             Self::Replace { old, new, forced: false } => write!(out, "{new} replaces {old}"),
             Self::Replace { old, new, forced: true } => {
                 write!(out, "{new} replaces {old}, which is gone; data that only it had is lost")

@@ -65,8 +65,8 @@ impl fmt::Display for Direction {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::BothWays => "both ways",
-            Self::Gives => "gives",
-            Self::Takes => "takes",
+            Self::Gives => "outbound",
+            Self::Takes => "inbound",
         })
     }
 }

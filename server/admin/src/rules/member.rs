@@ -50,7 +50,12 @@ fn withdrawn(name: &str, trouble: &str, own: Option<&NodeStatus>) -> Finding {
                       system has become read-only, check it and mount it again; then start the node";
         return Finding::new((Critical, "disk-error"), what, sentence(trouble), remedy);
     }
-    Finding::new((Critical, "withdrawn"), what, sentence(trouble), "follow this advice; the node's log has details")
+    Finding::new(
+        (Critical, "withdrawn"),
+        what,
+        sentence(trouble),
+        "follow this advice; the node's log has details",
+    )
 }
 
 fn down(name: &str) -> Finding {

@@ -56,8 +56,13 @@ pub(super) fn findings(
     for setting in &node.overruled {
         let why = "The value in the cluster state takes precedence.";
         let what = format!("{name}: {setting}");
-        found.push(Finding::new((Note, "overruled"), what, why, "change the configuration or the cluster's \
-            setting, so that they agree"));
+        found.push(Finding::new(
+            (Note, "overruled"),
+            what,
+            why,
+            "change the configuration or the cluster's \
+            setting, so that they agree",
+        ));
     }
     found.into_iter().map(|finding| finding.about(name)).collect()
 }

@@ -57,7 +57,7 @@ impl From<LinkError> for Refused {
                 (StatusCode::BAD_REQUEST, "copy the whole token that `rondel link offer` has printed")
             }
             LinkError::Taken(_) => {
-                (StatusCode::CONFLICT, "`rondel link` shows all links; `rondel link remove` ends one")
+                (StatusCode::CONFLICT, "`rondel link` shows all links; `rondel link remove` removes one")
             }
             LinkError::Unknown(_) => (StatusCode::NOT_FOUND, "`rondel link` shows all links"),
             LinkError::Member(_) => {

@@ -85,7 +85,10 @@ mod tests {
         let told = told(&said, "node1", decided);
         assert_eq!(told.len(), 3, "{told:?}");
         assert!(told[0].contains("node.zone = rack2") && told[0].contains("zone node1 rack2`"), "{told:?}");
-        assert!(told[1].ends_with("cluster has 64, which takes precedence: correct the configuration"), "{told:?}");
+        assert!(
+            told[1].ends_with("cluster has 64, which takes precedence: correct the configuration"),
+            "{told:?}"
+        );
         assert!(told[2].ends_with("`rondel bucket-type update default n_val=2`"), "{told:?}");
     }
 }

@@ -1,6 +1,9 @@
 //! Writes the objects of an export as JSON Lines or CSV, and counts them.
 
-use crate::{commands::{kv::get::distinct, progress::Progress}, output::counted};
+use crate::{
+    commands::{kv::get::distinct, progress::Progress},
+    output::counted,
+};
 use bytes::Bytes;
 use indicatif::HumanCount;
 use rondel_import::{Record, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row};

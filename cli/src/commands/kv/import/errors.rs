@@ -79,7 +79,9 @@ fn conversion(format: ForeignFormat) -> &'static str {
         | ForeignFormat::Xz
         | ForeignFormat::SevenZip
         | ForeignFormat::Tar
-        | ForeignFormat::CompressedTwice => "decompress it first; only gzip and zstd are decompressed automatically",
+        | ForeignFormat::CompressedTwice => {
+            "decompress it first; only gzip and zstd are decompressed automatically"
+        }
         ForeignFormat::Utf32 => "save it as UTF-8",
         _ => "export its rows as JSON Lines or CSV",
     }

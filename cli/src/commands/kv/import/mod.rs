@@ -325,9 +325,7 @@ impl Import<'_> {
             let first = first.unwrap_or_default();
             return Err(error).advise(|| match done {
                 0 => format!("{first}run the same command again"),
-                done => format!(
-                    "{first}run the same command with --skip {done}: that many records are done"
-                ),
+                done => format!("{first}run the same command with --skip {done}: that many records are done"),
             });
         }
         report.outcome(self.options.replace)

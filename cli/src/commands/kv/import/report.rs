@@ -64,8 +64,7 @@ impl Failures {
         }
         let told = reasons.iter().map(|reason| reason.lines).sum::<u64>();
         if told < self.count() {
-            output
-                .note(format!("{} failed (not shown)", counted(self.count() - told, "more line")));
+            output.note(format!("{} failed (not shown)", counted(self.count() - told, "more line")));
         }
     }
 
@@ -142,12 +141,7 @@ impl Report for Imported {
             HumanCount(self.failed)
         )?;
         if self.expired > 0 {
-            writeln!(
-                out,
-                "{} had already expired (not {})",
-                counted(self.expired, "record"),
-                self.verb()
-            )?;
+            writeln!(out, "{} had already expired (not {})", counted(self.expired, "record"), self.verb())?;
         }
         if self.superseded > 0 {
             writeln!(
