@@ -152,7 +152,7 @@ mod tests {
             (&["bandwidth=100Mb"], "bits or bytes"),
             (&["objects=many"], "not an integer"),
             (&["objects"], "expected NAME=NUMBER"),
-            (&["keys=1"], "no limit `keys`"),
+            (&["keys=1"], "unknown limit `keys`"),
             (&["objects=1", "objects=2"], "given twice"),
         ] {
             let error = format!("{:#}", read(wrong).unwrap_err());

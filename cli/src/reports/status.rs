@@ -163,7 +163,7 @@ mod tests {
         status.node.store.set_aside = vec!["/data/store/rows-003.redb.damaged".into()];
         let text = text(&status);
         assert!(text.contains("\nnode1*  up, rebuilding"), "{text}");
-        assert!(text.contains("node1 refills 6.25 % of its positions"), "{text}");
+        assert!(text.contains("node1 is rebuilding 6.25 % of the ring"), "{text}");
         assert!(
             text.contains("node1 has set aside a corrupt file: /data/store/rows-003.redb.damaged"),
             "{text}"

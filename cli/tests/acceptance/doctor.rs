@@ -82,7 +82,7 @@ fn a_node_with_too_few_files_turns_clients_away_and_is_told_of() {
     node.serves();
     let clients: Vec<TcpStream> = (0..60).map(|_| TcpStream::connect(node.pb()).unwrap()).collect();
     let flags = ["--admin", node.admin()];
-    finds(&flags, "few-files", &["may open 552 files", "`ulimit -n`", "`LimitNOFILE` of systemd"]);
+    finds(&flags, "few-files", &["has an open file limit of 552", "`ulimit -n`", "`LimitNOFILE` of systemd"]);
     finds(&flags, "clients-turned-away", &["it has too many", "spread the clients over more nodes"]);
     drop(clients);
 }

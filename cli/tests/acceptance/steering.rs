@@ -20,7 +20,7 @@ fn a_node_can_be_frozen_stopped_killed_and_started_again_from_another_terminal()
         dev.steer("kill", "node1").fails(1, &["node1 is not running"]);
         dev.steer("start", "node1").ok();
         assert_ne!(dev.pid("node1").unwrap(), before, "{verb}");
-        dev.steer("start", "node1").fails(1, &["node1 runs already"]);
+        dev.steer("start", "node1").fails(1, &["node1 is already running"]);
     }
     dev.steer("stop", "node9").fails(4, &["`node9`", "node1, node2, node3"]);
 }

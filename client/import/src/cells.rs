@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(rows.iter().map(|(line, ..)| *line).collect::<Vec<_>>(), [1, 2, 5, 6]);
         let told = |at: usize| rows[at].2.as_deref().unwrap_or_default();
         assert!(told(1).contains("in line 2 ends in line 4, and text follows"), "{}", told(1));
-        assert!(told(3).contains("in line 6 has no end"), "{}", told(3));
+        assert!(told(3).contains("in line 6 is not closed"), "{}", told(3));
         assert_eq!((told(0), told(2)), ("", ""));
         let plain = cut(text, false);
         assert_eq!(plain.len(), 6);

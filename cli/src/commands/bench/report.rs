@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(report.puts.errors["overload"], 1);
         assert_eq!(report.puts.errors["no answer from the server: timeout"], 1);
         let text = report.to_string();
-        assert!(text.contains("put: 1 x overload") && text.contains("3 requests were due"), "{text}");
+        assert!(text.contains("put: 1 x overload") && text.contains("3 requests were scheduled"), "{text}");
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["gets"]["latency_ms"]["max"].as_f64().map(f64::floor), Some(1000.0));
     }

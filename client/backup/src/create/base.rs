@@ -180,7 +180,7 @@ mod tests {
             let file = file.unwrap().path();
             let intact = std::fs::read(&file).unwrap();
             std::fs::write(&file, [&[intact[0] ^ 1], &intact[1..]].concat()).unwrap();
-            assert!(load(&directory, "2").unwrap_err().to_string().contains("damaged"));
+            assert!(load(&directory, "2").unwrap_err().to_string().contains("corrupt"));
             std::fs::write(&file, intact).unwrap();
         }
         load(&directory, "2").unwrap();

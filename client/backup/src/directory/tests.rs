@@ -54,7 +54,7 @@ fn rows_come_back_and_damage_is_noticed() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[9] ^= 1;
     fs::write(&path, bytes).unwrap();
-    assert!(read(&kept.files[0]).unwrap_err().to_string().contains("damaged"));
+    assert!(read(&kept.files[0]).unwrap_err().to_string().contains("corrupt"));
     let fewer = DataFile { rows: 0, ..kept.files[1].clone() };
     assert!(read(&fewer).is_err(), "a copy knows how many rows it has");
 }

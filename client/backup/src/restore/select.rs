@@ -75,6 +75,6 @@ mod tests {
         assert_eq!((&*previous, &*newest), ("3", "5"));
         assert_eq!(wanted(Some("3")).unwrap(), "3");
         assert_eq!(wanted(Some("9")).unwrap(), "5");
-        assert!(wanted(Some("0")).unwrap_err().to_string().contains("oldest copy is 1"));
+        assert!(wanted(Some("0")).unwrap_err().to_string().contains("oldest backup is 1"));
     }
 }

@@ -146,7 +146,7 @@ mod tests {
             (Severity::Critical, "node2 is down"),
             (Severity::Critical, "node1: the disk is full"),
             (Severity::Warning, "64 partitions have fewer nodes than replicas"),
-            (Severity::Note, "node3 is behind"),
+            (Severity::Note, "node3 is catching up"),
         ];
         assert_eq!(whats(&status), expected.map(|(severity, what)| (severity, what.to_owned())));
         assert!(found[0].remedy.contains("`rondel cluster replace node2 NEW --force`"));

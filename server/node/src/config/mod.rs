@@ -457,7 +457,7 @@ mod tests {
     fn two_listeners_on_one_port_are_refused_unless_their_transports_differ() {
         let told = refusal("[listen]\npb = \"127.0.0.1:1\"\nadmin = \"127.0.0.1:1\"\n");
         assert!(
-            told.contains("r.toml:3: listen.admin is 127.0.0.1:1, which listen.pb has already"),
+            told.contains("r.toml:3: listen.admin is 127.0.0.1:1, which listen.pb already uses"),
             "{told}"
         );
         assert!(config("[listen]\npb = \"127.0.0.1:1\"\ncluster = \"127.0.0.1:1\"\n").is_ok());
@@ -469,7 +469,7 @@ mod tests {
             "a configuration from before there was HTTP is as good as ever"
         );
         let told = refusal("[listen]\npb = \"127.0.0.1:1\"\nhttp = \"127.0.0.1:1\"\n");
-        assert!(told.contains("listen.http is 127.0.0.1:1, which listen.pb has already"), "{told}");
+        assert!(told.contains("listen.http is 127.0.0.1:1, which listen.pb already uses"), "{told}");
         let without = config("[listen]\nhttp = \"none\"\n").unwrap().clients;
         assert!(without.iter().all(|listener| listener.key != "listen.http"), "{without:?}");
     }
