@@ -294,8 +294,8 @@ impl fmt::Display for Load {
         writeln!(out, "server  {}", self.server)?;
         write!(out, "load    {} connections, {} s, ", self.connections, self.seconds)?;
         match self.rate {
-            Some(rate) => write!(out, "{rate} ops/s due")?,
-            None => write!(out, "always busy")?,
+            Some(rate) => write!(out, "target {rate} ops/s")?,
+            None => write!(out, "closed loop")?,
         }
         let gets = self.read_share * 100.0;
         write!(out, ", {gets:.0} % gets, {} keys, ", self.keys)?;
@@ -305,7 +305,7 @@ impl fmt::Display for Load {
             (Some(_), Some(elements)) => writeln!(out, "sets of {elements} elements")?,
         }
         if self.not_started > 0 {
-            writeln!(out, "        {} requests were due and not begun by the end", self.not_started)?;
+            writeln!(out, "        {} requests were scheduled but never sent", self.not_started)?;
         }
         Ok(())
     }
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(report.puts.errors["overload"], 1);
         assert_eq!(report.puts.errors["no answer from the server: timeout"], 1);
         let text = report.to_string();
-        assert!(text.contains("put: 1 x overload") && text.contains("3 requests were due"), "{text}");
+        assert!(text.contains("put: 1 x overload") && text.contains("3 requests were scheduled"), "{text}");
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["gets"]["latency_ms"]["max"].as_f64().map(f64::floor), Some(1000.0));
     }

@@ -63,7 +63,7 @@ mod tests {
             directory.commit(&began_ms.to_string(), &copy).unwrap();
         };
         let wanted = |at: Option<&str>| backup(&directory, at);
-        assert!(wanted(None).unwrap_err().to_string().contains("no copy yet"));
+        assert!(wanted(None).unwrap_err().to_string().contains("no backup yet"));
         add(1, "lost", &[]);
         add(2, "lost", &["a", "b"]);
         add(3, "recovered", &["b"]);
@@ -75,6 +75,6 @@ mod tests {
         assert_eq!((&*previous, &*newest), ("3", "5"));
         assert_eq!(wanted(Some("3")).unwrap(), "3");
         assert_eq!(wanted(Some("9")).unwrap(), "5");
-        assert!(wanted(Some("0")).unwrap_err().to_string().contains("oldest copy is 1"));
+        assert!(wanted(Some("0")).unwrap_err().to_string().contains("oldest backup is 1"));
     }
 }

@@ -139,7 +139,7 @@ fn open_socket(env: &Env, authorizer: &Authorizer, resources: Router, stopped: w
         }
         Err(error) => tracing::warn!(
             %error,
-            "no socket for this machine's owner: once security is on, every command here needs a password"
+            "no local admin socket: once security is enabled, every command on this machine needs a password"
         ),
     }
 }

@@ -157,7 +157,7 @@ impl Join {
 
 /// A configuration is invalid. The message lists every problem with its place.
 #[derive(Debug, thiserror::Error)]
-#[error("the configuration is wrong:{}", list(.0))]
+#[error("the configuration is invalid:{}", list(.0))]
 pub struct ConfigError(Vec<Problem>);
 
 fn list(problems: &[Problem]) -> String {
@@ -289,7 +289,7 @@ fn check_together(layers: &mut Layers) {
             if transport == earlier_transport && one == other && one.port() != 0 && both_meant {
                 layers.complain_about(
                     name,
-                    format!("is {other}, which {earlier} has already; give it another port"),
+                    format!("is {other}, which {earlier} already uses; give it another port"),
                 );
             }
         }
@@ -458,7 +458,7 @@ mod tests {
     fn two_listeners_on_one_port_are_refused_unless_their_transports_differ() {
         let told = refusal("[listen]\npb = \"127.0.0.1:1\"\nadmin = \"127.0.0.1:1\"\n");
         assert!(
-            told.contains("r.toml:3: listen.admin is 127.0.0.1:1, which listen.pb has already"),
+            told.contains("r.toml:3: listen.admin is 127.0.0.1:1, which listen.pb already uses"),
             "{told}"
         );
         assert!(config("[listen]\npb = \"127.0.0.1:1\"\ncluster = \"127.0.0.1:1\"\n").is_ok());
@@ -470,7 +470,7 @@ mod tests {
             "a configuration from before there was HTTP is as good as ever"
         );
         let told = refusal("[listen]\npb = \"127.0.0.1:1\"\nhttp = \"127.0.0.1:1\"\n");
-        assert!(told.contains("listen.http is 127.0.0.1:1, which listen.pb has already"), "{told}");
+        assert!(told.contains("listen.http is 127.0.0.1:1, which listen.pb already uses"), "{told}");
         let without = config("[listen]\nhttp = \"none\"\n").unwrap().clients;
         assert!(without.iter().all(|listener| listener.key != "listen.http"), "{without:?}");
     }
