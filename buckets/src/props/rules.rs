@@ -35,11 +35,11 @@ pub(crate) fn check(phase: Phase, before: &Props, after: &Props) -> Vec<InvalidP
     }
     if let Some(datatype) = after.datatype {
         if !after.allow_mult {
-            refuse("allow_mult", format!("must be true for {datatype}s: copies are merged"));
+            refuse("allow_mult", format!("must be true for {datatype}s: replicas are merged"));
         }
         let wins = [("last_write_wins", after.last_write_wins), ("write_once", after.write_once)];
         for (name, _) in wins.into_iter().filter(|(_, wins)| *wins) {
-            refuse(name, format!("must be false for {datatype}s: copies are merged"));
+            refuse(name, format!("must be false for {datatype}s: replicas are merged"));
         }
         if after.ttl.is_some() && (phase == Phase::Create || after.ttl != before.ttl) {
             refuse("ttl", format!("must be off for {datatype}s: they do not expire"));

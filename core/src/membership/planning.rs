@@ -27,7 +27,7 @@ pub(crate) enum PlanError {
     NobodyLeft,
     #[error(
         "{members} members would be left for {replicas} replicas: let another node join first, or force the member out \
-         if it is gone for good"
+         if it is permanently lost"
     )]
     TooFewMembers { members: usize, replicas: u8 },
     #[error(transparent)]

@@ -240,7 +240,7 @@ impl Node {
             true => Ok(()),
             false => Err(ChangeError::Refused(format!(
                 "these members run an earlier release that does not understand this, or have not said what they run: {}. \
-                 Upgrade them first; force out those that are gone for good",
+                 Upgrade them first; force out those that are permanently lost",
                 old.join(", ")
             ))),
         }

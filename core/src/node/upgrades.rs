@@ -147,7 +147,7 @@ impl Node {
                 let names = lacking.iter().filter_map(|node| Some(topology.members.get(node)?.name.as_str()));
                 return Err(ChangeError::Refused(format!(
                     "these members do not know the new layout of `{}`, or are down: {}. Start them with the new program; \
-                     force out those that are gone for good",
+                     force out those that are permanently lost",
                     self.shared.master.services[service].name,
                     names.collect::<Vec<_>>().join(", ")
                 )));

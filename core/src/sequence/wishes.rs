@@ -25,10 +25,10 @@ impl DecidedState {
             Wish::SetZone { node, zone } => {
                 check_name(zone).map_err(|why| format!("`{zone}` can't be a zone: {why}"))?;
                 let member = self.member(*node).filter(|member| member.zone == *zone);
-                member.map(|member| format!("`{}` stands in the zone {zone} already", member.name))
+                member.map(|member| format!("`{}` is in the zone {zone} already", member.name))
             }
             Wish::SetReplicas { replicas } => (self.topology.replicas == *replicas)
-                .then(|| format!("the cluster keeps {replicas} copies of each partition already")),
+                .then(|| format!("the cluster keeps {replicas} replicas of each partition already")),
             Wish::Leave { .. } | Wish::Replace { .. } => None,
         };
         let Some(so_already) = so_already else { return Ok(Judged::Stage) };

@@ -119,7 +119,7 @@ impl Executor<'_> {
         let problem = match (member.state, forced) {
             (MemberState::Up, true) => "is up: without --force it hands over its data first",
             (MemberState::Down, false) => {
-                "is down, and cannot leave until it is back: if it is gone for good, add --force"
+                "is down, and cannot leave until it is back: if it is permanently lost, add --force"
             }
             _ => return None,
         };

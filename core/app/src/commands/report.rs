@@ -167,7 +167,7 @@ pub(super) fn lost_majority(cluster: &Cluster, program: &Program) -> Option<Stri
     let down: Vec<String> = down.map(|member| member.name).collect();
     (!down.is_empty() && 2 * down.len() >= voters.len()).then(|| {
         format!(
-            "{} of {} voters are down ({}), so the members cannot be changed: start them, or, if they are gone for good, \
+            "{} of {} voters are down ({}), so the members cannot be changed: start them, or, if they are permanently lost, \
              run `{program} cluster recover --unsafe`",
             down.len(),
             voters.len(),

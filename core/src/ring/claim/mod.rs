@@ -36,7 +36,7 @@ pub struct Claimant {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     /// No member has a capacity above 0.
-    #[error("no member with a capacity above 0: nobody can own a partition")]
+    #[error("no member with a capacity above 0, so partitions can have no owner")]
     NoMembers,
     /// The number of replicas is out of range.
     #[error("{0} replicas asked for; 1 to {REPLICAS_MAX} are possible")]

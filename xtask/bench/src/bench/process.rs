@@ -25,7 +25,7 @@ impl Usage {
     /// Of a running process.
     ///
     /// # Errors
-    /// It does not run, or belongs to somebody else.
+    /// It does not run, or belongs to another user.
     pub(crate) fn of(pid: u32) -> anyhow::Result<Self> {
         let read = |file: &str| {
             let path = format!("/proc/{pid}/{file}");

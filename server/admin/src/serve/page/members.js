@@ -39,7 +39,7 @@ function showLoad() {
         h("p", { class: failed ? "bad" : "quiet" }, failed ? [sign("bad"), `${figure(failed)} failed`] : "none failed"),
         curve(rates, "", figure),
         h("p.times", times.map((us, i) => h("span", h("small", ["p50 ", "p99 ", "p99.9 "][i]), took(us)))),
-        curve(p99, "99 % within", took),
+        curve(p99, "p99,", took),
       ),
     ),
   );
@@ -108,7 +108,7 @@ function cardOf(card, isAlone) {
     (own?.hints ?? []).map(({ member, hints, per_s }) =>
       h(
         "p.hints",
-        `Keeps ${count(hints, "write")} for `,
+        `Holds ${count(hints, "hint")} for `,
         bidi(member),
         per_s ? `; ${figure(per_s)} a second are handed off, which takes ${ago((hints / per_s) * 1000)}` : "",
       ),

@@ -110,7 +110,7 @@ function showStatus() {
   showSections(() => true);
   id("view").classList.remove("stale");
   members.forEach(({ name }) => seen.members.set(name, seen.members.get(name) ?? seen.members.size));
-  const size = `${count(cluster.partitions, "partition")} × ${count(cluster.replicas, "copy", "copies")}`;
+  const size = `${count(cluster.partitions, "partition")} × ${count(cluster.replicas, "replica")}`;
   text("cluster", cluster.name ?? "No cluster yet");
   text("about", `reported by ${node.name} · ${size} · release ${node.release}`);
   showSummary(members, findings);

@@ -53,7 +53,7 @@ function showMoves() {
           shown.map(({ partition, slot, from, to, done, bytes }) =>
             h(
               "tr",
-              h("td", String(partition), h("small", `copy ${slot + 1}`)),
+              h("td", String(partition), h("small", `replica ${slot + 1}`)),
               h("td", `${from ?? "all others"} → ${to}`),
               h("td", bar(done / 1000, `partition ${partition}`), h("small", `${Math.floor(done / 10)} %`)),
               h("td.number", size(bytes)),
