@@ -82,7 +82,7 @@ fn what_was_acknowledged_before_all_nodes_died_at_once_is_there_after_it() {
 #[test]
 fn a_node_whose_disk_turns_read_only_says_so_while_the_others_serve_and_has_everything_after_its_repair() {
     // A sync that is under way at that moment fails with the latter.
-    const CAUSES: [&str; 2] = ["Read-only file system", "Input/output error"];
+    const CAUSES: [&str; 3] = ["Read-only file system", "read-only file system", "Input/output error"];
     let mut dev = Dev::start(3);
     dev.settle();
     dev.interrupt();

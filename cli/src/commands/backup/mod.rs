@@ -171,7 +171,7 @@ impl Report for Copies {
         if self.copies.is_empty() {
             return writeln!(out, "there are no backups");
         }
-        let mut table = Table::new(["COPY", "CLUSTER", "HAS", "ROWS", "SIZE"]);
+        let mut table = Table::new(["BACKUP", "CLUSTER", "KIND", "ROWS", "SIZE"]);
         for copy in &self.copies {
             if let Some(why) = &copy.damaged {
                 table.row([copy.name.clone(), String::new(), why.clone(), String::new(), String::new()]);
