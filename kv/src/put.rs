@@ -156,7 +156,7 @@ impl Client {
         Ok(Stored { key, object })
     }
 
-    /// Whether a put would replace all siblings of an object with a value that is no larger, according to a read.
+    /// Whether a put would replace all siblings of an object with a value no larger than the largest, according to a read.
     ///
     /// # Errors
     /// [`GetError`]. Nothing was changed.
@@ -173,7 +173,9 @@ impl Client {
         }
         let stored = self.get(bucket, key, GetOptions::default()).await?;
         Ok(stored.filter(|stored| !stored.is_deleted()).is_some_and(|stored| {
-            let stored_bytes: usize = stored.siblings.iter().map(|sibling| sibling.content.bytes()).sum();
+            // Concurrent puts can all pass and become siblings. Compared with their sum, values could then grow each round.
+            let stored_bytes =
+                stored.siblings.iter().map(|sibling| sibling.content.bytes()).max().unwrap_or(0);
             let replaces_all = !keeps_siblings || context.covers(&stored.context);
             // A context that is ahead of the object would enlarge its version vector.
             replaces_all && stored.context.covers(context) && content.bytes() <= stored_bytes

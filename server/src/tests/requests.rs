@@ -129,7 +129,9 @@ fn a_full_quota_admits_only_changes_that_shrink_a_data_type() {
 #[test]
 fn a_full_quota_admits_only_puts_that_shrink_an_object() {
     in_a_cluster(async |served| {
-        served.expect(("PUT", OBJECT, "", "12345"), 204, "").await;
+        for sibling in ["12345", "6789"] {
+            served.expect(("PUT", OBJECT, "", sibling), 204, "").await;
+        }
         served.fill_quota().await;
         let read = served.send("GET", OBJECT, "", "").await;
         let vclock = format!("X-Riak-Vclock: {}", header(&read, "X-Riak-Vclock"));
