@@ -55,7 +55,7 @@ fn what_can_never_be_stored_is_told_with_what_to_do() {
         |key, year| format!(r#"{{"bucket":"b","key":{key},"value":1,"indexes":{{"year_int":"{year}"}}}}"#);
     fs::write(&file, [record(1, "1999"), record(2, "soon")].join("\n")).unwrap();
     // What may pass is tried again, and told without advice.
-    let told = ["line 2: ", "takes integers, and `soon` is none: fields are called", "1 of 2 records"];
+    let told = ["line 2: ", "takes integers, not `soon`: fields are called", "1 of 2 records"];
     dev.kv(&["import", file.to_str().unwrap()]).fails(1, &told);
     assert_eq!(dev.kv(&["list", "b"]).ok(), "1\n");
 }
