@@ -72,7 +72,7 @@ impl Executor<'_> {
                 Ok(format!("the cluster no longer waits for the data of {node}\n"))
             }
             ClusterCommand::Recover { is_confirmed: false } => Err(
-                "this is only for a cluster that has lost most of its voters for good: their latest decisions, and writes \
+                "this is only for a cluster that has permanently lost most of its voters: their latest decisions, and writes \
                  that only they had, are lost. If they can come back, start them; if not, add --unsafe"
                     .into(),
             ),
