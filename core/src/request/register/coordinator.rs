@@ -203,7 +203,10 @@ impl Batch<'_> {
 
         let id = shared.registers.new_attempt();
         let item = Item { ballot, ..proposal.finish(id) };
-        let (token, frees_room) = (item.token, !is_changed || item.payload.is_none());
+        let token = item.token;
+        let frees_room = !is_changed
+            || item.payload.is_none()
+            || self.operations.iter().all(|operation| operation.frees_room);
         let quorums = self.target.quorums(topology);
         let mut phase = Phase::new(shared, topology, self.target);
         shared.metrics.registers.rounds.increment(1);
