@@ -46,7 +46,8 @@ use crate::{
     Cluster,
     caspaxos::{Expectation, Item, Payload, Swap, message},
     request::{
-        self, DEADLINE_DEFAULT, ITEM_BYTES_MAX, IndexPage, IndexQuery, RequestError, Service, Total, Watch,
+        self, CandidatePage, DEADLINE_DEFAULT, ITEM_BYTES_MAX, IndexPage, IndexQuery, RequestError, Service,
+        Total, Watch,
         register::{Operation, Target},
     },
 };
@@ -219,6 +220,14 @@ impl<R: Register> Registers<R> {
     /// [`RequestError::Uncovered`] if a partition has no majority.
     pub async fn query(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
         self.service.query(&IndexQuery { n: query.n.or(self.n), ..query.clone() }).await
+    }
+
+    /// As [`Registers::query`], for terms that change with every write. See [`Service::query_candidates`].
+    ///
+    /// # Errors
+    /// As [`Registers::query`].
+    pub async fn query_candidates(&self, query: &IndexQuery) -> Result<CandidatePage, RequestError> {
+        self.service.query_candidates(&IndexQuery { n: query.n.or(self.n), ..query.clone() }).await
     }
 
     /// Returns the number and size of the values under each key prefix, as [`Service::totals`] does.

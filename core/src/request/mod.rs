@@ -40,7 +40,7 @@ pub use crate::quorum::Achieved;
 pub use crate::store::Total;
 pub use calls::{Asked, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
-pub use query::{IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX};
+pub use query::{Candidate, CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX};
 pub use watch::Watch;
 
 pub(crate) use loss::is_of_a_lost_node;

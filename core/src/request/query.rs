@@ -88,6 +88,26 @@ pub struct IndexPage {
     pub more: bool,
 }
 
+/// A page of [`Service::query_candidates`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct CandidatePage {
+    /// The entries, sorted by term and then by key.
+    pub candidates: Vec<Candidate>,
+    /// Whether there may be more.
+    pub more: bool,
+}
+
+/// An index entry that at least one owner has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Candidate {
+    /// The entry.
+    pub entry: IndexEntry,
+    /// Whether another owner lacks the entry. Only a read of its key then shows whether it is current.
+    pub is_disputed: bool,
+}
+
 impl<V: Vnode> Service<V> {
     /// Returns one page of a secondary index query.
     ///
@@ -106,6 +126,27 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// [`RequestError::Uncovered`], also while a member runs an earlier program.
     pub async fn query_since(&self, query: &IndexQuery, entries: u32) -> Result<IndexPage, RequestError> {
+        let CandidatePage { candidates, more } = self.index_page(query, entries, true).await?;
+        Ok(IndexPage { entries: candidates.into_iter().map(|candidate| candidate.entry).collect(), more })
+    }
+
+    /// As [`Service::query`], but returns the entries on which the owners disagree instead of verifying them.
+    ///
+    /// Use it if every write changes an item's term, as when the term includes a timestamp. `query` can miss such an
+    /// item while it is overwritten, because each of its entries is outdated by the time that it is verified.
+    ///
+    /// # Errors
+    /// As [`Service::query`].
+    pub async fn query_candidates(&self, query: &IndexQuery) -> Result<CandidatePage, RequestError> {
+        self.index_page(query, 0, false).await
+    }
+
+    async fn index_page(
+        &self,
+        query: &IndexQuery,
+        entries: u32,
+        verifies: bool,
+    ) -> Result<CandidatePage, RequestError> {
         let topology = self.topology()?;
         let replicas = topology.replicas();
         let n = query.n.unwrap_or(super::N_DEFAULT.min(replicas));
@@ -115,7 +156,7 @@ impl<V: Vnode> Service<V> {
         let limit = if query.limit == 0 { PAGE_ENTRIES_MAX } else { query.limit.min(PAGE_ENTRIES_MAX) };
         let (shared, started) = (&self.shared, self.shared.env.now());
         let (service, after, until) = (self.index, query.after.clone(), started + PAGE_DEADLINE);
-        let asking = Asking { shared, service, query, entries, after, n, limit, until };
+        let asking = Asking { shared, service, query, entries, verifies, after, n, limit, until };
         let page = asking.next_page(topology).await;
         let took = shared.env.now() - started;
         shared.metrics.services[self.index].scan.finished(page.is_ok(), took);
@@ -176,6 +217,8 @@ struct Asking<'a> {
     query: &'a IndexQuery,
     /// The index version that introduced the terms.
     entries: u32,
+    /// Whether quorum reads decide on the entries that only some owners have.
+    verifies: bool,
     /// The continuation, or `None` for the first page.
     after: Option<IndexEntry>,
     n: u8,
@@ -185,11 +228,11 @@ struct Asking<'a> {
 
 impl Asking<'_> {
     /// Returns the next non-empty page, or the last page.
-    async fn next_page(mut self, topology: Arc<Topology>) -> Result<IndexPage, RequestError> {
+    async fn next_page(mut self, topology: Arc<Topology>) -> Result<CandidatePage, RequestError> {
         loop {
             let (page, reached) = self.page(topology.clone()).await?;
             // A page is empty if quorum reads rejected all of its entries.
-            let Some(reached) = reached.filter(|_| page.more && page.entries.is_empty()) else {
+            let Some(reached) = reached.filter(|_| page.more && page.candidates.is_empty()) else {
                 return Ok(page);
             };
             self.after = Some(reached);
@@ -197,7 +240,10 @@ impl Asking<'_> {
     }
 
     /// Returns a page and, unless it is the last one, the entry at which it ends.
-    async fn page(&self, topology: Arc<Topology>) -> Result<(IndexPage, Option<IndexEntry>), RequestError> {
+    async fn page(
+        &self,
+        topology: Arc<Topology>,
+    ) -> Result<(CandidatePage, Option<IndexEntry>), RequestError> {
         let Self { shared, service, n, until, .. } = *self;
         let scatter = Scatter { shared, service, n, until, patience: PATIENCE, is_tolerant: false };
         let (now_ms, partitions) = (shared.env.unix_ms(), topology.placement().iter().count());
@@ -254,7 +300,7 @@ impl Asking<'_> {
         plan: &Plan,
         pages: Vec<(Vec<Entry>, bool)>,
         now_ms: u64,
-    ) -> Result<(IndexPage, Option<IndexEntry>), RequestError> {
+    ) -> Result<(CandidatePage, Option<IndexEntry>), RequestError> {
         let of = |entry: &Entry| (entry.term.clone(), entry.key.clone());
         let reached = pages.iter().filter(|(_, end)| !end).filter_map(|(entries, _)| entries.last().map(of));
         let reached = reached.min();
@@ -277,15 +323,16 @@ impl Asking<'_> {
             }
             let all_have_it = plan.contested.get(&partition).is_none_or(|asked| times >= *asked);
             let (term, key) = (Bytes::from(term), Bytes::from(key));
-            if all_have_it || self.stands(topology, &term, &key, now_ms).await? {
-                entries.push(IndexEntry { term, key });
+            let is_disputed = !all_have_it && !self.verifies;
+            if all_have_it || is_disputed || self.stands(topology, &term, &key, now_ms).await? {
+                entries.push(Candidate { entry: IndexEntry { term, key }, is_disputed });
             }
         }
         if stuck {
             return Err(RequestError::BadAnswer("an empty index page that is not the last".into()));
         }
         let reached = reached.map(|(term, key)| IndexEntry { term: term.into(), key: key.into() });
-        Ok((IndexPage { entries, more }, reached))
+        Ok((CandidatePage { candidates: entries, more }, reached))
     }
 
     /// Checks with a quorum read whether the item of `key` is indexed under `term`.
