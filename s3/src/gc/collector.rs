@@ -1,0 +1,180 @@
+//! The collector: deletes the chunks of the uploads that heads have marked as garbage.
+
+use crate::{
+    Error, Store, UploadId,
+    chunk::{Chunk, ChunkKey, PART_INDEX, malformed_entry},
+    head::{Change, Field, Garbage, Head, HeadKey},
+    mutant::Mutant,
+    object::Content,
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rondel_core::request::IndexQuery;
+use std::collections::BTreeSet;
+
+/// A put that has been open for this long is aborted.
+const PUT_AGE_MAX_MS: u64 = 86_400_000;
+const HEADS_PER_QUERY: usize = 1_000;
+const HEADS_AT_ONCE: usize = 8;
+const DELETES_AT_ONCE: usize = 16;
+
+/// What a pass of the collector has done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Collected {
+    /// The number of deleted chunks.
+    pub chunks: u64,
+}
+
+/// The pieces of an upload that its head needs. Once a piece is not needed, it never is again.
+pub(super) enum Needed {
+    /// The upload is open.
+    All,
+    Pieces(BTreeSet<u64>),
+}
+
+impl Needed {
+    pub(super) fn has(&self, chunk: ChunkKey) -> bool {
+        match self {
+            Self::All => true,
+            Self::Pieces(pieces) => chunk.index != PART_INDEX && pieces.contains(&chunk.piece),
+        }
+    }
+}
+
+impl Store {
+    /// Deletes the garbage that is due. With `without_delay` that includes objects that were only just replaced, whose
+    /// running downloads may fail. The cluster calls this every few seconds.
+    ///
+    /// # Errors
+    /// The first error. Other keys are processed regardless.
+    pub async fn collect_garbage(&self, without_delay: bool) -> Result<Collected, Error> {
+        let now_ms = self.env().unix_ms();
+        let stale_ms = now_ms.saturating_sub(PUT_AGE_MAX_MS);
+        let abort = |key: HeadKey| async move {
+            self.edit_head(&key, Change::AbortPutsBefore(stale_ms)).await.map(|_| 0)
+        };
+        let aborted = self.for_each_due(Field::Puts, stale_ms, abort).await;
+        let keep_ms = u64::try_from(self.0.config.keep_replaced.as_millis()).unwrap_or(u64::MAX);
+        let due_ms = if without_delay { u64::MAX } else { now_ms.saturating_sub(keep_ms) };
+        let chunks = self.for_each_due(Field::Garbage, due_ms, |key| self.collect_head(key, due_ms)).await?;
+        aborted.map(|_| Collected { chunks })
+    }
+
+    /// Deletes all garbage of these buckets, due or not.
+    pub(super) async fn collect_buckets(&self, buckets: &BTreeSet<u64>) -> Result<(), Error> {
+        let collect = |key: HeadKey| async move {
+            if buckets.contains(&key.bucket()) { self.collect_head(key, u64::MAX).await } else { Ok(0) }
+        };
+        self.for_each_due(Field::Garbage, u64::MAX, collect).await.map(drop)
+    }
+
+    /// Runs `work` on each head whose time in `field` is at most `due_ms`, and sums the results.
+    async fn for_each_due<F: Future<Output = Result<u64, Error>> + Send>(
+        &self,
+        field: Field,
+        due_ms: u64,
+        work: impl Fn(HeadKey) -> F + Send + Sync,
+    ) -> Result<u64, Error> {
+        let to = due_ms.checked_add(1).map(|ms| ms.to_be_bytes().to_vec().into());
+        let mut query =
+            IndexQuery { field: field.name(), to, limit: HEADS_PER_QUERY, ..IndexQuery::default() };
+        let (mut sum, mut failure) = (0, None);
+        loop {
+            let mut page = self.heads()?.query_candidates(&query).await?;
+            let keys: Option<Vec<HeadKey>> =
+                page.candidates.iter().map(|found| HeadKey::decode(&found.entry.key)).collect();
+            let mut outcomes = stream::iter(keys.ok_or_else(malformed_entry)?)
+                .map(&work)
+                .buffer_unordered(HEADS_AT_ONCE)
+                .boxed();
+            while let Some(outcome) = outcomes.next().await {
+                match outcome {
+                    Ok(count) => sum += count,
+                    Err(error) => failure = failure.or(Some(error)),
+                }
+            }
+            query.after = page.candidates.pop().map(|found| found.entry);
+            if !page.more {
+                return failure.map_or(Ok(sum), Err);
+            }
+        }
+    }
+
+    async fn collect_head(&self, key: HeadKey, due_ms: u64) -> Result<u64, Error> {
+        let garbage = self.read_head(&key).await?.garbage;
+        let due: Vec<Garbage> = garbage.iter().filter(|entry| entry.since_ms <= due_ms).copied().collect();
+        let mut deleted = 0;
+        for entry in &due {
+            deleted += self.delete_unneeded(&key, entry.upload, due_ms).await?;
+        }
+        self.0.metrics.chunks_collected.increment(deleted);
+        if !due.is_empty() {
+            self.edit_head(&key, Change::Forget(due)).await?;
+        }
+        Ok(deleted)
+    }
+
+    /// Deletes the chunks that a request has written after its upload was closed. After a failure the sweep finds them.
+    pub(crate) async fn collect_late_chunks(&self, key: &HeadKey, upload: UploadId) {
+        match self.delete_unneeded(key, upload, 0).await {
+            Ok(deleted) => self.0.metrics.chunks_collected.increment(deleted),
+            Err(error) => tracing::debug!(%error, "chunks of a closed upload are left to the sweep"),
+        }
+    }
+
+    /// Writes tombstones for the chunks of an upload that its head does not need, and returns their number. It leaves an
+    /// upload alone that has a garbage entry later than `due_ms`.
+    pub(super) async fn delete_unneeded(
+        &self,
+        key: &HeadKey,
+        upload: UploadId,
+        due_ms: u64,
+    ) -> Result<u64, Error> {
+        let (mut after, mut deleted) = (None, 0);
+        loop {
+            let mut page = self.list_chunks(Some((key.bucket(), upload)), after).await?;
+            if page.entries.is_empty() {
+                return Ok(deleted);
+            }
+            // The head is read after the chunks were seen. An earlier read may predate the upload.
+            let head = self.read_head(key).await?;
+            if head.garbage.iter().any(|entry| entry.upload == upload && entry.since_ms > due_ms) {
+                return Ok(deleted);
+            }
+            let needed = self.needed(key, &head, upload).await?;
+            let mut unneeded = Vec::new();
+            for entry in &page.entries {
+                // A client can name another key's upload id, so only the chunk itself says which head decides.
+                let (chunk, owner) = ChunkKey::of_entry(entry)?;
+                if owner == *key && (!needed.has(chunk) || self.breaks(Mutant::TrustGarbageEntry)) {
+                    unneeded.push(chunk);
+                }
+            }
+            deleted += unneeded.len() as u64;
+            let deletes = stream::iter(unneeded).map(|chunk| self.write_chunk(chunk, Chunk::default()));
+            deletes.buffer_unordered(DELETES_AT_ONCE).boxed().try_collect::<()>().await?;
+            after = page.entries.pop();
+            if !page.more {
+                return Ok(deleted);
+            }
+        }
+    }
+
+    pub(super) async fn needed(&self, key: &HeadKey, head: &Head, upload: UploadId) -> Result<Needed, Error> {
+        if head.upload(upload).is_some() && !self.breaks(Mutant::SweepOpenUploads) {
+            return Ok(Needed::All);
+        }
+        let mut needed = BTreeSet::new();
+        if let Some(object) = head.version_of_upload(upload).and_then(|version| version.object.as_ref()) {
+            match self.pieces(key, &object.content).await {
+                Ok(pieces) => needed.extend(pieces.iter().map(|piece| piece.id)),
+                // Without its manifest, any piece may belong to the version.
+                Err(Error::Replaced | Error::MissingData(_)) => return Ok(Needed::All),
+                Err(error) => return Err(error),
+            }
+            if let Content::Manifest(_, manifest) = &object.content {
+                needed.insert(manifest.id);
+            }
+        }
+        Ok(Needed::Pieces(needed))
+    }
+}

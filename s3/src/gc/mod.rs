@@ -1,0 +1,163 @@
+//! Garbage collection, and the schedule of background work.
+//!
+//! The first owner of a fixed key that is up does the work for the cluster. Every step is safe to repeat, so it does no
+//! harm if two nodes believe that they are this owner.
+
+mod collector;
+mod sweep;
+
+pub use collector::Collected;
+pub use sweep::SweepReport;
+
+use crate::{Store, chunk::ChunkVnode, head::HeadKey};
+use rondel_core::{node::Properties, store::Admission};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::{Duration, Instant},
+};
+
+/// The key whose first owner does the background work.
+const LEADER_KEY: &[u8] = b"gc";
+const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between passes of the lifecycle rules and the sweep.
+const PASS_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
+/// How soon a pass begins after a start, a change of the leader or a failed pass.
+const PASS_RETRY: Duration = Duration::from_secs(600);
+
+/// What this node knows of the health of S3 data.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Whether this node runs the cluster's garbage collection.
+    pub is_leader: bool,
+    /// How long this node has been trying to collect garbage without completing a pass.
+    pub gc_lag: Duration,
+    /// The error of its last attempt, if that has failed.
+    pub gc_error: Option<String>,
+    /// The result of the last sweep on this node.
+    pub last_sweep: Option<SweepReport>,
+    /// The number of reads on this node, since its start, that found a chunk missing.
+    pub missing_chunks: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct State(Mutex<Progress>);
+
+#[derive(Default)]
+struct Progress {
+    status: Status,
+    /// When the first pass began that has not been followed by a complete one.
+    behind_since: Option<Instant>,
+    /// The buckets whose garbage the next pass collects without delay.
+    urgent: BTreeSet<u64>,
+}
+
+impl Store {
+    /// Returns the state of this node's background work.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let progress = self.progress();
+        let gc_lag = progress.behind_since.map(|since| self.env().now().saturating_duration_since(since));
+        Status { gc_lag: gc_lag.unwrap_or_default(), ..progress.status.clone() }
+    }
+
+    /// Makes this node collect a bucket's replaced and deleted objects within seconds, because a quota is full. Running
+    /// downloads of these objects may fail.
+    pub fn expedite(&self, bucket: u64) {
+        self.progress().urgent.insert(bucket);
+    }
+
+    pub(crate) fn note_missing_chunk(&self, head: &HeadKey) {
+        tracing::error!(key = head.key(), "a chunk of an S3 object is missing: run `rondel s3 check`");
+        self.progress().status.missing_chunks += 1;
+        self.0.metrics.chunks_missing.increment(1);
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.gc.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_leader(&self) -> bool {
+        let slots = self.0.cluster.serves_key::<ChunkVnode>(LEADER_KEY, self.replicas().unwrap_or(0));
+        slots.iter().find(|slot| slot.is_owner).is_some_and(|slot| slot.node == self.0.cluster.node())
+    }
+
+    /// Collects what is due if this node is the leader, and without delay what a full disk or quota calls for.
+    async fn collect_once(&self) {
+        let is_leader = self.is_leader();
+        let is_full = self.0.cluster.status().store.admission == Admission::DiskFull;
+        let urgent = {
+            let mut progress = self.progress();
+            progress.status.is_leader = is_leader;
+            progress.behind_since.get_or_insert(self.env().now());
+            std::mem::take(&mut progress.urgent)
+        };
+        let mut outcome = Ok(());
+        if is_leader || is_full {
+            outcome = self.collect_garbage(is_full).await.map(drop);
+        }
+        if !urgent.is_empty() {
+            outcome = outcome.and(self.collect_buckets(&urgent).await);
+        }
+        let mut progress = self.progress();
+        progress.behind_since = progress.behind_since.filter(|_| outcome.is_err());
+        progress.status.gc_error = outcome.err().map(|error| error.to_string());
+    }
+
+    /// Applies the lifecycle rules and sweeps if this node is the leader, and returns whether both have succeeded.
+    async fn pass(&self) -> bool {
+        if !self.is_leader() {
+            // The leader's sweeps supersede this node's last one.
+            self.progress().status.last_sweep = None;
+            self.0.metrics.sweep_stopped.set(0);
+            return false;
+        }
+        let expired = self.apply_lifecycle().await.map(drop);
+        let swept = self.sweep(false).await.map(drop);
+        expired
+            .and(swept)
+            .inspect_err(|error| tracing::warn!(%error, "S3 maintenance failed, and will be repeated"))
+            .is_ok()
+    }
+}
+
+/// Starts the background tasks once S3 is enabled. They end when the last handle to the store is dropped.
+pub(crate) fn start(store: &Store, mut properties: Properties) {
+    let (env, shared) = (store.env().clone(), Arc::downgrade(&store.0));
+    store.env().spawn("s3-gc", async move {
+        let alive = |shared: &Weak<_>| shared.upgrade().map(Store);
+        while !alive(&shared).is_some_and(|store| store.is_enabled()) {
+            if shared.strong_count() == 0 || !properties.changed().await {
+                return;
+            }
+        }
+        let collect = async {
+            while let Some(store) = alive(&shared) {
+                store.collect_once().await;
+                drop(store);
+                env.sleep(COLLECT_INTERVAL).await;
+            }
+        };
+        let passes = async {
+            let mut pause = PASS_RETRY;
+            loop {
+                env.sleep(pause).await;
+                let Some(store) = alive(&shared) else { return };
+                pause = if store.pass().await { PASS_INTERVAL } else { PASS_RETRY };
+            }
+        };
+        let publish = async {
+            while let Some(store) = alive(&shared) {
+                store.0.metrics.gc_lag_seconds.set(store.status().gc_lag);
+                drop(store);
+                env.sleep(COLLECT_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = collect => {}
+            () = passes => {}
+            () = publish => {}
+        }
+    });
+}

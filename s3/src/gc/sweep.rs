@@ -1,0 +1,164 @@
+//! The sweep: finds the data that no garbage entry names.
+//!
+//! That is chunks which arrived after their upload was collected, and keys of deleted buckets. The sweep reads only index
+//! entries and heads.
+
+use crate::{
+    Error, ListRequest, Store, UploadId,
+    chunk::{ChunkKey, malformed_entry},
+    head::{Change, Field, HeadKey},
+    listing::successor,
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rondel_core::request::IndexQuery;
+use std::collections::BTreeSet;
+
+/// The sweep stops if more than one in this many chunks is unreferenced, and more than [`STRAYS_ALWAYS_DELETED`].
+const SUSPICIOUS_SHARE: u64 = 100;
+const STRAYS_ALWAYS_DELETED: u64 = 256;
+/// The most keys with versions that the sweep removes from a deleted bucket unless it is forced.
+const ORPHANS_ALWAYS_DELETED: usize = 16;
+/// The most uploads that one sweep cleans. The next sweep finds the rest.
+const STRAY_UPLOADS_MAX: usize = 20_000;
+const READS_AT_ONCE: usize = 8;
+
+/// The result of a sweep.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SweepReport {
+    /// The number of chunks in the cluster.
+    pub chunks: u64,
+    /// The number of chunks that no head refers to.
+    pub stray_chunks: u64,
+    /// The number of keys that were found in deleted buckets. At most 1,000 are counted per bucket.
+    pub orphaned_keys: u64,
+    /// The number of chunks that the sweep has deleted.
+    pub deleted_chunks: u64,
+    /// Whether the sweep has deleted nothing, because it found so much that heads or buckets have probably been lost.
+    pub is_stopped: bool,
+}
+
+impl Store {
+    /// Deletes the chunks that no head refers to, and the keys of deleted buckets. Unless it is `forced`, it stops instead
+    /// if they are suspiciously many. The cluster also sweeps twice a day.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    pub async fn sweep(&self, forced: bool) -> Result<SweepReport, Error> {
+        let mut report = SweepReport::default();
+        let strays = self.find_strays(&mut report).await?;
+        report.is_stopped = report.stray_chunks > STRAYS_ALWAYS_DELETED.max(report.chunks / SUSPICIOUS_SHARE);
+        let deleted_buckets = self.find_deleted_buckets().await?;
+        for bucket in &deleted_buckets {
+            let request = ListRequest { limit: usize::MAX, ..ListRequest::default() };
+            let keys = self.list_heads(*bucket, Field::Objects, &request).await?.items.len();
+            report.orphaned_keys += keys as u64;
+            report.is_stopped |= keys > ORPHANS_ALWAYS_DELETED;
+        }
+        report.is_stopped &= !forced;
+        if report.is_stopped {
+            tracing::error!(
+                ?report,
+                "the S3 sweep has found too much unreferenced data, and has deleted none of it"
+            );
+        } else {
+            for (key, upload) in strays {
+                report.deleted_chunks += self.delete_unneeded(&key, upload, 0).await?;
+            }
+            for bucket in deleted_buckets {
+                self.purge(bucket, Field::Objects).await?;
+                self.purge(bucket, Field::Uploads).await?;
+            }
+        }
+        self.0.metrics.chunks_swept.increment(report.deleted_chunks);
+        self.0.metrics.sweep_stopped.set(u8::from(report.is_stopped));
+        self.progress().status.last_sweep = Some(report);
+        Ok(report)
+    }
+
+    /// Counts all chunks, and returns the uploads that have unreferenced ones.
+    async fn find_strays(&self, report: &mut SweepReport) -> Result<Vec<(HeadKey, UploadId)>, Error> {
+        let (mut strays, mut after) = (Vec::new(), None);
+        loop {
+            let mut page = self.list_chunks(None, after).await?;
+            report.chunks += page.entries.len() as u64;
+            let mut uploads: Vec<(HeadKey, UploadId, Vec<ChunkKey>)> = Vec::new();
+            for entry in &page.entries {
+                let (chunk, key) = ChunkKey::of_entry(entry)?;
+                match uploads.last_mut() {
+                    Some((last, upload, chunks)) if *last == key && *upload == chunk.upload => {
+                        chunks.push(chunk)
+                    }
+                    _ => uploads.push((key, chunk.upload, vec![chunk])),
+                }
+            }
+            let counts =
+                stream::iter(uploads).map(|(key, upload, chunks)| self.count_strays(key, upload, chunks));
+            let mut counts = counts.buffered(READS_AT_ONCE).boxed();
+            while let Some((upload, count)) = counts.try_next().await? {
+                report.stray_chunks += count;
+                if count > 0 && strays.len() < STRAY_UPLOADS_MAX && strays.last() != Some(&upload) {
+                    strays.push(upload);
+                }
+            }
+            after = page.entries.pop();
+            if !page.more {
+                return Ok(strays);
+            }
+        }
+    }
+
+    async fn count_strays(
+        &self,
+        key: HeadKey,
+        upload: UploadId,
+        chunks: Vec<ChunkKey>,
+    ) -> Result<((HeadKey, UploadId), u64), Error> {
+        let head = self.read_head(&key).await?;
+        let mut count = 0;
+        if head.garbage.iter().all(|entry| entry.upload != upload) {
+            let needed = self.needed(&key, &head, upload).await?;
+            count = chunks.into_iter().filter(|chunk| !needed.has(*chunk)).count() as u64;
+        }
+        // The collector may have deleted the chunks since they were listed.
+        if count > 0 && self.list_chunks(Some((key.bucket(), upload)), None).await?.entries.is_empty() {
+            count = 0;
+        }
+        Ok(((key, upload), count))
+    }
+
+    /// Returns the ids of the buckets that have keys but don't exist.
+    async fn find_deleted_buckets(&self) -> Result<BTreeSet<u64>, Error> {
+        let mut ids = BTreeSet::new();
+        for field in [Field::Objects, Field::Uploads] {
+            let mut query = IndexQuery { field: field.name(), limit: 1, ..IndexQuery::default() };
+            while let Some(first) = self.heads()?.query_candidates(&query).await?.candidates.pop() {
+                let id = HeadKey::decode(&first.entry.key).ok_or_else(malformed_entry)?.bucket();
+                ids.insert(id);
+                let Some(next) = successor(&id.to_be_bytes()) else { break };
+                query.from = next;
+            }
+        }
+        // A bucket exists before its keys do, so a later listing lacks only the deleted ones.
+        for id in self.bucket_ids().await? {
+            ids.remove(&id);
+        }
+        Ok(ids)
+    }
+
+    /// Aborts the multipart uploads of a deleted bucket.
+    pub(crate) async fn purge_uploads(&self, bucket: u64) -> Result<(), Error> {
+        self.purge(bucket, Field::Uploads).await
+    }
+
+    async fn purge(&self, bucket: u64, field: Field) -> Result<(), Error> {
+        let mut request = ListRequest { limit: usize::MAX, ..ListRequest::default() };
+        loop {
+            let page = self.list_heads(bucket, field, &request).await?;
+            for key in &page.items {
+                self.edit_head(&HeadKey::new(bucket, key)?, Change::Purge).await?;
+            }
+            let Some(next) = page.next else { return Ok(()) };
+            request.after = next;
+        }
+    }
+}

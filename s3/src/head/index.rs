@@ -1,0 +1,75 @@
+//! The index entries of a head, from which listings and the collector work.
+
+use super::{Head, HeadKey};
+use crate::ObjectSummary;
+use bytes::Bytes;
+use rondel_core::vnode::Index;
+
+/// An index field of heads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Field {
+    /// Heads with versions. A term is the [`listing_prefix`] of the key, a zero, and the time, size and ETag of the latest
+    /// version unless that is a delete marker.
+    Objects = b'o',
+    /// Heads with multipart uploads. A term is the [`listing_prefix`] of the key and a zero.
+    Uploads = b'u',
+    /// Heads with garbage. The term is the earliest [`since_ms`](super::Garbage::since_ms).
+    Garbage = b'g',
+    /// Heads with unfinished puts. The term is the time at which the oldest began.
+    Puts = b'p',
+}
+
+impl Field {
+    pub(crate) fn name(self) -> Bytes {
+        vec![self as u8].into()
+    }
+}
+
+pub(super) fn add_entries(key: &HeadKey, head: &Head, out: &mut Index) {
+    let mut add = |field: Field, term: &[u8]| out.add(&[field as u8], term);
+    let mut term = listing_prefix(key.bucket(), key.key());
+    term.push(0);
+    if head.uploads.iter().any(|upload| upload.is_multipart) {
+        add(Field::Uploads, &term);
+    }
+    if let Some(latest) = head.versions.first() {
+        if let Some(object) = &latest.object {
+            term.extend(latest.modified_ms.to_be_bytes());
+            term.extend(object.size.to_be_bytes());
+            term.extend(object.etag.as_bytes());
+        }
+        add(Field::Objects, &term);
+    }
+    if let Some(since_ms) = head.garbage.iter().map(|garbage| garbage.since_ms).min() {
+        add(Field::Garbage, &since_ms.to_be_bytes());
+    }
+    let puts = head.uploads.iter().filter(|upload| !upload.is_multipart);
+    if let Some(started_ms) = puts.map(|upload| upload.started_ms).min() {
+        add(Field::Puts, &started_ms.to_be_bytes());
+    }
+}
+
+/// Returns the common prefix of the terms of all keys that start with `text`. Each byte is raised by one, which UTF-8 has
+/// room for, so that a zero can end the key without changing the order.
+pub(crate) fn listing_prefix(bucket: u64, text: &str) -> Vec<u8> {
+    bucket.to_be_bytes().into_iter().chain(text.bytes().map(|byte| byte + 1)).collect()
+}
+
+/// Splits an entry of [`Field::Objects`] or [`Field::Uploads`] into its head's key and the rest of its term.
+pub(crate) fn key_of_term(row: &[u8], term: &Bytes) -> Option<(HeadKey, Bytes)> {
+    let rest = term.get(row.len() + 1..)?;
+    Some((HeadKey::decode(row)?, term.slice_ref(rest)))
+}
+
+/// Decodes the rest of a term of [`Field::Objects`]. `None` means that the latest version is a delete marker.
+pub(crate) fn decode_summary(key: &str, rest: &[u8]) -> Option<ObjectSummary> {
+    let (modified_ms, rest) = rest.split_first_chunk()?;
+    let (size, etag) = rest.split_first_chunk()?;
+    Some(ObjectSummary {
+        key: key.to_owned(),
+        size: u64::from_be_bytes(*size),
+        etag: String::from_utf8_lossy(etag).into_owned(),
+        modified_ms: u64::from_be_bytes(*modified_ms),
+    })
+}

@@ -1,0 +1,170 @@
+//! The head of a key: the register that holds its versions, its open uploads and its garbage.
+
+mod conditions;
+mod index;
+mod operations;
+
+pub use conditions::Conditions;
+pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix};
+pub(crate) use operations::{Change, Edit, NewVersion, Outcome, Source};
+
+use crate::{Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId};
+use rondel_core::{
+    proto::Msg,
+    register::{Operations, Register},
+    vnode::Index,
+    wire,
+};
+
+/// The maximum number of versions of a key. A delete may add one marker beyond it.
+pub const VERSIONS_MAX: usize = 1_000;
+/// The maximum number of open uploads of a key.
+const UPLOADS_MAX: usize = 1_000;
+/// The maximum size of an encoded head. Deletes are exempt.
+const HEAD_BYTES_MAX: usize = 2 << 20;
+/// Older garbage is due at once, so that the head of a frequently overwritten key stays small.
+const DELAYED_GARBAGE_MAX: usize = 100;
+
+/// The row key of a head: the bucket's id, and the object's key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HeadKey {
+    bucket: u64,
+    key: String,
+}
+
+impl HeadKey {
+    pub(crate) fn new(bucket: u64, key: &str) -> Result<Self, Error> {
+        match key.len() {
+            0 => Err(Error::Invalid("the key is empty".into())),
+            1..=KEY_BYTES_MAX => Ok(Self { bucket, key: key.to_owned() }),
+            _ => Err(Error::KeyTooLong),
+        }
+    }
+
+    pub(crate) fn decode(row: &[u8]) -> Option<Self> {
+        let (bucket, key) = row.split_first_chunk()?;
+        Self::new(u64::from_be_bytes(*bucket), str::from_utf8(key).ok()?).ok()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        [&self.bucket.to_be_bytes(), self.key.as_bytes()].concat()
+    }
+
+    pub(crate) fn bucket(&self) -> u64 {
+        self.bucket
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        &self.key
+    }
+}
+
+/// The state of a key. An empty head is deleted.
+#[wire(released = none)]
+#[derive(PartialEq, Eq, Default)]
+pub(crate) struct Head {
+    /// Newest first.
+    pub(crate) versions: Vec<Version>,
+    pub(crate) uploads: Vec<Upload>,
+    /// Oldest first.
+    pub(crate) garbage: Vec<Garbage>,
+}
+
+/// A reminder that an upload may have chunks that are not needed.
+#[wire(released = none)]
+#[derive(Copy, PartialEq, Eq)]
+pub(crate) struct Garbage {
+    pub(crate) upload: UploadId,
+    /// Whether the upload was aborted or its last version removed. Otherwise it was completed, and may have unused parts.
+    /// An upload gets at most one entry of each kind.
+    pub(crate) is_released: bool,
+    /// When readers lost access to the data, in Unix milliseconds. 0 makes the entry due at once.
+    pub(crate) since_ms: u64,
+}
+
+impl Head {
+    /// Returns the version with this id, or the latest.
+    pub(crate) fn version(&self, id: Option<VersionId>) -> Option<&Version> {
+        self.versions.iter().find(|version| id.is_none_or(|id| version.id() == id))
+    }
+
+    pub(crate) fn upload(&self, id: UploadId) -> Option<&Upload> {
+        self.uploads.iter().find(|upload| upload.id == id)
+    }
+
+    /// Returns the oldest version whose data is in this upload. A copy of an object onto itself shares its upload.
+    pub(crate) fn version_of_upload(&self, id: UploadId) -> Option<&Version> {
+        self.versions.iter().rfind(|version| version.upload() == Some(id))
+    }
+
+    /// Removes the versions that `is_removed` selects, and records the uploads that no version needs any more.
+    pub(crate) fn remove_versions(&mut self, now_ms: u64, mut is_removed: impl FnMut(&Version) -> bool) {
+        let removed: Vec<Version> = self.versions.extract_if(.., |version| is_removed(version)).collect();
+        for upload in removed.iter().filter_map(Version::upload) {
+            let is_noted = self.garbage.iter().any(|garbage| garbage.upload == upload && garbage.is_released);
+            if !is_noted && self.version_of_upload(upload).is_none() {
+                self.garbage.push(Garbage { upload, is_released: true, since_ms: now_ms });
+            }
+        }
+        self.garbage.iter_mut().rev().skip(DELAYED_GARBAGE_MAX).for_each(|garbage| garbage.since_ms = 0);
+    }
+
+    /// Aborts the uploads that `is_aborted` selects.
+    pub(crate) fn abort_uploads(&mut self, mut is_aborted: impl FnMut(&Upload) -> bool) {
+        let aborted = self.uploads.extract_if(.., |upload| is_aborted(upload));
+        self.garbage.extend(aborted.map(|upload| Garbage {
+            upload: upload.id,
+            is_released: true,
+            since_ms: 0,
+        }));
+    }
+
+    /// Returns a version without an object that is newer than all others. `nonce` must be random.
+    pub(crate) fn next_version(&self, now_ms: u64, nonce: u64, is_null: bool) -> Version {
+        let latest = self.versions.first();
+        let clock = latest.map_or(0, |latest| (latest.serial >> 64) + 1).max(u128::from(now_ms) << 16);
+        let modified_ms = latest.map_or(0, |latest| latest.modified_ms).max(now_ms);
+        Version { serial: clock << 64 | u128::from(nonce), is_null, request: None, modified_ms, object: None }
+    }
+
+    /// Inserts a version in order. A null version replaces the previous one.
+    pub(crate) fn insert_version(&mut self, version: Version, now_ms: u64) {
+        let (serial, is_null) = (version.serial, version.is_null);
+        let at = self.versions.partition_point(|other| other.serial > serial);
+        self.versions.insert(at, version);
+        self.remove_versions(now_ms, |other| is_null && other.is_null && other.serial != serial);
+    }
+}
+
+impl Register for Head {
+    const NAME: &'static str = "s3-heads";
+    const INDEX_VERSION: u32 = 1;
+
+    fn operations(on: &mut Operations<Self>) {
+        on.add::<Edit>();
+    }
+
+    fn prefix_len(key: &[u8]) -> usize {
+        key.len().min(size_of::<u64>())
+    }
+
+    fn index(key: &[u8], head: &Msg<Self>, out: &mut Index) {
+        if let Some(key) = HeadKey::decode(key) {
+            index::add_entries(&key, &head.to_owned(), out);
+        }
+    }
+}
+
+impl Store {
+    /// Reads a head. The result reflects every change that was acknowledged before the call.
+    pub(crate) async fn read_head(&self, key: &HeadKey) -> Result<Head, Error> {
+        Ok(self.heads()?.get(key.encode()).await?.map(|found| found.value).unwrap_or_default())
+    }
+
+    /// Changes a head atomically, and returns the version that the change concerns, if any.
+    pub(crate) async fn edit_head(&self, key: &HeadKey, change: Change) -> Result<Outcome, Error> {
+        let heads = if change.frees_room() { self.heads()?.frees_room() } else { self.heads()? };
+        let edit = Edit { change, nonce: self.env().random_u64() };
+        heads.alter(key.encode(), &edit).await?.checked()
+    }
+}

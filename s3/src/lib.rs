@@ -1,0 +1,48 @@
+//! Object storage with S3's semantics: buckets, versioned objects, multipart uploads and listings.
+//!
+//! This crate stores data and knows neither HTTP nor permissions. Add its services to a node with [`add_services`], and
+//! use them through a [`Store`].
+//!
+//! | service | key | value | replication |
+//! |---|---|---|---|
+//! | `s3-buckets` | name | a [`Bucket`] | register |
+//! | `s3-heads` | bucket id, object key | the key's *head*: its versions, open uploads and garbage | register |
+//! | `s3-chunks` | bucket id, upload, piece, index | up to 1 MiB of data, a part's description, or a tombstone | the tombstone wins |
+//!
+//! A *piece* is the data of one request. An upload has one piece, or one per part. Only the head decides whether a piece
+//! is needed, and a piece that is not needed is never needed again (docs/s3-internals.md).
+
+mod bucket;
+mod buckets;
+mod check;
+mod chunk;
+mod error;
+mod gc;
+mod head;
+mod lifecycle;
+mod listing;
+mod metrics;
+mod multipart;
+#[doc(hidden)]
+pub mod mutant;
+mod object;
+mod objects;
+mod read;
+mod restore;
+mod store;
+mod write;
+
+pub use bucket::{Bucket, BucketSummary, Owner, Versioning};
+pub use check::{CheckPage, Defect};
+pub use error::Error;
+pub use gc::{Collected, Status, SweepReport};
+pub use head::{Conditions, VERSIONS_MAX};
+pub use lifecycle::{Expiry, LifecycleRule};
+pub use listing::{ListRequest, Listing, ObjectSummary, VersionSummary};
+pub use multipart::{Completion, PARTS_MAX, PendingCompletion, StagedPart};
+pub use object::{Attributes, Checksum, Object, ObjectPart, Part, Upload, UploadId, Version, VersionId};
+pub use objects::{Deleted, StagedObject, WriteOptions};
+pub use read::Download;
+pub use restore::VersionRecord;
+pub use store::{Config, KEY_BYTES_MAX, OBJECT_BYTES_MAX, PUT_BYTES_MAX, Store, add_services};
+pub use write::Body;

@@ -1,0 +1,402 @@
+//! Listings of objects, versions and uploads, in the byte order of their keys.
+//!
+//! A listing has every key whose write was acknowledged before it began, and none whose delete was. It is not a snapshot.
+
+use crate::{
+    Bucket, Error, Store, Upload, UploadId, VersionId,
+    chunk::malformed_entry,
+    head::{Field, Head, HeadKey, decode_summary, key_of_term, listing_prefix},
+    mutant::Mutant,
+};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rondel_core::request::{Candidate, IndexQuery};
+
+/// The maximum number of items and common prefixes in a page.
+const LIMIT_MAX: usize = 1_000;
+/// The number of heads that a listing reads at once.
+const READS_AT_ONCE: usize = 16;
+/// The most index entries per query if each costs a read of its head.
+const HEADS_PER_QUERY: usize = 64;
+/// The fewest index entries per query.
+const ENTRIES_MIN: usize = 16;
+
+/// The keys that a listing selects.
+#[derive(Debug, Clone, Default)]
+pub struct ListRequest {
+    /// Keys must start with this.
+    pub prefix: String,
+    /// Keys that contain this after the prefix are grouped into common prefixes. Empty for none.
+    pub delimiter: String,
+    /// Keys and common prefixes must sort after this.
+    pub after: String,
+    /// The maximum number of items and common prefixes. A page never has more than 1,000.
+    pub limit: usize,
+}
+
+/// A page of a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listing<T> {
+    /// The items, in order.
+    pub items: Vec<T>,
+    /// The common prefixes, in order.
+    pub prefixes: Vec<String>,
+    /// If there is more: the page's last key or common prefix, which is the next request's [`ListRequest::after`].
+    pub next: Option<String>,
+}
+
+/// The latest version of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectSummary {
+    /// The key.
+    pub key: String,
+    /// The size in bytes.
+    pub size: u64,
+    /// The ETag, without quotes.
+    pub etag: String,
+    /// The time of the write, in Unix milliseconds.
+    pub modified_ms: u64,
+}
+
+/// A version in a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VersionSummary {
+    /// The key.
+    pub key: String,
+    /// The version's id.
+    pub id: VersionId,
+    /// Whether it is the key's latest version.
+    pub is_latest: bool,
+    /// The time of the write, in Unix milliseconds.
+    pub modified_ms: u64,
+    /// The size and ETag, or `None` for a delete marker.
+    pub object: Option<(u64, String)>,
+}
+
+/// How one kind of listing gets its items.
+struct Kind<T> {
+    field: Field,
+    /// Gets a key's item from the rest of its term. Without it, the listing reads every head.
+    of_term: Option<fn(&str, &[u8]) -> Option<T>>,
+    of_head: fn(&str, &Head) -> Vec<T>,
+}
+
+/// What a listing does with one key of the index.
+enum Step<T> {
+    Items(String, Vec<T>),
+    /// The key proves that this common prefix exists.
+    Prefix(String),
+    Read(HeadKey),
+}
+
+impl Store {
+    /// Lists the keys whose latest version is an object.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if a partition has no majority.
+    pub async fn list_objects(
+        &self,
+        bucket: &Bucket,
+        request: &ListRequest,
+    ) -> Result<Listing<ObjectSummary>, Error> {
+        let of_head = |key: &str, head: &Head| {
+            let latest =
+                head.version(None).and_then(|latest| Some((latest.object.as_ref()?, latest.modified_ms)));
+            let summary = latest.map(|(object, modified_ms)| ObjectSummary {
+                key: key.to_owned(),
+                size: object.size,
+                etag: object.etag.clone(),
+                modified_ms,
+            });
+            Vec::from_iter(summary)
+        };
+        let kind = Kind { field: Field::Objects, of_term: Some(decode_summary), of_head };
+        self.list(bucket.id, request, &kind, Vec::new()).await
+    }
+
+    /// Lists all versions and delete markers, newest first within a key. With `after_version`, the page begins with the
+    /// older versions of the key [`ListRequest::after`].
+    ///
+    /// # Errors
+    /// As [`Store::list_objects`].
+    pub async fn list_versions(
+        &self,
+        bucket: &Bucket,
+        request: &ListRequest,
+        after_version: Option<VersionId>,
+    ) -> Result<Listing<VersionSummary>, Error> {
+        let mut first = Vec::new();
+        if let Some(id) = after_version
+            && let Some(head) = self.head_of_marker(bucket, request).await?
+        {
+            // A null version that was deleted meanwhile has no known place, so the key's versions are listed again.
+            let serial = match id {
+                VersionId::Unique(serial) => Some(serial),
+                VersionId::Null => head.version(Some(id)).map(|version| version.serial),
+            };
+            let listed = head
+                .versions
+                .partition_point(|version| serial.is_some_and(|serial| version.serial >= serial));
+            first = version_summaries(&request.after, &head).split_off(listed);
+        }
+        let kind = Kind { field: Field::Objects, of_term: None, of_head: version_summaries };
+        self.list(bucket.id, request, &kind, first).await
+    }
+
+    /// Lists the open multipart uploads with their keys, oldest first within a key. With `after_upload`, the page begins
+    /// with the later uploads of the key [`ListRequest::after`].
+    ///
+    /// # Errors
+    /// As [`Store::list_objects`].
+    pub async fn list_uploads(
+        &self,
+        bucket: &Bucket,
+        request: &ListRequest,
+        after_upload: Option<UploadId>,
+    ) -> Result<Listing<(String, Upload)>, Error> {
+        let mut first = Vec::new();
+        if let Some(id) = after_upload
+            && let Some(head) = self.head_of_marker(bucket, request).await?
+        {
+            first = multipart_uploads(&request.after, &head);
+            first.retain(|(_, upload)| upload.id > id);
+        }
+        self.list(
+            bucket.id,
+            request,
+            &Kind { field: Field::Uploads, of_term: None, of_head: multipart_uploads },
+            first,
+        )
+        .await
+    }
+
+    /// Lists the keys that have versions, including those whose latest is a delete marker.
+    ///
+    /// # Errors
+    /// As [`Store::list_objects`].
+    pub async fn list_keys(&self, bucket: &Bucket, request: &ListRequest) -> Result<Listing<String>, Error> {
+        self.list_heads(bucket.id, Field::Objects, request).await
+    }
+
+    /// Lists the keys that have an entry in [`Field::Objects`] or [`Field::Uploads`].
+    pub(crate) async fn list_heads(
+        &self,
+        bucket: u64,
+        field: Field,
+        request: &ListRequest,
+    ) -> Result<Listing<String>, Error> {
+        let of_head: fn(&str, &Head) -> Vec<String> = match field {
+            Field::Uploads => {
+                |key, head| Vec::from_iter(multipart_uploads(key, head).pop().map(|(key, _)| key))
+            }
+            _ => |key, head| Vec::from_iter(head.version(None).map(|_| key.to_owned())),
+        };
+        self.list(
+            bucket,
+            request,
+            &Kind { field, of_term: Some(|key, _| Some(key.to_owned())), of_head },
+            Vec::new(),
+        )
+        .await
+    }
+
+    /// Reads the head of the key at which the previous page ended, if that key is listed on its own.
+    async fn head_of_marker(&self, bucket: &Bucket, request: &ListRequest) -> Result<Option<Head>, Error> {
+        let is_listed =
+            request.after.starts_with(&request.prefix) && request.common_prefix(&request.after).is_none();
+        match HeadKey::new(bucket.id, &request.after) {
+            Ok(key) if is_listed => self.read_head(&key).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns a page that begins with `first`, the remaining items of the key [`ListRequest::after`].
+    async fn list<T: Send>(
+        &self,
+        bucket: u64,
+        request: &ListRequest,
+        kind: &Kind<T>,
+        first: Vec<T>,
+    ) -> Result<Listing<T>, Error> {
+        let mut page = Page::new(request.limit.min(LIMIT_MAX));
+        if page.room == 0 || !page.push_items(&request.after, first) {
+            return Ok(page.listing);
+        }
+        let prefix = listing_prefix(bucket, &request.prefix);
+        let mut query =
+            IndexQuery { field: kind.field.name(), to: successor(&prefix), ..IndexQuery::default() };
+        let mut from = match request.after.is_empty() {
+            true => Some(prefix.into()),
+            false => start_after(bucket, &request.after, request.common_prefix(&request.after))
+                .map(|from| from.max(prefix.into())),
+        };
+        let entries_max = if kind.of_term.is_some() { LIMIT_MAX + ENTRIES_MIN } else { HEADS_PER_QUERY };
+        query.limit = (page.room + ENTRIES_MIN).min(entries_max);
+        while let Some(start) = from.take().filter(|start| query.to.as_ref().is_none_or(|to| start < to)) {
+            query.from = start;
+            let found = self.heads()?.query_candidates(&query).await?;
+            let keys = self.keys_of(found.candidates)?;
+            let last = keys.last().map(|(key, _)| key.key().to_owned());
+            let steps = plan(request, kind, keys);
+            let useful = steps.len();
+            let mut resolved = stream::iter(steps)
+                .map(|step| self.resolve(request, kind, step))
+                .buffered(READS_AT_ONCE)
+                .boxed();
+            while let Some(step) = resolved.try_next().await? {
+                let has_room = match step {
+                    Step::Items(key, items) => page.push_items(&key, items),
+                    Step::Prefix(prefix) => page.push_prefix(prefix),
+                    Step::Read(_) => true,
+                };
+                if !has_room {
+                    return Ok(page.listing);
+                }
+            }
+            let Some(last) = last.filter(|_| found.more) else { break };
+            let listed = request
+                .common_prefix(&last)
+                .filter(|prefix| page.listing.prefixes.last().is_some_and(|last| last == prefix));
+            from = start_after(bucket, &last, listed);
+            // Most entries under a common prefix are wasted, so the query shrinks to what the last one has used.
+            let wanted = if listed.is_some() { 2 * useful } else { 2 * query.limit };
+            query.limit = wanted.clamp(ENTRIES_MIN, entries_max);
+        }
+        Ok(page.listing)
+    }
+
+    /// Returns each key once, with the rest of its term if the replicas agree on that.
+    fn keys_of(&self, candidates: Vec<Candidate>) -> Result<Vec<(HeadKey, Option<Bytes>)>, Error> {
+        let mut keys: Vec<(HeadKey, Option<Bytes>)> = Vec::with_capacity(candidates.len());
+        for Candidate { entry, is_disputed, .. } in candidates {
+            let (key, rest) = key_of_term(&entry.key, &entry.term).ok_or_else(malformed_entry)?;
+            match keys.last_mut() {
+                _ if is_disputed && self.breaks(Mutant::DropDisputedEntries) => {}
+                Some((last, agreed)) if *last == key => *agreed = None,
+                _ => keys.push((key, Some(rest).filter(|_| !is_disputed))),
+            }
+        }
+        Ok(keys)
+    }
+
+    async fn resolve<T>(
+        &self,
+        request: &ListRequest,
+        kind: &Kind<T>,
+        step: Step<T>,
+    ) -> Result<Step<T>, Error> {
+        let Step::Read(key) = step else { return Ok(step) };
+        let items = (kind.of_head)(key.key(), &self.read_head(&key).await?);
+        Ok(match request.common_prefix(key.key()) {
+            Some(prefix) if !items.is_empty() => Step::Prefix(prefix.to_owned()),
+            _ => Step::Items(key.key().to_owned(), items),
+        })
+    }
+}
+
+/// Decides which keys the index answers for, which need a read of their head, and which a common prefix covers.
+fn plan<T>(request: &ListRequest, kind: &Kind<T>, keys: Vec<(HeadKey, Option<Bytes>)>) -> Vec<Step<T>> {
+    let mut steps = Vec::with_capacity(keys.len());
+    for (key, agreed) in keys {
+        let prefix = request.common_prefix(key.key());
+        if matches!(steps.last(), Some(Step::Prefix(last)) if Some(last.as_str()) == prefix) {
+            continue;
+        }
+        let item = agreed.as_ref().zip(kind.of_term).map(|(rest, of_term)| of_term(key.key(), rest));
+        steps.push(match (item, prefix) {
+            (Some(None), _) => continue,
+            (_, Some(prefix)) if agreed.is_some() => Step::Prefix(prefix.to_owned()),
+            (Some(Some(item)), _) => Step::Items(key.key().to_owned(), vec![item]),
+            (None, _) => Step::Read(key),
+        });
+    }
+    steps
+}
+
+impl ListRequest {
+    /// Returns the common prefix under which a key is listed, if any.
+    fn common_prefix<'a>(&self, key: &'a str) -> Option<&'a str> {
+        let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
+        Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
+    }
+}
+
+/// A listing that is being filled.
+struct Page<T> {
+    listing: Listing<T>,
+    room: usize,
+    /// The last key or common prefix.
+    last: String,
+}
+
+impl<T> Page<T> {
+    fn new(room: usize) -> Self {
+        Self {
+            listing: Listing { items: Vec::new(), prefixes: Vec::new(), next: None },
+            room,
+            last: String::new(),
+        }
+    }
+
+    /// Takes the room for one entry, or marks the page as truncated.
+    fn admit(&mut self, name: &str) -> bool {
+        if self.room == 0 {
+            self.listing.next = Some(std::mem::take(&mut self.last));
+            return false;
+        }
+        self.room -= 1;
+        name.clone_into(&mut self.last);
+        true
+    }
+
+    fn push_items(&mut self, key: &str, items: Vec<T>) -> bool {
+        for item in items {
+            if !self.admit(key) {
+                return false;
+            }
+            self.listing.items.push(item);
+        }
+        true
+    }
+
+    fn push_prefix(&mut self, prefix: String) -> bool {
+        if self.listing.prefixes.last() == Some(&prefix) {
+            return true;
+        }
+        let has_room = self.admit(&prefix);
+        self.listing.prefixes.extend(has_room.then_some(prefix));
+        has_room
+    }
+}
+
+/// Returns the first term after those of a key or, if given, after all terms of its common prefix.
+fn start_after(bucket: u64, key: &str, common_prefix: Option<&str>) -> Option<Bytes> {
+    match common_prefix {
+        Some(prefix) => successor(&listing_prefix(bucket, prefix)),
+        None => Some([listing_prefix(bucket, key), vec![1]].concat().into()),
+    }
+}
+
+/// Returns the first byte string after all that start with `prefix`, if there is one.
+pub(crate) fn successor(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
+}
+
+fn version_summaries(key: &str, head: &Head) -> Vec<VersionSummary> {
+    let summaries = head.versions.iter().enumerate().map(|(at, version)| VersionSummary {
+        key: key.to_owned(),
+        id: version.id(),
+        is_latest: at == 0,
+        modified_ms: version.modified_ms,
+        object: version.object.as_ref().map(|object| (object.size, object.etag.clone())),
+    });
+    summaries.collect()
+}
+
+fn multipart_uploads(key: &str, head: &Head) -> Vec<(String, Upload)> {
+    let multipart = head.uploads.iter().filter(|upload| upload.is_multipart);
+    let mut uploads: Vec<_> = multipart.map(|upload| (key.to_owned(), upload.clone())).collect();
+    uploads.sort_by_key(|(_, upload)| upload.id);
+    uploads
+}

@@ -1,0 +1,16 @@
+//! Mutation testing: switches that each break one rule of docs/s3-internals.md, to show that the tests detect it.
+
+/// A deliberate violation of a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mutant {
+    /// A put does not read its bucket again after its commit.
+    SkipBucketRecheck,
+    /// A change of a bucket is acknowledged while other nodes may still have the old value cached.
+    SkipCacheExpiry,
+    /// The collector deletes all pieces of an upload that a garbage entry names.
+    TrustGarbageEntry,
+    /// The sweep deletes the pieces of uploads that are still open.
+    SweepOpenUploads,
+    /// A listing leaves out the index entries on which the replicas disagree.
+    DropDisputedEntries,
+}

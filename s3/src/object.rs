@@ -1,0 +1,215 @@
+//! The stored forms of versions, objects and uploads.
+
+use rondel_core::wire;
+use std::{fmt, str::FromStr};
+
+/// The id of a version, as clients see it: `null`, or 32 hexadecimal digits.
+#[wire(released = none)]
+#[derive(Copy, PartialEq, Eq)]
+pub enum VersionId {
+    /// The version that is written while versioning is off or suspended.
+    Null,
+    /// A version that was written while versioning was enabled.
+    Unique(u128),
+}
+
+/// The id of an upload: 32 hexadecimal digits. Ids sort by the time at which their uploads began.
+#[wire(released = none)]
+#[derive(Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UploadId(pub(crate) u128);
+
+impl fmt::Display for VersionId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Null => out.write_str("null"),
+            Self::Unique(id) => write!(out, "{id:032x}"),
+        }
+    }
+}
+
+impl FromStr for VersionId {
+    type Err = hex::FromHexError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "null" { Ok(Self::Null) } else { parse_id(text).map(Self::Unique) }
+    }
+}
+
+impl fmt::Display for UploadId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for UploadId {
+    type Err = hex::FromHexError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        parse_id(text).map(Self)
+    }
+}
+
+fn parse_id(text: &str) -> Result<u128, hex::FromHexError> {
+    hex::FromHex::from_hex(text).map(u128::from_be_bytes)
+}
+
+/// A version of a key: an object, or a delete marker.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub struct Version {
+    /// Orders the versions of a key: a hybrid logical clock in the upper half, and random bits in the lower.
+    pub(crate) serial: u128,
+    pub(crate) is_null: bool,
+    /// See [`WriteOptions::request`](crate::WriteOptions::request).
+    pub(crate) request: Option<u64>,
+    /// The time of the write, in Unix milliseconds.
+    pub modified_ms: u64,
+    /// The object, or `None` for a delete marker.
+    pub object: Option<Object>,
+}
+
+impl Version {
+    /// Returns the version's id.
+    #[must_use]
+    pub fn id(&self) -> VersionId {
+        if self.is_null { VersionId::Null } else { VersionId::Unique(self.serial) }
+    }
+
+    /// Returns a number that identifies this write among all writes of its key. Unlike the id, it also tells null
+    /// versions apart. Data never changes under one serial; tags and the public flag may.
+    #[must_use]
+    pub fn serial(&self) -> u128 {
+        self.serial
+    }
+
+    /// Returns the upload whose chunks hold the version's data.
+    pub(crate) fn upload(&self) -> Option<UploadId> {
+        self.object.as_ref()?.content.upload()
+    }
+}
+
+/// An object: its metadata, and the location of its data.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub struct Object {
+    /// The size in bytes.
+    pub size: u64,
+    /// The ETag, without quotes.
+    pub etag: String,
+    /// The number of parts, or 0 unless a multipart upload has created the object.
+    pub parts: u16,
+    /// The metadata.
+    pub attributes: Attributes,
+    pub(crate) content: Content,
+}
+
+/// The metadata that a client stores with an object.
+#[wire(released = none)]
+#[derive(PartialEq, Eq, Default)]
+pub struct Attributes {
+    /// Response headers by lower-case name, such as `content-type` and `x-amz-meta-colour`.
+    pub headers: Vec<(String, String)>,
+    /// The tags.
+    pub tags: Vec<(String, String)>,
+    /// The checksum. In an open upload, its value is empty.
+    pub checksum: Option<Checksum>,
+    /// Whether anonymous clients may read the object.
+    pub is_public: bool,
+}
+
+/// A checksum that the client has asked for. This crate stores it, and its caller verifies it.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub struct Checksum {
+    /// S3's name of the algorithm, such as `CRC32`.
+    pub algorithm: String,
+    /// The value, as S3 sends it.
+    pub value: String,
+    /// Whether it is a checksum of the parts' checksums, as opposed to one of the data.
+    pub is_composite: bool,
+}
+
+/// Where an object's data is.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub(crate) enum Content {
+    /// In the head.
+    Inline(Vec<u8>),
+    /// In these pieces, in order.
+    Pieces(UploadId, Vec<Piece>),
+    /// In the pieces that this piece lists, as an encoded `Vec<Piece>`.
+    Manifest(UploadId, Piece),
+}
+
+impl Content {
+    pub(crate) fn upload(&self) -> Option<UploadId> {
+        match self {
+            Self::Inline(_) => None,
+            Self::Pieces(upload, _) | Self::Manifest(upload, _) => Some(*upload),
+        }
+    }
+}
+
+/// The data of one request, in chunks that never change.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub(crate) struct Piece {
+    pub(crate) id: u64,
+    /// The size of each chunk but the last.
+    pub(crate) chunk_bytes: u32,
+    pub(crate) part: ObjectPart,
+}
+
+/// A part of a completed object.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub struct ObjectPart {
+    /// The part number, or 0 for the only piece of a plain put.
+    pub number: u16,
+    /// The size in bytes.
+    pub size: u64,
+    /// The part's checksum, in the algorithm of its upload.
+    pub checksum: Option<String>,
+}
+
+/// An open upload.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub struct Upload {
+    /// The id.
+    pub id: UploadId,
+    /// When the upload began, in Unix milliseconds.
+    pub started_ms: u64,
+    /// The metadata of the future object.
+    pub attributes: Attributes,
+    /// Otherwise the upload is a plain put, which clients can't see.
+    pub(crate) is_multipart: bool,
+    /// The number of part uploads that have begun.
+    pub(crate) parts_begun: u64,
+}
+
+/// A completely written part of an open upload.
+#[wire(released = none)]
+#[derive(PartialEq, Eq)]
+pub struct Part {
+    pub(crate) piece: Piece,
+    /// Of two parts with one number, the one with the greater sequence number counts.
+    pub(crate) sequence: u64,
+    pub(crate) md5: [u8; 16],
+    /// When the part was written, in Unix milliseconds.
+    pub modified_ms: u64,
+}
+
+impl Part {
+    /// Returns the part's number, size and checksum.
+    #[must_use]
+    pub fn info(&self) -> &ObjectPart {
+        &self.piece.part
+    }
+
+    /// Returns the ETag, without quotes.
+    #[must_use]
+    pub fn etag(&self) -> String {
+        hex::encode(self.md5)
+    }
+}

@@ -1,0 +1,243 @@
+//! Streams the data of objects, in bounded memory.
+
+use crate::{
+    Bucket, Error, ObjectPart, Store, UploadId, Version,
+    chunk::ChunkKey,
+    head::HeadKey,
+    object::{Content, Piece},
+};
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use rondel_core::proto::Msg;
+use std::{collections::VecDeque, iter::Peekable, ops::Range};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+/// The number of chunks that one download reads ahead, if memory is free.
+const READS_AT_ONCE: usize = 4;
+
+/// The data of an object. An error is its last item.
+pub type Download = BoxStream<'static, Result<Bytes, Error>>;
+
+/// The bytes that a download needs of one chunk.
+struct Extent {
+    at: ChunkKey,
+    len: usize,
+    wanted: Range<usize>,
+}
+
+/// Data that counts against the memory budget until the last reference to it is dropped.
+struct Reserved {
+    bytes: Bytes,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Store {
+    /// Streams a range of a version's bytes to a client. The first chunk has been read when this returns.
+    ///
+    /// The buffers count against [`Config::memory_bytes`](crate::Config::memory_bytes) until they are dropped, so the
+    /// caller must not collect them, or pass them to a write. [`Store::read_unmetered`] is for that.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchKey`] for a delete marker, [`Error::Replaced`], [`Error::MissingData`].
+    pub async fn read(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: &Version,
+        range: Range<u64>,
+    ) -> Result<Download, Error> {
+        let mut download = self.download(HeadKey::new(bucket.id, key)?, version, range, true).await?;
+        Ok(match download.try_next().await? {
+            Some(first) => stream::iter([Ok(first)]).chain(download).boxed(),
+            None => stream::empty().boxed(),
+        })
+    }
+
+    /// As [`Store::read`], but one chunk at a time and outside the memory budget: for copies and backups.
+    ///
+    /// # Errors
+    /// As [`Store::read`].
+    pub async fn read_unmetered(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: &Version,
+        range: Range<u64>,
+    ) -> Result<Download, Error> {
+        self.download(HeadKey::new(bucket.id, key)?, version, range, false).await
+    }
+
+    /// Returns the parts of an object, which are none unless a multipart upload has created it.
+    ///
+    /// # Errors
+    /// As [`Store::read`].
+    pub async fn object_parts(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: &Version,
+    ) -> Result<Vec<ObjectPart>, Error> {
+        match &version.object {
+            Some(object) if object.parts > 0 => {
+                let pieces = self.pieces(&HeadKey::new(bucket.id, key)?, &object.content).await?;
+                Ok(pieces.into_iter().map(|piece| piece.part).collect())
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the pieces that hold an object's data.
+    pub(crate) async fn pieces(&self, head: &HeadKey, content: &Content) -> Result<Vec<Piece>, Error> {
+        let (upload, manifest) = match content {
+            Content::Inline(_) => return Ok(Vec::new()),
+            Content::Pieces(_, pieces) => return Ok(pieces.clone()),
+            Content::Manifest(upload, manifest) => (*upload, manifest.clone()),
+        };
+        let mut encoded = Vec::new();
+        for extent in extents(head.bucket(), upload, vec![manifest], 0..u64::MAX) {
+            encoded.extend(self.read_extent(head, extent).await?);
+        }
+        let pieces = Msg::<Vec<Piece>>::from_bytes(encoded.into());
+        Ok(pieces.map_err(|_| Error::MissingData("its list of parts is corrupt".into()))?.to_owned())
+    }
+
+    async fn download(
+        &self,
+        head: HeadKey,
+        version: &Version,
+        range: Range<u64>,
+        is_metered: bool,
+    ) -> Result<Download, Error> {
+        let object = version.object.as_ref().ok_or(Error::NoSuchKey)?;
+        let outside = || Error::Invalid("the range is outside the object".into());
+        if range.start > range.end || range.end > object.size {
+            return Err(outside());
+        }
+        let upload = match &object.content {
+            Content::Inline(bytes) => {
+                let wanted = bytes.get(clamp(range.start)..clamp(range.end)).ok_or_else(outside)?;
+                return Ok(stream::iter([Ok(Bytes::copy_from_slice(wanted))]).boxed());
+            }
+            Content::Pieces(upload, _) | Content::Manifest(upload, _) => *upload,
+        };
+        let extents =
+            extents(head.bucket(), upload, self.pieces(&head, &object.content).await?, range).peekable();
+        let reader = Reader { store: self.clone(), head, extents, reads: VecDeque::new(), is_metered };
+        Ok(stream::try_unfold(reader, Reader::next).boxed())
+    }
+
+    async fn read_extent(&self, head: &HeadKey, Extent { at, len, wanted }: Extent) -> Result<Bytes, Error> {
+        if let Some(bytes) = self.read_chunk(at).await?.filter(|bytes| bytes.len() == len) {
+            return Ok(bytes.slice(wanted));
+        }
+        if self.read_head(head).await?.version_of_upload(at.upload).is_none() {
+            return Err(Error::Replaced);
+        }
+        // A read can end without the chunk while its replicas are unreachable. An index query is exact, or fails.
+        if self.is_chunk_listed(at).await? {
+            let retried = self.read_chunk(at).await?.filter(|bytes| bytes.len() == len);
+            let unavailable = || Error::Unavailable("no replica of a chunk is reachable".into());
+            return retried.map(|bytes| bytes.slice(wanted)).ok_or_else(unavailable);
+        }
+        if self.read_head(head).await?.version_of_upload(at.upload).is_none() {
+            return Err(Error::Replaced);
+        }
+        self.note_missing_chunk(head);
+        Err(Error::MissingData(format!("no replica has chunk {} of piece {:016x}", at.index, at.piece)))
+    }
+
+    async fn is_chunk_listed(&self, at: ChunkKey) -> Result<bool, Error> {
+        let mut after = None;
+        loop {
+            let mut page = self.list_chunks(Some((at.bucket, at.upload)), after).await?;
+            let is_listed =
+                page.entries.iter().any(|entry| ChunkKey::of_entry(entry).is_ok_and(|(key, _)| key == at));
+            if is_listed || !page.more {
+                return Ok(is_listed);
+            }
+            after = page.entries.pop();
+        }
+    }
+}
+
+/// The state of a download.
+struct Reader<I: Iterator<Item = Extent>> {
+    store: Store,
+    head: HeadKey,
+    extents: Peekable<I>,
+    reads: VecDeque<oneshot::Receiver<Result<Bytes, Error>>>,
+    is_metered: bool,
+}
+
+impl<I: Iterator<Item = Extent>> Reader<I> {
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
+        if !self.is_metered {
+            let Some(extent) = self.extents.next() else { return Ok(None) };
+            return Ok(Some((self.store.read_extent(&self.head, extent).await?, self)));
+        }
+        while self.reads.len() < READS_AT_ONCE
+            && let Some(len) = self.extents.peek().map(|extent| extent.len)
+        {
+            // Waiting for memory while holding some could deadlock.
+            let memory = match self.reads.is_empty() {
+                true => Some(self.store.reserve_chunk(len).await),
+                false => self.store.try_reserve_chunk(len),
+            };
+            let Some((memory, extent)) = memory.and_then(|memory| Some((memory, self.extents.next()?)))
+            else {
+                break;
+            };
+            self.begin(extent, memory);
+        }
+        let Some(read) = self.reads.pop_front() else { return Ok(None) };
+        let bytes = read.await.map_err(|_| Error::Unavailable("the node is stopping".into()))??;
+        Ok(Some((bytes, self)))
+    }
+
+    fn begin(&mut self, extent: Extent, mut memory: OwnedSemaphorePermit) {
+        let (store, head, (done, read)) = (self.store.clone(), self.head.clone(), oneshot::channel());
+        self.store.env().spawn("s3-read", async move {
+            let kib = extent.len.div_ceil(1_024);
+            let bytes = store.read_extent(&head, extent).await;
+            // Only the chunk itself waits for the client, so the rest of the reservation is released.
+            let _memory = memory.split(kib).unwrap_or(memory);
+            let _ = done.send(bytes.map(|bytes| Bytes::from_owner(Reserved { bytes, _memory })));
+        });
+        self.reads.push_back(read);
+    }
+}
+
+/// Maps a range of the concatenated pieces to their chunks.
+fn extents(
+    bucket: u64,
+    upload: UploadId,
+    pieces: Vec<Piece>,
+    range: Range<u64>,
+) -> impl Iterator<Item = Extent> + Send {
+    let mut offset = 0;
+    pieces.into_iter().flat_map(move |piece| {
+        let within = |at: u64| at.saturating_sub(offset).min(piece.part.size);
+        let (start, end, step) = (within(range.start), within(range.end), u64::from(piece.chunk_bytes));
+        offset += piece.part.size;
+        let chunks = if start < end { start / step..end.div_ceil(step) } else { 0..0 };
+        chunks.map(move |chunk| {
+            let index = u32::try_from(chunk).unwrap_or(u32::MAX);
+            let (base, len) = (chunk * step, piece.chunk_len(index));
+            let wanted = clamp(start.saturating_sub(base))..clamp(end - base).min(len);
+            Extent { at: ChunkKey { bucket, upload, piece: piece.id, index }, len, wanted }
+        })
+    })
+}
+
+fn clamp(offset: u64) -> usize {
+    usize::try_from(offset).unwrap_or(usize::MAX)
+}

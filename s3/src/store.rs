@@ -1,0 +1,211 @@
+//! The handle to a cluster's object storage, and its configuration.
+
+use crate::{
+    Bucket, Error, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head, metrics::Metrics, mutant::Mutant,
+};
+use metrics::{NoopRecorder, Recorder};
+use rondel_core::{
+    Cluster,
+    env::Env,
+    node::{Builder, ChangeError, Properties},
+    register::Registers,
+    request::{Service, Total},
+    sequence::PropertySet,
+};
+use std::{fmt, sync::Arc, time::Duration};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The maximum length of a key, in bytes.
+pub const KEY_BYTES_MAX: usize = 1_024;
+/// The maximum size of a put, a copy or a part.
+pub const PUT_BYTES_MAX: u64 = 5 << 30;
+/// The maximum size of an object.
+pub const OBJECT_BYTES_MAX: u64 = 5 << 40;
+
+/// The service of the property set that enables S3. The set's `n_val` is the replication factor.
+const PROPERTIES: &str = "s3";
+const ENABLED: &str = "enabled";
+const REPLICAS: u8 = 3;
+/// The timeout of each request to other nodes.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many copies of a chunk the node that serves the client holds at most: its buffer, messages and row.
+const COPIES_IN_MEMORY: usize = 4;
+
+/// Adds the services of object storage to a node. They are idle until [`Store::enable`] is called.
+#[must_use]
+pub fn add_services(builder: Builder) -> Builder {
+    builder.register::<Bucket>().register::<Head>().service::<ChunkVnode>(())
+}
+
+/// The settings of one node. Nodes of a cluster may differ in all of them.
+#[derive(Clone)]
+pub struct Config {
+    /// The memory for the data of uploads and downloads. Further requests wait.
+    pub memory_bytes: usize,
+    /// How long the data of replaced and deleted objects is kept, so that running downloads can finish.
+    pub keep_replaced: Duration,
+    /// The size of new chunks.
+    pub chunk_bytes: u32,
+    /// The size up to which an object is stored in its head. In a versioned bucket it is a 64th of this.
+    pub inline_bytes: u64,
+    /// The minimum size of all parts but the last.
+    pub part_bytes_min: u64,
+    /// The recorder of the metrics.
+    pub recorder: Arc<dyn Recorder + Send + Sync>,
+    #[doc(hidden)]
+    pub mutant: Option<Mutant>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            memory_bytes: 256 << 20,
+            keep_replaced: Duration::from_secs(3_600),
+            chunk_bytes: 1 << 20,
+            inline_bytes: 64 << 10,
+            part_bytes_min: 5 << 20,
+            recorder: Arc::new(NoopRecorder),
+            mutant: None,
+        }
+    }
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Config").field("memory_bytes", &self.memory_bytes).finish_non_exhaustive()
+    }
+}
+
+/// A node's handle to the cluster's buckets and objects. Cheap to clone.
+///
+/// Operations on one key are linearizable, and need a majority of the key's replicas.
+#[derive(Clone)]
+pub struct Store(pub(crate) Arc<Shared>);
+
+pub(crate) struct Shared {
+    pub(crate) cluster: Cluster,
+    pub(crate) config: Config,
+    pub(crate) chunks: Service<ChunkVnode>,
+    pub(crate) bucket_cache: BucketCache,
+    pub(crate) gc: gc::State,
+    pub(crate) metrics: Metrics,
+    properties: Properties,
+    /// One permit for each KiB of [`Config::memory_bytes`].
+    memory: Arc<Semaphore>,
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Store").field("replicas", &self.replicas().ok()).finish_non_exhaustive()
+    }
+}
+
+impl Store {
+    /// Returns the node's handle, and starts garbage collection. Call it once per node.
+    ///
+    /// # Panics
+    /// If the node was built without [`add_services`].
+    #[must_use]
+    pub fn start(cluster: &Cluster, config: Config) -> Self {
+        let store = Self(Arc::new(Shared {
+            cluster: cluster.clone(),
+            chunks: cluster.service(),
+            bucket_cache: BucketCache::default(),
+            gc: gc::State::default(),
+            metrics: Metrics::new(&*config.recorder),
+            properties: cluster.properties_of(PROPERTIES),
+            memory: Arc::new(Semaphore::new(kib(config.memory_bytes) as usize)),
+            config,
+        }));
+        gc::start(&store, cluster.properties_of(PROPERTIES));
+        store
+    }
+
+    /// Enables S3 in the cluster, with three replicas or as many as the cluster has. This can't be undone.
+    ///
+    /// # Errors
+    /// As [`Cluster::enable_registers`].
+    pub async fn enable(&self) -> Result<(), ChangeError> {
+        if self.is_enabled() {
+            return Ok(());
+        }
+        let replicas = self.0.cluster.replicas();
+        let n = replicas.ok_or_else(|| ChangeError::Refused("this node is not ready".into()))?.min(REPLICAS);
+        self.0.cluster.enable_registers(n).await?;
+        let set = |held: Option<&PropertySet>| {
+            Ok(Some(held.cloned().unwrap_or_else(|| PropertySet::new(n, b"{}".to_vec()))))
+        };
+        self.0.properties.change(ENABLED, set).await
+    }
+
+    /// Returns whether this node knows that S3 is enabled.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.replicas().is_ok()
+    }
+
+    /// Returns the replication factor of all S3 data.
+    ///
+    /// # Errors
+    /// [`Error::NotEnabled`].
+    pub fn replicas(&self) -> Result<u8, Error> {
+        self.0.properties.current().get(ENABLED).map(|set| set.n_val).ok_or(Error::NotEnabled)
+    }
+
+    /// Returns the number of keys and the stored bytes of each bucket, by [id](Bucket::id). Replicas count once. Versions,
+    /// open uploads and uncollected garbage count too, and the latest writes may be missing.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if no member has counted its rows yet.
+    pub async fn usage(&self, buckets: &[u64]) -> Result<Vec<Total>, Error> {
+        let prefixes: Vec<Vec<u8>> = buckets.iter().map(|id| id.to_be_bytes().to_vec()).collect();
+        let heads = self.heads()?.totals(&prefixes).await?;
+        let chunks = self.0.chunks.totals(&prefixes).await?;
+        let sum = |(heads, chunks): (Total, Total)| Total { bytes: heads.bytes + chunks.bytes, ..heads };
+        Ok(heads.into_iter().zip(chunks).map(sum).collect())
+    }
+
+    /// Waits until `bytes` of [`Config::memory_bytes`] are free, and holds them until the result is dropped. Requests
+    /// for more than the whole budget get all of it.
+    ///
+    /// Don't wait for another reservation, or call another method with a body, while holding one: that can deadlock.
+    pub async fn reserve_memory(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let permits = self.0.memory.clone().acquire_many_owned(self.permits(bytes));
+        permits.await.expect("the semaphore is never closed")
+    }
+
+    /// Reserves the memory that a chunk of this size takes while it is written or read.
+    pub(crate) async fn reserve_chunk(&self, bytes: usize) -> OwnedSemaphorePermit {
+        self.reserve_memory(bytes * COPIES_IN_MEMORY).await
+    }
+
+    /// As [`Store::reserve_chunk`], if the memory is free now.
+    pub(crate) fn try_reserve_chunk(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.0.memory.clone().try_acquire_many_owned(self.permits(bytes * COPIES_IN_MEMORY)).ok()
+    }
+
+    fn permits(&self, bytes: usize) -> u32 {
+        kib(bytes.min(self.0.config.memory_bytes))
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        self.0.cluster.env()
+    }
+
+    pub(crate) fn heads(&self) -> Result<Registers<Head>, Error> {
+        Ok(self.0.cluster.registers().n(self.replicas()?).timeout(REQUEST_TIMEOUT))
+    }
+
+    pub(crate) fn bucket_registers(&self) -> Result<Registers<Bucket>, Error> {
+        Ok(self.0.cluster.registers().n(self.replicas()?).timeout(REQUEST_TIMEOUT))
+    }
+
+    pub(crate) fn breaks(&self, rule: Mutant) -> bool {
+        self.0.config.mutant == Some(rule)
+    }
+}
+
+/// Converts bytes to permits. The upper bound is within a semaphore's on every platform.
+fn kib(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(1_024)).unwrap_or(u32::MAX).clamp(1, u32::MAX >> 4)
+}

@@ -1,0 +1,199 @@
+//! Streams request bodies into pieces, in bounded memory.
+
+use crate::{
+    Attributes, Conditions, Error, ObjectPart, Store, UploadId,
+    chunk::{Chunk, ChunkKey},
+    head::{Change, HeadKey},
+    object::{Content, Piece},
+};
+use bytes::{Buf as _, Bytes};
+use futures_util::{Stream, StreamExt as _, stream};
+use md5::{Digest as _, Md5};
+use rondel_core::{proto::Wire as _, vnode::BoxError};
+use std::collections::VecDeque;
+use tokio::sync::oneshot;
+
+/// The number of chunks that one request writes at once.
+const WRITES_AT_ONCE: usize = 4;
+/// A longer list of pieces is stored in a piece of its own.
+const PIECES_IN_HEAD_MAX: usize = 16;
+
+/// The body of a write. It is always read to its end, so a last error, such as a wrong signature, fails the write.
+pub trait Body: Stream<Item = Result<Bytes, BoxError>> + Send + Unpin {}
+
+impl<T: Stream<Item = Result<Bytes, BoxError>> + Send + Unpin> Body for T {}
+
+/// Cuts a body into buffers of given sizes, and hashes them.
+pub(crate) struct BodyReader<'a> {
+    body: &'a mut dyn Body,
+    rest: Bytes,
+    md5: Md5,
+}
+
+impl<'a> BodyReader<'a> {
+    pub(crate) fn new(body: &'a mut dyn Body) -> Self {
+        Self { body, rest: Bytes::new(), md5: Md5::new() }
+    }
+
+    pub(crate) async fn read(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+        let mut buffer = Vec::with_capacity(len);
+        while buffer.len() < len {
+            if self.rest.is_empty() {
+                self.rest = self.body.next().await.ok_or(Error::IncompleteBody)?.map_err(Error::Body)?;
+            }
+            let taken = &self.rest[..self.rest.len().min(len - buffer.len())];
+            self.md5.update(taken);
+            buffer.extend_from_slice(taken);
+            self.rest.advance(taken.len());
+        }
+        Ok(buffer)
+    }
+
+    /// Returns the MD5 of the bytes that were read since the last call.
+    pub(crate) fn take_md5(&mut self) -> [u8; 16] {
+        self.md5.finalize_reset().into()
+    }
+
+    /// Checks that the body ends here.
+    pub(crate) async fn finish(&mut self) -> Result<(), Error> {
+        while self.rest.is_empty() {
+            let Some(frame) = self.body.next().await else { return Ok(()) };
+            self.rest = frame.map_err(Error::Body)?;
+        }
+        Err(Error::IncompleteBody)
+    }
+}
+
+/// The open upload of a plain put. Dropping it aborts the upload, which does nothing once it is committed.
+#[derive(Debug)]
+pub(crate) struct PutGuard {
+    store: Store,
+    head: HeadKey,
+    pub(crate) upload: UploadId,
+    is_closed: bool,
+}
+
+impl PutGuard {
+    /// Notes that the head has closed the upload.
+    pub(crate) fn disarm(&mut self) {
+        self.is_closed = true;
+    }
+}
+
+impl Drop for PutGuard {
+    fn drop(&mut self) {
+        if self.is_closed {
+            return;
+        }
+        let (store, head, upload) = (self.store.clone(), self.head.clone(), self.upload);
+        self.store.env().spawn("s3-abort", async move {
+            // After a failure the collector aborts the upload, a day after it began.
+            if let Err(Error::NoSuchUpload) = store.edit_head(&head, Change::Abort(upload)).await {
+                store.collect_late_chunks(&head, upload).await;
+            }
+        });
+    }
+}
+
+impl Store {
+    pub(crate) fn new_upload_id(&self) -> UploadId {
+        UploadId(u128::from(self.env().unix_ms()) << 80 | self.env().random_u128() >> 48)
+    }
+
+    /// Opens the upload of a plain put. No chunk may be written before this has succeeded.
+    pub(crate) async fn open_put(
+        &self,
+        head: &HeadKey,
+        conditions: Conditions,
+        request: Option<u64>,
+    ) -> Result<PutGuard, Error> {
+        let id = self.new_upload_id();
+        let mut guard = PutGuard { store: self.clone(), head: head.clone(), upload: id, is_closed: false };
+        let open =
+            Change::Open { id, attributes: Attributes::default(), conditions: Some(conditions), request };
+        match self.edit_head(head, open).await {
+            Ok(_) => Ok(guard),
+            Err(Error::Unknown) => {
+                Err(Error::Unavailable("the upload could not be opened: try again".into()))
+            }
+            Err(error) => {
+                guard.disarm();
+                Err(error)
+            }
+        }
+    }
+
+    /// Writes the next `part.size` bytes of a body as a new piece of an open upload.
+    pub(crate) async fn write_piece(
+        &self,
+        head: &HeadKey,
+        upload: UploadId,
+        part: ObjectPart,
+        body: &mut BodyReader<'_>,
+    ) -> Result<Piece, Error> {
+        let piece =
+            Piece { id: self.env().random_u64(), chunk_bytes: self.0.config.chunk_bytes.max(1), part };
+        let mut writes = VecDeque::new();
+        let started = async {
+            for index in 0..piece.chunks() {
+                if writes.len() == WRITES_AT_ONCE
+                    && let Some(oldest) = writes.pop_front()
+                {
+                    written(oldest).await?;
+                }
+                let len = piece.chunk_len(index);
+                let memory = self.reserve_chunk(len).await;
+                let chunk = Chunk { key: head.key().to_owned(), bytes: body.read(len).await? };
+                let at = ChunkKey { bucket: head.bucket(), upload, piece: piece.id, index };
+                let (store, (done, write)) = (self.clone(), oneshot::channel());
+                // A task of its own frees the memory even while this request waits for its client.
+                self.env().spawn("s3-chunk", async move {
+                    let _ = done.send(store.write_chunk(at, chunk).await);
+                    drop(memory);
+                });
+                writes.push_back(write);
+            }
+            Ok(())
+        };
+        let mut outcome = started.await;
+        // Wait after a failure too, so that the collector finds every chunk once the upload is aborted.
+        for write in writes {
+            outcome = outcome.and(written(write).await);
+        }
+        outcome.map(|()| piece)
+    }
+
+    /// Returns the content that consists of these pieces of an open upload.
+    pub(crate) async fn content_of(
+        &self,
+        head: &HeadKey,
+        upload: UploadId,
+        pieces: Vec<Piece>,
+    ) -> Result<Content, Error> {
+        if pieces.len() <= PIECES_IN_HEAD_MAX {
+            return Ok(Content::Pieces(upload, pieces));
+        }
+        let encoded = pieces.encode();
+        let part = ObjectPart { number: 0, size: encoded.len() as u64, checksum: None };
+        let mut body = stream::iter([Ok(encoded)]);
+        Ok(Content::Manifest(
+            upload,
+            self.write_piece(head, upload, part, &mut BodyReader::new(&mut body)).await?,
+        ))
+    }
+}
+
+async fn written(write: oneshot::Receiver<Result<(), Error>>) -> Result<(), Error> {
+    write.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".into())))
+}
+
+impl Piece {
+    pub(crate) fn chunks(&self) -> u32 {
+        u32::try_from(self.part.size.div_ceil(self.chunk_bytes.into())).unwrap_or(u32::MAX)
+    }
+
+    pub(crate) fn chunk_len(&self, index: u32) -> usize {
+        let rest = self.part.size - u64::from(index) * u64::from(self.chunk_bytes);
+        u32::try_from(rest).map_or(self.chunk_bytes, |rest| rest.min(self.chunk_bytes)) as usize
+    }
+}
