@@ -21,6 +21,7 @@ pub struct ServiceRegistry {
     cluster: Cluster,
     kv: Client,
     services: Arc<[RegistryEntry]>,
+    s3: Option<rondel_s3::Store>,
 }
 
 /// A service with its position in the registry.
@@ -41,8 +42,8 @@ impl ServiceRegistry {
     pub fn new(cluster: &Cluster, kv: Client) -> Self {
         let (objects, data_types) = (Objects(kv.clone()), DataTypes::new(cluster, kv.buckets().clone()));
         let consistent = ConsistentObjects::of(cluster, &kv);
-        let registry =
-            Self { cluster: cluster.clone(), kv, services: Arc::new([]) }.with(objects).with(data_types);
+        let empty = Self { cluster: cluster.clone(), kv, services: Arc::new([]), s3: None };
+        let registry = empty.with(objects).with(data_types);
         match consistent {
             Some(consistent) => registry.with_rank(KV_RANK, consistent),
             None => registry,
@@ -59,6 +60,19 @@ impl ServiceRegistry {
         let ranks = self.services.iter().map(|registered| usize::from(registered.rank) + 1);
         let rank = u8::try_from(ranks.max().unwrap_or(0)).expect("a node has at most 256 services");
         self.with_rank(rank, service)
+    }
+
+    /// Adds the node's S3 storage, for quotas, usage, backups and the admin API. S3 buckets have no bucket type, so
+    /// Riak's APIs neither list nor read them.
+    #[must_use]
+    pub fn with_s3(self, store: rondel_s3::Store) -> Self {
+        Self { s3: Some(store), ..self }
+    }
+
+    /// Returns the node's S3 storage, or `None` if the node was assembled without it.
+    #[must_use]
+    pub fn s3(&self) -> Option<&rondel_s3::Store> {
+        self.s3.as_ref()
     }
 
     fn with_rank(self, rank: u8, service: impl BucketService) -> Self {
