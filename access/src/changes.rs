@@ -189,7 +189,7 @@ impl Access {
         Ok(ResolvedChange { password, groups: groups.transpose()?, options: &change.options })
     }
 
-    /// Removes a user or a group, with all that was granted to it.
+    /// Removes a user or a group, with its grants and access keys.
     ///
     /// # Errors
     /// [`AccessError`].
@@ -200,6 +200,7 @@ impl Access {
         };
         self.0.properties.change(&role_name(name), to).await?;
         self.forget_revocations(name).await;
+        self.forget_keys(name).await;
         Ok(())
     }
 

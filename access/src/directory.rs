@@ -6,6 +6,7 @@
 use crate::{
     certificates::CertificatePolicy,
     grants::Grants,
+    keys::{self, KeyRecord},
     permission::{On, Permission},
     quotas::{self, Quotas},
     who::{Credential, Session},
@@ -148,7 +149,7 @@ pub(crate) struct Person {
     pub(crate) id: u64,
     pub(crate) password: Option<Arc<str>>,
     /// The grants of the user, its groups and the built-in roles.
-    grants: Grants,
+    pub(crate) grants: Grants,
     /// The sources of the user, its groups and `all`. `None` while the cluster has no source for any role.
     sources: Option<Vec<Source>>,
     pub(crate) certificates: CertificatePolicy,
@@ -207,6 +208,11 @@ impl Person {
         is_proved || self.allows(Proof::Trust, from)
     }
 
+    /// Whether any source of the user contains an address, or the cluster has no sources.
+    pub(crate) fn has_source_for(&self, from: IpAddr) -> bool {
+        self.sources.as_ref().is_none_or(|all| all.iter().any(|source| source.network.contains(&from)))
+    }
+
     /// Whether the cluster has sources, and none applies to the user.
     pub(crate) fn has_no_source(&self) -> bool {
         self.sources.as_ref().is_some_and(Vec::is_empty)
@@ -221,6 +227,8 @@ pub(crate) struct Directory {
     people: FxHashMap<Arc<str>, Person>,
     guest: Grants,
     pub(crate) quotas: Arc<Quotas>,
+    /// Access keys by id, including any that a removed user has left.
+    pub(crate) keys: FxHashMap<String, KeyRecord>,
 }
 
 impl Directory {
@@ -250,7 +258,7 @@ impl Directory {
         let people = roles.iter().filter(|(_, role)| !role.is_group);
         let people = people.map(|(name, role)| (Arc::from(name.as_str()), person(name, role))).collect();
         let (security, quotas) = (security(&source), Arc::new(quotas::read(&source)));
-        Self { security, people, guest, quotas, source }
+        Self { security, people, guest, quotas, keys: keys::read(&source), source }
     }
 
     pub(crate) fn is_of(&self, source: &PropertySets) -> bool {

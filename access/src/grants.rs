@@ -148,6 +148,11 @@ impl Grants {
             }
     }
 
+    /// As [`Grants::allow`], ignoring grants on the bucket's type.
+    pub(crate) fn allow_apart_from_type(&self, permission: Permission, bucket: &Bucket) -> bool {
+        self.everywhere.has(permission) || self.buckets.get(bucket).is_some_and(|it| it.has(permission))
+    }
+
     /// Adds stored grants. Grants only accumulate: there are no deny rules.
     pub(crate) fn add(&mut self, kept: &StoredGrants) {
         for (target, words) in kept {

@@ -11,6 +11,7 @@ mod changes;
 mod demand;
 mod directory;
 mod grants;
+mod keys;
 mod login;
 mod month;
 mod noted;
@@ -26,6 +27,7 @@ pub use changes::{AccessError, Change};
 pub use demand::{Demand, DemandVnode, Demands, Told};
 pub use directory::{Authority, Proof, Role, Security};
 pub use grants::Target;
+pub use keys::{AccessKey, KeyError, S3_TYPE};
 pub use login::LoginAttempt;
 pub use month::{Month, NoMonth};
 pub use noted::WouldRefuse;
@@ -149,7 +151,7 @@ impl Access {
         let person = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => return Ok(()),
             Some(Kind::User(session)) => directory.person_of(session),
-            None => None,
+            Some(Kind::Key(_)) | None => None,
         };
         for &permission in needs {
             let is_granted = match person {
@@ -177,7 +179,7 @@ impl Access {
         let is_known = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => true,
             Some(Kind::User(session)) => directory.person_of(session).is_some(),
-            None => false,
+            Some(Kind::Key(_)) | None => false,
         };
         match self.security_of(&directory) {
             Security::Closed if !is_known => {

@@ -36,6 +36,7 @@ impl Who {
     pub fn name(&self) -> Option<&Arc<str>> {
         match &self.login.as_ref()?.0 {
             Kind::User(session) => Some(&session.name),
+            Kind::Key(holder) => Some(&holder.name),
             Kind::Machine => None,
         }
     }
@@ -57,7 +58,17 @@ pub struct Login(pub(crate) Kind);
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
     User(Arc<Session>),
+    /// A login for one S3 request. Other interfaces treat it as a guest.
+    Key(KeyHolder),
     Machine,
+}
+
+/// The user whose access key has signed a request.
+#[derive(Debug, Clone)]
+pub(crate) struct KeyHolder {
+    pub(crate) name: Arc<str>,
+    /// Distinguishes the user from a later user of the same name.
+    pub(crate) id: u64,
 }
 
 /// How a user has logged in. Every request checks it against the current directory, so revocation reaches open connections.

@@ -9,6 +9,7 @@ use rondel_core::{
 use rondel_kv::{KvVnode, VnodeConfig};
 use std::{net::IpAddr, time::Duration};
 
+mod keys;
 mod revocation;
 
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
