@@ -10,6 +10,7 @@ pub mod audit;
 pub mod backup;
 mod connection_limit;
 mod data_types;
+pub mod gateway;
 mod guard;
 pub mod http;
 pub mod interfaces;

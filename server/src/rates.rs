@@ -174,6 +174,13 @@ impl Rates {
         pace.bytes.take(now, bytes, limit);
     }
 
+    /// Returns how long a stream must pause to keep its user within the bandwidth limit. Half of the burst is left to
+    /// new requests.
+    pub(crate) fn delay(&self, user: &str) -> Duration {
+        let allowed = self.0.env.now() + BURST / 2;
+        self.users().get(user).map_or(Duration::ZERO, |it| it.bytes.over.saturating_duration_since(allowed))
+    }
+
     /// Returns a user's state, creating it if necessary.
     fn pace_of<'a>(&self, users: &'a mut FxHashMap<String, Pace>, user: &str, now: Instant) -> &'a mut Pace {
         if !users.contains_key(user) {

@@ -1,20 +1,25 @@
 //! One HTTP connection: hyper implements the protocol, and this module adds timeouts.
 
-use super::{Http, login::ConnectionIdentity, route};
+use super::{HttpLimits, login::ConnectionIdentity};
 use crate::{
     connection_limit::{SEE_OFF_MAX, see_off},
+    guard::Guard,
     timeouts::TimeoutStream,
 };
+use bytes::Bytes;
+use futures_util::FutureExt as _;
 use hyper::{
+    Request, Response,
+    body::{Body, Incoming},
     rt::{Sleep, Timer},
     server::conn::http1,
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
+use metrics::Counter;
 use rondel_core::env::{BoxFuture, Env, Stream};
 use std::{
-    convert::Infallible,
-    error::Error as _,
+    error::Error,
     io,
     pin::{Pin, pin},
     sync::{Arc, Mutex, PoisonError},
@@ -23,57 +28,76 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Serves a client until either side closes. When `stop` turns true, the current request is the last.
-pub(super) async fn converse(http: Arc<Http>, stream: Stream, mut stop: watch::Receiver<bool>) {
-    let (limits, from) = (http.limits, stream.peer_addr().ok());
-    let line = tokio::select! {
-        biased;
-        met = http.env.timeout(limits.idle, http.guard.tls().meet(stream)) => match met {
-            Ok(Ok(line)) => line,
-            _ => return,
-        },
-        _ = stop.wait_for(|&stop| stop) => return,
-    };
-    let met = ConnectionIdentity {
-        guest: http.guard.guest(&line, from),
-        certificate: line.client_certificate().cloned(),
-    };
-    let mut stream = TimeoutStream::new(line, &http.env, limits.transfer);
-    let service = service_fn(|request| {
-        let (http, met) = (Arc::clone(&http), met.clone());
-        async move { Ok::<_, Infallible>(route::answer(&http, &met, request).await) }
-    });
-    let connection = http1::Builder::new()
-        .timer(Clock(http.env.clone()))
-        .header_read_timeout(limits.idle)
-        .max_headers(limits.header_lines_max)
-        .max_header_size(limits.header_bytes_max)
-        .title_case_headers(true)
-        .half_close(true)
-        .serve_connection(TokioIo::new(&mut stream), service);
-    let stopping = async move {
-        let _ = stop.wait_for(|&stop| stop).await;
-    };
-    let (ended, is_stopping) = {
-        let mut connection = pin!(connection);
-        tokio::select! {
+/// The settings that the connections of one listener share.
+pub(crate) struct Connections {
+    pub(crate) env: Env,
+    pub(crate) guard: Guard,
+    pub(crate) limits: HttpLimits,
+    /// Whether header names are sent in title case, as Riak sends them, or in lower case.
+    pub(crate) has_title_case: bool,
+    /// Connections that ended because the client broke the protocol or timed out.
+    pub(crate) broken: Counter,
+}
+
+impl Connections {
+    /// Serves a client until either side closes. When `stop` turns true, the current request is the last.
+    pub(crate) async fn converse<R, F, B>(
+        self: Arc<Self>,
+        stream: Stream,
+        mut stop: watch::Receiver<bool>,
+        respond: R,
+    ) where
+        R: Fn(ConnectionIdentity, Request<Incoming>) -> F,
+        F: Future<Output = Response<B>>,
+        B: Body<Data = Bytes, Error: Error + Send + Sync> + 'static,
+    {
+        let (limits, from) = (self.limits, stream.peer_addr().ok());
+        let line = tokio::select! {
             biased;
-            ended = connection.as_mut() => (ended, false),
-            () = stopping => {
-                connection.as_mut().graceful_shutdown();
-                (connection.await, true)
+            met = self.env.timeout(limits.idle, self.guard.tls().meet(stream)) => match met {
+                Ok(Ok(line)) => line,
+                _ => return,
+            },
+            _ = stop.wait_for(|&stop| stop) => return,
+        };
+        let met = ConnectionIdentity {
+            guest: self.guard.guest(&line, from),
+            certificate: line.client_certificate().cloned(),
+        };
+        let mut stream = TimeoutStream::new(line, &self.env, limits.transfer);
+        let service = service_fn(move |request| respond(met.clone(), request).never_error());
+        let connection = http1::Builder::new()
+            .timer(Clock(self.env.clone()))
+            .header_read_timeout(limits.idle)
+            .max_headers(limits.header_lines_max)
+            .max_header_size(limits.header_bytes_max)
+            .title_case_headers(self.has_title_case)
+            .half_close(true)
+            .serve_connection(TokioIo::new(&mut stream), service);
+        let stopping = async move {
+            let _ = stop.wait_for(|&stop| stop).await;
+        };
+        let (ended, is_stopping) = {
+            let mut connection = pin!(connection);
+            tokio::select! {
+                biased;
+                ended = connection.as_mut() => (ended, false),
+                () = stopping => {
+                    connection.as_mut().graceful_shutdown();
+                    (connection.await, true)
+                }
             }
+        };
+        // The client may still be sending after a response that closes the connection.
+        if !is_stopping && ended.as_ref().map_or_else(hyper::Error::is_parse, |()| true) {
+            see_off(&self.env, &mut stream.line, SEE_OFF_MAX).await;
         }
-    };
-    // The client may still be sending after a response that closes the connection.
-    if !is_stopping && ended.as_ref().map_or_else(hyper::Error::is_parse, |()| true) {
-        see_off(&http.env, &mut stream.line, SEE_OFF_MAX).await;
-    }
-    if let Err(error) = ended {
-        if is_clients_fault(&error) {
-            http.metrics.connections_broken.increment(1);
+        if let Err(error) = ended {
+            if is_clients_fault(&error) {
+                self.broken.increment(1);
+            }
+            tracing::debug!(%error, "an HTTP connection has ended");
         }
-        tracing::debug!(%error, "an HTTP connection has ended");
     }
 }
 

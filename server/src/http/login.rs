@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 /// A client's identity as established by its connection.
 #[derive(Clone)]
-pub(super) struct ConnectionIdentity {
-    pub(super) guest: Who,
+pub(crate) struct ConnectionIdentity {
+    pub(crate) guest: Who,
     pub(super) certificate: Option<Arc<ClientCertificate>>,
 }
 

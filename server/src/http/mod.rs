@@ -9,7 +9,7 @@ mod asked;
 mod body;
 mod browsers;
 mod conditions;
-mod connection;
+pub(crate) mod connection;
 mod content;
 mod data_types;
 mod index;
@@ -144,7 +144,21 @@ impl Http {
             connections: self.metrics.connections.clone(),
             refused: self.metrics.connections_refused.clone(),
         };
+        let connections = Arc::new(connection::Connections {
+            env: self.env.clone(),
+            guard: self.guard.clone(),
+            limits: self.limits,
+            has_title_case: true,
+            broken: self.metrics.connections_broken.clone(),
+        });
         let http = Arc::new(self);
-        door.serve(stop, |stream, stop| connection::converse(Arc::clone(&http), stream, stop)).await;
+        let converse = |stream, stop| {
+            let http = Arc::clone(&http);
+            Arc::clone(&connections).converse(stream, stop, move |met, request| {
+                let http = Arc::clone(&http);
+                async move { route::answer(&http, &met, request).await }
+            })
+        };
+        door.serve(stop, converse).await;
     }
 }

@@ -1,0 +1,203 @@
+//! The facade for HTTP interfaces in other crates, such as S3.
+//!
+//! Through a [`Gateway`] they share what the built-in interfaces have: the accept loop with its connection limit, TLS,
+//! timeouts, fair queuing, rate limits, quotas, billing and the audit log. Authorization is up to the interface.
+
+use crate::{
+    Guard,
+    audit::Event,
+    connection_limit::ConnectionLimit,
+    http::{HttpLimits, connection::Connections},
+    interfaces::Node,
+    meter::Meter,
+    services::ServiceRegistry,
+    shares,
+    usage::Usage,
+};
+use bytes::Bytes;
+use hyper::{
+    Request, Response,
+    body::{Body, Incoming},
+};
+use metrics::{Counter, Gauge};
+use rondel_access::{Access, Asked, On, Who};
+use rondel_core::env::{Env, Listener};
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+use tokio::sync::watch;
+
+/// A node's shared services for one listener. Cheap to clone.
+#[derive(Clone)]
+pub struct Gateway(Arc<Shared>);
+
+struct Shared {
+    env: Env,
+    guard: Guard,
+    connections_max: usize,
+}
+
+/// What distinguishes one listener from another.
+#[non_exhaustive]
+pub struct ListenerConfig {
+    /// The name of its connections in tasks and logs.
+    pub name: &'static str,
+    /// The complete HTTP response to a client beyond the connection limit.
+    pub overload_response: Bytes,
+    /// Open connections.
+    pub connections: Gauge,
+    /// Connections that were refused at the limit.
+    pub refused: Counter,
+}
+
+impl ListenerConfig {
+    /// Returns a configuration without metrics.
+    #[must_use]
+    pub fn new(name: &'static str, overload_response: Bytes) -> Self {
+        Self { name, overload_response, connections: Gauge::noop(), refused: Counter::noop() }
+    }
+}
+
+/// A request exceeds a rate limit or a storage quota, which the message names.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub struct LimitError(String);
+
+impl Gateway {
+    /// Returns the gateway of a node, and starts usage accounting unless another listener has.
+    #[must_use]
+    pub fn new(node: &Node<'_>) -> Self {
+        let guard = node.guard.clone();
+        let default = || ServiceRegistry::new(node.cluster, node.client.clone());
+        guard.watch(node.cluster, &Usage::from_registry(&guard.registry().cloned().unwrap_or_else(default)));
+        Self(Arc::new(Shared {
+            env: node.cluster.env().clone(),
+            guard,
+            connections_max: node.connections_max,
+        }))
+    }
+
+    /// Serves HTTP/1.1, with and without TLS, until `stop` turns true, and then until all requests are answered.
+    ///
+    /// `respond` gets each request with the identity of its connection, which has no login. A connection is closed if it
+    /// is idle for five minutes, or stops reading a response for one. The interface must time out request bodies.
+    pub async fn serve<R, F, B>(
+        self,
+        listener: Listener,
+        stop: watch::Receiver<bool>,
+        config: ListenerConfig,
+        respond: R,
+    ) where
+        R: Fn(Who, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<B>> + Send + 'static,
+        B: Body<Data = Bytes, Error = io::Error> + Send + 'static,
+    {
+        let Shared { env, guard, connections_max } = &*self.0;
+        let connections = Arc::new(Connections {
+            env: env.clone(),
+            guard: guard.clone(),
+            limits: HttpLimits { header_bytes_max: 64 << 10, header_lines_max: 256, ..HttpLimits::default() },
+            has_title_case: false,
+            broken: Counter::noop(),
+        });
+        let limit = ConnectionLimit {
+            env: env.clone(),
+            listener,
+            name: config.name,
+            connections_max: *connections_max,
+            idlers: Arc::default(),
+            no_place: config.overload_response,
+            connections: config.connections,
+            refused: config.refused,
+        };
+        let converse = |stream, stop| {
+            let respond = respond.clone();
+            Arc::clone(&connections).converse(stream, stop, move |met, request| respond(met.guest, request))
+        };
+        limit.serve(stop, converse).await;
+    }
+
+    /// Returns the node's access control, or `None` if it has no users.
+    #[must_use]
+    pub fn access(&self) -> Option<&Access> {
+        self.0.guard.access()
+    }
+
+    /// Counts a request against its user's rate limits, and returns the meter for its bytes.
+    ///
+    /// # Errors
+    /// The user has exceeded a rate limit. A later retry can succeed.
+    pub fn admit(&self, who: &Who, on: On<'_>) -> Result<Traffic, LimitError> {
+        let guard = &self.0.guard;
+        let bandwidth = guard.quotas().admit(who).map_err(|error| LimitError(error.to_string()))?;
+        let meter = guard.meter(who, on, bandwidth, Asked { requests: 1, ..Asked::default() });
+        Ok(Traffic { gateway: self.clone(), who: who.clone(), bandwidth, meter: Mutex::new(meter) })
+    }
+
+    /// Waits for the client's turn in the fair queue. Requests wait only while the node is overloaded.
+    pub async fn turn(&self, who: &Who) -> Turn {
+        Turn { _held: self.0.guard.turn(who).await }
+    }
+
+    /// Checks that the storage quotas of an S3 bucket and its owner have room.
+    ///
+    /// # Errors
+    /// A quota is full.
+    pub fn check_s3_room(&self, bucket: &rondel_s3::Bucket) -> Result<(), LimitError> {
+        self.0.guard.quotas().check_s3_room(bucket).map_err(|error| LimitError(error.to_string()))
+    }
+
+    /// Records an event in the audit log, whatever the security mode.
+    pub fn audit(&self, event: &Event<'_>) {
+        self.0.guard.note_change(event, true);
+    }
+}
+
+/// A request's place in the fair queue, which is freed on drop.
+pub struct Turn {
+    _held: shares::Turn,
+}
+
+/// Meters the bytes of one request for billing and bandwidth limits. Counts are flushed on drop.
+pub struct Traffic {
+    gateway: Gateway,
+    who: Who,
+    bandwidth: Option<u64>,
+    meter: Mutex<Meter>,
+}
+
+impl Traffic {
+    /// Returns the user's bandwidth limit in bytes per second, if any.
+    #[must_use]
+    pub fn bandwidth(&self) -> Option<u64> {
+        self.bandwidth
+    }
+
+    /// Counts bytes of the request.
+    pub fn count_received(&self, bytes: u64) {
+        self.meter().asked.bytes_in += bytes;
+    }
+
+    /// Counts bytes of the response.
+    pub fn count_sent(&self, bytes: u64) {
+        self.meter().asked.bytes_out += bytes;
+    }
+
+    /// Flushes the counts, and waits until the bandwidth limit and the fair queue let a stream continue.
+    pub async fn pace(&self) {
+        self.meter().settle();
+        let Shared { env, guard, .. } = &*self.gateway.0;
+        if self.bandwidth.is_some() {
+            let delay = guard.quotas().bandwidth_delay(self.who.user());
+            if !delay.is_zero() {
+                env.sleep(delay).await;
+            }
+        }
+        drop(guard.turn(&self.who).await);
+    }
+
+    fn meter(&self) -> MutexGuard<'_, Meter> {
+        self.meter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
