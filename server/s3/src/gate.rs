@@ -1,0 +1,220 @@
+//! Authorization, quotas and auditing for S3 operations.
+//!
+//! A policy's deny wins. Otherwise a request is allowed if its user owns the bucket or has a grant, if the policy allows
+//! it, or if an ACL makes the resource public. The cluster's security mode plays no part.
+
+mod action;
+mod documents;
+
+pub(crate) use action::Action;
+pub(crate) use documents::DocumentCache;
+
+use crate::policy::{Effect, Policy, PolicyError, Request};
+use rondel_access::{On, Permission, S3_TYPE, Who};
+use rondel_s3::{Bucket, Owner};
+use rondel_server::{audit::Event, gateway::Gateway};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
+use std::{net::IpAddr, sync::Arc};
+
+/// The client of a request: a user whose signature was verified, or an anonymous client.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) who: Who,
+    user_id: Option<u64>,
+}
+
+impl Caller {
+    /// Returns the user, or `None` for an anonymous client.
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        Some(Owner { name: self.who.user()?.to_owned(), id: self.user_id? })
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        self.who.from.map(|from| from.ip().to_canonical())
+    }
+}
+
+/// The part of a bucket that a request acts on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Resource<'a> {
+    /// The bucket and its settings.
+    Bucket,
+    /// The keys that begin with `prefix`.
+    Listing { prefix: &'a str },
+    /// An object. `is_public` says that its ACL is `public-read`.
+    Object { key: &'a str, is_public: bool },
+}
+
+/// Decides what callers may do. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Gate {
+    gateway: Gateway,
+    policies: Arc<DocumentCache<Result<Policy, PolicyError>>>,
+}
+
+impl Gate {
+    pub(crate) fn new(gateway: Gateway) -> Self {
+        Self { gateway, policies: Arc::new(DocumentCache::new("policy")) }
+    }
+
+    /// Returns the caller of a request on the connection of `guest`. The signature by `key_id` must have been verified.
+    pub(crate) fn identify(&self, guest: &Who, key_id: Option<&str>) -> S3Result<Caller> {
+        let mut caller = Caller { who: guest.clone(), user_id: None };
+        let Some(key_id) = key_id else { return Ok(caller) };
+        let access = self.gateway.access().zip(caller.address());
+        let Some((login, user_id)) = access.and_then(|(access, from)| access.log_in_with_key(key_id, from))
+        else {
+            self.audit_failed_login(guest, Some(key_id));
+            return Err(s3_error!(
+                AccessDenied,
+                "the user of this access key has no source for your address"
+            ));
+        };
+        (caller.who.login, caller.user_id) = (Some(login), Some(user_id));
+        Ok(caller)
+    }
+
+    /// Returns the caller that the listener has identified.
+    pub(crate) fn caller<T>(&self, request: &S3Request<T>) -> S3Result<Caller> {
+        let caller = request.extensions.get::<Caller>().cloned();
+        caller.ok_or_else(|| s3_error!(InternalError, "the request was not authenticated"))
+    }
+
+    /// Fails with `AccessDenied`, and audits that, unless the caller is [allowed](Self::allows) the action.
+    pub(crate) fn authorize(
+        &self,
+        caller: &Caller,
+        bucket: &Bucket,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> S3Result<()> {
+        if self.allows(caller, bucket, action, resource) {
+            Ok(())
+        } else {
+            Err(self.deny(caller, action, &bucket.name))
+        }
+    }
+
+    /// Returns whether the caller may perform an action.
+    pub(crate) fn allows(
+        &self,
+        caller: &Caller,
+        bucket: &Bucket,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> bool {
+        let is_owner = caller.user_id == Some(bucket.owner.id);
+        // Somebody must be able to repair a policy that denies everything, even after the owner was removed.
+        if action.manages_policy()
+            && (is_owner || self.has_grant(caller, Permission::Administer, On::Cluster))
+        {
+            return true;
+        }
+        match self.policy_effect(caller, bucket, action, resource) {
+            Some(effect) => effect == Effect::Allow,
+            None => {
+                is_owner
+                    || is_public(bucket, action, resource)
+                    || self.is_granted(caller, action, &bucket.name)
+            }
+        }
+    }
+
+    /// Checks that the caller may create a bucket of this name, and returns its owner.
+    pub(crate) fn authorize_create(&self, caller: &Caller, name: &str) -> S3Result<Owner> {
+        let is_granted = self.has_grant(caller, Permission::SetBucket, On::Type(S3_TYPE))
+            || self.is_granted(caller, Action::CreateBucket, name);
+        let owner = caller.owner().filter(|_| is_granted);
+        owner.ok_or_else(|| self.deny(caller, Action::CreateBucket, name))
+    }
+
+    /// Returns the owner whose buckets the caller may list.
+    pub(crate) fn authorize_list_buckets(&self, caller: &Caller) -> S3Result<Owner> {
+        caller.owner().ok_or_else(|| s3_error!(AccessDenied, "anonymous clients cannot list buckets"))
+    }
+
+    /// Fails with `QuotaExceeded` if a quota of the bucket or its owner is full.
+    pub(crate) fn check_room(&self, bucket: &Bucket) -> S3Result<()> {
+        self.gateway.check_s3_room(bucket).map_err(|full| {
+            let mut error =
+                S3Error::with_message(S3ErrorCode::Custom("QuotaExceeded".into()), full.to_string());
+            error.set_status_code(http::StatusCode::FORBIDDEN);
+            error
+        })
+    }
+
+    /// Records a change of a bucket in the audit log.
+    pub(crate) fn audit(&self, caller: &Caller, action: Action, bucket: &str, succeeded: bool) {
+        self.record(caller, action, bucket, if succeeded { "ok" } else { "failed" });
+    }
+
+    /// Records that a request's credentials were refused.
+    pub(crate) fn audit_failed_login(&self, guest: &Who, key_id: Option<&str>) {
+        let more =
+            Some(key_id.map_or_else(|| "S3 signature".into(), |id| format!("S3 access key {id}").into()));
+        self.gateway.audit(&Event { who: guest, what: "login", on: None, result: "denied", more });
+    }
+
+    fn policy_effect(
+        &self,
+        caller: &Caller,
+        bucket: &Bucket,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Option<Effect> {
+        let policy = self.policies.get(bucket, |json| Policy::parse(json, &bucket.name))?;
+        // A later release may have stored a policy that this one can't read. It may contain a deny.
+        let Ok(policy) = &*policy else { return Some(Effect::Deny) };
+        let (path, prefix) = match resource {
+            Resource::Bucket => (bucket.name.clone(), None),
+            Resource::Listing { prefix } => (bucket.name.clone(), Some(prefix)),
+            Resource::Object { key, .. } => (format!("{}/{key}", bucket.name), None),
+        };
+        let (user, address, is_secure) = (caller.who.user(), caller.address(), caller.who.is_private);
+        policy.evaluate(&Request { user, action, path: &path, prefix, address, is_secure })
+    }
+
+    fn is_granted(&self, caller: &Caller, action: Action, bucket: &str) -> bool {
+        target(bucket).is_some_and(|bucket| self.has_grant(caller, action.permission(), On::Bucket(&bucket)))
+    }
+
+    fn has_grant(&self, caller: &Caller, permission: Permission, on: On<'_>) -> bool {
+        self.gateway.access().is_some_and(|access| access.is_granted_to_key(&caller.who, permission, on))
+    }
+
+    fn deny(&self, caller: &Caller, action: Action, bucket: &str) -> S3Error {
+        self.record(caller, action, bucket, "denied");
+        let (name, permission) = (action.name(), action.permission());
+        match caller.who.user() {
+            Some(user) => s3_error!(
+                AccessDenied,
+                "the user {user} may not perform {name}: that takes {permission} on s3/{bucket}, and no deny in the \
+                 bucket's policy"
+            ),
+            None => {
+                s3_error!(AccessDenied, "anonymous clients may not perform {name} on the bucket {bucket}")
+            }
+        }
+    }
+
+    fn record(&self, caller: &Caller, action: Action, bucket: &str, result: &'static str) {
+        let on = Some(format!("s3/{bucket}"));
+        self.gateway.audit(&Event { who: &caller.who, what: action.name(), on, result, more: None });
+    }
+}
+
+/// Returns the target of grants and bills for an S3 bucket.
+pub(crate) fn target(bucket: &str) -> Option<rondel_buckets::Bucket> {
+    rondel_buckets::Bucket::typed(S3_TYPE, bucket.to_owned()).ok()
+}
+
+/// As in S3, a bucket's `public-read` allows listings, and an object's allows reading that object.
+fn is_public(bucket: &Bucket, action: Action, resource: Resource<'_>) -> bool {
+    match resource {
+        Resource::Object { is_public, .. } => is_public && action.reads_object(),
+        Resource::Bucket | Resource::Listing { .. } => {
+            action.permission() == Permission::ListKeys
+                && bucket.documents.get("acl").is_some_and(|acl| acl == "public-read")
+        }
+    }
+}

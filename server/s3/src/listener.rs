@@ -1,0 +1,239 @@
+//! The HTTP layer in front of `s3s`: limits that `s3s` lacks, admission, CORS, request ids and metrics.
+//!
+//! `headers` checks a request before `s3s` sees it. `admission` runs after `s3s` has verified the signature. `body`
+//! bounds and meters both bodies. They share the request's [`RequestState`].
+
+mod admission;
+mod body;
+mod chunked;
+mod headers;
+mod host;
+mod metrics;
+mod state;
+
+use crate::{
+    Config,
+    cors::{self, CorsRequest},
+    error::to_s3,
+    gate::{DocumentCache, Gate},
+    operations::{self, Operations},
+};
+use admission::{Admission, Secrets};
+use body::{BufferPools, RequestBody, ResponseBody};
+use bytes::Bytes;
+use host::Domain;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::body::{Body as _, Incoming};
+use metrics::Metrics;
+use rondel_access::Who;
+use rondel_core::env::{Env, Listener};
+use rondel_s3::Store;
+use rondel_server::{
+    gateway::{Gateway, ListenerConfig},
+    interfaces::Node,
+};
+use s3s::{
+    Body, S3Error, S3Result,
+    config::{S3Config, StaticConfigProvider},
+    dto::CORSRule,
+    s3_error,
+    service::{S3Service, S3ServiceBuilder},
+};
+use state::RequestState;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::sync::watch;
+
+/// The response to a client beyond the connection limit.
+const OVERLOAD_RESPONSE: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/xml\r\nContent-Length: 75\r\n\
+      Connection: close\r\n\r\n<Error><Code>SlowDown</Code><Message>too many connections</Message></Error>";
+/// Wrong credentials are answered this long after the request began. That slows guessing, and hides that `s3s` does not
+/// compare version 2 signatures in constant time.
+const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
+
+/// The state that all connections of the listener share.
+pub(crate) struct Service {
+    env: Env,
+    gateway: Gateway,
+    gate: Gate,
+    store: Store,
+    s3: S3Service,
+    domain: Domain,
+    signature_2: bool,
+    cors_rules: DocumentCache<Vec<CORSRule>>,
+    pools: Arc<BufferPools>,
+    metrics: Metrics,
+    next_request_id: AtomicU64,
+}
+
+impl Service {
+    pub(crate) fn new(node: &Node<'_>, store: Store, config: Config) -> Self {
+        let (env, gateway) = (node.cluster.env().clone(), Gateway::new(node));
+        let (gate, domain) = (Gate::new(gateway.clone()), Domain::new(config.domain.as_deref()));
+        let mut limits = S3Config::default();
+        limits.xml_max_body_size = body::DOCUMENT_BYTES_MAX;
+        limits.post_object_max_file_size = body::FORM_FILE_BYTES_MAX as u64;
+        limits.form_max_fields_size = body::FORM_FIELDS_BYTES_MAX;
+        let mut s3 =
+            S3ServiceBuilder::new(Operations::new(store.clone(), gate.clone(), env.clone(), config.region));
+        s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
+        s3.set_auth(Secrets(gateway.clone()));
+        s3.set_access(Admission { gateway: gateway.clone(), gate: gate.clone() });
+        if config.domain.is_some() {
+            s3.set_host(domain.clone());
+        }
+        Self {
+            next_request_id: AtomicU64::new(env.random_u64()),
+            env,
+            gateway,
+            gate,
+            store,
+            s3: s3.build(),
+            domain,
+            signature_2: config.signature_2,
+            cors_rules: DocumentCache::new("cors"),
+            pools: Arc::default(),
+            metrics: Metrics::new(node.recorder),
+        }
+    }
+
+    /// Serves clients until `stop` turns true, and then until all requests are answered.
+    pub(crate) async fn serve(self, listener: Listener, stop: watch::Receiver<bool>) {
+        let mut config = ListenerConfig::new("S3 connection", Bytes::from_static(OVERLOAD_RESPONSE));
+        (config.connections, config.refused) =
+            (self.metrics.connections.clone(), self.metrics.refused.clone());
+        let (gateway, service) = (self.gateway.clone(), Arc::new(self));
+        let respond = move |guest, request| Arc::clone(&service).respond(guest, request);
+        gateway.serve(listener, stop, config, respond).await;
+    }
+
+    async fn respond(self: Arc<Self>, guest: Who, request: Request<Incoming>) -> Response<ResponseBody> {
+        let started = self.env.now();
+        let has_body = !request.body().is_end_stream();
+        // Old versions of botocore misread the next response on a connection if they got no `100 Continue`.
+        let skips_continue = !has_body && request.headers().contains_key(header::EXPECT);
+        let state = Arc::new(RequestState::new(guest, has_body));
+        let mut response = self.route(&state, request).await.unwrap_or_else(error_response);
+        state.end_turn();
+        if let Some(error) = state.take_failure().filter(|_| !response.status().is_success()) {
+            let (mut parts, _) = response.into_parts();
+            let (replacement, body) = error_response(error).into_parts();
+            parts.status = replacement.status;
+            parts.headers.extend(replacement.headers);
+            response = Response::from_parts(parts, body);
+        }
+        if state.admitted().is_none() && is_failed_login(&response) {
+            self.gate.audit_failed_login(&state.guest, None);
+            self.env.sleep_until(started + FAILED_LOGIN_DELAY).await;
+        }
+        add_request_id(&mut response, self.next_request_id.fetch_add(1, Ordering::Relaxed));
+        if skips_continue || state.has_unread_body() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        let metrics = self.metrics.of(state.admitted().map(|admitted| admitted.operation));
+        metrics.record(
+            response.status(),
+            self.env.now().saturating_duration_since(started),
+            state.received(),
+        );
+        response.map(|body| ResponseBody::new(body, state, metrics.sent.clone()))
+    }
+
+    /// Answers preflight requests, and adds CORS headers to the responses to others.
+    async fn route(&self, state: &Arc<RequestState>, request: Request<Incoming>) -> S3Result<Response<Body>> {
+        self.store.replicas().map_err(to_s3)?;
+        let is_preflight = request.method() == Method::OPTIONS;
+        let Some(cors) = CorsRequest::parse(request.method(), request.headers()) else {
+            if is_preflight {
+                let needed = "Origin and Access-Control-Request-Method";
+                return Err(s3_error!(InvalidRequest, "a preflight request needs the headers {needed}"));
+            }
+            return self.call(state, request).await;
+        };
+        let bucket = match self.domain.bucket_of(&request) {
+            Some(name) => self.store.bucket(&name).await,
+            None => Err(rondel_s3::Error::NoSuchBucket),
+        };
+        if is_preflight {
+            let rules = self.cors_rules.get(&*bucket.map_err(to_s3)?, cors::from_document);
+            let mut response = Response::new(Body::empty());
+            return match rules.is_some_and(|rules| cors.apply(&rules, response.headers_mut())) {
+                true => Ok(response),
+                false => Err(s3_error!(AccessDenied, "no CORS rule of the bucket allows this request")),
+            };
+        }
+        let mut response = self.call(state, request).await.unwrap_or_else(error_response);
+        if let Some(rules) = bucket.ok().and_then(|bucket| self.cors_rules.get(&bucket, cors::from_document))
+        {
+            cors.apply(&rules, response.headers_mut());
+        }
+        Ok(response)
+    }
+
+    async fn call(&self, state: &Arc<RequestState>, request: Request<Incoming>) -> S3Result<Response<Body>> {
+        let (mut parts, body) = request.into_parts();
+        let encoding = headers::check(&mut parts, self.signature_2, self.env.unix_time())?;
+        parts.extensions.insert(Arc::clone(state));
+        let body = match body.is_end_stream() {
+            true => Body::empty(),
+            false => {
+                let (state, pools) = (Arc::clone(state), Arc::clone(&self.pools));
+                Body::http_body_unsync(RequestBody::new(body, encoding, state, pools, self.env.clone()))
+            }
+        };
+        let request = operations::prepare_form(Request::from_parts(parts, body)).await?;
+        let mut response = self.s3.call(request).await.map_err(|error| {
+            tracing::warn!(?error, "cannot encode an S3 response");
+            s3_error!(InternalError, "the response could not be encoded")
+        })?;
+        operations::amend_response(&mut response);
+        Ok(response)
+    }
+}
+
+fn error_response(error: S3Error) -> Response<Body> {
+    error.to_http_response().unwrap_or_else(|_| {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    })
+}
+
+/// Whether the key or the signature was wrong. `s3s` shows that only in its response.
+fn is_failed_login(response: &Response<Body>) -> bool {
+    let codes = ["<Code>SignatureDoesNotMatch<", "<Code>InvalidAccessKeyId<"];
+    let xml = response.body().bytes().filter(|_| response.status() == StatusCode::FORBIDDEN);
+    xml.is_some_and(|xml| str::from_utf8(&xml).is_ok_and(|xml| codes.iter().any(|code| xml.contains(code))))
+}
+
+/// Adds the request's id to the headers, and to the document of an error.
+fn add_request_id(response: &mut Response<Body>, id: u64) {
+    let id = format!("{id:016X}");
+    if response.status().as_u16() >= 400
+        && let Some(xml) = response.body().bytes()
+        && let Some(start) = xml.strip_suffix(b"</Error>")
+    {
+        *response.body_mut() =
+            [start, b"<RequestId>", id.as_bytes(), b"</RequestId></Error>"].concat().into();
+    }
+    if let Ok(id) = HeaderValue::try_from(id) {
+        response.headers_mut().insert(s3s::header::X_AMZ_REQUEST_ID, id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_response_declares_its_length() {
+        let (head, body) = str::from_utf8(OVERLOAD_RESPONSE).unwrap().split_once("\r\n\r\n").unwrap();
+        assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{}", body.len());
+    }
+}

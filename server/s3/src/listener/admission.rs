@@ -1,0 +1,67 @@
+//! The hooks that `s3s` calls around its signature check: secrets before it, and admission after it.
+
+use super::{
+    body::DOCUMENT_BYTES_MAX,
+    metrics,
+    state::{Admitted, RequestState},
+};
+use crate::gate::{self, Gate};
+use rondel_access::{On, S3_TYPE};
+use rondel_s3::PUT_BYTES_MAX;
+use rondel_server::gateway::Gateway;
+use s3s::{
+    S3Result,
+    access::{S3Access, S3AccessContext},
+    auth::{S3Auth, SecretKey},
+    s3_error,
+};
+use std::sync::Arc;
+
+/// Looks up the secrets of access keys.
+pub(super) struct Secrets(pub(super) Gateway);
+
+#[async_trait::async_trait]
+impl S3Auth for Secrets {
+    async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        let secret = self.0.access().and_then(|access| access.key_secret(id));
+        secret
+            .map(SecretKey::from)
+            .ok_or_else(|| s3_error!(InvalidAccessKeyId, "the access key does not exist"))
+    }
+}
+
+/// Identifies the caller, and applies size and rate limits. Anonymous requests pass: the operation authorizes them.
+pub(super) struct Admission {
+    pub(super) gateway: Gateway,
+    pub(super) gate: Gate,
+}
+
+#[async_trait::async_trait]
+impl S3Access for Admission {
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let state = request.extensions_mut().remove::<Arc<RequestState>>();
+        let state = state.ok_or_else(|| s3_error!(InternalError, "the request has bypassed the listener"))?;
+        let key_id = request.credentials().map(|credentials| credentials.access_key.as_str());
+        let (caller, is_signed) = (self.gate.identify(&state.guest, key_id)?, key_id.is_some());
+        let name = request.s3_op().name();
+        let is_upload = matches!(name, "PutObject" | "UploadPart");
+        let length = request.headers().get(http::header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0);
+        if is_upload && length > PUT_BYTES_MAX {
+            return Err(s3_error!(EntityTooLarge, "a put or a part has at most {PUT_BYTES_MAX} bytes"));
+        }
+        if !is_upload && length > DOCUMENT_BYTES_MAX as u64 {
+            return Err(s3_error!(
+                MaxMessageLengthExceeded,
+                "the body has more than {DOCUMENT_BYTES_MAX} bytes"
+            ));
+        }
+        let bucket = request.s3_path().get_bucket_name().and_then(gate::target);
+        let traffic = self.gateway.admit(&caller.who, bucket.as_ref().map_or(On::Type(S3_TYPE), On::Bucket));
+        let traffic = traffic.map_err(|limit| s3_error!(SlowDown, "{limit}"))?;
+        let admitted = Admitted { operation: metrics::operation_index(name), is_upload, is_signed, traffic };
+        state.admit(admitted, self.gateway.turn(&caller.who).await);
+        request.extensions_mut().insert(caller);
+        Ok(())
+    }
+}

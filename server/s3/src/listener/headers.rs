@@ -1,0 +1,303 @@
+//! Checks of a request's headers and query that `s3s` lacks.
+//!
+//! A signature must cover every header that changes what a request does, and must not be valid for ever. A header that
+//! asks for an unsupported feature is refused, because ignoring it could, for example, store data unencrypted.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
+use percent_encoding::percent_decode_str;
+use s3s::{S3Result, s3_error};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// S3's limit for the lifetime of a presigned URL.
+const PRESIGNED_LIFETIME_MAX_S: u64 = 7 * 24 * 3_600;
+/// How far a client's clock may be from the node's.
+const CLOCK_SKEW_MAX_S: u64 = 15 * 60;
+/// The most `x-amz-` parameters in a query.
+const HOISTED_MAX: usize = 256;
+const CONTENT_SHA256: &str = "x-amz-content-sha256";
+
+/// The `x-amz-` headers that the operations handle, or that ask for nothing.
+const SUPPORTED: &[&str] = &[
+    "acl",
+    "api-version",
+    "bucket-object-lock-enabled",
+    "bypass-governance-retention",
+    "cf-id",
+    "confirm-remove-self-bucket-access",
+    "content-sha256",
+    "copy-source",
+    "copy-source-range",
+    "date",
+    "decoded-content-length",
+    "expected-bucket-owner",
+    "max-parts",
+    "metadata-directive",
+    "mp-object-size",
+    "object-attributes",
+    "object-ownership",
+    "optional-object-attributes",
+    "part-number-marker",
+    "request-payer",
+    "sdk-checksum-algorithm",
+    "source-expected-bucket-owner",
+    "storage-class",
+    "tagging",
+    "tagging-directive",
+    "te",
+    "trailer",
+    "transition-default-minimum-object-size",
+    "user-agent",
+];
+const SUPPORTED_PREFIXES: [&str; 3] = ["meta-", "copy-source-if-", "if-match-"];
+const SUPPORTED_CHECKSUMS: [&str; 8] =
+    ["algorithm", "crc32", "crc32c", "crc64nvme", "mode", "sha1", "sha256", "type"];
+/// The `x-amz-` parameters of a presigned URL that do not stand for headers.
+const NOT_HOISTED: [&str; 8] = [
+    "algorithm",
+    "content-sha256",
+    "credential",
+    "date",
+    "expires",
+    "sdk-checksum-algorithm",
+    "signature",
+    "signedheaders",
+];
+
+/// How a request's body is encoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Encoding {
+    Plain,
+    /// `multipart/form-data`.
+    Form,
+    /// `aws-chunked`.
+    Chunked {
+        is_signed: bool,
+    },
+}
+
+/// Checks a request, turns the `x-amz-` parameters of a presigned URL into headers, and returns the body's encoding.
+/// `now` is the time since 1970.
+pub(super) fn check(request: &mut Parts, allows_signature_2: bool, now: Duration) -> S3Result<Encoding> {
+    for name in ["authorization", "content-type", "date", "host", "x-amz-date", CONTENT_SHA256] {
+        if request.headers.get_all(name).iter().nth(1).is_some() {
+            return Err(s3_error!(InvalidRequest, "the header {name} is repeated"));
+        }
+    }
+    let query = Query::parse(request.uri.query().unwrap_or_default());
+    let headers = &request.headers;
+    let authorization = text(headers, "authorization");
+    let is_v4_header = authorization.is_some_and(|value| !value.starts_with("AWS "));
+    let (is_v2_url, is_v4_url) = (query.get("Signature").is_some(), query.get("X-Amz-Signature").is_some());
+    match (authorization, is_v2_url, is_v4_url) {
+        (None, false, false) => {}
+        (Some(value), false, false) if is_v4_header => {
+            // The same delimiters as in the parser of `s3s`, so that both see the same list.
+            let signed =
+                value.split(',').nth(1).and_then(|it| it.trim_start().strip_prefix("SignedHeaders="));
+            let malformed =
+                || s3_error!(AuthorizationHeaderMalformed, "the Authorization header is malformed");
+            let is_regular = value.starts_with("AWS4-HMAC-SHA256 ") && value.matches(',').count() == 2;
+            check_signed(headers, signed.filter(|_| is_regular).ok_or_else(malformed)?)?;
+        }
+        (Some(_), false, false) => check_v2_header(headers, allows_signature_2, now)?,
+        (None, true, false) => {
+            check_lifetime(query.get("Expires"), now.as_secs() + CLOCK_SKEW_MAX_S)?;
+        }
+        (None, false, true) => {
+            check_lifetime(query.get("X-Amz-Expires"), 0)?;
+            check_signed(headers, query.get("X-Amz-SignedHeaders").unwrap_or_default())?;
+        }
+        _ => return Err(s3_error!(InvalidArgument, "a request may have only one kind of signature")),
+    }
+    if is_v2_url || is_v4_url {
+        query.hoist(&mut request.headers)?;
+    }
+    request.headers.iter().try_for_each(|(name, value)| check_supported(name, value))?;
+    encoding(request, is_v4_header)
+}
+
+fn check_signed(headers: &HeaderMap, signed: &str) -> S3Result<()> {
+    let needs_signature =
+        |name: &&str| name.starts_with("x-amz-") && *name != CONTENT_SHA256 || *name == "host";
+    let mut names = headers.keys().map(HeaderName::as_str).filter(needs_signature);
+    match names.find(|name| !signed.split(';').any(|signed| signed == *name)) {
+        Some(name) => Err(s3_error!(AccessDenied, "the header {name} is not signed")),
+        None => Ok(()),
+    }
+}
+
+fn check_v2_header(headers: &HeaderMap, is_allowed: bool, now: Duration) -> S3Result<()> {
+    if !is_allowed {
+        let remedy = "use AWS4-HMAC-SHA256, or set s3.signature_2 on the server";
+        return Err(s3_error!(InvalidRequest, "Signature Version 2 is disabled: {remedy}"));
+    }
+    // Only `x-amz-date` is signed if both are present.
+    let date = text(headers, if headers.contains_key("x-amz-date") { "x-amz-date" } else { "date" });
+    let date = date.map(|date| date.replace("+0000", "GMT").replace("-0000", "GMT").replace("UTC", "GMT"));
+    let date = date.and_then(|date| httpdate::parse_http_date(&date).ok()?.duration_since(UNIX_EPOCH).ok());
+    let date = date.ok_or_else(|| s3_error!(AccessDenied, "the request needs a valid Date or x-amz-date"))?;
+    if date.abs_diff(now).as_secs() > CLOCK_SKEW_MAX_S {
+        return Err(s3_error!(
+            RequestTimeTooSkewed,
+            "the request's date is over 15 minutes from the server's"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks the expiry of a presigned URL, whose lifetime begins at `start_s`. `s3s` checks that it has not passed.
+fn check_lifetime(expires: Option<&str>, start_s: u64) -> S3Result<()> {
+    match expires.and_then(|expires| expires.parse::<u64>().ok()) {
+        Some(expires_s) if expires_s <= start_s + PRESIGNED_LIFETIME_MAX_S => Ok(()),
+        _ => Err(s3_error!(
+            AccessDenied,
+            "a presigned URL must expire within {PRESIGNED_LIFETIME_MAX_S} seconds"
+        )),
+    }
+}
+
+fn check_supported(name: &HeaderName, value: &HeaderValue) -> S3Result<()> {
+    let Some(suffix) = name.as_str().strip_prefix("x-amz-").filter(|_| !value.is_empty()) else {
+        return Ok(());
+    };
+    if SUPPORTED.contains(&suffix)
+        || SUPPORTED_PREFIXES.iter().any(|prefix| suffix.starts_with(prefix))
+        || suffix.strip_prefix("checksum-").is_some_and(|kind| SUPPORTED_CHECKSUMS.contains(&kind))
+    {
+        Ok(())
+    } else if suffix == "security-token" {
+        Err(s3_error!(InvalidToken, "session tokens are not supported: use an access key alone"))
+    } else {
+        Err(s3_error!(NotImplemented, "the header {name} asks for a feature that is not supported"))
+    }
+}
+
+fn encoding(request: &Parts, is_v4_header: bool) -> S3Result<Encoding> {
+    let content_type = request.headers.get(header::CONTENT_TYPE).and_then(|it| it.as_bytes().get(..19));
+    if request.method == Method::POST
+        && content_type.is_some_and(|it| it.eq_ignore_ascii_case(b"multipart/form-data"))
+    {
+        return Ok(Encoding::Form);
+    }
+    match text(&request.headers, CONTENT_SHA256).and_then(|hash| hash.strip_prefix("STREAMING-")) {
+        Some(kind) if is_v4_header => Ok(Encoding::Chunked { is_signed: kind != "UNSIGNED-PAYLOAD-TRAILER" }),
+        None if text(&request.headers, "x-amz-trailer").is_none() => Ok(Encoding::Plain),
+        // `s3s` would not decode the body, and the framing would be stored as data.
+        _ => Err(s3_error!(
+            InvalidRequest,
+            "an aws-chunked body needs a STREAMING- payload and Signature Version 4 in the Authorization header"
+        )),
+    }
+}
+
+/// Returns a header that is UTF-8 and not empty.
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    str::from_utf8(headers.get(name)?.as_bytes()).ok().filter(|value| !value.is_empty())
+}
+
+/// The decoded parameters of a query.
+struct Query(Vec<(String, String)>);
+
+impl Query {
+    fn parse(query: &str) -> Self {
+        let decode =
+            |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
+        let pairs = query.split('&').filter(|pair| !pair.is_empty());
+        let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        Self(pairs.map(|(name, value)| (decode(name), decode(value))).collect())
+    }
+
+    /// Returns the first value of a parameter. `s3s` refuses a signature with a repeated one.
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Adds the headers that an SDK has moved into a presigned URL. The signature covers them in either version.
+    fn hoist(&self, headers: &mut HeaderMap) -> S3Result<()> {
+        let mut count = 0;
+        for (name, value) in &self.0 {
+            let name = name.to_ascii_lowercase();
+            // SDKs presign the checksum of an empty body, because they don't have the real one.
+            let is_header = |suffix: &str| !NOT_HOISTED.contains(&suffix) && !suffix.starts_with("checksum-");
+            if !name.strip_prefix("x-amz-").is_some_and(is_header) {
+                continue;
+            }
+            count += 1;
+            match (HeaderName::try_from(&name), HeaderValue::try_from(value)) {
+                (Ok(name), Ok(value)) if count <= HOISTED_MAX => drop(headers.insert(name, value)),
+                _ => {
+                    return Err(s3_error!(
+                        InvalidArgument,
+                        "the parameter {name:?} cannot be used as a header"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use s3s::S3ErrorCode::{self, *};
+
+    /// 2001-09-09 01:46:40 UTC.
+    const NOW: Duration = Duration::from_secs(1_000_000_000);
+    const V4: (&str, &str) =
+        ("authorization", "AWS4-HMAC-SHA256 Credential=k, SignedHeaders=host;x-amz-acl, Signature=0");
+    const URL: &str = "/b/k?X-Amz-Signature=0&X-Amz-SignedHeaders=host&X-Amz-Expires=";
+
+    fn parts(uri: &str, headers: &[(&str, &str)]) -> Parts {
+        let request =
+            headers.iter().fold(http::Request::put(uri), |it, (name, value)| it.header(*name, *value));
+        request.body(()).unwrap().into_parts().0
+    }
+
+    fn refusal(uri: &str, headers: &[(&str, &str)]) -> Option<S3ErrorCode> {
+        check(&mut parts(uri, headers), true, NOW).err().map(|error| error.code().clone())
+    }
+
+    #[test]
+    fn version_4_must_sign_every_amz_header() {
+        assert_eq!(refusal("/b/k", &[V4, ("x-amz-acl", "private"), (CONTENT_SHA256, "0")]), None);
+        assert_eq!(refusal("/b/k", &[V4, ("x-amz-copy-source", "b/secret")]), Some(AccessDenied));
+        assert_eq!(refusal(&format!("{URL}60"), &[("x-amz-copy-source", "b/secret")]), Some(AccessDenied));
+        assert_eq!(refusal(&format!("{URL}60"), &[V4]), Some(InvalidArgument));
+    }
+
+    #[test]
+    fn presigned_urls_last_at_most_seven_days() {
+        assert_eq!(refusal(&format!("{URL}604800"), &[]), None);
+        assert_eq!(refusal(&format!("{URL}604801"), &[]), Some(AccessDenied));
+        assert_eq!(refusal("/b/k?Signature=0&Expires=1000604800", &[]), None);
+        assert_eq!(refusal("/b/k?%53ignature=0&Expires=1000700000", &[]), Some(AccessDenied));
+    }
+
+    #[test]
+    fn version_2_header_needs_the_setting_and_a_recent_signed_date() {
+        let (v2, recent) = (("authorization", "AWS k:0"), ("date", "Sun, 09 Sep 2001 01:40:00 +0000"));
+        assert_eq!(refusal("/b", &[v2, recent]), None);
+        assert!(check(&mut parts("/b", &[v2, recent]), false, NOW).is_err());
+        let old = ("x-amz-date", "Sun, 09 Sep 2001 01:00:00 GMT");
+        assert_eq!(refusal("/b", &[v2, recent, old]), Some(RequestTimeTooSkewed));
+        assert_eq!(refusal("/b", &[v2, recent, ("x-amz-date", "")]), Some(AccessDenied));
+    }
+
+    #[test]
+    fn unsupported_features_are_refused_unless_their_header_is_empty() {
+        assert_eq!(refusal("/b/k", &[("x-amz-server-side-encryption", "AES256")]), Some(NotImplemented));
+        assert_eq!(refusal("/b/k", &[("x-amz-server-side-encryption", "")]), None);
+        assert_eq!(refusal(&format!("{URL}60&x-amz-object-lock-mode=GOVERNANCE"), &[]), Some(NotImplemented));
+        let streaming = (CONTENT_SHA256, "STREAMING-UNSIGNED-PAYLOAD-TRAILER");
+        assert_eq!(refusal("/b/k", &[streaming]), Some(InvalidRequest));
+        assert_eq!(refusal("/b/k", &[streaming, V4]), None);
+    }
+
+    #[test]
+    fn parameters_of_a_presigned_url_become_headers() {
+        let mut request = parts(&format!("{URL}60&x-amz-meta-a=b%20c&x-amz-checksum-crc32=AAAAAA"), &[]);
+        check(&mut request, false, NOW).unwrap();
+        assert_eq!((request.headers.len(), text(&request.headers, "x-amz-meta-a")), (1, Some("b c")));
+    }
+}

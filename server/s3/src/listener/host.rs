@@ -1,0 +1,64 @@
+//! Virtual-hosted-style addressing, in which the host `BUCKET.domain` names the bucket.
+
+use http::{Request, header};
+use percent_encoding::percent_decode_str;
+use s3s::{
+    S3Result,
+    host::{S3Host, VirtualHost},
+    path::check_bucket_name,
+};
+
+/// The configured domain, in lower case and with a leading dot. Ports are ignored, and other hosts are path-style.
+#[derive(Clone)]
+pub(super) struct Domain(Option<String>);
+
+impl Domain {
+    pub(super) fn new(domain: Option<&str>) -> Self {
+        Self(domain.map(|domain| format!(".{}", host_name(domain))))
+    }
+
+    /// Returns the bucket that a request addresses, if its name is valid.
+    pub(super) fn bucket_of<B>(&self, request: &Request<B>) -> Option<String> {
+        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let in_path = || {
+            let path = percent_decode_str(request.uri().path()).decode_utf8().ok()?;
+            path.split('/').nth(1).map(str::to_owned)
+        };
+        host.and_then(|host| self.bucket_in(host)).or_else(in_path).filter(|name| check_bucket_name(name))
+    }
+
+    fn bucket_in(&self, host: &str) -> Option<String> {
+        let suffix = self.0.as_deref()?;
+        host_name(host).strip_suffix(suffix).map(str::to_owned)
+    }
+}
+
+impl S3Host for Domain {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        Ok(match self.bucket_in(host) {
+            Some(bucket) => VirtualHost::new(host).with_bucket(bucket),
+            None => VirtualHost::new(host),
+        })
+    }
+}
+
+fn host_name(host: &str) -> String {
+    host.split(':').next().unwrap_or(host).trim_end_matches('.').to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_subdomains_name_a_bucket() {
+        let bucket = |host: &str| {
+            let request = Request::get("/path/key").header("host", host).body(()).unwrap();
+            Domain::new(Some("s3.test")).bucket_of(&request).unwrap()
+        };
+        assert_eq!([bucket("my.docs.S3.test:8080"), bucket("docs.s3.test.")], ["my.docs", "docs"]);
+        for host in ["s3.test", "others3.test", "localhost:8080", "[::1]:8080"] {
+            assert_eq!(bucket(host), "path", "{host}");
+        }
+    }
+}
