@@ -1,0 +1,246 @@
+//! CopyObject and UploadPartCopy. A copy to another key streams the data, because keys never share chunks.
+
+use super::{
+    Operations, Reply, amend,
+    checksum::{self, Algorithm, with_checksum},
+    conditions::{self, ReadConditions, Verdict},
+    dto, get, lifecycle,
+    metadata::attributes,
+    multipart,
+    payload::Payload,
+    put,
+    scope::{Found, Scope},
+};
+use crate::{error::to_s3, gate::Action};
+use futures_util::FutureExt as _;
+use rondel_s3::{Attributes, Bucket, Error, WriteOptions};
+use s3s::{
+    S3Request, S3Result,
+    dto::{
+        CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, ETag,
+        UploadPartCopyInput, UploadPartCopyOutput,
+    },
+    s3_error,
+};
+use std::{ops::Range, sync::Arc};
+
+/// The version that a copy reads. The caller may read it, and it meets the request's conditions.
+struct Source {
+    bucket: Arc<Bucket>,
+    key: String,
+    /// Whether the request names the version.
+    is_named: bool,
+    found: Found,
+}
+
+/// Finds the [`Source`] of either operation, and the caller's scope at its bucket.
+macro_rules! source {
+    ($scope:expr, $input:expr) => {{
+        let conditions = ReadConditions {
+            if_match: $input.copy_source_if_match.as_ref(),
+            if_none_match: $input.copy_source_if_none_match.as_ref(),
+            if_modified_since: $input.copy_source_if_modified_since.as_ref(),
+            if_unmodified_since: $input.copy_source_if_unmodified_since.as_ref(),
+        };
+        Source::find($scope, &$input.copy_source, $input.expected_source_bucket_owner.as_deref(), conditions)
+    }};
+}
+
+impl Source {
+    async fn find<'a>(
+        target: &Scope<'a>,
+        source: &CopySource,
+        owner: Option<&str>,
+        conditions: ReadConditions<'_>,
+    ) -> S3Result<(Self, Scope<'a>)> {
+        let CopySource::Bucket { bucket, key, version_id } = source else {
+            return Err(s3_error!(NotImplemented, "access points are not supported"));
+        };
+        let scope = target.at(bucket).await?;
+        scope.expect_owner(owner)?;
+        let found = scope.find(get::READ, key, version_id.as_deref()).await?;
+        if conditions.evaluate(&found) != Verdict::Proceed {
+            return Err(to_s3(Error::PreconditionFailed));
+        }
+        Ok((
+            Self {
+                bucket: scope.bucket.clone(),
+                key: key.to_string(),
+                is_named: version_id.is_some(),
+                found,
+            },
+            scope,
+        ))
+    }
+
+    fn version_id(&self) -> Option<String> {
+        dto::version_id(&self.bucket, self.found.version().id())
+    }
+
+    async fn read(
+        &self,
+        operations: &Operations,
+        range: Range<u64>,
+        algorithm: Option<Algorithm>,
+    ) -> S3Result<Payload> {
+        let size = range.end - range.start;
+        let download =
+            operations.store.read_unmetered(&self.bucket, &self.key, self.found.version(), range).await;
+        Ok(Payload::of_copy(download.map_err(to_s3)?, size, algorithm))
+    }
+}
+
+pub(super) async fn copy_object(
+    operations: &Operations,
+    request: S3Request<CopyObjectInput>,
+) -> Reply<CopyObjectOutput> {
+    let (input, key) = (&request.input, request.input.key.clone());
+    let scope = operations.scope(&request, &input.bucket).await?;
+    scope.authorize_key(Action::PutObject, &key)?;
+    let mut attributes = attributes!(input);
+    let replaces_headers = replaces(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
+    let replaces_tags = replaces(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
+    let algorithm = Algorithm::requested(input.checksum_algorithm.as_ref())?;
+    let if_match = conditions::from_header(&request.headers, "if-match")?;
+    let if_none_match = conditions::from_header(&request.headers, "if-none-match")?;
+    let options = conditions::write_options(&request.headers, if_match.as_ref(), if_none_match.as_ref())?;
+
+    let (source, source_scope) = source!(&scope, input).await?;
+    let original = &source.found.object().attributes;
+    let changes = replaces_headers || replaces_tags || algorithm.is_some() || input.storage_class.is_some();
+    if source.bucket.id == scope.bucket.id && source.key == key && !source.is_named && !changes {
+        return Err(s3_error!(InvalidRequest, "a copy of an object onto itself must change its metadata"));
+    }
+    if !replaces_headers {
+        attributes.headers.clone_from(&original.headers);
+    }
+    if !replaces_tags {
+        attributes.tags.clone_from(&original.tags);
+        if !original.tags.is_empty() {
+            let action =
+                if source.is_named { Action::GetObjectVersionTagging } else { Action::GetObjectTagging };
+            source_scope.authorize_key(action, &source.key)?;
+        }
+    }
+    scope.authorize_attributes(&key, &attributes)?;
+    operations.gate.check_room(&scope.bucket)?;
+
+    let early = CopyObjectOutput { copy_source_version_id: source.version_id(), ..Default::default() };
+    let (worker, bucket) = (operations.clone(), scope.bucket);
+    let work = async move {
+        let written = write(&worker, &source, (&bucket, &key), attributes, algorithm, options).await?;
+        let checksum = written.object().attributes.checksum.as_ref();
+        let result = CopyObjectResult {
+            checksum_type: checksum.map(checksum::kind),
+            e_tag: Some(ETag::Strong(written.object().etag.clone())),
+            last_modified: Some(dto::timestamp(written.version().modified_ms)),
+            ..Default::default()
+        };
+        Ok(CopyObjectOutput {
+            copy_object_result: Some(with_checksum!(result, checksum)),
+            copy_source_version_id: source.version_id(),
+            expiration: lifecycle::expiration(&bucket, &key, &written),
+            version_id: dto::new_version_id(written.version().id()),
+            ..Default::default()
+        })
+    };
+    amend::keep_alive(&operations.env, work.boxed(), early, |output| {
+        output.copy_object_result.unwrap_or_default()
+    })
+    .await
+}
+
+/// Writes the copy. Within one key the data stays in place, unless a checksum of another algorithm needs a pass over it.
+async fn write(
+    operations: &Operations,
+    source: &Source,
+    (bucket, key): (&Arc<Bucket>, &str),
+    attributes: Attributes,
+    algorithm: Option<Algorithm>,
+    options: WriteOptions,
+) -> S3Result<Found> {
+    let object = source.found.object();
+    let held = Algorithm::of(object.attributes.checksum.as_ref())?;
+    let algorithm = algorithm.or(held);
+    if source.bucket.id != bucket.id || source.key != key || algorithm != held {
+        let payload = source.read(operations, 0..object.size, algorithm).await?;
+        return put::write(operations, bucket, key, payload, attributes, options).await;
+    }
+    let attributes = Attributes { checksum: object.attributes.checksum.clone(), ..attributes };
+    match operations.store.copy_in_place(bucket, key, source.found.version(), attributes, options).await {
+        // The client's next attempt finds the version that has replaced the source.
+        Err(Error::NoSuchVersion) => Err(to_s3(Error::Replaced)),
+        copied => Found::new(copied.map_err(to_s3)?),
+    }
+}
+
+fn replaces(directive: Option<&str>) -> S3Result<bool> {
+    match directive {
+        None | Some("COPY") => Ok(false),
+        Some("REPLACE") => Ok(true),
+        Some(_) => Err(s3_error!(InvalidArgument, "a directive must be COPY or REPLACE")),
+    }
+}
+
+pub(super) async fn upload_part_copy(
+    operations: &Operations,
+    request: S3Request<UploadPartCopyInput>,
+) -> Reply<UploadPartCopyOutput> {
+    let (input, key) = (&request.input, request.input.key.clone());
+    let scope = operations.scope(&request, &input.bucket).await?;
+    scope.authorize_key(Action::PutObject, &key)?;
+    let (id, number) = (dto::parse_upload_id(&input.upload_id)?, multipart::part_number(input.part_number)?);
+    let (source, _) = source!(&scope, input).await?;
+    let range = source_range(input.copy_source_range.as_deref(), source.found.object().size)?;
+    let upload = operations.store.upload(&scope.bucket, &key, id).await.map_err(to_s3)?;
+    operations.gate.check_room(&scope.bucket)?;
+
+    let early = UploadPartCopyOutput { copy_source_version_id: source.version_id(), ..Default::default() };
+    let (worker, bucket, output) = (operations.clone(), scope.bucket, early.clone());
+    let work = async move {
+        let payload =
+            source.read(&worker, range, Algorithm::of(upload.attributes.checksum.as_ref())?).await?;
+        let (part, checksum) = multipart::write_part(&worker, &bucket, &key, (id, number), payload).await?;
+        let result = CopyPartResult {
+            e_tag: Some(ETag::Strong(part.etag())),
+            last_modified: Some(dto::timestamp(part.modified_ms)),
+            ..Default::default()
+        };
+        Ok(UploadPartCopyOutput {
+            copy_part_result: Some(with_checksum!(result, checksum.as_ref())),
+            ..output
+        })
+    };
+    amend::keep_alive(&operations.env, work.boxed(), early, |output| {
+        output.copy_part_result.unwrap_or_default()
+    })
+    .await
+}
+
+/// Parses `x-amz-copy-source-range`. Unlike `Range`, it needs both ends, and is not clipped.
+fn source_range(header: Option<&str>, size: u64) -> S3Result<Range<u64>> {
+    match header.map(s3s::dto::Range::parse) {
+        None => Ok(0..size),
+        Some(Ok(s3s::dto::Range::Int { first, last: Some(last) })) if last < size => Ok(first..last + 1),
+        Some(Ok(s3s::dto::Range::Int { last: Some(_), .. })) => {
+            Err(s3_error!(InvalidRange, "the range is outside the source's {size} bytes"))
+        }
+        Some(_) => {
+            Err(s3_error!(InvalidArgument, "x-amz-copy-source-range must have the form bytes=first-last"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_range_needs_both_ends_inside_the_source() {
+        assert_eq!(source_range(None, 5).unwrap(), 0..5);
+        assert_eq!(source_range(Some("bytes=1-4"), 5).unwrap(), 1..5);
+        for header in ["bytes=1-5", "bytes=1-", "bytes=-2", "bytes=3-2", "bytes=0-1,3-4", "0-2"] {
+            assert!(source_range(Some(header), 5).is_err(), "{header}");
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The fields of a browser's form, as far as s3s does not handle them: `acl`, `tagging` and `${filename}`.
+//!
+//! The fields before the file are parsed here, and passed on in a canonical encoding. So s3s, which checks them against
+//! the signed policy, can't see other values than the operation does.
+
+use super::{acl, dto, tags};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http::{Method, Request, header::CONTENT_TYPE};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use rondel_s3::{Attributes, KEY_BYTES_MAX};
+use s3s::{
+    Body, S3Result,
+    dto::Tagging,
+    post_policy::{PostPolicy, PostPolicyCondition},
+    s3_error,
+};
+
+/// The limit for all that precedes the file's data. S3 allows 20 KB.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The limit for a boundary [RFC 2046 §5.1.1].
+const BOUNDARY_BYTES_MAX: usize = 70;
+/// The limit for the name of a file, as in common file systems.
+const FILENAME_CHARS_MAX: usize = 255;
+
+/// The fields before the file, with lower-case names. It is an extension of the request.
+#[derive(Debug, Clone)]
+pub(super) struct Form(Vec<(String, String)>);
+
+/// Parses the fields of a form, and adds them to the request. Other requests pass unchanged.
+pub(crate) async fn prepare_form(request: Request<Body>) -> S3Result<Request<Body>> {
+    let kind = request.headers().get(CONTENT_TYPE).map_or(&[][..], |kind| kind.as_bytes());
+    let is_form = kind.get(..19).is_some_and(|start| start.eq_ignore_ascii_case(b"multipart/form-data"));
+    if request.method() != Method::POST || !is_form {
+        return Ok(request);
+    }
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"'()+_,-./:=?*".contains(&byte);
+    let boundary = str::from_utf8(kind).ok().and_then(|kind| parameter(kind, "boundary"));
+    let boundary = boundary
+        .filter(|text| (1..=BOUNDARY_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed));
+    let boundary =
+        boundary.ok_or_else(|| s3_error!(MalformedPOSTRequest, "the form has no valid boundary"))?.to_owned();
+
+    let (mut parts, body) = request.into_parts();
+    let (mut body, mut start) = (body.fuse(), Vec::new());
+    while start.len() < HEAD_BYTES_MAX
+        && let Some(bytes) = body.next().await
+    {
+        start.extend_from_slice(
+            &bytes.map_err(|error| s3_error!(IncompleteBody, "the form could not be read: {error}"))?,
+        );
+    }
+    let (form, file_at) =
+        Form::parse(&start[..start.len().min(HEAD_BYTES_MAX)], &boundary).ok_or_else(|| {
+            s3_error!(
+                MalformedPOSTRequest,
+                "the form is malformed, or has no field named file in its first {HEAD_BYTES_MAX} bytes"
+            )
+        })?;
+    form.check()?;
+    let head = [Bytes::from(form.encode(&boundary)), Bytes::from(start).slice(file_at..)];
+    let kind = format!("multipart/form-data; boundary=\"{boundary}\"").try_into();
+    parts.headers.insert(CONTENT_TYPE, kind.map_err(s3s::S3Error::internal_error)?);
+    parts.extensions.insert(form);
+    let frames = stream::iter(head.map(Ok)).chain(body).map_ok(Frame::data);
+    Ok(Request::from_parts(parts, Body::http_body_unsync(StreamBody::new(frames))))
+}
+
+impl Form {
+    /// Sets the attributes that a form names otherwise than a put does.
+    pub(super) fn apply(&self, attributes: &mut Attributes) -> S3Result<()> {
+        if let Some(canned) = self.field("acl") {
+            attributes.is_public = acl::is_public(Some(canned))?;
+        }
+        if let Some(xml) = self.field("tagging").filter(|xml| !xml.is_empty()) {
+            attributes.tags = tags::from_set(&dto::from_xml::<Tagging>(xml)?.tag_set, tags::OBJECT_TAGS_MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a field. Of several with one name, the last counts, as in s3s.
+    fn field(&self, name: &str) -> Option<&str> {
+        self.0.iter().rfind(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the fields, and the offset of the file's data.
+    fn parse(bytes: &[u8], boundary: &str) -> Option<(Self, usize)> {
+        let (marker, delimiter) = (format!("--{boundary}"), format!("\r\n--{boundary}\r\n"));
+        let (_, mut rest) = split_once(bytes, &delimiter.as_bytes()[2..])?;
+        let mut fields = Vec::new();
+        loop {
+            let (headers, content) = split_once(rest, b"\r\n\r\n")?;
+            let mut headers = str::from_utf8(headers).ok()?.lines().filter_map(|line| line.split_once(':'));
+            let (_, disposition) =
+                headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?;
+            let is_name = |name: &&str| {
+                !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"')
+            };
+            let name = parameter(disposition, "name").filter(is_name)?.to_ascii_lowercase();
+            if name == "file" {
+                let filename =
+                    parameter(disposition, "filename").and_then(|path| path.rsplit(['/', '\\']).next());
+                let filename = Some(filename.unwrap_or_default())
+                    .filter(|name| name.chars().count() <= FILENAME_CHARS_MAX)?;
+                let mut form = Self(fields);
+                let key = form.0.iter_mut().rfind(|(name, _)| name == "key");
+                // A longer key is refused later, and could grow a hundredfold here.
+                if let Some((_, key)) = key.filter(|(_, key)| key.len() <= KEY_BYTES_MAX) {
+                    *key = key.replace("${filename}", filename);
+                }
+                let is_unambiguous = form.0.iter().all(|(_, value)| !value.contains(&marker));
+                return is_unambiguous.then_some((form, bytes.len() - content.len()));
+            }
+            let (value, next) = split_once(content, delimiter.as_bytes())?;
+            fields.push((name, str::from_utf8(value).ok()?.to_owned()));
+            rest = next;
+        }
+    }
+
+    /// Returns all that precedes the file's data.
+    fn encode(&self, boundary: &str) -> String {
+        let header =
+            |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
+        self.0.iter().map(|(name, value)| header(name) + value + "\r\n").chain([header("file")]).collect()
+    }
+
+    /// Refuses a form that can't succeed, with S3's status and before its file is read. s3s checks the policy again.
+    fn check(&self) -> S3Result<()> {
+        let is_signed = self.field("signature").or(self.field("x-amz-signature")).is_some();
+        if !is_signed && self.field("awsaccesskeyid").or(self.field("x-amz-credential")).is_some() {
+            return Err(s3_error!(InvalidArgument, "the form has an access key but no signature"));
+        }
+        if self.field("key").is_none_or(str::is_empty) {
+            return Err(s3_error!(InvalidArgument, "the form needs a field named key before the file"));
+        }
+        let Some(policy) = self.field("policy") else { return Ok(()) };
+        let policy =
+            PostPolicy::from_base64(policy).map_err(|error| s3_error!(InvalidPolicyDocument, "{error}"))?;
+        let mut names_bucket = false;
+        for condition in &policy.conditions {
+            let (name, holds) = match condition {
+                PostPolicyCondition::Eq { field, value } => (field, self.field(field) == Some(value)),
+                PostPolicyCondition::StartsWith { field, prefix } => {
+                    (field, self.field(field).unwrap_or_default().starts_with(prefix))
+                }
+                PostPolicyCondition::ContentLengthRange { .. } => continue,
+            };
+            if name == "bucket" {
+                names_bucket = true;
+            } else if !holds {
+                return Err(s3_error!(
+                    AccessDenied,
+                    "the field {name:?} does not meet the policy's condition"
+                ));
+            }
+        }
+        // Otherwise the signature would be valid for every bucket of its user.
+        if names_bucket {
+            Ok(())
+        } else {
+            Err(s3_error!(AccessDenied, "the policy has no condition on the bucket"))
+        }
+    }
+}
+
+/// Returns a parameter of a header such as `form-data; name="key"`. Browsers percent-encode quotes inside values.
+fn parameter<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
+    let mut rest = header;
+    loop {
+        let (name, text) = rest.split_once(';')?.1.split_once('=')?;
+        let (value, next) = match text.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => text.split_at(text.find(';').unwrap_or(text.len())),
+        };
+        if name.trim().eq_ignore_ascii_case(wanted) {
+            return Some(value);
+        }
+        rest = next;
+    }
+}
+
+fn split_once<'a>(bytes: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let at = bytes.windows(separator.len()).position(|window| window == separator)?;
+    Some((&bytes[..at], &bytes[at + separator.len()..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn body(key: &str) -> String {
+        format!(
+            "--b\r\nContent-Disposition: form-data; name=Key\r\n\r\n{key}\r\n--b\r\nContent-Type: text/plain\r\n\
+             content-disposition: form-data; filename=\"C:\\a; name=b.txt\"; name=\"file\"\r\n\r\ndata"
+        )
+    }
+
+    #[test]
+    fn filename_is_substituted_and_the_encoding_parses_to_the_same_fields() {
+        let body = body("up/${filename}");
+        let (form, file_at) = Form::parse(body.as_bytes(), "b").unwrap();
+        assert_eq!((form.field("key"), &body[file_at..]), (Some("up/a; name=b.txt"), "data"));
+        assert_eq!(Form::parse(form.encode("b").as_bytes(), "b").unwrap().0.0, form.0);
+    }
+
+    #[test]
+    fn truncated_forms_and_values_with_the_boundary_are_refused() {
+        assert!(Form::parse(body("x\n--b\nmore").as_bytes(), "b").is_none());
+        let body = body("k");
+        assert!(
+            (0..body.len() - "data".len()).all(|len| Form::parse(&body.as_bytes()[..len], "b").is_none())
+        );
+    }
+}

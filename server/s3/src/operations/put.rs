@@ -1,0 +1,103 @@
+//! PutObject, which also serves the forms of browsers (PostObject).
+
+use super::{
+    Operations, Reply,
+    checksum::{self, Algorithm, fields, with_checksum},
+    conditions, dto,
+    form::Form,
+    lifecycle,
+    metadata::attributes,
+    payload::{Declared, Payload},
+    scope::Found,
+};
+use crate::{error::to_s3, gate::Action};
+use http::{HeaderMap, HeaderValue, header::ETAG};
+use rondel_s3::{Attributes, Bucket, WriteOptions};
+use s3s::{
+    S3Request, S3Response, S3Result,
+    dto::{ETag, PutObjectInput, PutObjectOutput},
+    header::X_AMZ_VERSION_ID,
+    s3_error,
+};
+use std::sync::Arc;
+
+pub(super) async fn put_object(
+    operations: &Operations,
+    mut request: S3Request<PutObjectInput>,
+) -> Reply<PutObjectOutput> {
+    let body = request.input.body.take();
+    let (input, key) = (&request.input, &request.input.key);
+    let scope = operations.scope(&request, &input.bucket).await?;
+    scope.expect_owner(input.expected_bucket_owner.as_deref())?;
+    scope.authorize_key(Action::PutObject, key)?;
+    refuse_unsupported(input)?;
+    let (mut attributes, form) = (attributes!(input), request.extensions.get::<Form>());
+    if let Some(form) = form {
+        form.apply(&mut attributes)?;
+    }
+    scope.authorize_attributes(key, &attributes)?;
+    let options =
+        conditions::write_options(&request.headers, input.if_match.as_ref(), input.if_none_match.as_ref())?;
+    let declared = Declared {
+        length: input.content_length,
+        md5: input.content_md5.as_deref(),
+        checksums: fields!(input),
+        algorithm: Algorithm::requested(input.checksum_algorithm.as_ref())?,
+    };
+    let payload = Payload::of_request(&request, body, &declared)?;
+    operations.gate.check_room(&scope.bucket)?;
+
+    let written = write(operations, &scope.bucket, key, payload, attributes, options).await?;
+    let checksum = written.object().attributes.checksum.as_ref();
+    let output = PutObjectOutput {
+        e_tag: Some(ETag::Strong(written.object().etag.clone())),
+        checksum_type: checksum.map(checksum::kind),
+        expiration: lifecycle::expiration(&scope.bucket, key, &written),
+        version_id: dto::new_version_id(written.version().id()),
+        ..Default::default()
+    };
+    let mut headers = HeaderMap::new();
+    if form.is_some() {
+        // s3s sends none of the output's fields as headers for a form.
+        let etag = output.e_tag.as_ref().and_then(|etag| etag.to_http_header().ok());
+        let id = output.version_id.as_ref().and_then(|id| HeaderValue::try_from(id).ok());
+        headers.extend(etag.map(|etag| (ETAG, etag)).into_iter().chain(id.map(|id| (X_AMZ_VERSION_ID, id))));
+    }
+    Ok(S3Response::with_headers(with_checksum!(output, checksum), headers))
+}
+
+/// Stages and verifies a payload, and commits it as the key's latest version.
+pub(super) async fn write(
+    operations: &Operations,
+    bucket: &Arc<Bucket>,
+    key: &str,
+    mut payload: Payload,
+    attributes: Attributes,
+    options: WriteOptions,
+) -> S3Result<Found> {
+    let staged =
+        operations.store.stage(bucket, key, payload.size, &mut payload, options).await.map_err(to_s3)?;
+    let attributes = Attributes { checksum: payload.verify(staged.md5())?, ..attributes };
+    Found::new(operations.store.commit(staged, attributes).await.map_err(to_s3)?)
+}
+
+/// Refuses the unsupported fields of a form. The listener has refused the corresponding headers.
+fn refuse_unsupported(input: &PutObjectInput) -> S3Result<()> {
+    let grants =
+        [&input.grant_full_control, &input.grant_read, &input.grant_read_acp, &input.grant_write_acp];
+    let keys = [&input.sse_customer_algorithm, &input.sse_customer_key, &input.ssekms_key_id];
+    let is_locked = input.object_lock_mode.is_some()
+        || input.object_lock_legal_hold_status.is_some()
+        || input.object_lock_retain_until_date.is_some();
+    let features = [
+        ("encryption", input.server_side_encryption.is_some() || keys.iter().any(|key| key.is_some())),
+        ("a grant", grants.iter().any(|grant| grant.is_some())),
+        ("object lock", is_locked),
+        ("a website redirect", input.website_redirect_location.is_some()),
+        ("appending", input.write_offset_bytes.is_some()),
+    ];
+    match features.into_iter().find(|(_, is_used)| *is_used) {
+        Some((feature, _)) => Err(s3_error!(NotImplemented, "{feature} is not supported")),
+        None => Ok(()),
+    }
+}
