@@ -2,12 +2,14 @@
 //!
 //! Core's scan includes every write that was acknowledged before it began.
 //!
-//! Rows are encoded as frames, both between a node and the backup command and in the backup's files.
+//! Rows are encoded as frames, both between a node and the backup command and in the backup's files. S3 buckets have
+//! their own module, [`s3`].
 
 mod consistent;
 mod old_writes;
 mod origin;
 mod rows;
+pub mod s3;
 
 pub(crate) use origin::Origin;
 pub use rows::{Gap, Rows};
@@ -449,9 +451,11 @@ impl Backups {
     ///
     /// # Errors
     /// [`ChangeError`]; some sets may have been committed. `Refused` also if a bucket type is strongly consistent in only
-    /// one of the backup and the cluster, or if the backup has search indexes and a member may run a release without search.
+    /// one of the backup and the cluster, or if the backup has search indexes and a member may run a release without search,
+    /// or if it has a bucket type `s3` and S3 is enabled.
     pub async fn adopt(&self, settings: &[Setting]) -> Result<Vec<String>, ChangeError> {
         self.check_consistent_types(settings)?;
+        self.check_reserved_type(settings)?;
         self.enable_consistent_types(settings).await?;
         if settings.iter().any(|setting| setting.service == Definitions::SERVICE) {
             self.registry.cluster().exclude_releases_without_coverage().await?;

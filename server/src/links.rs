@@ -72,6 +72,12 @@ impl CarriesBuckets {
         indexes.iter().any(|index| definitions.attachments(index).iter().any(overlaps))
     }
 
+    /// Whether the name of a bucket type stands for S3 buckets in this cluster. A link must not create such a type.
+    fn is_reserved(&self, kind: &[u8]) -> bool {
+        let s3 = || self.registry.as_ref().and_then(ServiceRegistry::s3);
+        kind == rondel_access::S3_TYPE && s3().is_some_and(rondel_s3::Store::is_enabled)
+    }
+
     fn props(&self, key: &[u8]) -> Option<Arc<Props>> {
         let [kind, name, _] = parts(key)?;
         let bucket = Bucket::typed(kind.to_vec(), name.to_vec()).ok()?;
@@ -129,11 +135,14 @@ impl Carries for CarriesBuckets {
         if service == Definitions::SERVICE {
             return !Definitions::is_tombstone(set);
         }
+        if type_of_set(name).is_some_and(|kind| self.is_reserved(&kind)) {
+            return false;
+        }
         let of_type = type_of_set(name).and_then(|kind| self.client.buckets().type_props(&kind).ok());
         !of_type.is_some_and(|props| props.is_consistent()) && !is_consistent(set)
     }
 
-    /// Usage records and other internal data are local to each cluster.
+    /// S3 buckets, usage records and other internal data are local to each cluster.
     fn carries(&self, service: &str) -> bool {
         self.services.contains(&service)
     }
@@ -212,7 +221,8 @@ impl Carries for CarriesBuckets {
 
     fn travels(&self, _service: &str, key: &[u8]) -> Travels {
         let props = self.props(key);
-        if props.as_ref().is_some_and(|props| props.is_consistent()) {
+        let is_reserved = parts(key).is_some_and(|[kind, ..]| self.is_reserved(kind));
+        if is_reserved || props.as_ref().is_some_and(|props| props.is_consistent()) {
             return Travels::NOT;
         }
         let repl = props.map(|props| props.repl).unwrap_or_default();

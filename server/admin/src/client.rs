@@ -3,6 +3,8 @@
 //! A node that refuses a request names its local socket in the response. If the node is on this machine, the client
 //! repeats the request there, where the user that runs the node needs no password.
 
+mod backup;
+
 use crate::serve::{authorization::SOCKET_HEADER, local_socket};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -17,6 +19,7 @@ use rondel_client::tls::{self, BadCertificate};
 use rustls::ClientConfig;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
+    convert::Infallible,
     error::Error,
     io,
     net::ToSocketAddrs,
@@ -137,13 +140,13 @@ impl AdminClient {
     /// # Errors
     /// The node can't be reached, the response breaks off or pauses for a minute, or `sink` fails.
     pub async fn stream(&self, address: &str, path: &str, sink: Sink<'_>) -> Result<Answer, AdminError> {
-        self.stream_until_silent(address, path, sink, SILENCE_MAX).await
+        self.receive_until_silent(address, Request::get(path).body(Full::default())?, sink, SILENCE_MAX).await
     }
 
-    async fn stream_until_silent(
+    async fn receive_until_silent(
         &self,
         address: &str,
-        path: &str,
+        request: Request<Full<Bytes>>,
         sink: Sink<'_>,
         silence_max: Duration,
     ) -> Result<Answer, AdminError> {
@@ -152,7 +155,6 @@ impl AdminClient {
             chunks.fetch_add(1, Ordering::Relaxed);
             sink(chunk)
         };
-        let request = Request::get(path).body(Full::default())?;
         let mut answer = pin!(self.exchange(address, request, Some(&mut sink)));
         loop {
             let before = chunks.load(Ordering::Relaxed);
@@ -180,38 +182,61 @@ impl AdminClient {
         mut request: Request<Full<Bytes>>,
         mut sink: Option<Sink<'_>>,
     ) -> Result<Answer, AdminError> {
-        let host = HeaderValue::from_str(address)
-            .map_err(|source| AdminError::Address { address: address.into(), source })?;
-        request.headers_mut().insert(header::HOST, host);
-        let stream = TcpStream::connect(address)
-            .await
-            .map_err(|source| AdminError::Connect { address: address.into(), source })?;
         // The sink is only lent: a refused request is repeated on the local socket.
         let lent: Option<Sink<'_>> = match &mut sink {
             Some(sink) => Some(&mut **sink),
             None => None,
         };
-        let (answer, headers) = match &self.tls {
-            Some(config) => {
-                let stream = tls::connect(config.clone(), address, stream)
-                    .await
-                    .map_err(|source| AdminError::Tls { address: address.into(), source })?;
-                if let Some(authorization) = &self.authorization {
-                    let value = HeaderValue::from_str(authorization).map_err(hyper::http::Error::from)?;
-                    request.headers_mut().entry(header::AUTHORIZATION).or_insert(value);
-                }
-                converse(address, stream, request.clone(), lent).await?
-            }
-            None => converse(address, stream, request.clone(), lent).await?,
-        };
-        let socket = headers.get(SOCKET_HEADER).and_then(|at| at.to_str().ok());
-        if let Some(socket) = socket.filter(|_| is_loopback(address))
-            && let Ok(stream) = local_socket::connect(socket).await
-        {
+        let (answer, headers) = self.over_tcp(address, request.clone(), lent).await?;
+        if let Some(stream) = named_socket(address, &headers).await {
+            self.add_headers(address, request.headers_mut())?;
             return Ok(converse(address, stream, request, sink).await?.0);
         }
         Ok(answer)
     }
+
+    async fn over_tcp(
+        &self,
+        address: &str,
+        mut request: Request<impl RequestBody>,
+        sink: Option<Sink<'_>>,
+    ) -> Result<(Answer, HeaderMap), AdminError> {
+        self.add_headers(address, request.headers_mut())?;
+        let stream = TcpStream::connect(address)
+            .await
+            .map_err(|source| AdminError::Connect { address: address.into(), source })?;
+        let Some(config) = &self.tls else { return converse(address, stream, request, sink).await };
+        let stream = tls::connect(config.clone(), address, stream)
+            .await
+            .map_err(|source| AdminError::Tls { address: address.into(), source })?;
+        converse(address, stream, request, sink).await
+    }
+
+    /// Adds `Host`, and the password if this client uses TLS.
+    fn add_headers(&self, address: &str, headers: &mut HeaderMap) -> Result<(), AdminError> {
+        let host = HeaderValue::from_str(address)
+            .map_err(|source| AdminError::Address { address: address.into(), source })?;
+        headers.insert(header::HOST, host);
+        if let Some(authorization) = self.authorization.as_ref().filter(|_| self.tls.is_some()) {
+            let value = HeaderValue::from_str(authorization).map_err(hyper::http::Error::from)?;
+            headers.entry(header::AUTHORIZATION).or_insert(value);
+        }
+        Ok(())
+    }
+}
+
+/// The body of a request: buffered or streamed.
+trait RequestBody: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + 'static {}
+
+impl<T: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + 'static> RequestBody for T {}
+
+/// Connects to the local socket that a refusal names, if the node is on this machine.
+async fn named_socket(
+    address: &str,
+    headers: &HeaderMap,
+) -> Option<impl AsyncRead + AsyncWrite + Send + Unpin + use<>> {
+    let socket = headers.get(SOCKET_HEADER)?.to_str().ok().filter(|_| is_loopback(address))?;
+    local_socket::connect(socket).await.ok()
 }
 
 /// A response of an admin listener.
@@ -356,7 +381,7 @@ fn is_loopback(address: &str) -> bool {
 async fn converse(
     address: &str,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
+    request: Request<impl RequestBody>,
     sink: Option<Sink<'_>>,
 ) -> Result<(Answer, HeaderMap), AdminError> {
     let not_http = |source| AdminError::Protocol { address: address.into(), source };
@@ -418,7 +443,7 @@ mod tests {
         let silence_max = Duration::from_millis(50);
         let mut take = |_| Ok(());
         let client = AdminClient::default();
-        let answer = client.stream_until_silent(&address, "/", &mut take, silence_max);
+        let answer = client.receive_until_silent(&address, Request::default(), &mut take, silence_max);
         let error = rt::single_threaded().unwrap().block_on(answer).err().unwrap();
         assert!(error.to_string().contains("silent"), "{error}");
         node.unwrap().join().unwrap();

@@ -17,6 +17,36 @@ pub(crate) struct RowsQuery {
     /// Whether the client can store strongly consistent types. Clients of earlier releases can't.
     #[serde(default)]
     pub(crate) consistent: bool,
+    /// Whether the client also backs up S3 buckets. Clients of earlier releases would omit them.
+    #[serde(default)]
+    pub(crate) s3: bool,
+}
+
+/// The query of `GET /v1/backup/s3/buckets`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct S3BucketsQuery {
+    /// The last name of the previous page.
+    #[serde(default)]
+    pub(crate) after: String,
+}
+
+/// The query of `GET /v1/backup/s3/keys`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct S3KeysQuery {
+    pub(crate) bucket: String,
+    pub(crate) id: u64,
+    /// The `next` of the previous page.
+    #[serde(default)]
+    pub(crate) after: String,
+}
+
+/// The query of a `POST` under `/v1/backup/s3/`. The flags are those of [`Trial`].
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct S3RestoreQuery {
+    pub(crate) bucket: String,
+    pub(crate) replace: bool,
+    pub(crate) dry_run: bool,
 }
 
 /// A message between the frames of `GET /v1/backup/rows?notices=true`: a tag byte, a 32-bit length, and JSON.

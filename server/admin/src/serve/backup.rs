@@ -34,7 +34,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// A chunk is sent at least this often, even without rows, so that the client can tell a long scan from a dead node.
 const PIECE_EVERY: Duration = Duration::from_secs(5);
 /// The most bytes of rows in one restore request. A single row may be larger.
-const REQUEST_BYTES_MAX: usize = 96 << 20;
+pub(super) const REQUEST_BYTES_MAX: usize = 96 << 20;
 
 /// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
@@ -51,16 +51,17 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/origin", post(origin))
         .route(Administer, "/v1/backup/tokens", get(tokens))
         .route(Administer, "/v1/backup/tokens", post(raise_tokens))
-        .with_state(node)
+        .with_state(node.clone())
+        .merge(super::backup_s3::router(authorizer, node))
 }
 
-fn backups(node: &NodeAdmin) -> Result<Backups, ErrorResponse> {
+pub(super) fn backups(node: &NodeAdmin) -> Result<Backups, ErrorResponse> {
     running(node)?;
     let registry = node.registry().ok_or_else(|| unavailable("the node is starting"))?;
     Ok(Backups::from_registry(registry))
 }
 
-fn unavailable(message: impl ToString) -> ErrorResponse {
+pub(super) fn unavailable(message: impl ToString) -> ErrorResponse {
     let advice = "try again once `rondel status` shows that all nodes are up";
     ErrorResponse { status: StatusCode::SERVICE_UNAVAILABLE, message: message.to_string(), advice }
 }
@@ -124,9 +125,19 @@ async fn members(
 /// Streams all rows and an end marker. A stream without the marker has failed.
 async fn rows(
     State(node): State<Arc<NodeAdmin>>,
-    Query(RowsQuery { since_ms, notices, consistent }): Query<RowsQuery>,
+    Query(RowsQuery { since_ms, notices, consistent, s3 }): Query<RowsQuery>,
 ) -> Result<Response, ErrorResponse> {
-    let rows = backups(&node)?.rows(since_ms);
+    let backups = backups(&node)?;
+    let rows = backups.rows(since_ms);
+    if let Some(storage) = backups.s3().filter(|_| !s3)
+        && storage.has_buckets().await?
+    {
+        return Err(ErrorResponse {
+            status: StatusCode::CONFLICT,
+            message: "the cluster has S3 buckets, which this client can't back up".to_owned(),
+            advice: "run `rondel backup` of the same release as the nodes",
+        });
+    }
     if !consistent && !consistent_types(running(&node)?).is_empty() {
         return Err(ErrorResponse {
             status: StatusCode::CONFLICT,

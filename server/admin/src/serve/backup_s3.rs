@@ -1,0 +1,175 @@
+//! Admin routes for the backup and restore of S3 buckets. They are for administrators only, and ignore bucket policies.
+
+use super::{
+    authorization::{Authorizer, Resources},
+    backup::{REQUEST_BYTES_MAX, backups, unavailable},
+    cluster::{Answer, ErrorResponse, running},
+    node::NodeAdmin,
+};
+use crate::api::backup::{S3BucketsQuery, S3KeysQuery, S3RestoreQuery};
+use axum::{
+    Json, Router,
+    body::{Body, BodyDataStream, to_bytes},
+    extract::{Query, State},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, stream};
+use rondel_access::Permission::Administer;
+use rondel_core::{env::Env, vnode::BoxError};
+use rondel_server::backup::s3::{
+    BucketOutcome, BucketRecord, KeyPage, S3BackupError, S3Backups, S3Frame, VersionOutcome, VersionRecord,
+};
+use serde::de::DeserializeOwned;
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+/// The longest pause within a streamed version. A client that has lost power would otherwise hold the upload's memory.
+const SILENCE_MAX: Duration = Duration::from_secs(600);
+
+/// Returns the routes.
+pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
+    Resources::new(authorizer)
+        .route(Administer, "/v1/backup/s3/buckets", get(buckets))
+        .route(Administer, "/v1/backup/s3/keys", get(keys))
+        .route(Administer, "/v1/backup/s3/versions", get(read))
+        .route(Administer, "/v1/backup/s3/enable", post(enable))
+        .route(Administer, "/v1/backup/s3/buckets", post(restore_bucket))
+        .route(Administer, "/v1/backup/s3/match", post(match_versions))
+        .route(Administer, "/v1/backup/s3/versions", post(restore_versions))
+        .route(Administer, "/v1/backup/s3/version", post(restore_version))
+        .with_state(node)
+}
+
+impl From<S3BackupError> for ErrorResponse {
+    fn from(error: S3BackupError) -> Self {
+        match error {
+            S3BackupError::Refused(message) => {
+                Self { status: StatusCode::CONFLICT, message, advice: "fix this, and run the command again" }
+            }
+            other => unavailable(other),
+        }
+    }
+}
+
+fn s3(node: &NodeAdmin) -> Result<S3Backups, ErrorResponse> {
+    backups(node)?.s3().ok_or_else(|| ErrorResponse {
+        status: StatusCode::NOT_FOUND,
+        message: "this node has no S3 storage".to_owned(),
+        advice: "run `rondel` of the same release on all nodes",
+    })
+}
+
+fn bad_request(message: impl ToString) -> ErrorResponse {
+    let advice = "send what `rondel backup` sends";
+    ErrorResponse { status: StatusCode::BAD_REQUEST, message: message.to_string(), advice }
+}
+
+async fn json<T: DeserializeOwned>(body: Body) -> Result<T, ErrorResponse> {
+    serde_json::from_slice(&to_bytes(body, REQUEST_BYTES_MAX).await.map_err(bad_request)?)
+        .map_err(bad_request)
+}
+
+async fn buckets(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(S3BucketsQuery { after }): Query<S3BucketsQuery>,
+) -> Answer<Vec<BucketRecord>> {
+    Ok(Json(s3(&node)?.buckets(&after).await?))
+}
+
+async fn keys(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(S3KeysQuery { bucket, id, after }): Query<S3KeysQuery>,
+) -> Answer<KeyPage> {
+    Ok(Json(s3(&node)?.keys(&bucket, id, after).await?))
+}
+
+/// Streams the versions of the keys in the body. It is a `GET`, because every other method is audited as a change.
+async fn read(State(node): State<Arc<NodeAdmin>>, body: Body) -> Result<Response, ErrorResponse> {
+    let frames = s3(&node)?.read(json(body).await?);
+    Ok(Body::from_stream(frames.map(|frame| Ok::<_, Infallible>(frame.encode()))).into_response())
+}
+
+async fn enable(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(query): Query<S3RestoreQuery>,
+) -> Answer<serde_json::Value> {
+    s3(&node)?.enable(query.dry_run).await?;
+    Ok(Json(serde_json::json!({})))
+}
+
+async fn restore_bucket(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(S3RestoreQuery { replace, dry_run, .. }): Query<S3RestoreQuery>,
+    body: Body,
+) -> Answer<BucketOutcome> {
+    let (s3, record): (_, BucketRecord) = (s3(&node)?, json(body).await?);
+    Ok(Json(s3.restore_bucket(&record, replace, dry_run).await?))
+}
+
+async fn match_versions(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(S3RestoreQuery { bucket, replace, dry_run }): Query<S3RestoreQuery>,
+    body: Body,
+) -> Answer<Vec<VersionOutcome>> {
+    let (s3, records): (_, Vec<VersionRecord>) = (s3(&node)?, json(body).await?);
+    Ok(Json(s3.match_versions(&bucket, &records, replace, dry_run).await?))
+}
+
+/// Restores small versions. Each is a [`S3Frame::Version`] and one [`S3Frame::Data`].
+async fn restore_versions(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(query): Query<S3RestoreQuery>,
+    body: Body,
+) -> Answer<Vec<VersionOutcome>> {
+    let s3 = writer(&node, &query)?;
+    let mut body = BytesMut::from(to_bytes(body, REQUEST_BYTES_MAX).await.map_err(bad_request)?);
+    let mut versions = Vec::new();
+    while !body.is_empty() {
+        match (S3Frame::take(&mut body), S3Frame::take(&mut body)) {
+            (Ok(Some(S3Frame::Version(record))), Ok(Some(S3Frame::Data(data)))) => {
+                versions.push((*record, data))
+            }
+            _ => return Err(bad_request("the body does not consist of versions and their data")),
+        }
+    }
+    Ok(Json(s3.restore_versions(&query.bucket, &versions, query.replace).await?))
+}
+
+/// Restores one version of any size. The body is a [`S3Frame::Version`], and then the plain data.
+async fn restore_version(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(query): Query<S3RestoreQuery>,
+    body: Body,
+) -> Answer<VersionOutcome> {
+    let (s3, env) = (writer(&node, &query)?, running(&node)?.env().clone());
+    let (mut chunks, mut buffer) =
+        (Box::pin(stream::unfold((env, body.into_data_stream()), next_chunk)), BytesMut::new());
+    let record = loop {
+        match S3Frame::take(&mut buffer).map_err(bad_request)? {
+            Some(S3Frame::Version(record)) => break record,
+            Some(_) => return Err(bad_request("the body does not begin with a version")),
+            None => {}
+        }
+        let chunk = chunks.next().await.ok_or_else(|| bad_request("the body ends within its version"))?;
+        buffer.extend_from_slice(&chunk.map_err(bad_request)?);
+    };
+    let mut data = stream::iter([Ok(buffer.freeze())]).chain(chunks);
+    Ok(Json(s3.restore_version(&query.bucket, &record, &mut data, query.replace).await?))
+}
+
+/// As [`s3`], for the routes that always write.
+fn writer(node: &NodeAdmin, query: &S3RestoreQuery) -> Result<S3Backups, ErrorResponse> {
+    if query.dry_run { Err(bad_request("this route has no dry run")) } else { s3(node) }
+}
+
+async fn next_chunk(
+    (env, mut body): (Env, BodyDataStream),
+) -> Option<(Result<Bytes, BoxError>, (Env, BodyDataStream))> {
+    let chunk = match env.timeout(SILENCE_MAX, body.next()).await {
+        Ok(chunk) => chunk?.map_err(BoxError::from),
+        Err(_) => Err("the client has stopped sending".into()),
+    };
+    Some((chunk, (env, body)))
+}

@@ -1,0 +1,194 @@
+//! Reads S3 buckets, keys and versions for a backup.
+//!
+//! The versions of a key come from one read of its head. If the data of one is collected during the read, the key is read
+//! again, so that a key that exists throughout a backup is never missing from it.
+
+use super::{BucketRecord, S3BackupError, S3Backups, S3Frame, Serial, VersionRecord};
+use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
+use rondel_s3::{Bucket, Error, ListRequest, Store, Version};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// The number of heads or buckets that are read at once.
+const READS_AT_ONCE: usize = 16;
+/// The number of frames that wait for the client. Each has at most one chunk.
+const FRAMES_QUEUED: usize = 8;
+/// How often one request reads a key whose versions are replaced while it reads them.
+const ATTEMPTS_MAX: usize = 10;
+const PAGE_KEYS: usize = 1_000;
+const PAGE_BUCKETS: usize = 512;
+/// A page of buckets also ends at this size, since the settings of one may take 1 MiB.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// A page of a bucket's keys, in order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeyPage {
+    /// The keys that have any version.
+    pub keys: Vec<String>,
+    /// If there are more keys: the one after which they begin.
+    pub next: Option<String>,
+}
+
+/// The keys to read from one bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadRequest {
+    /// The bucket's name.
+    pub bucket: String,
+    /// See [`BucketRecord::id`].
+    pub id: u64,
+    /// The keys.
+    pub keys: Vec<KeyRequest>,
+}
+
+/// One key of a [`ReadRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRequest {
+    /// The key.
+    pub key: String,
+    /// The versions whose data the client has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub known: Vec<Serial>,
+}
+
+impl S3Backups {
+    /// Returns whether the cluster has any S3 bucket.
+    ///
+    /// # Errors
+    /// [`S3BackupError::Unavailable`] if a partition has no majority.
+    pub async fn has_buckets(&self) -> Result<bool, S3BackupError> {
+        Ok(self.store.is_enabled() && !self.store.list_buckets(None).await?.is_empty())
+    }
+
+    /// Returns the first few buckets whose names sort after `after`. After the last bucket it returns none.
+    ///
+    /// # Errors
+    /// [`S3BackupError::Unavailable`] if a partition has no majority.
+    pub async fn buckets(&self, after: &str) -> Result<Vec<BucketRecord>, S3BackupError> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut listed =
+            if self.store.is_enabled() { self.store.list_buckets(None).await? } else { Vec::new() };
+        listed.retain(|summary| summary.name.as_str() > after);
+        for batch in listed.chunks(READS_AT_ONCE) {
+            for bucket in join_all(batch.iter().map(|summary| self.find_bucket(&summary.name))).await {
+                let Some(bucket) = bucket? else { continue };
+                let is_orphaned = self.user_id(&bucket.owner.name) != Some(bucket.owner.id);
+                let record = BucketRecord::new(&bucket, is_orphaned);
+                bytes += serde_json::to_vec(&record).map_or(0, |json| json.len());
+                records.push(record);
+                if bytes >= PAGE_BYTES || records.len() >= PAGE_BUCKETS {
+                    return Ok(records);
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    /// Returns the keys after `after` of the bucket with this name and id. A bucket that has been deleted has none.
+    ///
+    /// # Errors
+    /// [`S3BackupError::Unavailable`] if a partition has no majority.
+    pub async fn keys(&self, bucket: &str, id: u64, after: String) -> Result<KeyPage, S3BackupError> {
+        let Some(bucket) = self.find_bucket(bucket).await?.filter(|bucket| bucket.id == id) else {
+            return Ok(KeyPage::default());
+        };
+        let request = ListRequest { after, limit: PAGE_KEYS, ..ListRequest::default() };
+        let page = self.store.list_keys(&bucket, &request).await?;
+        Ok(KeyPage { keys: page.items, next: page.next })
+    }
+
+    /// Streams the versions of the keys, in the order of the request and in bounded memory. Each key ends with
+    /// [`S3Frame::KeyEnd`], unless the stream ends with [`S3Frame::Failed`].
+    pub fn read(&self, request: ReadRequest) -> impl Stream<Item = S3Frame> + Send + use<> {
+        let (backups, (frames, mut received)) = (self.clone(), mpsc::channel(FRAMES_QUEUED));
+        self.cluster.env().spawn("s3-backup", async move {
+            let sent = tokio::select! {
+                biased;
+                () = frames.closed() => return,
+                sent = backups.send_keys(request, &frames) => sent,
+            };
+            if let Err(reason) = sent {
+                send(&frames, S3Frame::Failed(reason)).await;
+            }
+        });
+        stream::poll_fn(move |context| received.poll_recv(context))
+    }
+
+    pub(super) async fn find_bucket(&self, name: &str) -> Result<Option<Arc<Bucket>>, Error> {
+        match self.store.bucket(name).await {
+            Err(Error::NoSuchBucket) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn send_keys(&self, request: ReadRequest, frames: &mpsc::Sender<S3Frame>) -> Result<(), String> {
+        let ReadRequest { bucket: name, id, keys } = request;
+        let found =
+            self.find_bucket(&name).await.map_err(|error| format!("s3/{name} cannot be read: {error}"))?;
+        let Some(bucket) = found.filter(|bucket| bucket.id == id) else {
+            for _ in keys {
+                send(frames, S3Frame::KeyEnd).await;
+            }
+            return Ok(());
+        };
+        for batch in keys.chunks(READS_AT_ONCE) {
+            let heads =
+                join_all(batch.iter().map(|request| self.store.versions(&bucket, &request.key))).await;
+            for (KeyRequest { key, known }, versions) in batch.iter().zip(heads) {
+                let failed = |error| format!("s3/{name}/{} cannot be read: {error}", key.escape_debug());
+                let reader =
+                    KeyReader { store: &self.store, bucket: &bucket, key, known: known.clone(), frames };
+                reader.send_key(versions.map_err(failed)?).await.map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Sends the versions of one key.
+struct KeyReader<'a> {
+    store: &'a Store,
+    bucket: &'a Bucket,
+    key: &'a str,
+    /// The versions whose data the client has, including those that an earlier attempt has sent.
+    known: Vec<Serial>,
+    frames: &'a mpsc::Sender<S3Frame>,
+}
+
+impl KeyReader<'_> {
+    async fn send_key(mut self, mut versions: Vec<Version>) -> Result<(), Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.send_versions(&versions).await {
+                Err(Error::Replaced) => send(self.frames, S3Frame::Restart).await,
+                sent => return sent,
+            }
+            versions = self.store.versions(self.bucket, self.key).await?;
+        }
+        Err(Error::Replaced)
+    }
+
+    async fn send_versions(&mut self, versions: &[Version]) -> Result<(), Error> {
+        for version in versions {
+            let record =
+                VersionRecord::new(self.key, self.store.record(self.bucket, self.key, version).await?);
+            let (serial, size) = (record.serial, record.size);
+            send(self.frames, S3Frame::Version(Box::new(record))).await;
+            if size == 0 || self.known.contains(&serial) {
+                continue;
+            }
+            let mut data = self.store.read_unmetered(self.bucket, self.key, version, 0..size).await?;
+            while let Some(bytes) = data.try_next().await? {
+                send(self.frames, S3Frame::Data(bytes)).await;
+            }
+            self.known.push(serial);
+        }
+        send(self.frames, S3Frame::KeyEnd).await;
+        Ok(())
+    }
+}
+
+/// Queues a frame. If the client has gone, [`S3Backups::read`] cancels the task.
+async fn send(frames: &mpsc::Sender<S3Frame>, frame: S3Frame) {
+    let _ = frames.send(frame).await;
+}

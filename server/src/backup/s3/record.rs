@@ -1,0 +1,267 @@
+//! The records of S3 buckets and versions in a backup.
+//!
+//! Their JSON is the disk format, so they mirror the types of `rondel-s3` instead of reusing them. A new field needs a
+//! default. Unknown fields are refused, so that no release restores a record in part.
+
+use rondel_s3::{Attributes, Bucket, Checksum, Expiry, LifecycleRule, ObjectPart, Versioning};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, num::ParseIntError};
+
+/// A bucket and its settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BucketRecord {
+    /// The name.
+    pub name: String,
+    /// The id in the cluster that was backed up. It tells the bucket from earlier ones of the same name.
+    pub id: u64,
+    pub(super) owner: String,
+    pub(super) owner_id: u64,
+    /// Whether the owner had been removed. A later user of that name must not get the bucket.
+    pub(super) is_orphaned: bool,
+    pub(super) created_ms: u64,
+    versioning: VersioningRecord,
+    lifecycle: Vec<RuleRecord>,
+    pub(super) documents: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum VersioningRecord {
+    Off,
+    Enabled,
+    Suspended,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RuleRecord {
+    id: String,
+    prefix: String,
+    tags: Vec<(String, String)>,
+    size_above: Option<u64>,
+    size_below: Option<u64>,
+    expiry_days: Option<u32>,
+    expiry_date_ms: Option<u64>,
+    removes_expired_markers: bool,
+    noncurrent_days: Option<u32>,
+    noncurrent_kept: u32,
+    abort_days: Option<u32>,
+}
+
+/// Identifies a write among all writes of its key. In JSON it is 32 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Serial(pub(super) u128);
+
+/// A version of a key, without its data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VersionRecord {
+    /// The key.
+    pub key: String,
+    /// The write. Unless this is the null version, it is also the version id.
+    pub serial: Serial,
+    pub(super) is_null: bool,
+    modified_ms: u64,
+    /// `None` for a delete marker.
+    etag: Option<String>,
+    /// The size of the data in bytes; 0 for a delete marker.
+    pub size: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) tags: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checksum: Option<ChecksumRecord>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_public: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    parts: Vec<PartRecord>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ChecksumRecord {
+    algorithm: String,
+    value: String,
+    is_composite: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PartRecord {
+    number: u16,
+    size: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checksum: Option<String>,
+}
+
+impl BucketRecord {
+    pub(super) fn new(bucket: &Bucket, is_orphaned: bool) -> Self {
+        Self {
+            name: bucket.name.clone(),
+            id: bucket.id,
+            owner: bucket.owner.name.clone(),
+            owner_id: bucket.owner.id,
+            is_orphaned,
+            created_ms: bucket.created_ms,
+            versioning: match bucket.versioning {
+                Versioning::Off => VersioningRecord::Off,
+                Versioning::Enabled => VersioningRecord::Enabled,
+                Versioning::Suspended => VersioningRecord::Suspended,
+            },
+            lifecycle: bucket.lifecycle.iter().cloned().map(RuleRecord::from).collect(),
+            documents: bucket.documents.clone(),
+        }
+    }
+
+    pub(super) fn versioning(&self) -> Versioning {
+        match self.versioning {
+            VersioningRecord::Off => Versioning::Off,
+            VersioningRecord::Enabled => Versioning::Enabled,
+            VersioningRecord::Suspended => Versioning::Suspended,
+        }
+    }
+
+    pub(super) fn lifecycle(&self) -> Vec<LifecycleRule> {
+        self.lifecycle.iter().cloned().map(RuleRecord::into_rule).collect()
+    }
+}
+
+impl From<LifecycleRule> for RuleRecord {
+    fn from(rule: LifecycleRule) -> Self {
+        // No `..`, so that a new field of the rule can't be forgotten here.
+        let LifecycleRule {
+            id,
+            prefix,
+            tags,
+            size_above,
+            size_below,
+            expiry,
+            removes_expired_markers,
+            noncurrent_days,
+            noncurrent_kept,
+            abort_days,
+        } = rule;
+        let (expiry_days, expiry_date_ms) = match expiry {
+            Some(Expiry::Days(days)) => (Some(days), None),
+            Some(Expiry::Date(ms)) => (None, Some(ms)),
+            None => (None, None),
+        };
+        Self {
+            id,
+            prefix,
+            tags,
+            size_above,
+            size_below,
+            expiry_days,
+            expiry_date_ms,
+            removes_expired_markers,
+            noncurrent_days,
+            noncurrent_kept,
+            abort_days,
+        }
+    }
+}
+
+impl RuleRecord {
+    fn into_rule(self) -> LifecycleRule {
+        LifecycleRule {
+            id: self.id,
+            prefix: self.prefix,
+            tags: self.tags,
+            size_above: self.size_above,
+            size_below: self.size_below,
+            expiry: self.expiry_days.map(Expiry::Days).or(self.expiry_date_ms.map(Expiry::Date)),
+            removes_expired_markers: self.removes_expired_markers,
+            noncurrent_days: self.noncurrent_days,
+            noncurrent_kept: self.noncurrent_kept,
+            abort_days: self.abort_days,
+        }
+    }
+}
+
+impl From<Serial> for String {
+    fn from(Serial(serial): Serial) -> Self {
+        format!("{serial:032x}")
+    }
+}
+
+impl TryFrom<String> for Serial {
+    type Error = ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        u128::from_str_radix(&text, 16).map(Self)
+    }
+}
+
+impl VersionRecord {
+    /// Whether the version is a delete marker.
+    #[must_use]
+    pub fn is_delete_marker(&self) -> bool {
+        self.etag.is_none()
+    }
+
+    pub(super) fn new(key: &str, record: rondel_s3::VersionRecord) -> Self {
+        let rondel_s3::VersionRecord { serial, is_null, modified_ms, etag, size, attributes, parts } = record;
+        let Attributes { headers, tags, checksum, is_public } = attributes;
+        let checksum = checksum.map(|Checksum { algorithm, value, is_composite }| ChecksumRecord {
+            algorithm,
+            value,
+            is_composite,
+        });
+        let part = |ObjectPart { number, size, checksum }| PartRecord { number, size, checksum };
+        let (key, serial, parts) = (key.to_owned(), Serial(serial), parts.into_iter().map(part).collect());
+        Self { key, serial, is_null, modified_ms, etag, size, headers, tags, checksum, is_public, parts }
+    }
+
+    pub(super) fn to_stored(&self) -> rondel_s3::VersionRecord {
+        let Self {
+            serial, is_null, modified_ms, etag, size, headers, tags, checksum, is_public, parts, ..
+        } = self.clone();
+        let checksum = checksum.map(|ChecksumRecord { algorithm, value, is_composite }| Checksum {
+            algorithm,
+            value,
+            is_composite,
+        });
+        let part = |PartRecord { number, size, checksum }| ObjectPart { number, size, checksum };
+        let (attributes, parts) =
+            (Attributes { headers, tags, checksum, is_public }, parts.into_iter().map(part).collect());
+        rondel_s3::VersionRecord { serial: serial.0, is_null, modified_ms, etag, size, attributes, parts }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Backups on users' disks have this text.
+    #[test]
+    fn the_format_of_a_version_never_changes_and_keeps_every_field() {
+        let text = concat!(
+            r#"{"key":"a/b","serial":"800000000000000000000000000000ff","is_null":true,"modified_ms":7,"#,
+            r#""etag":"e-1","size":5,"headers":[["content-type","text/plain"]],"tags":[["t","1"]],"#,
+            r#""checksum":{"algorithm":"CRC32","value":"v","is_composite":true},"is_public":true,"#,
+            r#""parts":[{"number":3,"size":5,"checksum":"p"}]}"#
+        );
+        let stored = serde_json::from_str::<VersionRecord>(text).unwrap().to_stored();
+        assert_eq!(stored.serial, 1 << 127 | 255);
+        assert_eq!(serde_json::to_string(&VersionRecord::new("a/b", stored)).unwrap(), text);
+        assert!(serde_json::from_str::<VersionRecord>(&text.replace("tags", "retention")).is_err());
+    }
+
+    #[test]
+    fn the_format_of_a_bucket_never_changes_and_keeps_its_rules() {
+        let text = concat!(
+            r#"{"name":"b","id":1,"owner":"ann","owner_id":2,"is_orphaned":false,"created_ms":3,"#,
+            r#""versioning":"suspended","lifecycle":[{"id":"r","prefix":"p","tags":[["t","1"]],"size_above":4,"#,
+            r#""size_below":5,"expiry_days":null,"expiry_date_ms":6,"removes_expired_markers":true,"#,
+            r#""noncurrent_days":7,"noncurrent_kept":8,"abort_days":9}],"documents":{"acl":"public-read"}}"#
+        );
+        let record: BucketRecord = serde_json::from_str(text).unwrap();
+        assert_eq!(record.versioning(), Versioning::Suspended);
+        let lifecycle = record.lifecycle().into_iter().map(RuleRecord::from).collect();
+        assert_eq!(serde_json::to_string(&BucketRecord { lifecycle, ..record }).unwrap(), text);
+    }
+}

@@ -1,0 +1,253 @@
+//! Restores S3 buckets and versions. Buckets are matched by name, and their owners by user name.
+//!
+//! A restore never removes a version, except the null version that it replaces, and never changes the settings of a bucket
+//! that exists.
+
+use super::{BucketRecord, S3BackupError, S3Backups, VersionRecord};
+use crate::links::{has_type, part_name};
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
+use rondel_access::S3_TYPE;
+use rondel_core::node::ChangeError;
+use rondel_s3::{Body, Bucket, Error, Owner, Versioning};
+use serde::{Deserialize, Serialize};
+
+/// The document that marks a bucket between its creation and the change that gives it the backup's settings. A repeated
+/// restore that finds it finishes the bucket.
+const UNFINISHED: &str = "restoring";
+/// The number of keys that are restored at once.
+const KEYS_AT_ONCE: usize = 32;
+
+/// What a restore did with a bucket, or would do in a dry run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BucketOutcome {
+    /// The bucket was created.
+    Created,
+    /// The bucket exists with the backup's settings.
+    Equal,
+    /// The bucket exists with other settings, and keeps them.
+    Differs,
+    /// No version may be restored into the bucket, for this reason.
+    Refused(String),
+}
+
+/// What a restore did with a version, or would do in a dry run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VersionOutcome {
+    /// The version is to be restored, and its data is needed.
+    Missing,
+    /// The version was written, or its tags and ACL were.
+    Restored,
+    /// The key has the version, or keeps another null version.
+    Stays,
+    /// The version can't be restored, for this reason.
+    Refused(String),
+}
+
+impl S3Backups {
+    /// Enables S3 in the cluster, unless it is enabled or this is a dry run.
+    ///
+    /// # Errors
+    /// As [`rondel_s3::Store::enable`]. `Refused` also if the cluster has a bucket type named `s3`.
+    pub async fn enable(&self, dry_run: bool) -> Result<(), ChangeError> {
+        if !self.store.is_enabled() && has_type(&self.cluster, &part_name(S3_TYPE, None)) {
+            return Err(ChangeError::Refused(
+                "the cluster has a bucket type `s3`, so it can't have S3 buckets; select the other types with --type"
+                    .to_owned(),
+            ));
+        }
+        if dry_run { Ok(()) } else { self.store.enable().await }
+    }
+
+    /// Creates a bucket with its settings, unless one of that name exists. A bucket of another owner is refused without
+    /// `replace`, because that user could read the restored objects.
+    ///
+    /// # Errors
+    /// [`S3BackupError`].
+    pub async fn restore_bucket(
+        &self,
+        record: &BucketRecord,
+        replace: bool,
+        dry_run: bool,
+    ) -> Result<BucketOutcome, S3BackupError> {
+        if dry_run && !self.store.is_enabled() {
+            return Ok(BucketOutcome::Created);
+        }
+        // Users keep their ids in a restore, so an absent owner gets the bucket if it is restored later.
+        let id = self.user_id(&record.owner).filter(|_| !record.is_orphaned).unwrap_or(record.owner_id);
+        let owner = Owner { name: record.owner.clone(), id };
+        let bucket = match self.find_bucket(&record.name).await? {
+            Some(bucket) if bucket.documents.contains_key(UNFINISHED) && bucket.owner == owner => {
+                Some(bucket)
+            }
+            Some(bucket) => return Ok(compare(&bucket, record, replace)),
+            None => None,
+        };
+        if dry_run {
+            return Ok(BucketOutcome::Created);
+        }
+        let bucket = match bucket {
+            Some(bucket) => bucket,
+            None => {
+                let documents = [(UNFINISHED.to_owned(), String::new())].into();
+                match self.store.create_bucket(&record.name, owner, documents).await {
+                    Err(error @ Error::BucketExists(_)) => {
+                        return Err(S3BackupError::Unavailable(error.to_string()));
+                    }
+                    created => created?,
+                }
+            }
+        };
+        let finish = |bucket: &mut Bucket| {
+            (bucket.created_ms, bucket.versioning) = (record.created_ms, record.versioning());
+            (bucket.lifecycle, bucket.documents) = (record.lifecycle(), record.documents.clone());
+            bucket.documents.remove(UNFINISHED);
+        };
+        self.store.update_bucket(&bucket, finish).await?;
+        Ok(BucketOutcome::Created)
+    }
+
+    /// Returns for each version whether its data is needed. With `replace`, it restores the tags and ACLs of the versions
+    /// that the bucket has, unless this is a dry run.
+    ///
+    /// # Errors
+    /// [`S3BackupError`].
+    pub async fn match_versions(
+        &self,
+        bucket: &str,
+        records: &[VersionRecord],
+        replace: bool,
+        dry_run: bool,
+    ) -> Result<Vec<VersionOutcome>, S3BackupError> {
+        let (bucket, mut outcomes) = (self.store.bucket(bucket).await?, Vec::new());
+        for batch in records.chunks(KEYS_AT_ONCE) {
+            let matches = batch.iter().map(|record| self.match_version(&bucket, record, replace, dry_run));
+            for outcome in join_all(matches).await {
+                outcomes.push(refusal_as_outcome(outcome)?);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Restores versions whose data is in memory. The adjacent versions of a key are written in order.
+    ///
+    /// # Errors
+    /// [`S3BackupError`]; some versions may have been restored.
+    pub async fn restore_versions(
+        &self,
+        bucket: &str,
+        versions: &[(VersionRecord, Bytes)],
+        replace: bool,
+    ) -> Result<Vec<VersionOutcome>, S3BackupError> {
+        let (bucket, mut outcomes) = (self.store.bucket(bucket).await?, Vec::new());
+        let keys = versions.chunk_by(|(one, _), (other, _)| one.key == other.key);
+        let writes: Vec<_> =
+            keys.map(|versions| self.write_key(&bucket, versions, replace).boxed()).collect();
+        let mut writes = stream::iter(writes).buffered(KEYS_AT_ONCE);
+        while let Some(written) = writes.next().await {
+            outcomes.extend(written?);
+        }
+        Ok(outcomes)
+    }
+
+    /// Restores a version of any size, in bounded memory.
+    ///
+    /// # Errors
+    /// [`S3BackupError`].
+    pub async fn restore_version(
+        &self,
+        bucket: &str,
+        record: &VersionRecord,
+        data: &mut dyn Body,
+        replace: bool,
+    ) -> Result<VersionOutcome, S3BackupError> {
+        let bucket = self.store.bucket(bucket).await?;
+        refusal_as_outcome(self.write(&bucket, record, data, replace).await)
+    }
+
+    async fn match_version(
+        &self,
+        bucket: &Bucket,
+        record: &VersionRecord,
+        replace: bool,
+        dry_run: bool,
+    ) -> Result<VersionOutcome, Error> {
+        check_versioning(bucket, record)?;
+        if self.store.would_restore(bucket, &record.key, &record.to_stored(), replace).await? {
+            return Ok(VersionOutcome::Missing);
+        }
+        let versions = if replace { self.store.versions(bucket, &record.key).await? } else { Vec::new() };
+        let is_annotated = |version: &&rondel_s3::Version| {
+            let attributes = version.object.as_ref().map(|object| &object.attributes);
+            version.serial() == record.serial.0
+                && attributes
+                    .is_some_and(|held| held.tags != record.tags || held.is_public != record.is_public)
+        };
+        let Some(version) = versions.iter().find(is_annotated) else { return Ok(VersionOutcome::Stays) };
+        if !dry_run {
+            let (tags, is_public) = (Some(record.tags.clone()), Some(record.is_public));
+            self.store.annotate(bucket, &record.key, Some(version.id()), tags, is_public).await?;
+        }
+        Ok(VersionOutcome::Restored)
+    }
+
+    async fn write_key(
+        &self,
+        bucket: &Bucket,
+        versions: &[(VersionRecord, Bytes)],
+        replace: bool,
+    ) -> Result<Vec<VersionOutcome>, S3BackupError> {
+        let mut outcomes = Vec::new();
+        for (record, data) in versions {
+            let mut data = stream::iter([Ok(data.clone())]);
+            outcomes.push(refusal_as_outcome(self.write(bucket, record, &mut data, replace).await)?);
+        }
+        Ok(outcomes)
+    }
+
+    async fn write(
+        &self,
+        bucket: &Bucket,
+        record: &VersionRecord,
+        data: &mut dyn Body,
+        replace: bool,
+    ) -> Result<VersionOutcome, Error> {
+        check_versioning(bucket, record)?;
+        let is_written = self.store.restore(bucket, &record.key, record.to_stored(), data, replace).await?;
+        Ok(if is_written { VersionOutcome::Restored } else { VersionOutcome::Stays })
+    }
+}
+
+fn compare(bucket: &Bucket, record: &BucketRecord, replace: bool) -> BucketOutcome {
+    let has_owner = bucket.owner.name == record.owner;
+    if !has_owner && !replace {
+        return BucketOutcome::Refused(format!(
+            "the bucket belongs to `{}` here, and to `{}` in the backup; --replace restores into it all the same",
+            bucket.owner.name.escape_debug(),
+            record.owner.escape_debug()
+        ));
+    }
+    let has_settings = bucket.versioning == record.versioning()
+        && bucket.lifecycle == record.lifecycle()
+        && bucket.documents == record.documents;
+    if has_owner && has_settings { BucketOutcome::Equal } else { BucketOutcome::Differs }
+}
+
+/// Refuses what an unversioned bucket can't hold: its deletes would never remove such a version.
+fn check_versioning(bucket: &Bucket, record: &VersionRecord) -> Result<(), Error> {
+    if bucket.versioning == Versioning::Off && (!record.is_null || record.is_delete_marker()) {
+        return Err(Error::Invalid(
+            "the bucket is versioned only in the backup: enable its versioning".into(),
+        ));
+    }
+    Ok(())
+}
+
+fn refusal_as_outcome(result: Result<VersionOutcome, Error>) -> Result<VersionOutcome, S3BackupError> {
+    match result.map_err(S3BackupError::from) {
+        Err(S3BackupError::Refused(reason)) => Ok(VersionOutcome::Refused(reason)),
+        other => other,
+    }
+}
