@@ -57,14 +57,8 @@ impl Analyzer {
 
     /// Returns the terms of `text`, ordered by position. A word is cut after 255 bytes.
     pub fn tokens(&self, text: &str) -> Vec<Token> {
-        let mut output = Output { analyzer: self, tokens: Vec::with_capacity(text.len() / 6), position: 0 };
-        match self.split {
-            Split::Words => output.push_text(text),
-            Split::Whitespace => text.split_whitespace().for_each(|word| output.push_word(word)),
-            Split::Whole { trims: true } => output.push_word(text.trim()),
-            Split::Whole { trims: false } => output.push_word(text),
-        }
-        let mut tokens = output.tokens;
+        let mut tokens = Vec::with_capacity(text.len() / 6);
+        self.for_each_word(text, |word, position| tokens.push(Token { text: word.to_owned(), position }));
         if let Some(stop_words) = self.stop_words.and_then(stop_word_filter) {
             apply(stop_words, &mut tokens);
         }
@@ -80,12 +74,37 @@ impl Analyzer {
         tokens
     }
 
+    /// Calls `visit` with the text and position of each of [`tokens`](Self::tokens).
+    ///
+    /// An analyzer without filters allocates only for words that folding changes.
+    pub(crate) fn for_each_token(&self, text: &str, mut visit: impl FnMut(&str, u32)) {
+        if self.stop_words.is_none() && self.stemmer.is_none() && self.ascii_folding.is_none() {
+            self.for_each_word(text, visit);
+        } else {
+            self.tokens(text).iter().for_each(|token| visit(&token.text, token.position));
+        }
+    }
+
+    /// Splits `text` and folds its case, without applying the filters.
+    fn for_each_word(&self, text: &str, visit: impl FnMut(&str, u32)) {
+        let mut output = Output { analyzer: self, visit, position: 0 };
+        match self.split {
+            Split::Words if self.case == Case::Lower && !self.drops_possessives && text.is_ascii() => {
+                output.push_folded_ascii(&text.to_ascii_lowercase());
+            }
+            Split::Words => output.push_text(text),
+            Split::Whitespace => text.split_whitespace().for_each(|word| output.push_word(word)),
+            Split::Whole { trims: true } => output.push_word(text.trim()),
+            Split::Whole { trims: false } => output.push_word(text),
+        }
+    }
+
     /// Folds case and character forms as [`tokens`](Self::tokens) does, without splitting or stemming.
     ///
     /// Wildcard, fuzzy and range queries compare the result with the terms of a segment.
     pub fn normalize(&self, text: &str) -> String {
         let text = if self.split == Split::Words { nfkc(text) } else { Cow::Borrowed(text) };
-        let mut tokens = vec![Token { text: self.case.fold(&text), position: 0 }];
+        let mut tokens = vec![Token { text: self.case.fold(&text).into_owned(), position: 0 }];
         if self.ascii_folding.is_some() {
             apply(AsciiFoldingFilter, &mut tokens);
         }
@@ -115,10 +134,12 @@ pub(crate) enum Case {
 }
 
 impl Case {
-    fn fold(self, word: &str) -> String {
+    #[inline]
+    fn fold(self, word: &str) -> Cow<'_, str> {
         match self {
-            Case::Keep => word.to_owned(),
-            Case::Lower if word.is_ascii() => word.to_ascii_lowercase(),
+            Case::Keep => word.into(),
+            _ if word.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase()) => word.into(),
+            Case::Lower if word.is_ascii() => word.to_ascii_lowercase().into(),
             Case::Lower | Case::Turkish => {
                 let mut folded = String::with_capacity(word.len());
                 for character in word.chars() {
@@ -131,7 +152,7 @@ impl Case {
                         _ => folded.extend(character.to_lowercase()),
                     }
                 }
-                folded
+                folded.into()
             }
         }
     }
@@ -144,14 +165,14 @@ pub(crate) enum AsciiFolding {
     AfterStemming,
 }
 
-/// Collects the words of one text.
-struct Output<'a> {
+/// Passes the words of one text, with their positions, to `visit`.
+struct Output<'a, F> {
     analyzer: &'a Analyzer,
-    tokens: Vec<Token>,
+    visit: F,
     position: u32,
 }
 
-impl Output<'_> {
+impl<F: FnMut(&str, u32)> Output<'_, F> {
     fn push_text(&mut self, text: &str) {
         let mut rest = text;
         while let Some(start) = rest.find(begins_word) {
@@ -168,6 +189,19 @@ impl Output<'_> {
             if self.analyzer.drops_possessives {
                 rest = without_possessive(rest);
             }
+        }
+    }
+
+    /// A faster [`push_text`](Self::push_text) for ASCII text whose case is already folded.
+    fn push_folded_ascii(&mut self, text: &str) {
+        let separators = text.bytes().enumerate().filter(|(_, byte)| !byte.is_ascii_alphanumeric());
+        let mut start = 0;
+        for end in separators.map(|(index, _)| index).chain([text.len()]) {
+            if start < end {
+                let position = self.next_position();
+                (self.visit)(&text[start..end.min(start + WORD_BYTES_MAX)], position);
+            }
+            start = end + 1;
         }
     }
 
@@ -188,12 +222,11 @@ impl Output<'_> {
     }
 
     fn push_bigrams(&mut self, run: &str) {
-        let mut characters = run.chars().peekable();
-        while let Some(character) = characters.next() {
-            let position = self.next_position();
-            self.tokens.push(Token { text: character.into(), position });
-            if let Some(&next) = characters.peek() {
-                self.tokens.push(Token { text: String::from_iter([character, next]), position });
+        for (start, character) in run.char_indices() {
+            let (position, end) = (self.next_position(), start + character.len_utf8());
+            (self.visit)(&run[start..end], position);
+            if let Some(next) = run[end..].chars().next() {
+                (self.visit)(&run[start..end + next.len_utf8()], position);
             }
         }
     }
@@ -206,10 +239,8 @@ impl Output<'_> {
             Split::Words | Split::Whitespace => WORD_BYTES_MAX,
             Split::Whole { .. } => WHOLE_BYTES_MAX,
         };
-        let mut text = self.analyzer.case.fold(word);
-        text.truncate(text.floor_char_boundary(bytes_max));
-        let position = self.next_position();
-        self.tokens.push(Token { text, position });
+        let (text, position) = (self.analyzer.case.fold(word), self.next_position());
+        (self.visit)(&text[..text.floor_char_boundary(bytes_max)], position);
     }
 
     fn next_position(&mut self) -> u32 {

@@ -4,7 +4,10 @@ use super::*;
 use crate::schema::{Kind, Schema};
 
 fn terms(analyzer: Analyzer, text: &str) -> Vec<String> {
-    analyzer.tokens(text).into_iter().map(|token| token.text).collect()
+    let mut visited = Vec::new();
+    analyzer.for_each_token(text, |term, position| visited.push(Token { text: term.into(), position }));
+    assert_eq!(visited, analyzer.tokens(text), "a document and a query get different terms");
+    visited.into_iter().map(|token| token.text).collect()
 }
 
 fn language(code: &str) -> Analyzer {
@@ -32,6 +35,18 @@ fn ascii_splits_at_everything_but_letters_and_digits() {
     for character in (0..128).map(char::from) {
         let words = terms(Analyzer::STANDARD, &format!("a{character}b")).len();
         assert_eq!(words, if character.is_ascii_alphanumeric() { 1 } else { 2 }, "{character:?}");
+    }
+}
+
+#[test]
+fn ascii_text_gives_the_same_tokens_as_text_with_other_characters() {
+    let all: String = (0..128).flat_map(|byte| [char::from(byte), 'X']).collect();
+    for text in ["", " ", "a", "  Two  Words. ", &all, &format!("{} end", "Long".repeat(70))] {
+        assert_eq!(
+            Analyzer::STANDARD.tokens(text),
+            Analyzer::STANDARD.tokens(&format!("{text}…")),
+            "{text:?}"
+        );
     }
 }
 

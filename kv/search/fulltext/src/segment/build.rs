@@ -106,7 +106,8 @@ impl<'a> FieldWriter<'a> {
     fn add(&mut self, doc: u32, value: &Value) {
         if self.current_doc.replace(doc) != Some(doc) {
             self.next_position = 0;
-            self.postings.add(&[term::PRESENT], doc, 0);
+            self.postings.start_doc(doc);
+            self.postings.add(term::PRESENT, &[], 0);
         }
         match (term::analyzer(self.kind), value) {
             (Some(analyzer), Value::Text(text)) => self.add_words(doc, analyzer, text),
@@ -119,26 +120,22 @@ impl<'a> FieldWriter<'a> {
             let encoded = term::encode(self.kind, value);
             self.column.push(doc, &encoded);
             if !term::is_prose(self.kind, value) {
-                self.postings.add(&encoded, doc, 0);
+                self.postings.add(encoded[0], &encoded[1..], 0);
             }
         }
     }
 
     fn add_words(&mut self, doc: u32, analyzer: Analyzer, text: &str) {
-        let tokens = analyzer.tokens(text);
-        if tokens.is_empty() {
+        let (start, mut words) = (self.next_position, 0_u32);
+        analyzer.for_each_token(text, |word, position| {
+            let position = start.saturating_add(position);
+            self.postings.add(term::WORD, word.as_bytes(), position);
+            self.next_position = self.next_position.max(position.saturating_add(1 + POSITION_GAP));
+            words = words.saturating_add(1);
+        });
+        if words == 0 {
             return;
         }
-        let start = self.next_position;
-        let mut encoded = vec![term::WORD];
-        for token in &tokens {
-            encoded.truncate(1);
-            encoded.extend_from_slice(token.text.as_bytes());
-            let position = start.saturating_add(token.position);
-            self.postings.add(&encoded, doc, position);
-            self.next_position = self.next_position.max(position.saturating_add(1 + POSITION_GAP));
-        }
-        let words = u32::try_from(tokens.len()).unwrap_or(u32::MAX);
         match self.lengths.last_mut() {
             Some((last, length)) if *last == doc => *length = length.saturating_add(words),
             _ => self.lengths.push((doc, words)),
@@ -153,40 +150,57 @@ impl<'a> FieldWriter<'a> {
 struct Postings {
     /// The number of each term of at most [`SHORT_BYTES`], without the field's prefix, by its [`head`].
     /// Most words are short, and an integer is hashed, compared and sorted without following a pointer.
-    short: FxHashMap<u128, usize>,
+    short: FxHashMap<Head, u32>,
     /// The number of each longer term.
-    long: FxHashMap<Box<[u8]>, usize>,
-    /// The term number, doc id and position of each occurrence.
-    occurrences: Vec<(usize, u32, u32)>,
+    long: FxHashMap<Box<[u8]>, u32>,
+    /// The term number and position of each occurrence.
+    occurrences: Vec<(u32, u32)>,
+    /// The id of each document, and the index of its first occurrence.
+    docs: Vec<(u32, usize)>,
 }
 
 impl Postings {
-    fn add(&mut self, encoded: &[u8], doc: u32, position: u32) {
-        let next = self.short.len() + self.long.len();
-        let number = if encoded.len() <= SHORT_BYTES {
-            *self.short.entry(head(encoded)).or_insert(next)
+    /// Makes `doc` the document of the occurrences that follow.
+    fn start_doc(&mut self, doc: u32) {
+        self.docs.push((doc, self.occurrences.len()));
+    }
+
+    #[inline]
+    fn add(&mut self, tag: u8, payload: &[u8], position: u32) {
+        // `write` fails if the numbers have run out.
+        let next = u32::try_from(self.short.len() + self.long.len()).unwrap_or(u32::MAX);
+        let number = if payload.len() < SHORT_BYTES {
+            *self.short.entry(head(tag, payload)).or_insert(next)
         } else {
-            *self.long.entry(encoded.into()).or_insert(next)
+            *self.long.entry([&[tag], payload].concat().into()).or_insert(next)
         };
-        self.occurrences.push((number, doc, position));
+        self.occurrences.push((number, position));
     }
 
     fn write(&self, field: &str, out: &mut FieldSerializer<'_>) -> Result<(), SegmentError> {
+        if u32::try_from(self.occurrences.len()).is_err() {
+            return Err(SegmentError::TooLarge);
+        }
         let (grouped, starts) = self.group_by_term();
-        let short = self.short.iter().map(|(&head, &number)| (head, None, number));
-        let long = self.long.iter().map(|(encoded, &number)| (head(encoded), Some(encoded), number));
+        let short = self.short.iter().map(|(&head, &number)| (head, None, number as usize));
+        let long = self
+            .long
+            .iter()
+            .map(|(encoded, &number)| (head(encoded[0], &encoded[1..]), Some(encoded), number as usize));
         let mut terms: Vec<_> = short.chain(long).collect();
         terms.sort_unstable();
         let mut term = term::prefix(field);
         let prefix_len = term.len();
         let mut deltas = Vec::new();
         for (head, long, number) in terms {
-            let head = head.to_be_bytes();
+            let head = (u128::from(head.0) << 64 | u128::from(head.1)).to_be_bytes();
             term.truncate(prefix_len);
             term.extend_from_slice(long.map_or(&head[..usize::from(head[SHORT_BYTES])], |encoded| encoded));
             // The document frequency serves only tantivy's own scoring, which Rondel does not use.
             out.new_term(&term, 0, true)?;
-            for in_doc in grouped[starts[number]..starts[number + 1]].chunk_by(|a, b| a.0 == b.0) {
+            for in_doc in
+                grouped[starts[number] as usize..starts[number + 1] as usize].chunk_by(|a, b| a.0 == b.0)
+            {
                 deltas.clear();
                 deltas.push(in_doc[0].1);
                 deltas.extend(in_doc.windows(2).map(|pair| pair[1].1.saturating_sub(pair[0].1)));
@@ -198,28 +212,48 @@ impl Postings {
     }
 
     /// Returns doc ids and positions sorted by term number, and the index at which each term's run starts.
-    fn group_by_term(&self) -> (Vec<(u32, u32)>, Vec<usize>) {
+    fn group_by_term(&self) -> (Vec<(u32, u32)>, Vec<u32>) {
         let mut bounds = vec![0; self.short.len() + self.long.len() + 1];
-        self.occurrences.iter().for_each(|&(number, ..)| bounds[number] += 1);
+        self.occurrences.iter().for_each(|&(number, _)| bounds[number as usize] += 1);
         (1..bounds.len()).for_each(|number| bounds[number] += bounds[number - 1]);
         // Filling each run from its end turns the ends into starts.
         let mut grouped = vec![(0, 0); self.occurrences.len()];
-        for &(number, doc, position) in self.occurrences.iter().rev() {
-            bounds[number] -= 1;
-            grouped[bounds[number]] = (doc, position);
+        let mut end = self.occurrences.len();
+        for &(doc, start) in self.docs.iter().rev() {
+            for &(number, position) in self.occurrences[start..end].iter().rev() {
+                let bound = &mut bounds[number as usize];
+                *bound -= 1;
+                grouped[*bound as usize] = (doc, position);
+            }
+            end = start;
         }
         (grouped, bounds)
     }
 }
 
-/// The first bytes of a term, padded with zeros, and then its length up to 16. Heads sort as their terms do.
-#[expect(clippy::cast_possible_truncation, reason = "the length is capped at 16")]
-fn head(encoded: &[u8]) -> u128 {
-    let mut head = [0; SHORT_BYTES + 1];
-    let len = encoded.len().min(head.len());
-    head[..len].copy_from_slice(&encoded[..len]);
-    head[SHORT_BYTES] = len as u8;
-    u128::from_be_bytes(head)
+/// The first 15 bytes of a term, padded with zeros, and then its length up to 16, as two big-endian numbers.
+/// Heads sort as their terms do.
+type Head = (u64, u64);
+
+#[inline]
+fn head(tag: u8, payload: &[u8]) -> Head {
+    let (first, rest) = payload.split_at(payload.len().min(7));
+    let len = (1 + payload.len()).min(SHORT_BYTES + 1);
+    (u64::from(tag) << 56 | padded(first) >> 8, padded(&rest[..rest.len().min(7)]) | len as u64)
+}
+
+/// Returns at most 8 bytes, padded with zeros, as a big-endian number. Overlapping loads cost less than a copy.
+#[inline]
+fn padded(bytes: &[u8]) -> u64 {
+    let at = |index: usize| u64::from(bytes[index]) << (56 - 8 * index);
+    match (bytes.first_chunk(), bytes.last_chunk(), bytes.len()) {
+        (Some(first), Some(last), len) => {
+            u64::from(u32::from_be_bytes(*first)) << 32
+                | u64::from(u32::from_be_bytes(*last)) << (64 - 8 * len)
+        }
+        (_, _, 0) => 0,
+        (_, _, len) => at(0) | at(len / 2) | at(len - 1),
+    }
 }
 
 /// The longest term that its [`head`] holds in full.

@@ -17,8 +17,8 @@ use tantivy::{
     Directory, HasLen, Index, IndexSettings, InvertedIndexReader, SegmentReader, TantivyError,
     columnar::ColumnarWriter,
     directory::{
-        AntiCallToken, CompositeWrite, FileHandle, OwnedBytes, TerminatingWrite, WatchCallback, WatchHandle,
-        WritePtr,
+        AntiCallToken, CompositeWrite, FileHandle, FileSlice, OwnedBytes, TerminatingWrite, WatchCallback,
+        WatchHandle, WritePtr,
         error::{DeleteError, OpenReadError, OpenWriteError},
     },
     index::{SegmentComponent, SegmentId},
@@ -57,11 +57,13 @@ pub(super) fn write(
 }
 
 /// Opens the inverted index that [`write()`] wrote, and loads its term dictionary.
+///
+/// Also returns the file of positions. It has one field, so the ranges of terms count from its start.
 pub(super) fn open(
     file: &Arc<dyn SegmentFile>,
     parts: Parts,
     docs: u32,
-) -> Result<Arc<InvertedIndexReader>, SegmentError> {
+) -> Result<(Arc<InvertedIndexReader>, FileSlice), SegmentError> {
     let mut directory = PartDirectory::default();
     for (name, range) in parts {
         let len = range.end.checked_sub(range.start).and_then(|len| usize::try_from(len).ok());
@@ -70,7 +72,9 @@ pub(super) fn open(
         let reader = PartReader { file: Arc::clone(file), start: range.start, len, last_read };
         directory.readable.insert(name, Arc::new(reader));
     }
-    Ok(SegmentReader::open(&directory.segment(docs)?)?.inverted_index(FIELD)?)
+    let segment = directory.segment(docs)?;
+    let positions = segment.open_read(SegmentComponent::Positions).map_err(TantivyError::from)?;
+    Ok((SegmentReader::open(&segment)?.inverted_index(FIELD)?, positions))
 }
 
 /// A directory that reads parts of a segment file, and collects written files in memory.

@@ -1,7 +1,7 @@
 //! Merges segments into one, without their deleted documents and without analyzing any text again.
 
 use super::{
-    LiveSegment,
+    LiveSegment, Segment,
     column::{self, ColumnWriter},
     keys::KeyCursor,
     table::{Record, TableWriter},
@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{SegmentError, error::catch_panic};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 use tantivy::{
-    DocSet, TERMINATED,
-    postings::{FieldSerializer, Postings},
+    positions::PositionReader,
+    postings::{BlockSegmentPostings, FieldSerializer, TermInfo},
     schema::IndexRecordOption,
     termdict::TermMerger,
 };
@@ -104,38 +104,89 @@ fn merge_terms(
 ) -> Result<(), SegmentError> {
     let streams = segments.iter().map(|live| live.segment.inverted.terms().stream());
     let mut terms = TermMerger::new(streams.collect::<Result<_, _>>()?);
-    // The new id, the term frequency and the offset in `deltas` of each live document with the current term.
-    let mut docs: Vec<(u32, u32, usize)> = Vec::new();
-    let mut deltas = Vec::new();
+    let mut postings = TermPostings::default();
     while terms.advance() {
-        docs.clear();
-        deltas.clear();
         for (index, info) in terms.current_segment_ords_and_term_infos() {
-            let inverted = &segments[index].segment.inverted;
-            let mut postings =
-                inverted.read_postings_from_terminfo(&info, IndexRecordOption::WithFreqsAndPositions)?;
-            while postings.doc() != TERMINATED {
-                let (doc, start) = (new_ids[index][postings.doc() as usize], deltas.len());
-                if doc != DROPPED {
-                    postings.append_positions_with_offset(0, &mut deltas);
-                    (start + 1..deltas.len()).rev().for_each(|at| deltas[at] -= deltas[at - 1]);
-                    docs.push((doc, postings.term_freq(), start));
-                }
-                postings.advance();
-            }
+            postings.read(&segments[index].segment, &info, &new_ids[index])?;
         }
-        if docs.is_empty() {
-            continue;
-        }
-        // The stable sort detects the sorted run of each input, and merges the runs.
-        docs.sort_by_key(|entry| entry.0);
-        out.new_term(terms.key(), 0, true)?;
-        for &(doc, frequency, start) in &docs {
-            out.write_doc(doc, frequency, &deltas[start..][..frequency as usize]);
-        }
-        out.close_term()?;
+        postings.write(terms.key(), out)?;
     }
     Ok(())
+}
+
+/// The postings of one term in all inputs.
+#[derive(Default)]
+struct TermPostings {
+    /// The new id of each live document in the high half, and its index in `ranges` in the low half.
+    docs: Vec<u64>,
+    /// The place of each live document's positions in `deltas`.
+    ranges: Vec<Range<usize>>,
+    /// The differences between consecutive positions, as segments store them.
+    deltas: Vec<u32>,
+    /// The decoder, which is reused because most posting lists are much smaller than it.
+    blocks: Option<BlockSegmentPostings>,
+}
+
+impl TermPostings {
+    /// Adds the postings of one input.
+    fn read(&mut self, segment: &Segment, term: &TermInfo, new_ids: &[u32]) -> Result<(), SegmentError> {
+        let inverted = &segment.inverted;
+        let blocks = if let Some(blocks) = &mut self.blocks {
+            inverted.reset_block_postings_from_terminfo(term, blocks)?;
+            blocks
+        } else {
+            self.blocks
+                .insert(inverted.read_block_postings_from_terminfo(term, IndexRecordOption::WithFreqs)?)
+        };
+        let positions = segment.word_positions.read_bytes_slice(term.positions_range.clone())?;
+        // Each block of 128 positions takes at least a byte. This bounds what corrupt frequencies can allocate.
+        let end_max = self.deltas.len() + 128 * positions.len();
+        let (mut positions, first) = (PositionReader::open(positions)?, self.deltas.len());
+        let mut remaining = term.doc_freq as usize;
+        loop {
+            let start = self.deltas.len();
+            let mut end = start;
+            for (&doc, &frequency) in blocks.docs().iter().zip(blocks.freqs()) {
+                let range = end..end + frequency as usize;
+                end = range.end;
+                if new_ids[doc as usize] != DROPPED {
+                    self.docs.push(u64::from(new_ids[doc as usize]) << 32 | self.ranges.len() as u64);
+                    self.ranges.push(range);
+                }
+            }
+            if end == start || end > end_max {
+                return Err(SegmentError::Corrupt("the frequencies of a term do not fit its positions"));
+            }
+            self.deltas.resize(end, 0);
+            positions.read((start - first) as u64, &mut self.deltas[start..]);
+            remaining = remaining.saturating_sub(blocks.docs().len());
+            if remaining == 0 {
+                return Ok(());
+            }
+            blocks.advance();
+        }
+    }
+
+    /// Writes the postings, if there are any, and removes them.
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "each half of an entry, and a frequency, has 32 bits"
+    )]
+    fn write(&mut self, term: &[u8], out: &mut FieldSerializer<'_>) -> Result<(), SegmentError> {
+        if !self.docs.is_empty() {
+            // The stable sort detects the sorted run of each input, and merges the runs.
+            self.docs.sort_by_key(|entry| entry >> 32);
+            out.new_term(term, 0, true)?;
+            for entry in self.docs.drain(..) {
+                let deltas = &self.deltas[self.ranges[entry as u32 as usize].clone()];
+                out.write_doc((entry >> 32) as u32, deltas.len() as u32, deltas);
+            }
+            out.close_term()?;
+        }
+        self.ranges.clear();
+        self.deltas.clear();
+        Ok(())
+    }
 }
 
 fn merge_lengths(field: &str, inputs: &[(&LiveSegment, &NewIds)]) -> Result<Vec<(u32, u8)>, SegmentError> {

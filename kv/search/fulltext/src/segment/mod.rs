@@ -35,7 +35,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 use table::Table;
-use tantivy::InvertedIndexReader;
+use tantivy::{InvertedIndexReader, directory::FileSlice};
 
 /// The bytes of a segment, in memory or on disk.
 #[expect(clippy::len_without_is_empty, reason = "a segment file is never empty")]
@@ -68,6 +68,8 @@ pub struct Segment {
     file: Arc<dyn SegmentFile>,
     table: Table,
     pub(crate) inverted: Arc<InvertedIndexReader>,
+    /// The word positions of `inverted`, which a merge decodes a term at a time.
+    word_positions: FileSlice,
     fields: BTreeMap<String, Field>,
 }
 
@@ -97,8 +99,8 @@ impl Segment {
                     input.list(|input| Ok(Block { first_doc: input.varint()?, range: input.range()? }))?;
                 Ok((name, Field { lengths_range, lengths: OnceLock::new(), blocks }))
             })?;
-            let inverted = directory::open(&file, parts, table.docs)?;
-            Ok(Self { file, table, inverted, fields: fields.into_iter().collect() })
+            let (inverted, word_positions) = directory::open(&file, parts, table.docs)?;
+            Ok(Self { file, table, inverted, word_positions, fields: fields.into_iter().collect() })
         })
     }
 
