@@ -15,6 +15,7 @@ use tantivy::{
     DocSet,
     postings::{Postings, TermInfo},
     schema::IndexRecordOption,
+    termdict::TermStreamer,
 };
 
 /// The evaluation of one query over one segment.
@@ -27,7 +28,7 @@ pub(super) struct Evaluator<'a> {
     pub(super) expanded_terms: usize,
 }
 
-impl Evaluator<'_> {
+impl<'a> Evaluator<'a> {
     /// Returns the `candidates` that match `node`, and adds their scores to `scores`, by doc id.
     ///
     /// `scores` is empty for a node that was planned without scores.
@@ -142,6 +143,37 @@ impl Evaluator<'_> {
         candidates: &Bits,
         matched: &mut Bits,
     ) -> Result<(), SearchError> {
+        let mut terms = self.terms_between(low, high)?;
+        let (mut misses, mut cache) = (0_usize, None);
+        while let Some((term, info)) = terms.next() {
+            let payload = &term[payload_offset..];
+            let Some(pattern) = pattern.filter(|pattern| !pattern.matches(payload)) else {
+                self.expanded_terms += 1;
+                check_limit(
+                    self.expanded_terms,
+                    EXPANDED_TERMS_MAX,
+                    "terms that match its wildcards and patterns",
+                )?;
+                self.scan(info, candidates, |doc, _| matched.insert(doc))?;
+                continue;
+            };
+            misses += 1;
+            if misses.is_multiple_of(MISSES_PER_SEEK)
+                && let Some(len) = pattern.dead_prefix(payload, &mut cache)
+                && payload.get(len).is_some_and(|&next| next < 0xFF)
+            {
+                let after_prefix = [&term[..payload_offset + len], &[0xFF]].concat();
+                terms = self.terms_between(&Bound::Included(after_prefix), high)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn terms_between(
+        &self,
+        low: &Bound<Vec<u8>>,
+        high: &Bound<Vec<u8>>,
+    ) -> Result<TermStreamer<'a>, SegmentError> {
         let terms = self.segment.inverted.terms().range();
         let terms = match low {
             Bound::Included(low) => terms.ge(low),
@@ -153,19 +185,7 @@ impl Evaluator<'_> {
             Bound::Excluded(high) => terms.lt(high),
             Bound::Unbounded => terms,
         };
-        let mut terms = terms.into_stream().map_err(SegmentError::from)?;
-        while let Some((term, info)) = terms.next() {
-            if pattern.is_none_or(|pattern| pattern.matches(&term[payload_offset..])) {
-                self.expanded_terms += 1;
-                check_limit(
-                    self.expanded_terms,
-                    EXPANDED_TERMS_MAX,
-                    "terms that match its wildcards and patterns",
-                )?;
-                self.scan(info, candidates, |doc, _| matched.insert(doc))?;
-            }
-        }
-        Ok(())
+        Ok(terms.into_stream()?)
     }
 
     fn term_info(&self, term: &[u8]) -> Result<Option<TermInfo>, SegmentError> {
@@ -206,6 +226,10 @@ impl Evaluator<'_> {
 
 /// Each expanded term costs a read of its posting list.
 const EXPANDED_TERMS_MAX: usize = 100_000;
+
+/// A pattern seeks past the terms that cannot match only after this many misses, since a seek costs as much as
+/// reading several terms.
+const MISSES_PER_SEEK: usize = 4;
 
 /// About how many postings can be scanned in the time of one seek.
 const SEEK_COST: usize = 16;

@@ -146,7 +146,10 @@ impl Query {
             let mut is_wanted = vec![false; 1 << bits];
             partitions.iter().for_each(|&partition| is_wanted[usize::from(partition)] = true);
             let mut counts = vec![0; 1 << bits];
-            let (mut hits, mut scores, mut max_score) = (Vec::new(), Vec::new(), 0f32);
+            let (mut hits, mut max_score) = (Vec::new(), 0f32);
+            // Growing from one segment to the next would copy megabytes.
+            let docs_max = view.segments.iter().map(|live| live.segment.docs()).max().unwrap_or(0);
+            let mut scores = Vec::with_capacity(docs_max as usize);
 
             for live in view.segments {
                 let segment = &*live.segment;

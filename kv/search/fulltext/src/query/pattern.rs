@@ -1,12 +1,19 @@
 //! Wildcards, regular expressions and fuzzy terms: the tests that select terms from a term dictionary.
 
 use super::syntax::Piece;
-use regex_automata::{meta::Regex, util::syntax};
+use regex_automata::{
+    Anchored,
+    hybrid::dfa::{Cache, DFA},
+    meta::Regex,
+    nfa::thompson,
+    util::{start, syntax},
+};
 use std::{error::Error, fmt::Write};
 
 /// A test of a whole term.
 pub(super) enum Pattern {
-    Regex(Regex),
+    /// The expression, and its lazy DFA for [`Pattern::dead_prefix`]. Unicode word boundaries have none.
+    Regex(Regex, Option<Box<DFA>>),
     /// The characters of a term, and the number of edits allowed.
     Fuzzy(Vec<char>, u8),
 }
@@ -22,8 +29,16 @@ impl Pattern {
             .nfa_size_limit(Some(AUTOMATON_BYTES_MAX))
             .hybrid_cache_capacity(AUTOMATON_BYTES_MAX)
             .onepass(false);
-        match Regex::builder().syntax(syntax).configure(config).build(&format!(r"\A(?:{pattern})\z")) {
-            Ok(regex) => Ok(Self::Regex(regex)),
+        let anchored = format!(r"\A(?:{pattern})\z");
+        match Regex::builder().syntax(syntax).configure(config).build(&anchored) {
+            Ok(regex) => {
+                let dfa = DFA::builder()
+                    .syntax(syntax)
+                    .thompson(thompson::Config::new().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)))
+                    .configure(DFA::config().cache_capacity(AUTOMATON_BYTES_MAX))
+                    .build(&anchored);
+                Ok(Self::Regex(regex, dfa.ok().map(Box::new)))
+            }
             Err(error) if error.size_limit().is_some() => {
                 Err(format!("the pattern's automaton exceeds the limit of {AUTOMATON_BYTES_MAX} bytes"))
             }
@@ -47,9 +62,33 @@ impl Pattern {
 
     pub(super) fn matches(&self, term: &[u8]) -> bool {
         match self {
-            Self::Regex(regex) => regex.is_match(term),
+            Self::Regex(regex, _) => regex.is_match(term),
             Self::Fuzzy(wanted, edits) => {
                 str::from_utf8(term).is_ok_and(|term| is_within_edits(wanted, term, *edits))
+            }
+        }
+    }
+
+    /// Returns the length of a prefix of `term` with which no match begins, if it finds one.
+    ///
+    /// `cache` keeps the states of this pattern's DFA between calls.
+    pub(super) fn dead_prefix(&self, term: &[u8], cache: &mut Option<Cache>) -> Option<usize> {
+        match self {
+            Self::Regex(_, dfa) => {
+                let dfa = dfa.as_ref()?;
+                let cache = cache.get_or_insert_with(|| dfa.create_cache());
+                let mut state = dfa.start_state(cache, &start::Config::new().anchored(Anchored::Yes)).ok()?;
+                for (index, &byte) in term.iter().enumerate() {
+                    state = dfa.next_state(cache, state, byte).ok()?;
+                    if state.is_dead() {
+                        return Some(index + 1);
+                    }
+                }
+                None
+            }
+            Self::Fuzzy(wanted, edits) => {
+                let rest = unreachable_rest(wanted, str::from_utf8(term).ok()?, *edits);
+                Some(term.len() - rest.len() + rest.chars().next()?.len_utf8())
             }
         }
     }
@@ -83,5 +122,22 @@ fn is_within_edits(mut wanted: &[char], term: &str, edits: u8) -> bool {
         || after_swap.is_some_and(|after| is_within_edits(&rest[1..], after, edits))
 }
 
-/// The memory that a compiled pattern may take, and again its cache.
+/// Returns what follows the longest prefix of `term` that is within `edits` of a prefix of `wanted`.
+fn unreachable_rest<'a>(mut wanted: &[char], mut term: &'a str, edits: u8) -> &'a str {
+    while let Some(rest) = wanted.first().and_then(|&first| term.strip_prefix(first)) {
+        (wanted, term) = (&wanted[1..], rest);
+    }
+    let mut characters = term.chars();
+    let (Some(found), Some(edits)) = (characters.next(), edits.checked_sub(1)) else { return term };
+    let after = characters.as_str();
+    let inserted = unreachable_rest(wanted, after, edits);
+    let Some((&first, rest)) = wanted.split_first() else { return inserted };
+    let after_swap = after.strip_prefix(first).filter(|_| rest.first() == Some(&found));
+    [unreachable_rest(rest, after, edits), unreachable_rest(rest, term, edits)]
+        .into_iter()
+        .chain(after_swap.map(|after| unreachable_rest(&rest[1..], after, edits)))
+        .fold(inserted, |shortest, other| if other.len() < shortest.len() { other } else { shortest })
+}
+
+/// The memory that each automaton of a pattern may take, and again its cache.
 const AUTOMATON_BYTES_MAX: usize = 256 << 10;

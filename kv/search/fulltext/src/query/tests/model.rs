@@ -245,6 +245,58 @@ fn large_index_agrees_with_the_naive_matcher_in_any_layout() {
     check(100, 2500, 20);
 }
 
+/// The dictionary is large enough for patterns to seek past the terms that cannot match.
+#[test]
+fn patterns_find_the_same_terms_as_a_scan_of_the_dictionary() {
+    let (rng, schema) = (&mut Rng::with_seed(1), schema("_yz_default"));
+    let word = |rng: &mut Rng| -> String {
+        (0..rng.usize(1..8)).map(|_| ['a', 'b', 'c', 'ñ', 'ö'][rng.usize(..5)]).collect()
+    };
+    let words: Vec<_> = (0..2000).map(|_| word(rng)).collect();
+    let row = |(word, number): (&String, u16)| {
+        let document = Document { fields: vec![("text".to_owned(), Value::Text(word.clone()))] };
+        let key = number.to_be_bytes().to_vec().into();
+        Row { key, position: 0, digest: 0, documents: vec![(document, u64::MAX)] }
+    };
+    let segments = [open(build(&schema, &words.iter().zip(0..).map(row).collect::<Vec<_>>()).unwrap())];
+    let check = |q: String, is_match: &dyn Fn(&str) -> bool| {
+        let hits = search(&schema, &segments, &text(&q)).unwrap().hits;
+        let number = |hit: &Hit| usize::from(u16::from_be_bytes([hit.key[0], hit.key[1]]));
+        let expected: Vec<_> = (0..words.len()).filter(|&number| is_match(&words[number])).collect();
+        assert_eq!(hits.iter().map(number).collect::<Vec<_>>(), expected, "{q}");
+    };
+    for _ in 0..30 {
+        let (wanted, other) = (word(rng), word(rng));
+        for edits in 0..3 {
+            check(format!("{wanted}~{edits}"), &|word| strsim::osa_distance(word, &wanted) <= edits);
+        }
+        check(format!("/{wanted}.*|{other}/"), &|word| word.starts_with(&wanted) || word == other);
+        check(format!("/{}\\b/", wanted.to_uppercase()), &|word| word == wanted);
+        check(format!("?{wanted}*"), &|word| word[word.ceil_char_boundary(1)..].starts_with(&wanted));
+    }
+}
+
+/// A merge decodes postings and positions in blocks of 128.
+#[test]
+fn merge_equals_build_around_block_boundaries() {
+    let schema = schema("_yz_default");
+    for (docs, repeats) in [(127, 1), (128, 1), (129, 1), (256, 3), (1, 128), (2, 300)] {
+        let row = |number: usize| {
+            let body = format!("{}end", "same other ".repeat(repeats));
+            let document = Document { fields: vec![("text".to_owned(), Value::Text(body))] };
+            Row {
+                key: number.to_string().into(),
+                position: 0,
+                digest: 0,
+                documents: vec![(document, u64::MAX)],
+            }
+        };
+        let rows: Vec<_> = (0..2 * docs).map(row).collect();
+        let halves: Vec<_> = rows.chunks(docs).map(|half| open(build(&schema, half).unwrap())).collect();
+        assert!(merge(&halves).unwrap() == build(&schema, &rows).unwrap(), "{docs} documents of {repeats}");
+    }
+}
+
 #[test]
 fn segment_finds_each_row_and_describes_its_documents() {
     let rng = &mut Rng::with_seed(7);
