@@ -1,7 +1,9 @@
 //! How an index follows its rows: through restarts, corruption and changes of its definition.
 
 use super::*;
+use futures_util::{StreamExt as _, stream};
 use rondel_core::testing::{CrashMode, DATA_DIR, Spoil};
+use std::cell::Cell;
 
 async fn store(node: &Node, name: &'static str, keys: std::ops::Range<u32>) {
     for key in keys {
@@ -74,6 +76,43 @@ fn an_index_follows_its_attachments_and_leaves_no_files() {
         node.search.definitions().delete_index(INDEX).await.unwrap();
         cluster.control().sleep(QUIET).await;
         assert_eq!((files(), node.search.status()), (0, Vec::new()));
+    });
+}
+
+#[test]
+fn buckets_with_different_n_vals_share_an_index() {
+    simulate(0, 5, async |cluster, nodes| {
+        nodes[0].set_props("films", json!({ "search_index": INDEX, "n_val": 1 })).await;
+        cluster.control().sleep(QUIET).await;
+        store(&nodes[0], BOOKS, 0..20).await;
+        store(&nodes[0], "films", 0..30).await;
+        for node in &nodes {
+            assert_eq!(
+                (node.find("tag_s:books").await.len(), node.find("tag_s:films").await.len()),
+                (20, 30)
+            );
+        }
+        cluster.control().sleep(QUIET).await;
+        assert_eq!(nodes.iter().map(|node| node.status().documents).sum::<u64>(), 3 * 20 + 30);
+        for node in &nodes {
+            // A page that is too short for all matches takes the count from the owners.
+            assert_eq!(node.search.query(&Request { rows: 1, ..request("*:*") }).await.unwrap().found, 50);
+        }
+    });
+}
+
+#[test]
+fn changes_that_overflow_the_queue_are_found() {
+    simulate(0, 1, async |_, nodes| {
+        // The queue holds 16 MiB, which is 280 of these keys.
+        let (node, padding, has_overflowed) = (&nodes[0], "k".repeat(60_000), Cell::new(false));
+        let puts = stream::iter(0..320).for_each_concurrent(32, async |number| {
+            node.put(BOOKS, &format!("{number}-{padding}"), json!({ "n_i": number })).await;
+            has_overflowed.set(has_overflowed.get() || node.status().unverified_cells > 0);
+        });
+        puts.await;
+        assert!(has_overflowed.get());
+        assert_eq!(node.search.query(&Request { rows: 1, ..request("n_i:*") }).await.unwrap().found, 320);
     });
 }
 
