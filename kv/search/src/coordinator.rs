@@ -192,18 +192,25 @@ impl Execution<'_> {
     async fn ask<T: DeserializeOwned>(&self, part: &PartSpec, phase: Phase) -> Result<Replies<T>, Error> {
         let (index, text) = (part.index.clone(), self.text.clone());
         let question = Question { index, version: part.version, text, now_ms: self.now_ms, phase };
-        let mut options = CoverageOptions::default();
-        (options.n, options.is_tolerant) = (part.selection.lowest_n_val(), self.is_tolerant);
-        let covered = self.coordinator.replicas(part).ask(&question, &options).await?;
-        let replies =
-            covered.replies.into_iter().map(|(scope, reply)| Ok((scope, serde_json::from_slice(&reply)?)));
-        let malformed =
-            |error| Error::Unavailable(format!("a node's reply to the search is malformed: {error}"));
-        Ok(Replies {
-            replies: replies.collect::<Result<_, serde_json::Error>>().map_err(malformed)?,
-            is_contested: !covered.contested.is_empty(),
-            is_partial: !covered.missing.is_empty(),
-        })
+        // Owners that intersect the write quorums of one replication factor need not intersect those of another. The
+        // first replies have rows of every factor, which is enough for statistics.
+        let n_vals = part.selection.n_vals();
+        let rounds = if matches!(question.phase, Phase::Statistics) { 1 } else { n_vals.len().max(1) };
+        let mut all = Replies { replies: Vec::new(), is_contested: rounds > 1, is_partial: false };
+        for round in 0..rounds {
+            let mut options = CoverageOptions::default();
+            (options.n, options.is_tolerant) = (n_vals.get(round).copied(), self.is_tolerant);
+            let covered = self.coordinator.replicas(part).ask(&question, &options).await?;
+            for (scope, reply) in covered.replies {
+                let reply = serde_json::from_slice(&reply).map_err(|error| {
+                    Error::Unavailable(format!("a node's reply to the search is malformed: {error}"))
+                })?;
+                all.replies.push((scope, reply));
+            }
+            all.is_contested |= !covered.contested.is_empty();
+            all.is_partial |= !covered.missing.is_empty();
+        }
+        Ok(all)
     }
 
     /// Sums the term statistics, counting each partition once.

@@ -161,8 +161,12 @@ impl Selection {
         *lookup(&self.0, row)?
     }
 
-    pub(crate) fn lowest_n_val(&self) -> Option<u8> {
-        self.0.values().flatten().map(|treatment| treatment.n_val).min()
+    /// Returns the distinct replication factors of the selected buckets, in ascending order.
+    pub(crate) fn n_vals(&self) -> Vec<u8> {
+        let mut n_vals: Vec<u8> = self.0.values().flatten().map(|treatment| treatment.n_val).collect();
+        n_vals.sort_unstable();
+        n_vals.dedup();
+        n_vals
     }
 
     /// Returns each prefix with a number for how its rows become documents, which is 0 if they don't.

@@ -2,7 +2,7 @@
 
 use super::*;
 use futures_util::{StreamExt as _, stream};
-use rondel_core::testing::{CrashMode, DATA_DIR, Spoil};
+use rondel_core::testing::{CrashMode, DATA_DIR, Link, Spoil};
 use std::cell::Cell;
 
 async fn store(node: &Node, name: &'static str, keys: std::ops::Range<u32>) {
@@ -97,6 +97,25 @@ fn buckets_with_different_n_vals_share_an_index() {
         for node in &nodes {
             // A page that is too short for all matches takes the count from the owners.
             assert_eq!(node.search.query(&Request { rows: 1, ..request("*:*") }).await.unwrap().found, 50);
+        }
+    });
+}
+
+#[test]
+fn a_low_n_val_does_not_hide_writes_to_other_buckets() {
+    simulate(0, 3, async |cluster, nodes| {
+        nodes[0].set_props("films", json!({ "search_index": INDEX, "n_val": 1 })).await;
+        cluster.control().sleep(QUIET).await;
+        // Node 1 is the first owner of a third of the keys, and gets each write long after its acknowledgement.
+        let latency = Duration::from_millis(150);
+        cluster.control().net().set_link(
+            0,
+            1,
+            Link { latency_min: latency, latency_max: latency, ..Link::perfect() },
+        );
+        for key in 0..12 {
+            nodes[0].put(BOOKS, &key.to_string(), json!({ "n_i": key })).await;
+            assert_eq!(nodes[2].find(&format!("n_i:{key}")).await, [key.to_string()]);
         }
     });
 }
