@@ -1,4 +1,4 @@
-//! Quota definitions: storage limits for buckets, and rate limits for users.
+//! Quota definitions: storage limits for buckets and for the owners of S3 buckets, and rate limits for users.
 
 use crate::{
     Access, AccessError,
@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 pub enum Limited {
     /// The stored data of a bucket, a bucket type or the whole cluster.
     On(Target),
-    /// The requests of a user, or of all guests.
+    /// The requests of a user or of all guests, and the stored data of the S3 buckets that a user owns.
     User(String),
 }
 

@@ -2,16 +2,19 @@
 //!
 //! Usage is polled every few seconds for targets with recent writes, and every minute for the others. So a quota can be
 //! exceeded by the writes between two polls. Deletes, and writes that only shrink a value, are always allowed.
+//!
+//! Deleted S3 objects count until their chunks are collected, so a poll that finds a quota full expedites that.
 
 use crate::{
     ledger::GUEST,
     rates::{Beyond, Limits, Rates},
-    usage::Usage,
+    usage::{Measurement, Usage},
 };
-use rondel_access::{Access, Limited, On, Quota, Quotas as All, Target, Who};
+use rondel_access::{Access, Limited, On, Quota, Quotas as All, S3_TYPE, Target, Who};
 use rondel_core::{env::Env, request::Total};
-use rustc_hash::FxHashMap;
+use rondel_kv::Bucket;
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
@@ -48,7 +51,7 @@ struct Inner {
     env: Env,
     access: Option<Access>,
     usage: OnceLock<Usage>,
-    kept: Mutex<FxHashMap<Target, CachedUsage>>,
+    kept: Mutex<BTreeMap<Limited, CachedUsage>>,
     rates: Rates,
     is_written_to: Notify,
 }
@@ -95,12 +98,9 @@ impl Quotas {
                 let all = quotas.0.access.as_ref().map(Access::quotas).unwrap_or_default();
                 let targets = quotas.due(&all, began, is_for_all);
                 let is_idle = targets.is_empty();
-                let totals = if is_idle { Ok(Vec::new()) } else { usage.of(&targets).await };
-                if let Ok(totals) = totals {
-                    quotas.learn(targets, totals);
-                    if is_for_all {
-                        ask_all_at = began + ASK_ALL_EVERY;
-                    }
+                let is_complete = is_idle || quotas.poll(&usage, &all, targets).await;
+                if is_complete && is_for_all {
+                    ask_all_at = began + ASK_ALL_EVERY;
                 }
                 if is_idle {
                     // The task ends when the last listener drops its reference.
@@ -114,12 +114,24 @@ impl Quotas {
         });
     }
 
+    /// Updates the usage of these targets, and returns whether all of it was available.
+    async fn poll(&self, usage: &Usage, all: &All, targets: Vec<Limited>) -> bool {
+        let measurements = usage.measure(&targets, self.0.access.as_ref()).await;
+        let (is_complete, now) = (measurements.iter().all(Result::is_ok), self.0.env.now());
+        for (of, measured) in targets.iter().zip(measurements) {
+            let Ok(Measurement { total, s3_buckets }) = measured else { continue };
+            let is_wanted = self.learn(of, total).is_some_and(|known| known.was_written_lately(now));
+            let is_full = all.get(of).is_some_and(|quota| room(of, *quota, total).is_err());
+            if let Some(store) = usage.s3().filter(|_| is_wanted && is_full) {
+                s3_buckets.into_iter().for_each(|bucket| store.expedite(bucket));
+            }
+        }
+        is_complete
+    }
+
     /// Returns the targets to poll: those with recent writes, or all. Forgets targets that no longer have a quota.
-    fn due(&self, all: &All, now: Instant, is_for_all: bool) -> Vec<Target> {
-        let limited = all.iter().filter_map(|(of, quota)| match of {
-            Limited::On(target) if quota.bytes.or(quota.objects).is_some() => Some(target),
-            _ => None,
-        });
+    fn due(&self, all: &All, now: Instant, is_for_all: bool) -> Vec<Limited> {
+        let limited = all.iter().filter(|(_, quota)| limits_storage(quota)).map(|(of, _)| of);
         let mut kept = self.kept();
         let known = std::mem::take(&mut *kept);
         *kept = limited.map(|it| (it.clone(), known.get(it).copied().unwrap_or_default())).collect();
@@ -127,13 +139,12 @@ impl Quotas {
         due.map(|(target, _)| target.clone()).collect()
     }
 
-    fn learn(&self, targets: Vec<Target>, totals: Vec<Total>) {
+    /// Caches a target's usage, and returns the entry, unless the target has lost its quota.
+    fn learn(&self, of: &Limited, total: Total) -> Option<CachedUsage> {
         let mut kept = self.kept();
-        for (target, total) in targets.into_iter().zip(totals) {
-            if let Some(kept) = kept.get_mut(&target) {
-                kept.total = Some(total);
-            }
-        }
+        let known = kept.get_mut(of)?;
+        known.total = Some(total);
+        Some(*known)
     }
 
     /// Counts a request against its user's rate limit. Returns the user's bandwidth limit in bytes per second, if any: the
@@ -145,6 +156,20 @@ impl Quotas {
     /// Fails if a quota that covers this bucket or bucket type is full.
     pub(crate) fn check_room(&self, on: On<'_>) -> Result<(), QuotaError> {
         self.with_quotas(|quotas| self.has_room(quotas, on))
+    }
+
+    /// Fails if a quota that covers this S3 bucket is full: that of the bucket, the type `s3`, the cluster or the owner.
+    pub(crate) fn check_s3_room(&self, bucket: &rondel_s3::Bucket) -> Result<(), QuotaError> {
+        self.with_quotas(|quotas| {
+            let typed = Bucket::typed(S3_TYPE, bucket.name.clone());
+            self.has_room(quotas, typed.as_ref().map_or(On::Type(S3_TYPE), On::Bucket))?;
+            // A later user of the same name does not own the bucket.
+            let user = self.0.access.as_ref().and_then(|access| access.user_id(&bucket.owner.name));
+            if user != Some(bucket.owner.id) {
+                return Ok(());
+            }
+            self.has_room_in(quotas, &Limited::User(bucket.owner.name.clone()))
+        })
     }
 
     fn with_quotas<T: Default>(
@@ -171,6 +196,11 @@ impl Quotas {
         self.0.rates.count(user.unwrap_or(GUEST), bandwidth, bytes);
     }
 
+    /// Returns how long a stream must pause to keep its user within the bandwidth limit. `user` is `None` for guests.
+    pub(crate) fn bandwidth_delay(&self, user: Option<&str>) -> Duration {
+        self.0.rates.delay(user.unwrap_or(GUEST))
+    }
+
     fn has_room(&self, quotas: &All, on: On<'_>) -> Result<(), QuotaError> {
         let (kind, bucket) = match on {
             On::Bucket(bucket) => (&bucket.kind()[..], Some(Target::Bucket(bucket.clone()))),
@@ -178,38 +208,42 @@ impl Quotas {
             On::Cluster => return Ok(()),
         };
         let around = [Some(Target::Any), Some(Target::Type(kind.to_vec().into())), bucket];
-        for target in around.into_iter().flatten() {
-            let of = Limited::On(target);
-            let (Some(quota), Limited::On(target)) = (quotas.get(&of), &of) else { continue };
-            let now = self.0.env.now();
-            let mut kept = self.kept();
-            if !kept.contains_key(target) {
-                // A slice would pin the whole request in memory.
-                kept.insert(target.detached(), CachedUsage::default());
-            }
-            let known = kept.get_mut(target).expect("it is there or was made");
-            let is_asked_for = known.total.is_some() && known.was_written_lately(now);
-            known.written = Some(now);
-            let total = known.total;
-            drop(kept);
-            if !is_asked_for {
-                self.0.is_written_to.notify_one();
-            }
-            total.map_or(Ok(()), |total| room(target, *quota, total))?;
-        }
-        Ok(())
+        around.into_iter().flatten().try_for_each(|target| self.has_room_in(quotas, &Limited::On(target)))
     }
 
-    fn kept(&self) -> MutexGuard<'_, FxHashMap<Target, CachedUsage>> {
+    /// Checks one quota against its cached usage, and has that polled for the next minute.
+    fn has_room_in(&self, quotas: &All, of: &Limited) -> Result<(), QuotaError> {
+        // The key of `quotas` is cached instead of `of`, whose slices would pin the whole request in memory.
+        let Some((of, quota)) = quotas.get_key_value(of).filter(|(_, quota)| limits_storage(quota)) else {
+            return Ok(());
+        };
+        let now = self.0.env.now();
+        let mut kept = self.kept();
+        let known = kept.entry(of.clone()).or_default();
+        let is_asked_for = known.total.is_some() && known.was_written_lately(now);
+        known.written = Some(now);
+        let total = known.total;
+        drop(kept);
+        if !is_asked_for {
+            self.0.is_written_to.notify_one();
+        }
+        total.map_or(Ok(()), |total| room(of, *quota, total))
+    }
+
+    fn kept(&self) -> MutexGuard<'_, BTreeMap<Limited, CachedUsage>> {
         self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn room(target: &Target, quota: Quota, total: Total) -> Result<(), QuotaError> {
+fn limits_storage(quota: &Quota) -> bool {
+    quota.bytes.or(quota.objects).is_some()
+}
+
+fn room(of: &Limited, quota: Quota, total: Total) -> Result<(), QuotaError> {
     let limits = [("bytes", quota.bytes, total.bytes), ("objects", quota.objects, total.items)];
     let full = limits.into_iter().find_map(|(what, limit, used)| {
         let limit = limit.filter(|limit| used >= *limit)?;
-        Some(QuotaError::Full { on: target.to_string(), what, used, limit })
+        Some(QuotaError::Full { on: of.to_string(), what, used, limit })
     });
     full.map_or(Ok(()), Err)
 }
@@ -226,7 +260,6 @@ mod tests {
     use futures_util::{FutureExt as _, StreamExt as _, stream};
     use rondel_access::Asked;
     use rondel_core::testing::Sim;
-    use rondel_kv::Bucket;
 
     #[test]
     fn whoever_asks_too_often_is_told_how_often_he_may() {
@@ -288,9 +321,9 @@ mod tests {
         let put = || quotas.has_room(&all, On::Bucket(&bucket));
         sim.run_until(async {
             let ask = |is_for_all, items| {
-                let due = quotas.due(&all, env.now(), is_for_all);
-                let totals = due.iter().map(|_| Total { items, bytes: 0 }).collect();
-                quotas.learn(due, totals);
+                for of in quotas.due(&all, env.now(), is_for_all) {
+                    quotas.learn(&of, Total { items, bytes: 0 });
+                }
             };
             ask(true, 3);
             assert!(put().is_err(), "also the first one");
@@ -308,7 +341,8 @@ mod tests {
 
     #[test]
     fn what_is_full_says_of_what() {
-        let (target, quota) = (Target::Any, Quota { bytes: Some(100), objects: Some(3), ..Quota::default() });
+        let (target, quota) =
+            (Limited::On(Target::Any), Quota { bytes: Some(100), objects: Some(3), ..Quota::default() });
         assert_eq!(room(&target, quota, Total { items: 2, bytes: 99 }), Ok(()));
         let full = |items, bytes| room(&target, quota, Total { items, bytes }).unwrap_err().to_string();
         assert!(full(2, 100).contains("100 of 100 bytes"), "{}", full(2, 100));

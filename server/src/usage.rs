@@ -1,13 +1,16 @@
 //! Storage usage: the items and bytes in a bucket, a bucket type or the whole cluster.
+//!
+//! Once S3 is enabled, its buckets count as those of the type `s3`, and also for the users who own them.
 
 use crate::services::ServiceRegistry;
 use futures_util::StreamExt as _;
-use rondel_access::Target;
+use rondel_access::{Access, Limited, S3_TYPE, Target};
 use rondel_core::{
     Cluster,
     request::{RequestError, Total},
 };
 use rondel_kv::{Bucket, Client, ListError, ListOptions};
+use rondel_s3::{BucketSummary, Store};
 use std::{fmt, sync::Arc, time::Duration};
 
 /// How long listing the buckets of a type may take.
@@ -34,6 +37,43 @@ pub enum UsageError {
     List(#[from] ListError),
 }
 
+/// The stored data that a quota covers.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Measurement {
+    pub(crate) total: Total,
+    /// The ids of the S3 buckets that count towards the total.
+    pub(crate) s3_buckets: Vec<u64>,
+}
+
+/// The S3 buckets that a quota covers.
+#[derive(Debug, Clone, Copy)]
+enum S3Scope<'a> {
+    All,
+    Named(&'a [u8]),
+    OwnedBy(u64),
+}
+
+impl<'a> S3Scope<'a> {
+    fn of(limited: &'a Limited, access: Option<&Access>) -> Option<Self> {
+        match limited {
+            Limited::On(Target::Any) => Some(Self::All),
+            Limited::On(Target::Type(kind)) => (kind == S3_TYPE).then_some(Self::All),
+            Limited::On(Target::Bucket(bucket)) => {
+                (bucket.kind() == S3_TYPE).then(|| Self::Named(bucket.name()))
+            }
+            Limited::User(name) => access?.user_id(name).map(Self::OwnedBy),
+        }
+    }
+
+    fn covers(self, bucket: &BucketSummary) -> bool {
+        match self {
+            Self::All => true,
+            Self::Named(name) => bucket.name.as_bytes() == name,
+            Self::OwnedBy(user) => bucket.owner.id == user,
+        }
+    }
+}
+
 impl Usage {
     /// Counts objects and CRDTs. [`Usage::from_registry`] counts further services.
     #[must_use]
@@ -52,12 +92,76 @@ impl Usage {
     /// # Errors
     /// [`RequestError`], also while no member has counted.
     pub async fn of(&self, targets: &[Target]) -> Result<Vec<Total>, RequestError> {
-        let prefix = |target: &Target| match target {
-            Target::Any => Vec::new(),
-            Target::Type(kind) => rondel_buckets::type_prefix(kind),
-            Target::Bucket(bucket) => bucket.prefix(),
+        let scopes: Vec<Limited> = targets.iter().cloned().map(Limited::On).collect();
+        self.of_quotas(&scopes, None).await.into_iter().collect()
+    }
+
+    /// Returns the stored data that each quota covers, or why that is unknown. For a user, whose id `access` provides,
+    /// that is the data of the S3 buckets that the user owns.
+    pub async fn of_quotas(
+        &self,
+        scopes: &[Limited],
+        access: Option<&Access>,
+    ) -> Vec<Result<Total, RequestError>> {
+        self.measure(scopes, access).await.into_iter().map(|measured| Ok(measured?.total)).collect()
+    }
+
+    /// Measures each scope. A failure of S3 affects only the scopes that cover S3 buckets.
+    pub(crate) async fn measure(
+        &self,
+        scopes: &[Limited],
+        access: Option<&Access>,
+    ) -> Vec<Result<Measurement, RequestError>> {
+        let prefix = |scope: &Limited| match scope {
+            Limited::On(Target::Any) => Some(Vec::new()),
+            Limited::On(Target::Type(kind)) => Some(rondel_buckets::type_prefix(kind)),
+            Limited::On(Target::Bucket(bucket)) => Some(bucket.prefix()),
+            Limited::User(_) => None,
         };
-        self.0.totals(&targets.iter().map(prefix).collect::<Vec<_>>()).await
+        let prefixes: Vec<Vec<u8>> = scopes.iter().filter_map(prefix).collect();
+        let mut totals = self.0.totals(&prefixes).await.map(Vec::into_iter);
+        let s3_scopes: Vec<_> = scopes.iter().map(|scope| S3Scope::of(scope, access)).collect();
+        let s3_buckets = self.of_s3_scopes(&s3_scopes.iter().flatten().copied().collect::<Vec<_>>()).await;
+        let measure = |(scope, s3_scope): (&Limited, Option<S3Scope<'_>>)| {
+            let mut measured = Measurement::default();
+            if let Limited::On(_) = scope {
+                measured.total = totals.as_mut().map_err(|error| error.clone())?.next().unwrap_or_default();
+            }
+            let Some(s3_scope) = s3_scope else { return Ok(measured) };
+            for (bucket, total) in s3_buckets.as_ref().map_err(s3_unavailable)? {
+                if s3_scope.covers(bucket) {
+                    measured.total = measured.total.plus(*total);
+                    measured.s3_buckets.push(bucket.id);
+                }
+            }
+            Ok(measured)
+        };
+        scopes.iter().zip(s3_scopes).map(measure).collect()
+    }
+
+    /// Returns every S3 bucket with its keys and bytes, sorted by name. There are none until S3 is enabled.
+    ///
+    /// # Errors
+    /// As [`Store::list_buckets`] and [`Store::usage`].
+    pub async fn of_s3_buckets(&self) -> Result<Vec<(BucketSummary, Total)>, rondel_s3::Error> {
+        self.of_s3_scopes(&[S3Scope::All]).await
+    }
+
+    async fn of_s3_scopes(
+        &self,
+        scopes: &[S3Scope<'_>],
+    ) -> Result<Vec<(BucketSummary, Total)>, rondel_s3::Error> {
+        let Some(store) = self.s3().filter(|_| !scopes.is_empty()) else { return Ok(Vec::new()) };
+        let mut buckets = store.list_buckets(None).await?;
+        buckets.retain(|bucket| scopes.iter().any(|scope| scope.covers(bucket)));
+        let ids: Vec<u64> = buckets.iter().map(|bucket| bucket.id).collect();
+        let totals = store.usage(&ids).await?;
+        Ok(buckets.into_iter().zip(totals).collect())
+    }
+
+    /// Returns the object storage, if S3 is enabled.
+    pub(crate) fn s3(&self) -> Option<&Store> {
+        self.0.s3().filter(|store| store.is_enabled())
     }
 
     /// Returns the totals of every non-empty bucket.
@@ -69,6 +173,9 @@ impl Usage {
         for kind in self.0.kv().types().into_iter().filter(|kind| kind.active) {
             buckets.extend(self.of_buckets(&kind.name).await?);
         }
+        if self.s3().is_some() {
+            buckets.extend(self.of_buckets(S3_TYPE).await?);
+        }
         Ok(buckets)
     }
 
@@ -77,6 +184,14 @@ impl Usage {
     /// # Errors
     /// [`UsageError`].
     pub async fn of_buckets(&self, kind: &[u8]) -> Result<Vec<(Bucket, Total)>, UsageError> {
+        if kind == S3_TYPE && self.s3().is_some() {
+            let buckets = self.of_s3_buckets().await.map_err(|error| s3_unavailable(&error))?;
+            let buckets = buckets.into_iter().filter(|(_, total)| *total != Total::default());
+            let typed = |(bucket, total): (BucketSummary, Total)| {
+                Some((Bucket::typed(S3_TYPE, bucket.name).ok()?, total))
+            };
+            return Ok(buckets.filter_map(typed).collect());
+        }
         let options = ListOptions { timeout: Some(LISTED_WITHIN) };
         let mut names = self.0.list_buckets(kind, options);
         let mut buckets = Vec::new();
@@ -88,4 +203,8 @@ impl Usage {
         let totals = self.0.totals(&prefixes).await?;
         Ok(buckets.into_iter().zip(totals).filter(|(_, total)| total.items > 0).collect())
     }
+}
+
+fn s3_unavailable(error: &rondel_s3::Error) -> RequestError {
+    RequestError::NotServing(format!("it can't count the S3 buckets: {error}"))
 }
