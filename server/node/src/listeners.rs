@@ -6,15 +6,13 @@ use crate::{
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rondel_core::env::{Env, Listener};
-use rondel_server::{
-    interfaces::{self, Interface},
-    pbc::PbLimits,
-};
+use rondel_server::pbc::PbLimits;
 use std::{io, net::SocketAddr};
 
 /// The open listener of a client interface.
 pub(crate) struct BoundInterface {
-    pub(crate) interface: Interface,
+    /// The configuration key of the address.
+    pub(crate) key: &'static str,
     pub(crate) listener: Listener,
     /// The bound address, with the port that the system chose if the configuration says 0.
     pub(crate) address: SocketAddr,
@@ -28,14 +26,12 @@ pub(crate) fn listen_for_clients(
     wanted: &[ClientListener],
 ) -> Result<Vec<BoundInterface>, NodeError> {
     let mut bound = Vec::new();
-    for &interface in interfaces::all() {
-        let Some(wanted) = wanted.iter().find(|wanted| wanted.key == interface.key) else { continue };
-        match listen(env, interface.key, wanted.address) {
-            Ok((listener, address)) => bound.push(BoundInterface { interface, listener, address }),
-            Err(ref error @ NodeError::Listen { ref source, .. }) if !wanted.is_meant => tracing::warn!(
+    for &ClientListener { key, address, is_meant } in wanted {
+        match listen(env, key, address) {
+            Ok((listener, address)) => bound.push(BoundInterface { key, listener, address }),
+            Err(ref error @ NodeError::Listen { ref source, .. }) if !is_meant => tracing::warn!(
                 error = format!("{error}: {source}"),
-                "this listener is disabled: choose another port with --set {}=ADDRESS:PORT, or none",
-                interface.key
+                "this listener is disabled: choose another port with --set {key}=ADDRESS:PORT, or none"
             ),
             Err(error) => return Err(error),
         }
@@ -64,7 +60,8 @@ pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) 
         interfaces.iter().map(|bound| bound.address.ip()).chain([config.advertise, config.admin.ip()]);
     let addresses = addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let fixed = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let said = config.tls_names.iter().cloned();
+    let s3_hosts = config.s3.domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]);
+    let said = config.tls_names.iter().cloned().chain(s3_hosts);
     let mut names: Vec<String> = host.into_iter().chain(said).chain(addresses).chain(fixed).collect();
     names.sort();
     names.dedup();
@@ -114,8 +111,9 @@ mod tests {
     fn a_certificate_has_the_names_that_clients_use() {
         let mut layers = Layers::defaults();
         layers.assignment("tls.names=db.example.org, node-1.db");
+        layers.assignment("s3.domain=s3.example.org");
         let names = certificate_names(&Config::from_layers(layers).unwrap(), &[]);
-        for name in ["db.example.org", "node-1.db", "127.0.0.1"] {
+        for name in ["db.example.org", "node-1.db", "127.0.0.1", "s3.example.org", "*.s3.example.org"] {
             assert!(names.iter().any(|known| known == name), "{name}: {names:?}");
         }
     }

@@ -9,6 +9,7 @@ use rondel_core::node::{Builder, Cluster};
 use rondel_dt::DtVnode;
 use rondel_kv::{Client, ConsistentObject, Hooks, KvVnode, VnodeConfig};
 use rondel_mapreduce::Scripts;
+use rondel_s3::Store;
 use rondel_server::{copies, links::CarriesBuckets, services::ServiceRegistry};
 use std::sync::Arc;
 
@@ -19,15 +20,20 @@ pub(crate) fn add_vnodes(builder: Builder, status: StatusCache) -> Builder {
         .service::<DtVnode>(())
         .service::<StatusVnode>(status)
         .register::<ConsistentObject>();
-    rondel_access::counting(builder)
+    rondel_access::counting(rondel_s3::add_services(builder))
 }
 
 /// Starts the services' background work on a started node. Returns its key-value client and its service registry.
-pub(crate) fn start(cluster: &Cluster, config: &Config, scripts: &Scripts) -> (Client, ServiceRegistry) {
+pub(crate) fn start(
+    cluster: &Cluster,
+    config: &Config,
+    scripts: &Scripts,
+    s3: Store,
+) -> (Client, ServiceRegistry) {
     let hooks = Hooks::default().scripts(scripts.hooks());
     let client = Client::new(cluster, rondel_kv::Config { hooks, ..kv_config(config) });
     // A new registry has objects and CRDTs. Further services are added with `ServiceRegistry::with`.
-    let registry = ServiceRegistry::new(cluster, client.clone());
+    let registry = ServiceRegistry::new(cluster, client.clone()).with_s3(s3);
     cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
     cluster.reach_for_links(config.advertise_links);
     cluster.env().spawn("copies", copies::run_with_registry(registry.clone()));

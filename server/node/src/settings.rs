@@ -1,16 +1,17 @@
-//! Translates a [`Config`] into the settings of core and of the key-value service.
+//! Translates a [`Config`] into the settings of core and of the services.
 
 use crate::{
     NodeError,
     config::{Config, ReadText},
     origin::origin,
 };
+use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
     node::NodeConfig,
     store::{LogConfig, StoreConfig},
 };
 use rondel_kv::Props;
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// Returns the settings of core, with the cluster to bootstrap or join.
 pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeConfig, NodeError> {
@@ -53,6 +54,22 @@ pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeCo
 pub(crate) fn kv_config(config: &Config) -> rondel_kv::Config {
     let default_type = Props { sync_on_write: config.sync_on_write, ..Props::default() };
     rondel_kv::Config { default_type, ..rondel_kv::Config::default() }
+}
+
+/// Returns the settings of object storage.
+pub(crate) fn s3_config(config: &Config, recorder: Arc<PrometheusRecorder>) -> rondel_s3::Config {
+    rondel_s3::Config {
+        memory_bytes: config.s3.memory_bytes,
+        keep_replaced: Duration::from_secs(config.s3.keep_replaced_s),
+        recorder,
+        ..rondel_s3::Config::default()
+    }
+}
+
+/// Returns the settings of the S3 listener.
+pub(crate) fn s3_api_config(config: &Config) -> rondel_s3_api::Config {
+    let s3 = config.s3.clone();
+    rondel_s3_api::Config { domain: s3.domain, region: s3.region, signature_2: s3.signature_2 }
 }
 
 #[cfg(test)]

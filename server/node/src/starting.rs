@@ -5,14 +5,14 @@
 
 use crate::{
     Node, NodeError,
-    config::{Config, ReadText},
+    config::{Config, ReadText, S3_LISTENER},
     files::write_private,
     listeners::{BoundInterface, certificate_names, connections_max, listen, listen_for_clients},
     origin::guesses,
     probe,
     recorder::recorder,
     services,
-    settings::node_config,
+    settings::{node_config, s3_api_config, s3_config},
 };
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusRecorder;
@@ -23,6 +23,7 @@ use rondel_core::{
     node::{Builder, Cluster, NodeState, StartPhase},
 };
 use rondel_mapreduce::{Launcher, MapReduce, Scripts};
+use rondel_s3::Store;
 use rondel_search::Search;
 use rondel_server::{Guard, audit::Audit, interfaces, tls::Tls};
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
@@ -120,7 +121,8 @@ impl StartingNode {
             started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
         let launcher = self.launcher.filter(|_| config.runs_scripts);
         let scripts = Scripts::new(&env, launcher, cluster.job_threads().count(), &*self.recorder);
-        let (client, registry) = services::start(&cluster, &config, &scripts);
+        let s3_store = Store::start(&cluster, s3_config(&config, self.recorder.clone()));
+        let (client, registry) = services::start(&cluster, &config, &scripts, s3_store.clone());
         let (recorder, disk_reserve_bytes) = (self.recorder.clone(), config.store_disk_reserve_bytes);
         let search = Search::start(&cluster, rondel_search::Config { recorder, disk_reserve_bytes });
         let access = Access::new(&cluster, config.security_required);
@@ -147,10 +149,10 @@ impl StartingNode {
             save_token(&config.dir, &token)?;
         }
         let address_of = |key| {
-            let bound = self.interfaces.iter().find(|bound| bound.interface.key == key);
+            let bound = self.interfaces.iter().find(|bound| bound.key == key);
             bound.map_or_else(|| "none".to_owned(), |bound| bound.address.to_string())
         };
-        let (pb, http) = (address_of("listen.pb"), address_of("listen.http"));
+        let [pb, http, s3] = ["listen.pb", "listen.http", S3_LISTENER].map(address_of);
         let node = interfaces::Node {
             cluster: &cluster,
             client: &client,
@@ -160,9 +162,13 @@ impl StartingNode {
             connections_max: self.connections_max,
         };
         let (stop_clients, clients_stopping) = watch::channel(false);
-        let clients_drained = serve_clients(&node, self.interfaces, clients_stopping);
+        let open = |key: &str| match interfaces::all().iter().find(|interface| interface.key == key) {
+            Some(interface) => (interface.open)(&node),
+            None => rondel_s3_api::open(&node, s3_store.clone(), s3_api_config(&config)),
+        };
+        let clients_drained = serve_clients(&cluster, self.interfaces, open, clients_stopping);
         tracing::info!(
-            node = cluster.name(), %pb, %http, admin = %self.admin_address, cluster = %cluster.listen_addr(), "listening"
+            node = cluster.name(), %pb, %http, %s3, admin = %self.admin_address, cluster = %cluster.listen_addr(), "listening"
         );
         Ok(Node { config, cluster, guard, admin, stop_clients, clients_drained })
     }
@@ -170,15 +176,16 @@ impl StartingNode {
 
 /// Serves all client interfaces until `stopping` turns true. The result fires once the last request is answered.
 fn serve_clients(
-    node: &interfaces::Node<'_>,
+    cluster: &Cluster,
     interfaces: Vec<BoundInterface>,
+    open: impl Fn(&str) -> interfaces::Serve,
     mut stopping: watch::Receiver<bool>,
 ) -> oneshot::Receiver<()> {
-    let serve = |bound: BoundInterface| (bound.interface.open)(node)(bound.listener, stopping.clone());
+    let serve = |bound: BoundInterface| open(bound.key)(bound.listener, stopping.clone());
     let serving = join_all(interfaces.into_iter().map(serve).collect::<Vec<_>>());
     let (drained, on_drained) = oneshot::channel();
-    let (env, mut state) = (node.cluster.env().clone(), node.cluster.state());
-    node.cluster.env().spawn("clients", async move {
+    let (env, mut state) = (cluster.env().clone(), cluster.state());
+    cluster.env().spawn("clients", async move {
         // Clients of a restarting node wait a moment in the listen queue rather than get errors.
         let is_soon = |state: &NodeState| matches!(state, NodeState::Starting | NodeState::Meeting { .. });
         tokio::select! {

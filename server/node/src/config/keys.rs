@@ -79,6 +79,13 @@ pub const KEYS: &[Key] = &[
             port is in use, the node starts without it.",
     },
     Key {
+        name: "listen.s3",
+        kind: Kind::AddressOrNone,
+        default: "none",
+        about: "Listen address for the S3 API (HTTP and HTTPS over TCP), such as 0.0.0.0:8080. It answers with 503 \
+            until `rondel s3 enable` has been run.",
+    },
+    Key {
         name: "listen.admin",
         kind: Kind::Address,
         default: "127.0.0.1:8093",
@@ -349,6 +356,39 @@ pub const KEYS: &[Key] = &[
         about: "Whether this node runs JavaScript and WebAssembly, for MapReduce jobs and commit hooks. Without them, \
             jobs can use only built-in functions, and writes to buckets with a pre-commit script are refused. Set it \
             on all nodes alike.",
+    },
+    Key {
+        name: "s3.domain",
+        kind: Kind::Domain,
+        default: "",
+        about: "The domain of virtual-hosted requests: with s3.example.org, the host photos.s3.example.org names the \
+            bucket photos. Without it, every request names its bucket in the path.",
+    },
+    Key {
+        name: "s3.region",
+        kind: Kind::Label,
+        default: "us-east-1",
+        about: "The region that this node reports for all S3 buckets. Set the same value on all nodes.",
+    },
+    Key {
+        name: "s3.keep_replaced_s",
+        kind: Kind::Count { min: 0, max: 366 * 24 * 3600 },
+        default: "3600",
+        about: "The seconds for which the data of replaced and deleted S3 objects is kept, so that running downloads \
+            can finish. A full disk or quota ends the delay. Set the same value on all nodes.",
+    },
+    Key {
+        name: "s3.memory_bytes",
+        kind: Kind::Bytes { min: 16 << 20 },
+        default: "256MiB",
+        about: "Memory for the data of S3 uploads and downloads on this node. Further transfers wait.",
+    },
+    Key {
+        name: "s3.signature_2",
+        kind: Kind::Choice(&["false", "true"]),
+        default: "false",
+        about: "Whether S3 requests may have Signature Version 2 in their Authorization header, as those of old Riak \
+            CS clients do. Presigned URLs and forms may always use it.",
     },
     Key {
         name: "doctor.link_lag_s",

@@ -17,15 +17,15 @@ use ipnet::IpNet;
 use rondel_admin::api::security::networks;
 use rondel_core::store::Backend;
 use rondel_kv::{PropsChange, SyncOnWrite};
-use rondel_server::{
-    interfaces::{self, Interface},
-    tls::TlsFiles,
-};
+use rondel_server::{interfaces, tls::TlsFiles};
 use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
+
+/// The key of the S3 listener. [`interfaces::all`] lacks it, because that listener is a crate of its own.
+pub(crate) const S3_LISTENER: &str = "listen.s3";
 
 /// A validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,12 +107,28 @@ pub struct Config {
     pub(crate) runs_map_reduce: bool,
     /// Whether the node runs JavaScript and WebAssembly.
     pub(crate) runs_scripts: bool,
+    /// The settings of object storage.
+    pub(crate) s3: S3Settings,
     /// The replication lag, in seconds, above which the doctor warns about this node.
     pub(crate) link_lag_max_s: u64,
     /// The log filter, such as `info,rondel_core=debug`.
     pub log_filter: String,
     /// The format of log lines.
     pub log_format: LogFormat,
+}
+
+/// The `s3` section of a configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct S3Settings {
+    /// The domain under which a host name names a bucket.
+    pub(crate) domain: Option<String>,
+    pub(crate) region: String,
+    /// How long the data of replaced objects is kept for running downloads.
+    pub(crate) keep_replaced_s: u64,
+    /// The memory for the data of uploads and downloads.
+    pub(crate) memory_bytes: usize,
+    /// Whether the `Authorization` header may have Signature Version 2.
+    pub(crate) signature_2: bool,
 }
 
 /// The format of log lines.
@@ -244,6 +260,13 @@ impl Config {
             audit_file: maybe_path(&layers, "audit.file"),
             runs_map_reduce: text(&layers, "mapreduce.enabled").as_deref() == Some("true"),
             runs_scripts: text(&layers, "scripts.enabled").as_deref() == Some("true"),
+            s3: S3Settings {
+                domain: text(&layers, "s3.domain"),
+                region: text(&layers, "s3.region").unwrap_or_default(),
+                keep_replaced_s: number(&layers, "s3.keep_replaced_s"),
+                memory_bytes: number(&layers, "s3.memory_bytes"),
+                signature_2: text(&layers, "s3.signature_2").as_deref() == Some("true"),
+            },
             link_lag_max_s: number(&layers, "doctor.link_lag_s"),
             log_filter: text(&layers, "log.level").unwrap_or_default(),
             log_format: match text(&layers, "log.format").as_deref() {
@@ -257,15 +280,20 @@ impl Config {
 /// The listener of a client interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClientListener {
-    /// The key of the [`Interface`].
+    /// The configuration key of the address.
     pub(crate) key: &'static str,
     pub(crate) address: SocketAddr,
     /// Whether the address is required. An optional listener on its default address is skipped if the port is taken.
     pub(crate) is_meant: bool,
 }
 
+/// Returns the keys of all client listeners, in the order in which a node opens them.
+fn client_keys() -> impl Iterator<Item = &'static str> {
+    interfaces::all().iter().map(|interface| interface.key).chain([S3_LISTENER])
+}
+
 fn clients(layers: &Layers) -> Vec<ClientListener> {
-    let listeners = interfaces::all().iter().filter_map(|&Interface { key, .. }| {
+    let listeners = client_keys().filter_map(|key| {
         Some(ClientListener { key, address: maybe_address(layers, key)?, is_meant: is_meant(layers, key) })
     });
     listeners.collect()
@@ -278,7 +306,7 @@ fn is_meant(layers: &Layers, name: &str) -> bool {
 /// Returns the listeners' keys, each with its transport. Two listeners of one transport can't share a port.
 fn listeners() -> impl Iterator<Item = (&'static str, &'static str)> {
     let of_nodes = [("listen.admin", "TCP"), ("listen.cluster", "UDP"), ("listen.bulk", "UDP")];
-    interfaces::all().iter().map(|interface| (interface.key, "TCP")).chain(of_nodes)
+    client_keys().map(|key| (key, "TCP")).chain(of_nodes)
 }
 
 fn check_together(layers: &mut Layers) {
@@ -479,6 +507,14 @@ mod tests {
         assert!(told.contains("listen.http is 127.0.0.1:1, which listen.pb already uses"), "{told}");
         let without = config("[listen]\nhttp = \"none\"\n").unwrap().clients;
         assert!(without.iter().all(|listener| listener.key != "listen.http"), "{without:?}");
+    }
+
+    #[test]
+    fn s3_has_no_listener_by_default_and_cannot_share_a_port() {
+        let has_s3 = |text| config(text).unwrap().clients.iter().any(|listener| listener.key == S3_LISTENER);
+        assert!(!has_s3("") && has_s3("[listen]\ns3 = \"127.0.0.1:8080\"\n"));
+        let message = refusal("[listen]\ns3 = \"127.0.0.1:8087\"\n");
+        assert!(message.contains("listen.s3 is 127.0.0.1:8087, which listen.pb already uses"), "{message}");
     }
 
     #[test]

@@ -54,6 +54,10 @@ pub enum Kind {
     Filter,
     /// The bucket property of this name.
     Property(&'static str),
+    /// A domain name in lower case.
+    Domain,
+    /// One label of a domain name, in lower case.
+    Label,
 }
 
 /// A value that fits its key's kind.
@@ -121,6 +125,14 @@ impl Kind {
                 None => Ok(Value::Text(text.into())),
                 Some(wrong) => Err(format!("has `{wrong}`; give names such as db.example.org,db")),
             },
+            Self::Domain if is_domain(text) => Ok(Value::Text(text.into())),
+            Self::Domain => Err(format!(
+                "is `{text}`; give a domain name in lower case, without a scheme or port, such as s3.example.org"
+            )),
+            Self::Label if is_label(text) => Ok(Value::Text(text.into())),
+            Self::Label => Err(format!(
+                "is `{text}`; give 1 to 63 lower-case letters, digits and hyphens, such as eu-west-1"
+            )),
             Self::Choice(words) if words.contains(&text) => Ok(Value::Text(text.into())),
             Self::Choice(words) => Err(format!("is `{text}`; give one of {}", words.join(", "))),
             Self::Property(name) => match PropsChange::default().set_text(name, text) {
@@ -164,6 +176,8 @@ impl fmt::Display for Kind {
             Self::Bytes { .. } => out.write_str("amount such as 64MiB"),
             Self::Networks => out.write_str("networks, or none"),
             Self::Hosts => out.write_str("host names"),
+            Self::Domain => out.write_str("domain name"),
+            Self::Label => out.write_str("lower-case name"),
             Self::Choice(words) => out.write_str(&words.join(" | ")),
             Self::Filter => out.write_str("log level or list"),
             Self::Property(name) => write!(out, "as the bucket property {name}"),
@@ -193,6 +207,16 @@ fn is_host(name: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_part = |part: &str| (1..=63).contains(&part.len()) && part.bytes().all(fits);
     name.len() <= 253 && name.strip_prefix("*.").unwrap_or(name).split('.').all(is_part)
+}
+
+/// Whether a text is a domain name in lower case. An IPv4 address is not.
+fn is_domain(text: &str) -> bool {
+    text.len() <= 253 && text.split('.').all(is_label) && text.parse::<IpAddr>().is_err()
+}
+
+fn is_label(text: &str) -> bool {
+    let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=63).contains(&text.len()) && text.bytes().all(fits)
 }
 
 fn parse_name(text: &str) -> Result<Value, String> {
@@ -288,6 +312,10 @@ mod tests {
             (Kind::Hosts, "db,db..org", "has `db..org`"),
             (Kind::Hosts, "db:8087", "has `db:8087`"),
             (Kind::Path, "", "a path"),
+            (Kind::Domain, "https://s3.example.org", "without a scheme or port"),
+            (Kind::Domain, "s3.example.org:8080", "without a scheme or port"),
+            (Kind::Domain, "192.0.2.7", "a domain name"),
+            (Kind::Label, "EU west", "lower-case letters"),
         ] {
             let error = kind.parse(text).unwrap_err();
             assert!(error.contains(told), "{kind:?} {text}: {error}");
