@@ -3,6 +3,7 @@
 //! Releases only add fields, and readers ignore fields that they do not know, so nodes and clients of different releases
 //! understand each other.
 
+pub mod access_keys;
 pub mod backup;
 pub mod bucket_types;
 pub mod cluster;
@@ -12,6 +13,7 @@ pub mod links;
 pub mod quotas;
 pub mod registers;
 pub mod repair;
+pub mod s3;
 pub mod search;
 pub mod security;
 pub mod status;

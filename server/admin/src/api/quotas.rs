@@ -47,7 +47,7 @@ pub struct QuotaUsage {
     /// The limits.
     #[serde(flatten)]
     pub quota: Quota,
-    /// The stored data; none for a user's quota, and until it has been counted.
+    /// The stored data; none for a user's quota with only rate limits, and until it has been counted.
     pub used: Option<Totals>,
 }
 
@@ -67,6 +67,22 @@ pub struct Totals {
 pub struct Usage {
     /// The buckets, largest first.
     pub buckets: Vec<BucketUsage>,
+    /// The owners of S3 buckets, largest first. Empty if the client may not see their names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub users: Vec<UserUsage>,
+}
+
+/// The stored data of all S3 buckets that a user owns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UserUsage {
+    /// The user's name.
+    pub user: String,
+    /// The number of buckets.
+    pub buckets: u64,
+    /// The stored data.
+    #[serde(flatten)]
+    pub stored: Totals,
 }
 
 /// The usage in one month: `GET /v1/usage/MONTH`.

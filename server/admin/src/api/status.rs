@@ -1,6 +1,6 @@
 //! The status and health of a node and its cluster: `GET /v1/status` and `GET /health`.
 
-use super::{registers::RegisterStatus, search::SearchStatus, vitals::Vitals};
+use super::{registers::RegisterStatus, s3::NodeReport, search::SearchStatus, vitals::Vitals};
 use crate::rules::{self, Finding};
 use indicatif::{HumanCount, HumanDuration};
 use serde::{Deserialize, Serialize};
@@ -71,6 +71,9 @@ pub struct NodeStatus {
     /// The state of the search indexes. Absent if the cluster has none, and from older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<SearchStatus>,
+    /// The state of the background work for S3. Absent until S3 is enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<NodeReport>,
     /// Whether the node refuses certificates that the cluster has revoked. Earlier releases do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_revocations: bool,

@@ -6,6 +6,7 @@ mod cluster;
 mod member;
 mod node;
 mod registers;
+mod s3;
 mod scripts;
 mod search;
 
@@ -102,6 +103,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(registers::findings(status));
     found.extend(speaking.iter().filter_map(|node| scripts::finding(node)));
     found.extend(search::findings(&speaking));
+    found.extend(s3::findings(&speaking));
     found.sort_by_key(|finding| finding.severity);
     found
 }
@@ -350,6 +352,7 @@ mod tests {
             include_str!("member.rs"),
             include_str!("node.rs"),
             include_str!("registers.rs"),
+            include_str!("s3.rs"),
             include_str!("scripts.rs"),
             include_str!("search.rs"),
         ];

@@ -36,7 +36,7 @@ pub(crate) trait AdminService: Send + Sync + 'static {
 }
 
 /// The paths that the index lists. From the fifth on, they belong to other modules.
-const RESOURCES: [&str; 12] = [
+const RESOURCES: [&str; 13] = [
     "/health",
     "/live",
     "/metrics",
@@ -49,6 +49,7 @@ const RESOURCES: [&str; 12] = [
     "/v1/object",
     "/v1/bucket-types",
     "/v1/search",
+    "/v1/s3",
 ];
 /// The media type of Prometheus' text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -142,7 +143,7 @@ mod tests {
         api::status::tests::sample,
         client::{AdminClient, Answer},
         rt,
-        serve::{bucket_types, cluster, links, listener::AdminListener, node::NodeAdmin, search},
+        serve::{bucket_types, cluster, links, listener::AdminListener, node::NodeAdmin, s3, search},
     };
     use ::metrics::NoopRecorder;
     use metrics_exporter_prometheus::PrometheusBuilder;
@@ -250,6 +251,7 @@ mod tests {
             cluster::router(authorizer, node.clone())
                 .merge(bucket_types::router(authorizer, node.clone()))
                 .merge(search::router(authorizer, node.clone()))
+                .merge(s3::router(authorizer, node.clone()))
                 .merge(links::router(authorizer, node))
         };
         let answers = ask_with(more, true, &paths);

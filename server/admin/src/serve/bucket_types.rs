@@ -12,7 +12,10 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use rondel_access::Permission::{Operate, View};
+use rondel_access::{
+    Permission::{Operate, View},
+    S3_TYPE,
+};
 use rondel_kv::{Client, NameError, PropsChange, PropsError};
 use rondel_server::Who;
 use serde_json::{Value, json};
@@ -72,6 +75,13 @@ async fn create(
     wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
+    if name.as_bytes() == S3_TYPE && node.s3().is_some() {
+        return Err(ErrorResponse {
+            status: StatusCode::BAD_REQUEST,
+            message: "the name `s3` is reserved: grants and quotas use it for S3 buckets".into(),
+            advice: "choose another name",
+        });
+    }
     let change = meant(props)?;
     authorizer.may_set_hooks(&who, &name, &change)?;
     authorizer.may_attach(&who, &name, &change)?;

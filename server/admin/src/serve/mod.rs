@@ -5,6 +5,7 @@
 mod admin;
 pub(crate) mod authorization;
 mod backup;
+mod backup_s3;
 mod bucket_types;
 mod cluster;
 mod forks;
@@ -19,6 +20,7 @@ mod page;
 mod quotas;
 mod registers;
 mod repair;
+mod s3;
 mod search;
 mod security;
 mod server;

@@ -4,7 +4,7 @@ use super::{
     admin::AdminService,
     cluster::Names,
     hints::Rates,
-    registers, search,
+    registers, s3, search,
     settings::{self, ExplicitSetting},
     status_rpc::{self, AskPast, AskStatus},
     vitals::Watch,
@@ -28,6 +28,7 @@ use rondel_core::{
 use rondel_kv::Client;
 use rondel_mapreduce::Scripts;
 use rondel_proto::id::NodeId;
+use rondel_s3::Store;
 use rondel_search::Search;
 use rondel_server::services::ServiceRegistry;
 use std::{
@@ -128,6 +129,11 @@ impl NodeAdmin {
         self.registry.get()
     }
 
+    /// The node's object storage, once S3 is enabled.
+    pub(crate) fn s3(&self) -> Option<&Store> {
+        self.registry()?.s3().filter(|store| store.is_enabled())
+    }
+
     /// Makes the node's status report the failures of its scripts.
     pub(crate) fn watch_scripts(&self, scripts: Scripts) {
         let _ = self.scripts.set(scripts);
@@ -189,6 +195,7 @@ impl NodeAdmin {
         told.node.checks_revocations = true;
         told.node.script_trouble = self.scripts.get().and_then(Scripts::trouble);
         told.node.search = self.search.get().and_then(|indexes| search::status(cluster.name(), indexes));
+        told.node.s3 = self.s3().map(|store| s3::report(cluster.name(), store));
         let remarks = cluster.link_remarks().into_iter();
         told.node.link_remarks =
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
@@ -404,6 +411,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             registers: None,
             script_trouble: None,
             search: None,
+            s3: None,
             checks_revocations: false,
             link_remarks: Vec::new(),
             vitals: None,

@@ -6,7 +6,9 @@ use super::{
     node::NodeAdmin,
     security::{Node, bad},
 };
-use crate::api::quotas::{BucketUsage, Line, Month, Quota, QuotaScope, QuotaUsage, Quotas, Totals, Usage};
+use crate::api::quotas::{
+    BucketUsage, Line, Month, Quota, QuotaScope, QuotaUsage, Quotas, Totals, Usage, UserUsage,
+};
 use axum::{
     Extension, Json, Router,
     extract::{Path, Query, State, rejection::JsonRejection},
@@ -14,16 +16,18 @@ use axum::{
     routing::{get, post},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
 use rondel_access::{
-    Limited, On,
+    Access, Limited, On,
     Permission::{Administer, View},
-    Target, Who,
+    S3_TYPE, Target, Who,
 };
 use rondel_core::request::Total;
+use rondel_s3::BucketSummary;
 use rondel_server::usage;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 /// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
@@ -35,19 +39,38 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .with_state(Node { authorizer: authorizer.clone(), node })
 }
 
-fn usage_of(node: &NodeAdmin) -> Result<usage::Usage, ErrorResponse> {
+pub(super) fn usage_of(node: &NodeAdmin) -> Result<usage::Usage, ErrorResponse> {
     running(node)?;
     let registry = node.registry().ok_or_else(|| unable("the node is starting"))?;
     Ok(usage::Usage::from_registry(registry))
 }
 
-fn unable(why: impl ToString) -> ErrorResponse {
+pub(super) fn unable(why: impl ToString) -> ErrorResponse {
     let advice = "try again once `rondel status` shows that all nodes are up";
     ErrorResponse { status: StatusCode::SERVICE_UNAVAILABLE, message: why.to_string(), advice }
 }
 
-fn kept(total: Total) -> Totals {
+pub(super) fn kept(total: Total) -> Totals {
     Totals { objects: total.items, bytes: total.bytes }
+}
+
+/// Sums S3 buckets by owner, largest first. Buckets whose owner has been removed count for nobody.
+pub(super) fn usage_by_owner(buckets: &[(BucketSummary, Total)], access: &Access) -> Vec<UserUsage> {
+    let mut sums: BTreeMap<&String, (u64, Total)> = BTreeMap::new();
+    for (BucketSummary { owner, .. }, total) in buckets {
+        if access.user_id(&owner.name) == Some(owner.id) {
+            let (count, sum) = sums.entry(&owner.name).or_default();
+            (*count, *sum) = (*count + 1, sum.plus(*total));
+        }
+    }
+    let users = sums.into_iter().map(|(user, (buckets, sum))| UserUsage {
+        user: user.clone(),
+        buckets,
+        stored: kept(sum),
+    });
+    let mut users: Vec<UserUsage> = users.collect();
+    users.sort_by_key(|user| Reverse(user.stored.bytes));
+    users
 }
 
 /// Lists the quotas, without those of users and buckets whose names the client may not see.
@@ -58,25 +81,17 @@ async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Ans
         Limited::On(_) => true,
         Limited::User(_) => node.authorizer.shows_names(&who, On::Cluster),
     };
-    let targets: Vec<Target> = all.keys().filter_map(target).cloned().collect();
+    let limit_storage = all.iter().filter(|(_, quota)| quota.bytes.or(quota.objects).is_some());
+    let scopes: Vec<Limited> = limit_storage.map(|(of, _)| of.clone()).collect();
     // The limits are returned even if the usage is unavailable.
-    let totals = usage_of(&node.node)?.of(&targets).await.ok();
-    let used = |of: &Limited| {
-        let place = targets.iter().position(|target| Some(target) == self::target(of))?;
-        Some(kept(*totals.as_ref()?.get(place)?))
-    };
+    let totals = usage_of(&node.node)?.of_quotas(&scopes, Some(node.access()?)).await;
+    let totals: BTreeMap<_, _> = scopes.iter().zip(totals).collect();
+    let used = |of: &Limited| totals.get(of)?.as_ref().ok().copied().map(kept);
     let told = |(of, quota): (&Limited, &rondel_access::Quota)| {
         let rondel_access::Quota { bytes, objects, requests, bandwidth } = *quota;
         QuotaUsage { quota: Quota { of: told_of(of), bytes, objects, requests, bandwidth }, used: used(of) }
     };
     Ok(Json(Quotas { quotas: all.iter().filter(|(of, _)| is_shown(of)).map(told).collect() }))
-}
-
-fn target(of: &Limited) -> Option<&Target> {
-    match of {
-        Limited::On(target) => Some(target),
-        Limited::User(_) => None,
-    }
 }
 
 fn told_of(of: &Limited) -> QuotaScope {
@@ -102,8 +117,15 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
         }
         _ => return Err(bad("it is not clear whose quota this is", "name a user, or a type and a bucket")),
     };
-    if is_of_user && (bytes.is_some() || objects.is_some()) {
-        return Err(bad("a user has rate limits, not a storage quota", "limit the bucket"));
+    if let Limited::User(user) = &of
+        && bytes.or(objects).is_some()
+    {
+        if node.node.s3().is_none() {
+            return Err(bad("without S3, a user has rate limits, not a storage quota", "limit the bucket"));
+        }
+        if user == "guest" {
+            return Err(bad("guests own no S3 buckets, and so have no storage quota", "limit the bucket"));
+        }
     }
     if !is_of_user && (requests.is_some() || bandwidth.is_some()) {
         return Err(bad("requests and bandwidth are limited by user", "name a user, or `guest`"));
@@ -147,7 +169,7 @@ fn lifted(before: rondel_access::Quota, after: rondel_access::Quota) -> Vec<&'st
 
 fn check_type(node: &NodeAdmin, kind: &[u8]) -> Result<(), ErrorResponse> {
     let client = node.client().ok_or_else(|| unable("the node is starting"))?;
-    if client.types().iter().any(|known| known.name == kind) {
+    if client.types().iter().any(|known| known.name == kind) || (kind == S3_TYPE && node.s3().is_some()) {
         return Ok(());
     }
     Err(ErrorResponse {
@@ -169,13 +191,20 @@ async fn usage(
 ) -> Answer<Usage> {
     let usage = usage_of(&node.node)?;
     let client = node.node.client().ok_or_else(|| unable("the node is starting"))?;
-    let kinds = match r#type {
+    let kinds: Vec<Bytes> = match r#type {
         Some(kind) => {
             check_type(&node.node, kind.as_bytes())?;
             vec![kind.into()]
         }
-        None => client.types().into_iter().filter(|kind| kind.active).map(|kind| kind.name).collect(),
+        None => {
+            let active = client.types().into_iter().filter(|kind| kind.active).map(|kind| kind.name);
+            active.chain(node.node.s3().map(|_| S3_TYPE.into())).collect()
+        }
     };
+    let mut users = Vec::new();
+    if kinds.iter().any(|kind| kind == S3_TYPE) && node.authorizer.shows_names(&who, On::Type(S3_TYPE)) {
+        users = usage_by_owner(&usage.of_s3_buckets().await?, node.access()?);
+    }
     let mut buckets = Vec::new();
     for kind in kinds {
         let some = usage.of_buckets(&kind).await.map_err(unable)?;
@@ -192,7 +221,7 @@ async fn usage(
         }));
     }
     buckets.sort_by_key(|bucket| (Reverse(bucket.kept.bytes), bucket.bucket.clone()));
-    Ok(Json(Usage { buckets }))
+    Ok(Json(Usage { buckets, users }))
 }
 
 async fn month(

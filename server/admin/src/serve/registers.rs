@@ -50,10 +50,12 @@ pub(super) fn loss(node: &NodeAdmin, cluster: &Cluster, mut partitions: Vec<u16>
     partitions.sort_unstable();
     let types = node.client().map(|client| client.types()).unwrap_or_default();
     let consistent = types.iter().filter(|kind| kind.active && kind.props.is_consistent());
+    let names = consistent.map(|kind| String::from_utf8_lossy(&kind.name).into_owned());
     Some(RegisterLoss {
         partitions,
         ring_partitions: cluster.status().partitions as u64,
-        bucket_types: consistent.map(|kind| String::from_utf8_lossy(&kind.name).into_owned()).collect(),
+        // S3 keeps its buckets and the metadata of its objects in registers too.
+        bucket_types: names.chain(node.s3().map(|_| "s3".to_owned())).collect(),
     })
 }
 

@@ -10,7 +10,7 @@ use super::{
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
-    quotas, search, security,
+    quotas, s3, search, security,
     status_rpc::StatusCache,
 };
 use crate::rules::LINK_LAG_MAX_S_DEFAULT;
@@ -95,6 +95,7 @@ impl AdminServer {
             .merge(bucket_types::router(&authorizer, node.clone()))
             .merge(jobs::router(&authorizer, node.clone()))
             .merge(search::router(&authorizer, node.clone()))
+            .merge(s3::router(&authorizer, node.clone()))
             .merge(quotas::router(&authorizer, node.clone()))
             .merge(security::router(&authorizer, node.clone()))
             .merge(backup::router(&authorizer, node.clone()))

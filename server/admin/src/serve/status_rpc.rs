@@ -3,7 +3,7 @@
 //!
 //! Reports are the JSON of the admin API, to which releases only add fields.
 
-use super::{jobs, node::NodeAdmin, search};
+use super::{jobs, node::NodeAdmin, s3, search};
 use futures_util::future::join_all;
 use rondel_core::{
     Cluster, message,
@@ -40,6 +40,8 @@ struct Texts {
     jobs: Option<(String, Jobs)>,
     /// The node's name and its search indexes.
     search: Option<(String, Search)>,
+    /// Whether a peer has sent [`RepeatSweep`] since the last refresh.
+    repeats_sweep: bool,
 }
 
 /// The stateless service that answers peers' status requests from a [`StatusCache`].
@@ -73,6 +75,11 @@ pub(crate) struct AskStop {
 #[derive(Copy)]
 pub(crate) struct AskShards {}
 
+/// Asks a node whose last S3 sweep has stopped to sweep again, because the sender's sweep has succeeded since.
+#[message(id = 6, reply = String, released = none)]
+#[derive(Copy)]
+pub(crate) struct RepeatSweep {}
+
 impl Stateless for StatusVnode {}
 
 impl Vnode for StatusVnode {
@@ -84,7 +91,12 @@ impl Vnode for StatusVnode {
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<AskStatus>().on::<AskPast>().on::<AskJobs>().on::<AskStop>().on::<AskShards>();
+        on.on::<AskStatus>()
+            .on::<AskPast>()
+            .on::<AskJobs>()
+            .on::<AskStop>()
+            .on::<AskShards>()
+            .on::<RepeatSweep>();
     }
 
     /// The key encodes a ring position, which selects a partition and thus its owners.
@@ -127,6 +139,13 @@ impl Handle<AskShards> for StatusVnode {
     }
 }
 
+impl Handle<RepeatSweep> for StatusVnode {
+    fn handle(&mut self, _: &Msg<RepeatSweep>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        self.0.lock().repeats_sweep = true;
+        Ok(true.to_string())
+    }
+}
+
 impl StatusCache {
     /// Lets peers ask for the search indexes of the node with this name.
     pub(crate) fn serve_search(&self, name: &str, search: &Search) {
@@ -145,6 +164,10 @@ impl StatusCache {
             let status = serde_json::to_string(&node.told(&cluster).node).unwrap_or_default();
             let past = serde_json::to_string(&node.past()).unwrap_or_default();
             self.store(status, past);
+            let repeats_sweep = std::mem::take(&mut self.lock().repeats_sweep);
+            if let Some(store) = node.s3().filter(|_| repeats_sweep) {
+                cluster.env().spawn("s3-sweep", s3::repeat_stopped_sweep(store.clone()));
+            }
             cluster.env().sleep(PREPARE_EVERY).await;
         }
     }

@@ -6,7 +6,7 @@ use crate::{
     serve::cluster::{Answer, ErrorResponse},
 };
 use axum::{Json, extract::State};
-use rondel_access::{Access, INDEX_TYPE, Permission, SCHEMA_TYPE, Target};
+use rondel_access::{Access, INDEX_TYPE, Permission, S3_TYPE, SCHEMA_TYPE, Target};
 
 pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> Answer<Outcome> {
     let (access, Json(wanted)) = (node.access()?, wanted?);
@@ -15,9 +15,10 @@ pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> 
         .collect::<Result<_, _>>()
         .map_err(|unknown| bad(unknown, "`rondel security permissions` lists them"))?;
     let types = node.node.client().map(|client| client.types()).unwrap_or_default();
-    // Permissions on search indexes and schemas are granted on two types that hold no data.
-    let type_exists =
-        |name: &[u8]| [INDEX_TYPE, SCHEMA_TYPE].contains(&name) || types.iter().any(|kind| kind.name == name);
+    // Permissions on search indexes, schemas and S3 buckets are granted on types that hold no data.
+    let type_exists = |name: &[u8]| {
+        [INDEX_TYPE, SCHEMA_TYPE, S3_TYPE].contains(&name) || types.iter().any(|kind| kind.name == name)
+    };
     // The name of a type may contain a slash.
     let on = match wanted.bucket.is_some() || type_exists(wanted.r#type.as_bytes()) {
         true => Target::of(&wanted.r#type, wanted.bucket.as_deref()),

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod grants;
+mod keys;
 
 use super::{
     authorization::{Authorizer, Resources},
@@ -18,6 +19,7 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, Security as Is, Target};
+use rondel_server::{Who, audit::Event};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -40,6 +42,9 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/security/ca", post(certificates::ca))
         .route(Administer, "/v1/security/certificate", post(certificates::issue))
         .route(Administer, "/v1/security/revoke-certificate", post(certificates::revoke))
+        .route(Administer, "/v1/security/keys", get(keys::list))
+        .route(Administer, "/v1/security/add-key", post(keys::add))
+        .route(Administer, "/v1/security/del-key", post(keys::delete))
         .with_state(Node { authorizer: authorizer.clone(), node })
 }
 
@@ -48,6 +53,13 @@ impl Node {
         running(&self.node)?;
         let access = self.authorizer.guard().and_then(|guard| guard.access());
         access.ok_or_else(|| bad("this node has no users", "ask another"))
+    }
+
+    /// Adds a successful change to the audit log, with what it was made to. The route's own entry has only its path.
+    pub(super) fn audit(&self, who: &Who, what: &str, on: String, more: Value) {
+        if let Some(guard) = self.authorizer.guard() {
+            guard.note(&Event { who, what, on: Some(on), result: "ok", more: Some(more) });
+        }
     }
 
     /// Adds a warning about the members that have not learned of a change that takes access away.
@@ -97,7 +109,7 @@ pub(super) fn bad(message: impl ToString, advice: &'static str) -> ErrorResponse
     ErrorResponse { status: StatusCode::BAD_REQUEST, message: message.to_string(), advice }
 }
 
-type JsonBody<T> = Result<Json<T>, JsonRejection>;
+pub(super) type JsonBody<T> = Result<Json<T>, JsonRejection>;
 
 async fn status(State(node): State<Node>) -> Answer<Security> {
     let (access, cluster) = (node.access()?, running(&node.node)?);

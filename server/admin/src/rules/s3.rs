@@ -1,0 +1,98 @@
+//! The diagnostic rules for S3 object storage.
+
+use super::{
+    Finding,
+    Severity::{Critical, Warning},
+    sentence,
+};
+use crate::api::{s3::NodeReport, status::NodeStatus};
+use indicatif::{HumanCount, HumanDuration};
+use std::time::Duration;
+
+/// A collector that is further behind is reported. A node's restart or a large deletion causes a shorter lag.
+const LAG_MAX: Duration = Duration::from_secs(600);
+
+pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
+    let of_report = |report: &NodeReport| {
+        let found = [chunks_missing(report), sweep_stopped(report), collector_behind(report)];
+        found.map(|finding| Some(finding?.about(&report.node)))
+    };
+    nodes.iter().filter_map(|node| node.s3.as_ref()).flat_map(of_report).flatten().collect()
+}
+
+fn chunks_missing(NodeReport { node, missing_chunks, .. }: &NodeReport) -> Option<Finding> {
+    (*missing_chunks > 0).then(|| {
+        let reads = if *missing_chunks == 1 { "read" } else { "reads" };
+        Finding::new(
+            (Critical, "s3-chunks-missing"),
+            format!("{node} has found data of S3 objects missing, in {} {reads}", HumanCount(*missing_chunks)),
+            "No replica has a chunk that an object refers to, so downloads of that object fail.",
+            format!(
+                "list the objects with `rondel s3 check`, and upload them again or restore them from a backup; then \
+                 restart {node} to reset its count"
+            ),
+        )
+    })
+}
+
+fn sweep_stopped(NodeReport { node, last_sweep, .. }: &NodeReport) -> Option<Finding> {
+    let sweep = last_sweep.filter(|sweep| sweep.is_stopped)?;
+    Some(Finding::new(
+        (Warning, "s3-sweep-stopped"),
+        format!("the S3 sweep on {node} has found too much unreferenced data, and has deleted none of it"),
+        format!(
+            "{} of {} chunks belong to no object, and {} keys to no bucket. Their metadata may have been lost.",
+            HumanCount(sweep.stray_chunks),
+            HumanCount(sweep.chunks),
+            HumanCount(sweep.orphaned_keys)
+        ),
+        "restore any missing buckets and objects from a backup, then free the space with `rondel s3 gc --force`",
+    ))
+}
+
+fn collector_behind(NodeReport { node, gc_lag_ms, gc_error, .. }: &NodeReport) -> Option<Finding> {
+    let lag = Duration::from_millis(*gc_lag_ms);
+    (lag > LAG_MAX).then(|| {
+        let (cause, remedy) = match gc_error {
+            Some(error) => {
+                (sentence(error), "start the nodes that are down; the collector then catches up by itself")
+            }
+            None => (
+                "A pass is still running.".into(),
+                "wait, or overwrite and delete less; `rondel top` shows the load",
+            ),
+        };
+        Finding::new(
+            (Warning, "s3-collector-behind"),
+            format!("{node} has not completed a pass of S3 garbage collection for {}", HumanDuration(lag)),
+            format!("{cause} Deleted and replaced objects still take disk space, and count towards quotas."),
+            remedy,
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::tests::sample;
+    use serde_json::json;
+
+    #[test]
+    fn each_problem_has_its_finding_and_a_healthy_node_has_none() {
+        for (report, expected) in [
+            (
+                json!({ "gc_lag_ms": 600_000, "gc_error": "no majority", "last_sweep": { "stray_chunks": 9 } }),
+                None,
+            ),
+            (json!({ "gc_lag_ms": 600_001 }), Some((Warning, "s3-collector-behind"))),
+            (json!({ "last_sweep": { "is_stopped": true } }), Some((Warning, "s3-sweep-stopped"))),
+            (json!({ "missing_chunks": 1 }), Some((Critical, "s3-chunks-missing"))),
+        ] {
+            let node = NodeStatus { s3: serde_json::from_value(report.clone()).unwrap(), ..sample().node };
+            let found = findings(&[&node, &sample().node]);
+            let found: Vec<_> =
+                found.iter().map(|finding| (finding.severity, finding.rule.as_str())).collect();
+            assert_eq!(found, Vec::from_iter(expected), "{report}");
+        }
+    }
+}
