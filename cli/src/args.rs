@@ -3,7 +3,8 @@
 use crate::{
     commands::{
         backup, bench, bucket_type, cluster, config, dev, doctor, dt, hook, jobs, kv, link, lock, manual,
-        mapreduce, new, quota, repair, search, security, shell, start, status, store, top, transfers, usage,
+        mapreduce, new, quota, repair, s3, search, security, shell, start, status, store, top, transfers,
+        usage,
     },
     examples,
     output::Format,
@@ -54,6 +55,9 @@ pub(crate) enum Command {
     Lock(lock::Options),
     /// Search an index by full text, or manage search indexes
     Search(Box<search::Options>),
+    /// Enable, inspect and maintain S3 object storage
+    #[command(subcommand)]
+    S3(s3::Command),
     /// Run a MapReduce job on a bucket, or from a file
     Mapreduce(mapreduce::Options),
     /// List and stop MapReduce jobs
@@ -81,7 +85,7 @@ pub(crate) enum Command {
     /// Manage authentication and authorization: users, groups, grants and the security mode
     #[command(subcommand)]
     Security(security::Command),
-    /// Manage storage quotas of buckets and types, and rate limits of users
+    /// Manage storage quotas of buckets, types and S3 users, and rate limits of users
     #[command(subcommand)]
     Quota(quota::Command),
     /// Show the number of objects and bytes in each bucket

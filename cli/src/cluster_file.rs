@@ -15,6 +15,18 @@ pub(crate) const DIR_DEFAULT: &str = "rondel-dev";
 pub(crate) struct ClusterFile {
     /// The nodes in order.
     pub(crate) nodes: Vec<ClusterFileNode>,
+    /// The access key that `rondel dev --s3` has created.
+    #[serde(flatten)]
+    pub(crate) s3_key: Option<S3Key>,
+}
+
+/// An S3 access key in `cluster.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct S3Key {
+    /// The key's id.
+    pub(crate) s3_access_key: String,
+    /// Its secret.
+    pub(crate) s3_secret_key: String,
 }
 
 /// One node's entry in `cluster.json`.
@@ -33,6 +45,9 @@ pub(crate) struct ClusterFileNode {
     /// Its HTTP listener, if any, as `host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<String>,
+    /// Its S3 listener, if any, as `host:port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) s3: Option<String>,
 }
 
 /// Returns the path of `cluster.json`.
@@ -68,8 +83,9 @@ mod tests {
             pb: "127.0.0.1:1".into(),
             admin: "127.0.0.1:2".into(),
             http: Some("127.0.0.1:3".into()),
+            s3: None,
         };
-        let text = serde_json::to_string(&ClusterFile { nodes: vec![node] }).unwrap();
+        let text = serde_json::to_string(&ClusterFile { nodes: vec![node], s3_key: None }).unwrap();
         let before =
             r#"{"nodes":[{"name":"node1","pid":7,"dir":"d","pb":"127.0.0.1:1","admin":"127.0.0.1:2""#;
         assert_eq!(text, format!(r#"{before},"http":"127.0.0.1:3"}}]}}"#));

@@ -8,6 +8,7 @@ rondel start --config rondel.toml
 rondel start --founders 3 --cluster 192.0.2.1:8099 --bulk 192.0.2.1:8100
 rondel start --join @join-token --cluster 192.0.2.2:8099 --bulk 192.0.2.2:8100
 rondel dev
+rondel dev --s3
 rondel dev kill node2
 rondel dev pause node2
 rondel dev resume node2
@@ -78,6 +79,12 @@ rondel search delete people
 rondel search status
 rondel search schema _yz_default > schema.xml
 rondel search schema books --file schema.xml
+rondel s3 enable
+rondel s3 status
+rondel s3 check
+rondel s3 check photos --format json
+rondel s3 gc --now
+rondel s3 set-owner photos ann
 rondel mapreduce orders --field total --reduce reduce_sum
 rondel mapreduce orders --map @map.js --reduce Riak.reduceMax
 rondel mapreduce --job job.json
@@ -140,8 +147,13 @@ rondel security ca > ca.pem
 rondel security certificate ann > ann.pem
 rondel security revoke-certificate ann --file ann.pem
 rondel security revoke-certificate ann --all
+rondel security add-key ann
+rondel security add-key ann --id J2IP6WGUQ_FNGIAN9AFI --secret-stdin < secret
+rondel security keys
+rondel security del-key J2IP6WGUQ_FNGIAN9AFI
 rondel quota set --bucket carts bytes=10GiB objects=1000000
 rondel quota set --user ann requests=500 bandwidth=10MiB
+rondel quota set --user ann bytes=1TiB
 rondel quota list
 rondel quota remove --bucket carts
 rondel usage --type default

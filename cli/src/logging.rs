@@ -47,7 +47,8 @@ pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<()> {
 /// It does not parse.
 pub(crate) fn parse_filter(filter: &str) -> anyhow::Result<EnvFilter> {
     check_filter(filter)?;
-    Ok(EnvFilter::builder().parse(with_aliases(filter, ALIASES))?)
+    // The S3 protocol library logs every missing key as an error, and signatures at the debug level.
+    Ok(EnvFilter::builder().parse(with_aliases(filter, ALIASES))?.add_directive("s3s=off".parse()?))
 }
 
 #[cfg(test)]

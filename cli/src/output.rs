@@ -20,6 +20,11 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", indicatif::HumanCount(count), if count == 1 { "" } else { "s" })
 }
 
+/// Escapes all control characters, so that stored text can neither steer a terminal nor forge a line or a column.
+pub(crate) fn one_line(text: &str) -> String {
+    visible(text.as_bytes()).replace('\n', "\\n").replace('\t', "\\t")
+}
+
 /// How to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {

@@ -98,6 +98,11 @@ impl AdminHosts {
         Self { admin: Vec::new(), local: LocalCluster { dir: Some(dir.to_owned()) } }
     }
 
+    /// Selects one admin listener.
+    pub(crate) fn of_address(address: &str) -> Self {
+        Self { admin: vec![address.to_owned()], local: LocalCluster::default() }
+    }
+
     /// The admin listeners, at least one.
     ///
     /// # Errors

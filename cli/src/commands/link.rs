@@ -171,8 +171,8 @@ impl Report for NewLinkReport {
 pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match options.change {
-            None => Ok(output.report(&cluster::get::<Links>(&options.hosts, "/v1/links").await?)?),
-            Some(Change::List(hosts)) => Ok(output.report(&cluster::get::<Links>(&hosts, "/v1/links").await?)?),
+            None => list(&options.hosts, output).await,
+            Some(Change::List(hosts)) => list(&hosts, output).await,
             Some(Change::Offer(offer)) => {
                 let only = offer.only()?;
                 if offer.has_bucket_beside_type() {
@@ -188,12 +188,16 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                     _ => Direction::BothWays,
                 };
                 let offer = api::Offer { name, direction, only };
-                Ok(output.report(&cluster::change::<Token>(&hosts, "/v1/links/offer", &offer).await?)?)
+                output.report(&cluster::change::<Token>(&hosts, "/v1/links/offer", &offer).await?)?;
+                note_s3(&hosts, output).await;
+                Ok(())
             }
             Some(Change::Accept(Accept { name, token, again, hosts })) => {
                 let offer = api::Accept { name: name.clone(), token: read(&token)?, again };
                 cluster::change::<Value>(&hosts, "/v1/links/accept", &offer).await?;
-                Ok(output.report(&NewLinkReport { linked: name })?)
+                output.report(&NewLinkReport { linked: name })?;
+                note_s3(&hosts, output).await;
+                Ok(())
             }
             Some(Change::Pause(Which { name, hosts })) => {
                 cluster::change::<Value>(&hosts, "/v1/links/pause", &LinkName { name: name.clone() }).await?;
@@ -220,6 +224,19 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
             )?),
         }
     })
+}
+
+async fn list(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
+    output.report(&cluster::get::<Links>(hosts, "/v1/links").await?)?;
+    note_s3(hosts, output).await;
+    Ok(())
+}
+
+/// Says that links leave S3 out, if the cluster has it. The command has succeeded even if that can't be determined.
+async fn note_s3(hosts: &AdminHosts, output: Output) {
+    if !output.is_json() && super::s3::is_enabled(hosts).await.unwrap_or(false) {
+        output.note("S3 buckets are not replicated over links; use `rondel backup` for them");
+    }
 }
 
 fn read(token: &str) -> anyhow::Result<String> {

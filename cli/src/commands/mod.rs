@@ -19,6 +19,7 @@ pub(crate) mod new;
 mod progress;
 pub(crate) mod quota;
 pub(crate) mod repair;
+pub(crate) mod s3;
 pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod shell;
@@ -55,6 +56,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::New(options) => new::run(&options, output),
         Command::Quota(command) => quota::run(command, output),
         Command::Repair(command) => repair::run(command, output),
+        Command::S3(command) => s3::run(command, output),
         Command::Search(options) => search::run(*options, output),
         Command::Security(command) => security::run(command, output),
         Command::Shell(options) => shell::run(&options, output),

@@ -29,13 +29,14 @@ pub(crate) enum Command {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Of {
-    /// The user to rate-limit; `guest` covers unauthenticated clients
+    /// The user to limit; `guest` covers unauthenticated clients
     #[arg(long, conflicts_with_all = ["type", "bucket"])]
     user: Option<String>,
     /// All buckets of this type, or the type of the bucket; `any` is all types
     #[arg(long = "type", value_name = "TYPE", id = "type")]
     kind: Option<String>,
-    /// A bucket, of the type `default` unless --type names another; or TYPE/BUCKET, as `rondel quota list` prints it
+    /// A bucket, of the type `default` unless --type names another; or TYPE/BUCKET, as `rondel quota list` prints it.
+    /// S3 buckets have the type `s3`
     #[arg(long)]
     bucket: Option<String>,
 }
@@ -44,7 +45,8 @@ pub(crate) struct Of {
 pub(crate) struct Set {
     #[command(flatten)]
     of: Of,
-    /// For a bucket or type: bytes=10GiB, objects=NUMBER. For a user, per second: requests=NUMBER, bandwidth=10MiB
+    /// For a bucket, a type, or a user's S3 buckets: bytes=10GiB, objects=NUMBER.
+    /// For a user, per second: requests=NUMBER, bandwidth=10MiB
     #[arg(required = true, value_name = "LIMIT")]
     limits: Vec<String>,
     #[command(flatten)]
@@ -68,7 +70,8 @@ impl Of {
             bucket.as_deref().filter(|_| kind.is_none()).and_then(|name| name.split_once('/'))
         {
             let types: BucketTypes = get(hosts, "/v1/bucket-types").await?;
-            if types.bucket_types.iter().any(|known| known.name == prefix) {
+            let is_type = types.bucket_types.iter().any(|known| known.name == prefix);
+            if is_type || (prefix == "s3" && super::s3::is_enabled(hosts).await?) {
                 return Ok(QuotaScope { user, r#type: Some(prefix.into()), bucket: Some(rest.into()) });
             }
             output.note(format!(

@@ -7,5 +7,6 @@ mod links;
 pub(crate) mod quotas;
 mod registers;
 mod repair;
+pub(crate) mod s3;
 pub(crate) mod security;
 pub(crate) mod status;

@@ -2,7 +2,7 @@
 
 use crate::output::{Report, Table, visible};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_admin::api::quotas::{BucketUsage, Line, Month, QuotaScope, QuotaUsage, Quotas, Usage};
+use rondel_admin::api::quotas::{BucketUsage, Line, Month, QuotaScope, QuotaUsage, Quotas, Usage, UserUsage};
 use std::io::{self, Write};
 
 fn scope_name(scope: &QuotaScope) -> String {
@@ -124,8 +124,23 @@ impl Report for Usage {
                 HumanBytes(kept.bytes).to_string(),
             ]);
         }
-        table.write(out)
+        table.write(out)?;
+        write_owners(&self.users, out)
     }
+}
+
+/// Writes a table of the users who own S3 buckets, after an empty line. Writes nothing if there are none.
+pub(crate) fn write_owners(users: &[UserUsage], out: &mut dyn Write) -> io::Result<()> {
+    if users.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(["USER", "S3 BUCKETS", "KEYS", "SIZE"]);
+    for UserUsage { user, buckets, stored, .. } in users {
+        let [buckets, keys] = [*buckets, stored.objects].map(|count| HumanCount(count).to_string());
+        table.row([visible(user.as_bytes()), buckets, keys, HumanBytes(stored.bytes).to_string()]);
+    }
+    writeln!(out)?;
+    table.write(out)
 }
 
 #[cfg(test)]

@@ -2,14 +2,17 @@
 //!
 //! `DIR/dev.json` stores the cluster's parameters, so that a later `rondel dev` restarts the same cluster.
 //! `DIR/cluster.json` lists the nodes for other programs. `DIR/NODE/data` is a node's data directory, and
-//! `DIR/NODE/log` its log file.
+//! `DIR/NODE/log` its log file. With S3, `DIR/s3.env` has the environment variables for S3 clients.
 
 use crate::{
     cluster_file::{ClusterFile, cluster_file},
     failure::{Advise, failure},
 };
 use anyhow::Context;
-use rondel_node::{TOKEN_FILE, files::replace};
+use rondel_node::{
+    TOKEN_FILE,
+    files::{replace, write_private},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
@@ -25,7 +28,7 @@ pub(super) const NODES_MAX: u16 = 32;
 pub(super) const BASE_PORT_DEFAULT: u16 = 18_000;
 /// Ports from one node to the next.
 const PORTS_PER_NODE: u16 = 10;
-/// The ports of a node, from its first: Protocol Buffers, admin, cluster, bulk, HTTP.
+/// The ports of a node, from its first: Protocol Buffers, admin, cluster, bulk, HTTP. S3 takes one more.
 const PORTS_USED: u16 = 5;
 
 /// The parameters of a local cluster, stored in `dev.json`.
@@ -38,6 +41,9 @@ pub(super) struct Plan {
     /// The numbers, from 0, of nodes that have left the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) left: Vec<u16>,
+    /// Whether the nodes have S3 listeners.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) s3: bool,
 }
 
 /// A local cluster's directory.
@@ -66,6 +72,8 @@ pub(super) struct NodeHome {
     pub(super) bulk: SocketAddr,
     /// The HTTP listener. `None` if the cluster predates HTTP support and has no port left for it.
     pub(super) http: Option<SocketAddr>,
+    /// The S3 listener, if the cluster serves S3.
+    pub(super) s3: Option<SocketAddr>,
 }
 
 impl Layout {
@@ -88,6 +96,7 @@ impl Layout {
                     nodes: nodes.unwrap_or(NODES_DEFAULT),
                     base_port: base_port.unwrap_or(BASE_PORT_DEFAULT),
                     left: Vec::new(),
+                    s3: false,
                 };
                 check_ports(&plan)?;
                 make(dir)?;
@@ -108,6 +117,18 @@ impl Layout {
     /// The cluster's directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Gives every node an S3 listener, in later runs too.
+    ///
+    /// # Errors
+    /// The last node has no port left, or `dev.json` can't be written.
+    pub(super) fn add_s3(&mut self) -> anyhow::Result<()> {
+        let plan = Plan { s3: true, ..self.plan.clone() };
+        check_ports(&plan)?;
+        keep(&self.dir, &plan)?;
+        self.plan = plan;
+        Ok(())
     }
 
     /// The path at which the join token is kept once the cluster has formed.
@@ -149,11 +170,12 @@ impl Layout {
         keep(&self.dir, &self.plan)
     }
 
-    /// Writes `cluster.json` atomically.
+    /// Writes `cluster.json` atomically. If it holds a secret, only its owner can read it.
     pub(super) fn publish(&self, cluster: &ClusterFile) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(cluster)?;
         text.push(b'\n');
-        replace(&cluster_file(&self.dir), &text)
+        let write = if cluster.s3_key.is_some() { write_private } else { replace };
+        write(&cluster_file(&self.dir), &text)
     }
 
     fn home(&self, index: u16) -> NodeHome {
@@ -169,6 +191,7 @@ impl Layout {
             cluster: at(2),
             bulk: at(3),
             http: first.checked_add(4).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
+            s3: self.plan.s3.then(|| at(PORTS_USED)),
             name,
         }
     }
@@ -183,10 +206,12 @@ impl NodeHome {
     /// Lists the node's required ports that are already in use, each with its purpose.
     pub(super) fn taken_ports(&self) -> Vec<String> {
         let tcp = [("pb", self.pb), ("admin", self.admin)]
+            .into_iter()
+            .chain(self.s3.map(|at| ("s3", at)))
             .map(|(what, at)| (what, at, TcpListener::bind(at).err()));
         let udp = [("cluster", self.cluster), ("bulk", self.bulk)]
             .map(|(what, at)| (what, at, UdpSocket::bind(at).err()));
-        let taken = tcp.into_iter().chain(udp).filter_map(|(what, at, error)| Some((what, at, error?)));
+        let taken = tcp.chain(udp).filter_map(|(what, at, error)| Some((what, at, error?)));
         taken.map(|(what, at, error)| format!("{at} ({what} of {}): {error}", self.name)).collect()
     }
 }
@@ -210,7 +235,7 @@ fn agree(dir: &Path, plan: &Plan, nodes: Option<u16>, base_port: Option<u16>) ->
 }
 
 fn check_ports(plan: &Plan) -> anyhow::Result<()> {
-    let span = (plan.nodes - 1) * PORTS_PER_NODE + PORTS_USED;
+    let span = (plan.nodes - 1) * PORTS_PER_NODE + PORTS_USED + u16::from(plan.s3);
     if plan.base_port == 0 || plan.base_port.checked_add(span - 1).is_none() {
         return Err(failure(
             format!(
@@ -298,6 +323,7 @@ mod tests {
             cluster: free,
             bulk: free,
             http: Some(address),
+            s3: None,
         };
         let told = home.taken_ports();
         assert_eq!(told.len(), 1, "a cluster starts without HTTP, too");

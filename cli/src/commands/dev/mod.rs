@@ -2,13 +2,14 @@
 
 mod control;
 mod layout;
+mod s3;
 mod supervisor;
 
 use crate::{
     cluster_file::{ClusterFile, DIR_DEFAULT},
     commands::cluster,
     failure::{Kind, failure, failure_of},
-    output::{Output, Report, Table},
+    output::{Output, Report, Table, shell_word},
     rt,
     targets::AdminHosts,
 };
@@ -24,7 +25,7 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
 };
-use supervisor::{OWN_KEYS, Supervisor};
+use supervisor::{OWN_KEYS, S3_LISTENER, Supervisor};
 
 /// The flags of `rondel dev`.
 #[derive(Args, Debug)]
@@ -38,10 +39,13 @@ pub(crate) struct Options {
     /// Number of nodes [default: 3, or that of the existing cluster]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
-    /// The first port [default: 18000]: node i, from 0, has P + 10 i for Protocol Buffers, and the next four for admin,
-    /// cluster, bulk and HTTP
+    /// The first port [default: 18000]: node i, from 0, has P + 10 i for Protocol Buffers, and the next five for admin,
+    /// cluster, bulk, HTTP and S3
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
+    /// Serve S3, in later runs too: enable it, create the user `dev` with an access key, and print what clients need
+    #[arg(long)]
+    s3: bool,
     /// Set a key of every node's configuration; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -50,20 +54,20 @@ pub(crate) struct Options {
 impl Options {
     /// Refuses flags that would have no effect.
     fn check(&self) -> anyhow::Result<()> {
-        if self.steer.is_some() && (self.nodes.is_some() || self.base_port.is_some() || !self.set.is_empty())
-        {
+        let configures = self.nodes.is_some() || self.base_port.is_some() || self.s3 || !self.set.is_empty();
+        if self.steer.is_some() && configures {
             return Err(failure_of(
                 Kind::Usage,
-                "--nodes, --base-port and --set have no effect on a running cluster",
+                "--nodes, --base-port, --s3 and --set have no effect on a running cluster",
                 "leave them out here, and give them to the `rondel dev` that starts the cluster",
             ));
         }
         let mut keys = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
-        match keys.find(|key| OWN_KEYS.contains(key)) {
+        match keys.find(|key| OWN_KEYS.contains(key) || *key == S3_LISTENER) {
             Some(key) => Err(failure_of(
                 Kind::Usage,
                 format!("`rondel dev` sets {key} itself, for each node"),
-                "use --dir, --nodes and --base-port, or run the nodes with `rondel start`",
+                "use --dir, --nodes, --base-port and --s3, or run the nodes with `rondel start`",
             )),
             None => Ok(()),
         }
@@ -130,13 +134,18 @@ async fn add(dir: &Path, output: Output) -> anyhow::Result<()> {
 async fn supervise(options: &Options, output: Output) -> anyhow::Result<()> {
     // Install signal handlers first, so that an early Ctrl-C stops the nodes instead of orphaning them.
     let mut ends = rt::Ends::listen()?;
-    let layout = Layout::open(&options.dir, options.nodes, options.base_port)?;
+    let mut layout = Layout::open(&options.dir, options.nodes, options.base_port)?;
     let _lock = lock(layout.dir())?;
+    if options.s3 {
+        layout.add_s3()?;
+    }
     let supervisor = Supervisor::new(layout.clone(), options.set.clone(), output)?;
     let control = Control::open(layout.dir(), Env::production().random_u128()).await?;
     let run = async {
         supervisor.start_all().await?;
-        output.report(&Ready { cluster: supervisor.cluster(), dir: options.dir.clone() })?;
+        let s3_variables =
+            s3::prepare(&supervisor, layout.dir(), &options.set).await.context("cannot set up S3")?;
+        output.report(&Ready { cluster: supervisor.cluster(), dir: options.dir.clone(), s3_variables })?;
         std::future::pending::<anyhow::Result<()>>().await
     };
     let ended = tokio::select! {
@@ -175,6 +184,9 @@ struct Ready {
     #[serde(flatten)]
     cluster: ClusterFile,
     dir: PathBuf,
+    /// The shell commands that set the variables for S3 clients, if the cluster serves S3.
+    #[serde(skip)]
+    s3_variables: Option<String>,
 }
 
 impl Report for Ready {
@@ -195,7 +207,12 @@ impl Report for Ready {
         for line in ["kv put greetings hello 'Hello, ring'", "kv get greetings hello", "status"] {
             writeln!(out, "  {program} {line}{dir}")?;
         }
-        writeln!(out, "  {program} dev kill node2{dir}")
+        writeln!(out, "  {program} dev kill node2{dir}")?;
+        let Some(variables) = &self.s3_variables else { return Ok(()) };
+        let file = self.dir.join(s3::VARIABLES_FILE).display().to_string();
+        writeln!(out, "\nFor S3 clients, set these variables, or run `. {}`:", shell_word(&file))?;
+        variables.lines().try_for_each(|line| writeln!(out, "  {line}"))?;
+        writeln!(out, "Then try:\n  aws s3 mb s3://photos")
     }
 }
 
@@ -225,7 +242,13 @@ mod tests {
             other => panic!("{other:?}"),
         };
         assert!(is_taken("rondel dev --nodes 2 --set log.level=debug") && is_taken("rondel dev add --dir d"));
-        for flags in ["--nodes 2 add", "--set log.level=debug start node1", "--set listen.pb=127.0.0.1:1"] {
+        for flags in [
+            "--nodes 2 add",
+            "--s3 add",
+            "--set listen.s3=127.0.0.1:1",
+            "--set log.level=debug start node1",
+            "--set listen.pb=127.0.0.1:1",
+        ] {
             assert!(!is_taken(&format!("rondel dev {flags}")), "{flags}");
         }
     }

@@ -6,7 +6,7 @@
 use super::layout::{Layout, NodeHome};
 use crate::{
     admin_client,
-    cluster_file::{ClusterFile, ClusterFileNode},
+    cluster_file::{ClusterFile, ClusterFileNode, S3Key, read_cluster_file},
     failure::{Kind, failure, failure_of},
     output::{Output, message},
     rt,
@@ -48,6 +48,8 @@ pub(super) const OWN_KEYS: [&str; 10] = [
     "cluster.join",
     "cluster.founders",
 ];
+/// The configuration key that the supervisor sets for each node of a cluster with S3.
+pub(super) const S3_LISTENER: &str = "listen.s3";
 /// How long a node may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How long a node may take to stop when asked to.
@@ -66,6 +68,7 @@ pub(super) struct Supervisor {
     program: PathBuf,
     extra: Vec<String>,
     stopping: AtomicBool,
+    s3_key: Mutex<Option<S3Key>>,
 }
 
 struct Node {
@@ -105,7 +108,10 @@ impl Supervisor {
     /// Creates a supervisor without starting any node. `extra` arguments go to every node. Requires a tokio runtime.
     pub(super) fn new(layout: Layout, extra: Vec<String>, output: Output) -> anyhow::Result<Arc<Self>> {
         let nodes = layout.homes().into_iter().map(|home| Arc::new(Node::new(home)));
+        // A key that can't be read is replaced by a new one.
+        let s3_key = read_cluster_file(layout.dir()).ok().flatten().and_then(|cluster| cluster.s3_key);
         Ok(Arc::new(Self {
+            s3_key: Mutex::new(s3_key),
             nodes: Mutex::new(nodes.collect()),
             layout: Mutex::new(layout),
             env: Env::production(),
@@ -309,8 +315,16 @@ impl Supervisor {
             pb: node.home.pb.to_string(),
             admin: node.home.admin.to_string(),
             http: node.http().map(|at| at.to_string()),
+            s3: node.home.s3.map(|at| at.to_string()),
         });
-        ClusterFile { nodes: nodes.collect() }
+        let s3_key = self.s3_key.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        ClusterFile { nodes: nodes.collect(), s3_key }
+    }
+
+    /// Adds the access key to `cluster.json`.
+    pub(super) fn publish_s3_key(&self, key: S3Key) {
+        *self.s3_key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        self.publish();
     }
 
     fn node(&self, name: &str) -> anyhow::Result<Arc<Node>> {
@@ -388,6 +402,7 @@ impl Supervisor {
         // All nodes share this machine's cores.
         let share = (rondel_node::config::cores() / nodes.len().max(1)).max(1);
         let shares = ["node.workers", "node.lanes"].map(|key| format!("{key}={share}"));
+        let settings = settings.into_iter().chain(home.s3.map(|at| (S3_LISTENER, at.to_string())));
         let settings = settings.map(|(key, value)| format!("{key}={value}"));
         let mut arguments = vec!["start".to_owned(), "--until-stdin-closes".to_owned()];
         for assignment in shares.into_iter().chain(self.extra.iter().cloned()).chain(settings) {

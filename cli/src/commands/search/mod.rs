@@ -8,7 +8,7 @@ mod status;
 
 use super::cluster;
 use crate::{
-    output::{Output, Report, shell_word, visible},
+    output::{Output, Report, one_line, shell_word},
     rt,
     targets::AdminHosts,
 };
@@ -112,11 +112,6 @@ fn with_parameters<'a>(path: &str, parameters: impl IntoIterator<Item = (&'a str
     let pair =
         |(name, value): (&str, String)| format!("{name}={}", utf8_percent_encode(&value, NON_ALPHANUMERIC));
     format!("{path}?{}", parameters.into_iter().map(pair).collect::<Vec<_>>().join("&"))
-}
-
-/// Escapes all control characters, so that stored text can neither steer a terminal nor forge a line or a column.
-fn one_line(text: &str) -> String {
-    visible(text.as_bytes()).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 /// Formats a bucket as `bucket` or `type/bucket`, and a whole type as `type/*`.

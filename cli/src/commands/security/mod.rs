@@ -1,6 +1,7 @@
 //! `rondel security`: manages users, groups, grants and enforcement, with the syntax of `riak-admin security`.
 
 mod certificates;
+mod keys;
 mod roles;
 
 use super::cluster::{change, get};
@@ -78,6 +79,12 @@ pub(crate) enum Command {
     Certificate(ByName),
     /// Revoke one or all certificates of a user, on open connections too
     RevokeCertificate(certificates::Revoke),
+    /// Give a user an access key for S3, and print its secret; or import an existing key
+    AddKey(keys::Add),
+    /// List the access keys, without their secrets
+    Keys(AdminHosts),
+    /// Delete an access key; presigned URLs that it has signed stop working too
+    DelKey(keys::Delete),
 }
 
 #[derive(Args, Debug)]
@@ -245,6 +252,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             }
             Command::Certificate(user) => certificates::issue(user, output).await,
             Command::RevokeCertificate(which) => certificates::revoke(which, output).await,
+            Command::AddKey(options) => keys::add(options, output).await,
+            Command::Keys(hosts) => keys::list(&hosts, output).await,
+            Command::DelKey(options) => keys::delete(options, output).await,
         }
     })
 }

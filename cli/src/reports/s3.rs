@@ -1,0 +1,118 @@
+//! The text of `rondel s3`.
+
+use super::quotas::write_owners;
+use crate::output::{Report, Table, counted, one_line};
+use indicatif::{HumanBytes, HumanCount};
+use rondel_admin::api::s3::{Bucket, Defect, Enabled, GcReport, NodeReport, Overview, SetOwner, Sweep};
+use std::io::{self, Write};
+
+impl Report for Enabled {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let state = if self.was_enabled { "was already" } else { "is" };
+        writeln!(out, "S3 {state} enabled, with {}", counted(self.replicas.into(), "replica"))?;
+        if !self.access.is_empty() {
+            writeln!(out, "\nGrants on `any` cover all S3 buckets, once these users have access keys:")?;
+            let mut table = Table::new(["USER", "PERMISSIONS"]);
+            self.access
+                .iter()
+                .for_each(|access| table.row([one_line(&access.user), access.permissions.join(", ")]));
+            table.write(out)?;
+        }
+        if !self.was_enabled {
+            writeln!(
+                out,
+                "\nNext, set listen.s3 on the nodes, and give a user a key: `rondel security add-key USER`"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl Report for Overview {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Some(replicas) = self.replicas else {
+            return writeln!(out, "S3 is not enabled; `rondel s3 enable` enables it");
+        };
+        let stored = match &self.buckets_error {
+            Some(_) => "the buckets can't be listed".to_owned(),
+            None => format!("{}, {}", counted(self.total.objects, "key"), HumanBytes(self.total.bytes)),
+        };
+        writeln!(out, "S3 is enabled, with {}; {stored}", counted(replicas.into(), "replica"))?;
+        if !self.buckets.is_empty() {
+            let mut table = Table::new(["BUCKET", "OWNER", "KEYS", "SIZE"]);
+            self.buckets.iter().for_each(|bucket| table.row(bucket_row(bucket)));
+            writeln!(out)?;
+            table.write(out)?;
+        }
+        write_owners(&self.users, out)?;
+        let mut table = Table::new(["NODE", "COLLECTOR", "LAST SWEEP", "MISSING CHUNKS"]);
+        for node in &self.nodes {
+            let sweep = node.last_sweep.as_ref().map_or_else(|| "-".into(), sweep);
+            table.row([
+                one_line(&node.node),
+                collector(node),
+                sweep,
+                HumanCount(node.missing_chunks).to_string(),
+            ]);
+        }
+        writeln!(out)?;
+        table.write(out)?;
+        if !self.missing.is_empty() {
+            writeln!(out, "no answer from {}", one_line(&self.missing.join(", ")))?;
+        }
+        Ok(())
+    }
+}
+
+fn bucket_row(Bucket { name, owner, owner_removed, stored, .. }: &Bucket) -> [String; 4] {
+    let owner = format!("{}{}", one_line(owner), if *owner_removed { " (removed)" } else { "" });
+    [one_line(name), owner, HumanCount(stored.objects).to_string(), HumanBytes(stored.bytes).to_string()]
+}
+
+fn collector(node: &NodeReport) -> String {
+    match (&node.gc_error, node.gc_lag_ms / 1000) {
+        (Some(error), seconds) => format!("failing for {seconds} s: {}", one_line(error)),
+        (None, 0) if node.is_leader => "up to date".into(),
+        (None, 0) => "standby".into(),
+        (None, seconds) => format!("running for {seconds} s"),
+    }
+}
+
+fn sweep(sweep: &Sweep) -> String {
+    let (chunks, orphans) = (counted(sweep.chunks, "chunk"), counted(sweep.orphaned_keys, "key"));
+    match sweep {
+        Sweep { is_stopped: true, stray_chunks, .. } => {
+            format!(
+                "stopped: {} of {chunks} unreferenced, {orphans} of deleted buckets",
+                HumanCount(*stray_chunks)
+            )
+        }
+        Sweep { orphaned_keys: 0, deleted_chunks, .. } => {
+            format!("deleted {} of {chunks}", HumanCount(*deleted_chunks))
+        }
+        Sweep { deleted_chunks, .. } => {
+            format!("deleted {} of {chunks}, and {orphans} of deleted buckets", HumanCount(*deleted_chunks))
+        }
+    }
+}
+
+impl Report for GcReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "lifecycle rules: changed {}", counted(self.expired_keys, "key"))?;
+        writeln!(out, "collector: deleted {}", counted(self.collected_chunks, "chunk"))?;
+        writeln!(out, "sweep: {}", sweep(&self.sweep))
+    }
+}
+
+impl Report for Defect {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Self { bucket, key, version, problem, .. } = self;
+        writeln!(out, "{}", one_line(&format!("{bucket}/{key} (version {version}): {problem}")))
+    }
+}
+
+impl Report for SetOwner {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{} now owns {}", one_line(&self.user), one_line(&self.bucket))
+    }
+}
