@@ -387,3 +387,31 @@ tests:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 1600m
         exp_samples: [{ labels: '{alertname="RondelDeletesKept", instance="a"}', value: 1 }]
+
+  - name: a download finds an S3 chunk missing, and later the sweep stops
+    interval: 1m
+    input_series:
+      - { series: 'rondel_s3_chunks_missing_total{job="rondel", instance="a"}', values: 0x4 1x120 }
+      - { series: 'rondel_s3_sweep_stopped{job="rondel", instance="a"}', values: 0x90 1x34 }
+      - { series: 'rondel_s3_sweep_stopped{job="rondel", instance="b"}', values: 0x125 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="RondelS3ChunksMissing"}', value: 1 }]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 100m
+        exp_samples: [{ labels: '{alertname="RondelS3SweepStopped"}', value: 1 }]
+
+  - name: the S3 collector waits for a majority, and stays behind afterwards
+    interval: 1m
+    input_series:
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x60 }
+      - { series: 'rondel_core_register_unavailable_partitions{job="rondel", instance="a"}', values: 12x30 0x29 }
+      - { series: 'rondel_s3_gc_lag_seconds{job="rondel", instance="a"}', values: 0+60x60 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{ labels: '{alertname="RondelRegistersUnavailable"}', value: 1 }]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples: [{ labels: '{alertname="RondelS3CollectorBehind"}', value: 1 }]

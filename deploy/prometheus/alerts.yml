@@ -258,3 +258,34 @@ groups:
           summary: Tombstones and expired values accumulate, because garbage collection is waiting for a linked cluster.
           description: "{{ $labels.instance }} holds {{ $value | humanize }} more of them than a day ago."
           runbook: docs/links.md#while-a-cluster-is-unreachable
+
+  - name: rondel-s3
+    rules:
+      - alert: RondelS3ChunksMissing
+        expr: increase(rondel_s3_chunks_missing_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Some S3 objects have lost data, and can't be downloaded.
+          description: "{{ $value | humanize }} reads on {{ $labels.instance }} found a chunk missing within an hour."
+          runbook: docs/s3.md#checking-objects
+
+      - alert: RondelS3SweepStopped
+        expr: max by (job) (rondel_s3_sweep_stopped) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: S3 objects or buckets may have been lost, and their data still takes disk space.
+          description: "The sweep of {{ $labels.job }} found too much unreferenced data, and has deleted none of it."
+          runbook: docs/s3.md#when-the-sweep-stops
+
+      # The collector waits while a partition has no majority.
+      - alert: RondelS3CollectorBehind
+        expr: |
+          max by (job) (rondel_s3_gc_lag_seconds) > 600
+            unless on (job) ALERTS{alertname=~"RondelRegistersUnavailable|RondelMajorityDown", alertstate="firing"}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Deleted and replaced S3 objects still take disk space, and count towards quotas.
+          description: "The garbage collector of {{ $labels.job }} has not completed a pass for {{ $value | humanizeDuration }}."
+          runbook: docs/s3.md#garbage-collection

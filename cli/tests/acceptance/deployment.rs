@@ -84,6 +84,15 @@ fn nested_and_dotted_chart_settings_reach_the_node_and_wrong_ones_fail() {
     }
 }
 
+#[test]
+fn the_chart_opens_the_s3_listener_only_on_request() {
+    if !has_helm() {
+        return;
+    }
+    assert!(!environment("{}").unwrap().contains_key("RONDEL_LISTEN_S3"));
+    assert_eq!(environment("s3: {enabled: true}").unwrap()["RONDEL_LISTEN_S3"], "0.0.0.0:8080");
+}
+
 /// rustls matches a wildcard only if at least two labels follow it.
 #[test]
 fn pods_ask_each_other_by_names_that_the_documented_wildcard_matches() {

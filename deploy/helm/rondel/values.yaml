@@ -31,6 +31,10 @@ tls:
 login:
   secretName: ""
 
+# Whether the nodes listen for S3 clients, on port 8080. Run `rondel s3 enable` once afterwards.
+s3:
+  enabled: false
+
 # Keys of the configuration, dotted (`store.cache_bytes: 512MiB`) or nested (`store: {cache_bytes: 512MiB}`): see
 # `rondel config describe`. An unknown key is an error.
 settings: {}

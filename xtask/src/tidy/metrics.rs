@@ -6,12 +6,13 @@ use super::{Finding, source::Source};
 pub(super) const PAGE: &str = "docs/metrics.md";
 
 /// The prefixes of metric names, one for each crate that has metrics.
-const PREFIXES: [&str; 7] = [
+const PREFIXES: [&str; 8] = [
     "rondel_core_",
     "rondel_kv_",
     "rondel_dt_",
     "rondel_cli_",
     "rondel_mapreduce_",
+    "rondel_s3_",
     "rondel_script_",
     "rondel_search_",
 ];

@@ -10,6 +10,9 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: pb}, {port: http}]
+    {{- if (.Values.s3).enabled }}
+    - ports: [{port: s3}]
+    {{- end }}
     - ports: [{port: admin}, {port: cluster, protocol: UDP}, {port: bulk, protocol: UDP}]
       from:
         - podSelector:

@@ -9,6 +9,9 @@ spec:
   ports:
     - {name: pb, port: 8087, targetPort: pb}
     - {name: http, port: 8098, targetPort: http}
+    {{- if (.Values.s3).enabled }}
+    - {name: s3, port: 8080, targetPort: s3}
+    {{- end }}
 ---
 # DNS names for all nodes, including those that are not ready.
 apiVersion: v1

@@ -90,6 +90,9 @@ spec:
             - {name: RONDEL_TLS_CLIENT_CA, value: /etc/rondel/tls/ca.crt}
             {{- end }}
             {{- end }}
+            {{- if (.Values.s3).enabled }}
+            - {name: RONDEL_LISTEN_S3, value: "0.0.0.0:8080"}
+            {{- end }}
             {{- $variables := dict }}
             {{- include "rondel.variables" (dict "settings" .Values.settings "prefix" "" "into" $variables "files" .Files) }}
             {{- range $name, $value := $variables }}
@@ -102,6 +105,9 @@ spec:
           ports:
             - {name: pb, containerPort: 8087}
             - {name: http, containerPort: 8098}
+            {{- if (.Values.s3).enabled }}
+            - {name: s3, containerPort: 8080}
+            {{- end }}
             - {name: admin, containerPort: 8093}
             - {name: cluster, containerPort: 8099, protocol: UDP}
             - {name: bulk, containerPort: 8100, protocol: UDP}
