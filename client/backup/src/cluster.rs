@@ -15,6 +15,17 @@ pub(crate) const SETTINGS_PATH: &str = "/v1/backup/settings";
 pub(crate) const ORIGIN_PATH: &str = "/v1/backup/origin";
 /// The route that gives and raises the fencing tokens of strongly consistent keys.
 pub(crate) const TOKENS_PATH: &str = "/v1/backup/tokens";
+/// The parent of the routes for S3 buckets.
+pub(crate) const S3_PATH: &str = "/v1/backup/s3";
+
+/// Percent-encodes the value of a query parameter.
+pub(crate) fn query_value(text: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b'-' | b'.' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
 
 /// The cluster to back up, or to restore into.
 pub struct Cluster<'a> {

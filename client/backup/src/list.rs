@@ -12,7 +12,7 @@ pub struct Summary {
     pub cluster: String,
     /// The backup on which this one builds; `None` for a full backup.
     pub base: Option<String>,
-    /// The number of rows.
+    /// The number of rows. Each S3 bucket and version counts as one, also if its data is in an earlier backup.
     pub rows: u64,
     /// The compressed size of the data files.
     pub bytes: u64,
@@ -25,8 +25,8 @@ impl Summary {
         Self {
             cluster: manifest.cluster.clone(),
             base: manifest.after.clone(),
-            rows: manifest.files.iter().map(|file| file.rows).sum(),
-            bytes: manifest.files.iter().map(|file| file.bytes).sum(),
+            rows: manifest.row_files().map(|file| file.rows).sum(),
+            bytes: manifest.sized_files().map(|(_, bytes)| bytes).sum(),
             gaps: manifest.gaps.clone(),
         }
     }

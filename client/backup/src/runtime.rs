@@ -1,11 +1,14 @@
-//! The clock and timers of this crate.
+//! The clock, timers, threads and randomness of this crate.
 
 #![expect(
     clippy::disallowed_methods,
     reason = "a backup client is no part of a node, and is never simulated"
 )]
 
-use std::time::{Duration, Instant};
+use std::{
+    io, thread,
+    time::{Duration, Instant},
+};
 
 pub(crate) fn now() -> Instant {
     Instant::now()
@@ -13,4 +16,25 @@ pub(crate) fn now() -> Instant {
 
 pub(crate) async fn sleep(delay: Duration) {
     tokio::time::sleep(delay).await;
+}
+
+pub(crate) fn block_for(delay: Duration) {
+    thread::sleep(delay);
+}
+
+pub(crate) fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
+    thread::Builder::new().name(name.to_owned()).spawn(work)
+}
+
+#[expect(deprecated, reason = "the provider with post-quantum algorithms needs more than a C compiler")]
+pub(crate) fn crypto() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// Returns 128 random bits in hexadecimal.
+pub(crate) fn unique_id() -> io::Result<String> {
+    let mut bytes = [0; 16];
+    let random = crypto().secure_random;
+    random.fill(&mut bytes).map_err(|_| io::Error::other("the system has no source of randomness"))?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }

@@ -1,6 +1,6 @@
 //! Checks that each backup of a directory can be restored: its chain of manifests, and the hash and row count of every file.
 
-use crate::directory::{DataFile, Directory, DirectoryError};
+use crate::directory::{DataFile, Directory, DirectoryError, Entry, Pack, Packs};
 use rondel_server::backup::Gap;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,9 +22,9 @@ pub struct VerifyReport {
 /// The directory cannot be listed. A corrupt backup is not an error: see [`VerifyReport::corrupt`].
 pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
     let (mut names, mut corrupt) = (directory.names()?, BTreeMap::new());
-    let mut checked_files = BTreeMap::new();
+    let mut checked = Checked::default();
     for name in &names {
-        if let Err(error) = check_backup(directory, name, &mut checked_files) {
+        if let Err(error) = check_backup(directory, name, &mut checked) {
             corrupt.insert(name.clone(), error);
         }
     }
@@ -38,15 +38,32 @@ pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
 
 type Verdict = Result<(), Arc<DirectoryError>>;
 
-fn check_backup(
-    directory: &Directory,
-    name: &str,
-    checked_files: &mut BTreeMap<DataFile, Verdict>,
-) -> Verdict {
-    for manifest in directory.chain(name)? {
-        directory.settings(&manifest)?;
+/// The files that have been checked.
+#[derive(Default)]
+struct Checked {
+    files: BTreeMap<DataFile, Verdict>,
+    packs: BTreeMap<Pack, Verdict>,
+}
+
+fn check_backup(directory: &Directory, name: &str, checked: &mut Checked) -> Verdict {
+    let chain = directory.chain(name)?;
+    for manifest in &chain {
+        directory.settings(manifest)?;
         for file in &manifest.files {
-            checked_files.entry(file.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
+            checked.files.entry(file.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
+        }
+        for pack in manifest.packs() {
+            checked
+                .packs
+                .entry(pack.clone())
+                .or_insert_with(|| Ok(directory.check_hash(&pack.name)?))
+                .clone()?;
+        }
+    }
+    let packs = Packs::new(directory, &chain);
+    for entry in directory.catalog(&chain[0]) {
+        if let Entry::Version { data, .. } = entry? {
+            drop(packs.holding(data)?);
         }
     }
     Ok(())

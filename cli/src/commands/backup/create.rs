@@ -1,13 +1,9 @@
 //! `rondel backup create`: takes one backup, or one in each period, and shows its progress and result.
 
-use super::{
-    BackupEntry, Create, cluster,
-    errors::{create_failure, directory_failure},
-    except,
-};
+use super::{BackupEntry, Create, cluster, errors::create_failure, except, location};
 use crate::{
     commands::progress::Progress,
-    failure::{Kind, failure_of},
+    failure::{Kind, failure, failure_of},
     output::{Output, Report, counted, message},
     rt,
 };
@@ -15,7 +11,9 @@ use indicatif::HumanBytes;
 use rondel_backup::{CreateEvent, CreateOptions, Directory};
 use serde::Serialize;
 use std::{
+    future,
     io::{self, Write},
+    path::Path,
     time::Duration,
 };
 
@@ -61,9 +59,13 @@ impl Report for CreateReport {
 
 /// Takes one backup, or periodic backups until interrupted.
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
-    let directory = Directory::open_or_create(&options.folder).map_err(directory_failure)?;
+    let directory = location::open_or_create(&options.folder)?;
     let Some(every) = options.every else {
-        let created = create(&directory, options, output).await?;
+        let created = tokio::select! {
+            biased;
+            error = interruption(&options.folder) => return Err(error),
+            created = create(&directory, options, output) => created?,
+        };
         output.report_outcome(&created)?;
         return created.check_complete();
     };
@@ -89,6 +91,18 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
     }
 }
 
+/// Waits for a signal, if the directory is in a bucket. Unlike a file lock, its lease would outlive a killed process.
+async fn interruption(folder: &Path) -> anyhow::Error {
+    if location::s3_url(folder).is_none() {
+        return future::pending().await;
+    }
+    match rt::Ends::listen() {
+        Ok(mut ends) => ends.next().await,
+        Err(error) => return error.into(),
+    }
+    failure("interrupted: no backup was created", "run the command again")
+}
+
 async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow::Result<CreateReport> {
     let mut options = CreateOptions::default();
     options.full = flags.full;
@@ -102,6 +116,7 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
         CreateEvent::Downloaded(rows) => progress.iter().for_each(|progress| progress.set(rows, rows)),
         CreateEvent::DownloadEnded => progress.iter().for_each(Progress::finish),
         CreateEvent::Retrying(error) => output.note(format!("starting over: {}", message(&error.into()))),
+        CreateEvent::Resuming(error) => output.note(format!("retrying: {}", message(&error.into()))),
         _ => {}
     };
     let report = rondel_backup::create(directory, &cluster(&flags.hosts), &options, show).await;

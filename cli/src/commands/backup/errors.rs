@@ -51,6 +51,9 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
             error,
             "check the spelling and --type, or name an earlier backup with --at",
         ),
+        RestoreError::S3Unsupported(_) => {
+            failure(error, "upgrade all nodes of the cluster, and run the command again")
+        }
         RestoreError::MissingValues(_) => {
             failure(error, "restore an older backup as well: `rondel backup list` shows their names")
         }
@@ -68,8 +71,12 @@ fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
         DirectoryError::LocksUnavailable { .. } => {
             "enable locks on this mount, or name a directory on another file system"
         }
-        DirectoryError::Url(_) => {
-            "name a local or mounted directory, and copy it to the object store with that store's tools"
+        DirectoryError::Url(_) => "name a local or mounted directory, or s3://BUCKET/PREFIX",
+        DirectoryError::Bucket { .. } => {
+            "check that the bucket exists, and AWS_ENDPOINT_URL, AWS_REGION, AWS_CA_BUNDLE and the access key"
+        }
+        DirectoryError::Leased(_) => {
+            "wait until the other `rondel backup` has finished; if it was killed, its lock expires in 2 minutes"
         }
         DirectoryError::NewerFormat { .. } => "use the release that wrote it, or a later one",
         DirectoryError::UnreadableFile { .. } | DirectoryError::CorruptFile(_) => {

@@ -2,6 +2,7 @@
 
 mod create;
 mod errors;
+mod location;
 mod restore;
 
 use crate::{
@@ -34,20 +35,20 @@ pub(crate) enum Command {
     List(Of),
     /// Read all backups and check their integrity
     Verify(Of),
-    /// Restore what a backup has and the cluster lacks: objects, CRDTs, bucket types and users
+    /// Restore what a backup has and the cluster lacks: objects, CRDTs, S3 buckets, bucket types and users
     Restore(Restore),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Of {
-    /// The backup directory
+    /// The backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Create {
-    /// The backup directory. Only its owner can read it
+    /// The backup directory, which only its owner can read, or s3://BUCKET/PREFIX at AWS_ENDPOINT_URL
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// Keep running, and create a backup at this interval: 5m, 1h
@@ -65,17 +66,17 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug)]
 pub(crate) struct Restore {
-    /// The backup directory
+    /// The backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     /// Restore the newest backup begun before this time (ISO 8601, UTC unless it has an offset) [default: the newest
     /// backup]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<String>,
-    /// Only this bucket type
+    /// Only this bucket type; s3 for all S3 buckets
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
-    /// Only this bucket [default type: default]
+    /// Only this bucket; s3/NAME for an S3 bucket [default type: default]
     #[arg(long, value_name = "BUCKET")]
     bucket: Option<OsString>,
     /// The bucket is in Base64, as `--format json` prints binary names
@@ -105,7 +106,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Create(options) => rt::single_threaded()?.block_on(create::run(&options, output)),
         Command::Restore(options) => rt::single_threaded()?.block_on(restore::run(&options, output)),
-        Command::List(Of { folder }) => Ok(output.report(&list(&folder).map_err(directory_failure)?)?),
+        Command::List(Of { folder }) => {
+            Ok(output.report(&list(&location::open(&folder)?).map_err(directory_failure)?)?)
+        }
         Command::Verify(Of { folder }) => verify(&folder, output),
     }
 }
@@ -157,8 +160,8 @@ fn except(gaps: &[Gap]) -> String {
     gaps.iter().map(|gap| format!(", except {gap}")).collect()
 }
 
-fn list(folder: &Path) -> Result<Copies, DirectoryError> {
-    let backups = rondel_backup::list(&Directory::open(folder)?)?;
+fn list(directory: &Directory) -> Result<Copies, DirectoryError> {
+    let backups = rondel_backup::list(directory)?;
     let copies = backups.into_iter().map(|(name, summary)| match summary {
         Ok(summary) => BackupEntry::new(name, summary),
         Err(error) => BackupEntry::damaged(name, error),
@@ -214,8 +217,7 @@ impl Report for VerifyReport {
 }
 
 fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
-    let report = Directory::open(folder).and_then(|directory| rondel_backup::verify(&directory));
-    let report = report.map_err(directory_failure)?;
+    let report = rondel_backup::verify(&location::open(folder)?).map_err(directory_failure)?;
     if report.backups == 0 && report.corrupt.is_empty() {
         let what = format!("{} has no backup to verify", folder.display());
         return Err(failure_of(Kind::NotFound, what, "make one with `rondel backup create`"));

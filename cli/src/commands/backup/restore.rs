@@ -1,9 +1,6 @@
 //! `rondel backup restore`: restores a backup, and shows its progress and result.
 
-use super::{
-    Restore, cluster,
-    errors::{directory_failure, restore_failure},
-};
+use super::{Restore, cluster, errors::restore_failure, location};
 use crate::{
     commands::{kv::name, progress::Progress},
     failure::failure,
@@ -11,7 +8,7 @@ use crate::{
 };
 use indicatif::HumanCount;
 use rondel_admin::api::backup::Tally;
-use rondel_backup::{Directory, Gap, RestoreEvent, RestoreOptions, RestoreReport};
+use rondel_backup::{Gap, RestoreEvent, RestoreOptions, RestoreReport};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -58,7 +55,7 @@ impl Report for RestoreOutput {
 /// Restores the backup that the flags select. Fails after the report if the cluster refused any row, or if the
 /// backup lacks part of a selected bucket that had data.
 pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
-    let directory = Directory::open(&flags.folder).map_err(directory_failure)?;
+    let directory = location::open(&flags.folder)?;
     let options = flags.options()?;
     let mut progress = None;
     let show = |event| match event {

@@ -4,7 +4,7 @@
 //! from a node that was unreachable or through cross-cluster replication, so the cutoff moves back to cover them. If the
 //! tombstones since the cutoff may have been collected, only a full backup shows those deletes.
 
-use super::{CreateError, CreateEvent};
+use super::{CreateError, CreateEvent, s3::S3Base};
 use crate::{
     Cluster,
     directory::{Directory, DirectoryError, FORMAT, Manifest},
@@ -31,6 +31,7 @@ pub(super) struct Base {
     pub(super) since_ms: u64,
     /// The nodes that were unreachable when the cutoff was chosen. The cutoff does not cover their writes.
     pub(super) away: BTreeSet<String>,
+    pub(super) s3: S3Base,
     values: ValueHashes,
 }
 
@@ -56,7 +57,7 @@ pub(super) async fn find(
     on_event: &mut impl FnMut(CreateEvent),
 ) -> Result<Option<Base>, CreateError> {
     let Some(name) = directory.newest_without_gaps()? else { return Ok(None) };
-    let (chain, values) = match load(directory, &name) {
+    let (chain, values, s3) = match load(directory, &name) {
         Ok(loaded) => loaded,
         Err(error) => {
             on_event(CreateEvent::CorruptBase { name, error });
@@ -68,7 +69,7 @@ pub(super) async fn find(
     let path = format!("/v1/backup/belated?since_ms={}", covered_ms.saturating_sub(OVERLAP_MS));
     let Belated { written_ms } = cluster.get(&path).await?;
     let since_ms = cutoff(&chain, settings, covered_ms.min(written_ms.unwrap_or(u64::MAX)));
-    Ok(since_ms.map(|since_ms| Base { name, since_ms, away, values }))
+    Ok(since_ms.map(|since_ms| Base { name, since_ms, away, s3, values }))
 }
 
 /// Returns the start time of the newest backup that saw every node that is reachable now. A node that has returned since
@@ -95,12 +96,13 @@ fn has_tombstones_since(settings: &Settings, since_ms: u64) -> bool {
     settings.now_ms.saturating_sub(since_ms) < settings.remembers_ms / 2
 }
 
-/// Loads a backup's chain and the hashes of its values, after checking the hash of every file in the chain.
-fn load(directory: &Directory, name: &str) -> Result<(Vec<Manifest>, ValueHashes), DirectoryError> {
+/// Loads a backup's chain, the hashes of its values and its S3 versions, after checking the files of the chain.
+fn load(directory: &Directory, name: &str) -> Result<(Vec<Manifest>, ValueHashes, S3Base), DirectoryError> {
     let chain = directory.chain(name)?;
-    chain.iter().try_for_each(|manifest| directory.check_files(manifest))?;
+    directory.check_base(&chain)?;
     let values = value_hashes(directory, &chain[0])?;
-    Ok((chain, values))
+    let s3 = S3Base::load(directory, &chain)?;
+    Ok((chain, values, s3))
 }
 
 /// Returns the cutoff of a backup that builds on `chain` (newest first), or `None` if it must be full. `late_ms` is the
@@ -151,6 +153,7 @@ mod tests {
             files: Vec::new(),
             gaps: Vec::new(),
             highest_token: None,
+            s3: None,
         }
     }
 

@@ -14,8 +14,8 @@ use rondel_server::backup::{BadFrame, Frame, Gap};
 use std::time::Duration;
 
 /// The attempts over all nodes. With [`RETRY_DELAY`] they outlast a failover, which takes seconds.
-const ATTEMPTS_MAX: usize = 10;
-const RETRY_DELAY: Duration = Duration::from_secs(3);
+pub(super) const ATTEMPTS_MAX: usize = 10;
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The result of a complete download.
 pub(super) struct Downloaded {
@@ -101,7 +101,7 @@ impl<'a> Download<'a> {
 
     async fn run(mut self, client: &AdminClient, address: String) -> Result<Downloaded, CreateError> {
         let since_ms = self.base.map_or(0, |base| base.since_ms);
-        let path = format!("/v1/backup/rows?notices=true&consistent=true&since_ms={since_ms}");
+        let path = format!("/v1/backup/rows?notices=true&consistent=true&s3=true&since_ms={since_ms}");
         (self.on_event)(CreateEvent::DownloadStarted);
         let answer = client.stream(&address, &path, &mut |chunk| Ok(self.receive(&chunk)?)).await;
         (self.on_event)(CreateEvent::DownloadEnded);

@@ -5,11 +5,12 @@
 
 mod base;
 mod download;
+mod s3;
 
 use crate::{
     Cluster, ClusterError, Summary,
     cluster::{ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
-    directory::{Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, Manifest, name_at},
+    directory::{Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, Manifest, name_at},
     runtime,
 };
 use download::Downloaded;
@@ -43,7 +44,7 @@ pub enum CreateEvent {
         /// Its defect.
         error: DirectoryError,
     },
-    /// An attempt to download the rows begins.
+    /// An attempt to download the rows begins, or the download of S3 versions, which count as rows, from zero.
     DownloadStarted,
     /// The current attempt has received this many rows. Sent for every row.
     Downloaded(u64),
@@ -51,6 +52,8 @@ pub enum CreateEvent {
     DownloadEnded,
     /// The attempt failed, and the download restarts from the first row after a pause.
     Retrying(ClusterError),
+    /// A request for S3 data failed, and the download continues from the same key after a pause.
+    Resuming(ClusterError),
 }
 
 /// The result of [`create`].
@@ -103,10 +106,14 @@ pub async fn create(
     let token_bound = token_bound(cluster, &settings).await?;
     let Downloaded { files, gaps, highest_token } =
         download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
+    let no_base = s3::S3Base::default();
+    let s3 = s3::buckets(directory, cluster, base.as_ref().map_or(&no_base, |base| &base.s3), &mut on_event)
+        .await?;
     let highest_token = highest_token.max(token_bound);
     let format = if highest_token.is_some() { FORMAT_CONSISTENT } else { FORMAT };
     // A node of an earlier release scans as it does for its own format, on which no incremental backup builds.
     let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (format, gaps));
+    let format = if s3.is_some() { FORMAT_S3 } else { format };
     // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
     let _ = mark_known_rows(directory, &mut gaps);
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
@@ -131,6 +138,7 @@ pub async fn create(
         files,
         gaps,
         highest_token,
+        s3,
     };
     directory.commit(&name, &manifest)?;
     let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);

@@ -1,6 +1,6 @@
 //! Errors of reading and writing a backup directory.
 
-use super::manifest::FORMAT_CONSISTENT;
+use super::manifest::FORMAT_S3;
 use rondel_server::backup::BadFrame;
 use std::{
     io,
@@ -28,8 +28,8 @@ pub enum DirectoryError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The path is a URL. Only directories of the file system can hold backups.
-    #[error("{} is a URL, and backups can only be kept in a directory", .0.display())]
+    /// The path is a URL. [`Directory::open_s3`](super::Directory::open_s3) opens `s3://` URLs, and no others hold backups.
+    #[error("{} is a URL, not a directory", .0.display())]
     Url(PathBuf),
     /// A file cannot be created or synced.
     #[error("cannot write {}", path.display())]
@@ -56,7 +56,7 @@ pub enum DirectoryError {
         source: serde_json::Error,
     },
     /// A later release wrote the manifest.
-    #[error("{} has format {format}, and this release reads up to {FORMAT_CONSISTENT}", path.display())]
+    #[error("{} has format {format}, and this release reads up to {FORMAT_S3}", path.display())]
     NewerFormat {
         /// The path of the manifest.
         path: PathBuf,
@@ -108,6 +108,20 @@ pub enum DirectoryError {
     /// Listing, removing, compressing or decompressing files failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// An `s3://` URL or its configuration is invalid, or the bucket cannot be listed.
+    #[error("cannot open {url}")]
+    Bucket {
+        /// The URL.
+        url: String,
+        /// The cause, which contains no secret and no signed URL.
+        source: io::Error,
+    },
+    /// Another process has the lease on a directory in a bucket. The lease of one that was killed expires in two minutes.
+    #[error("{} is being written by another process", .0.display())]
+    Leased(PathBuf),
+    /// The catalog of S3 versions refers to data that no file of the backup or its bases has.
+    #[error("the data of an S3 object is in no file of the backup")]
+    MissingData,
 }
 
 impl DirectoryError {

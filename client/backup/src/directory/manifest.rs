@@ -7,17 +7,19 @@
 //! has no checksum. It is accepted only if it has no unknown field.
 //!
 //! Format 3 adds `highest_token`. Only backups with a strongly consistent bucket type have it, so that earlier releases refuse
-//! these and still read the others.
+//! these and still read the others. Likewise, format 4 adds `s3`, and only backups with an S3 bucket have it.
 
-use super::DirectoryError;
+use super::{DirectoryError, Pack, S3Files};
 use rondel_server::backup::Gap;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, path::Path};
 
 /// The format version of a backup without strongly consistent bucket types.
 pub(crate) const FORMAT: u32 = 2;
-/// The format version of a backup with such a type, and the newest that this release reads.
+/// The format version of a backup with such a type.
 pub(crate) const FORMAT_CONSISTENT: u32 = 3;
+/// The format version of a backup with an S3 bucket, and the newest that this release reads.
+pub(crate) const FORMAT_S3: u32 = 4;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 
@@ -53,6 +55,9 @@ pub(crate) struct Manifest {
     /// An upper bound on the fencing tokens of the backup's consistent keys, and of those that were deleted before it began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) highest_token: Option<u64>,
+    /// The files of the S3 buckets, if the cluster had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) s3: Option<S3Files>,
 }
 
 /// A manifest's entry for one file of rows.
@@ -68,13 +73,12 @@ pub(crate) struct DataFile {
 }
 
 impl Manifest {
-    /// Reads a manifest. The format version is checked first, so that a newer format is not reported as corruption.
-    pub(super) fn read(path: &Path) -> Result<Self, DirectoryError> {
+    /// Parses the manifest at `path`. The format version is checked first, so that a newer format is not reported as corruption.
+    pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Self, DirectoryError> {
         let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
-        let text = fs::read(path).map_err(DirectoryError::reading(path))?;
-        let mut json: serde_json::Value = serde_json::from_slice(&text).map_err(corrupt)?;
+        let mut json: serde_json::Value = serde_json::from_slice(text).map_err(corrupt)?;
         let format = json["format"].as_u64();
-        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_CONSISTENT)) {
+        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_S3)) {
             return Err(DirectoryError::NewerFormat { path: path.to_owned(), format });
         }
         if format != Some(1) {
@@ -97,9 +101,24 @@ impl Manifest {
         Ok(text)
     }
 
-    /// The names of the data files and of the settings file.
+    /// The names of the all files.
     pub(super) fn file_names(&self) -> impl Iterator<Item = &str> {
-        self.files.iter().map(|file| &*file.name).chain([&*self.settings])
+        self.sized_files().map(|(name, _)| name).chain([&*self.settings])
+    }
+
+    /// The names and sizes of all files but that of the settings.
+    pub(crate) fn sized_files(&self) -> impl Iterator<Item = (&str, u64)> {
+        let packs = self.packs().map(|pack| (&*pack.name, pack.bytes));
+        self.row_files().map(|file| (&*file.name, file.bytes)).chain(packs)
+    }
+
+    /// The data files, and the files of the S3 catalog.
+    pub(crate) fn row_files(&self) -> impl Iterator<Item = &DataFile> {
+        self.files.iter().chain(self.s3.iter().flat_map(|s3| &s3.catalog))
+    }
+
+    pub(crate) fn packs(&self) -> impl Iterator<Item = &Pack> {
+        self.s3.iter().flat_map(|s3| &s3.packs)
     }
 
     /// Whether both backups come from one cluster. Unsafe recovery gives a cluster a new lineage but keeps some of its

@@ -3,29 +3,35 @@
 //! | path | content |
 //! |---|---|
 //! | `copies/NAME.json` | the manifest of one backup |
-//! | `files/HASH` | rows or settings, compressed with zstd and named by the BLAKE3 hash of the file |
+//! | `files/HASH` | rows, settings or [S3 data](s3), compressed with zstd and named by the BLAKE3 hash of the file |
 //! | `lock` | locked exclusively by the one process that adds backups |
 //! | `readers` | locked shared by readers, and exclusively while backups are removed |
 //!
-//! A manifest is written last, so every file that it names is complete and durable.
+//! A manifest is written last, so every file that it names is complete and durable. A directory in a [bucket] has
+//! the same layout.
 
+mod bucket;
 mod error;
 mod foreign;
 mod manifest;
 mod reader;
 mod retention;
+mod s3;
+mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;
 
 pub use error::DirectoryError;
-pub(crate) use manifest::{DataFile, FORMAT, FORMAT_CONSISTENT, Manifest};
+pub(crate) use manifest::{DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, Manifest};
+pub(crate) use s3::{Entry, Extent, Pack, Packs, S3Files, S3Writer};
 pub(crate) use writer::RowWriter;
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    panic::AssertUnwindSafe,
     path::{Path, PathBuf},
 };
 use time::OffsetDateTime;
@@ -40,10 +46,13 @@ const DRAFT: &str = ".draft-";
 /// An open backup directory. It holds its locks until it is dropped.
 #[derive(Debug)]
 pub struct Directory {
+    /// The path, or the URL of a directory in a bucket.
     path: PathBuf,
     _writer_lock: Option<File>,
     /// `None` if the lock is unavailable, as on a read-only file system.
     readers_lock: Option<File>,
+    /// `None` on a file system. A panic can't leave its caches or connections inconsistent.
+    bucket: Option<AssertUnwindSafe<bucket::Bucket>>,
 }
 
 impl Directory {
@@ -60,7 +69,7 @@ impl Directory {
         let lock_path = path.join(READERS_LOCK);
         let readers_lock = open_lock(&lock_path).or_else(|_| File::open(&lock_path)).ok();
         let readers_lock = readers_lock.filter(|lock| lock.lock_shared().is_ok());
-        Ok(Self { path: path.to_owned(), _writer_lock: None, readers_lock })
+        Ok(Self { path: path.to_owned(), _writer_lock: None, readers_lock, bucket: None })
     }
 
     /// Opens a directory for adding backups, and creates it if necessary. Only its owner can read a new directory, because
@@ -89,19 +98,21 @@ impl Directory {
             TryLockError::Error(source) => DirectoryError::LocksUnavailable { path: path.to_owned(), source },
         })?;
         let readers_lock = Some(open_lock(&path.join(READERS_LOCK)).map_err(&unwritable)?);
-        Ok(Self { path: path.to_owned(), _writer_lock: Some(writer_lock), readers_lock })
+        Ok(Self { path: path.to_owned(), _writer_lock: Some(writer_lock), readers_lock, bucket: None })
     }
 
     /// The names of all backups, oldest first.
     pub(crate) fn names(&self) -> Result<Vec<String>, DirectoryError> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(self.path.join(MANIFESTS))? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
+        for name in self.entries(MANIFESTS)? {
             names.extend(
                 name.strip_suffix(".json").filter(|_| !foreign::is_system_entry(&name)).map(str::to_owned),
             );
         }
         names.sort_unstable();
+        if let Some(bucket) = &self.bucket {
+            bucket.forget_others(&names);
+        }
         Ok(names)
     }
 
@@ -113,11 +124,13 @@ impl Directory {
 
     /// Whether the backup still exists. Without the readers' lock, another process may remove it at any time.
     pub(crate) fn contains(&self, name: &str) -> bool {
-        self.manifest_path(name).exists()
+        self.bucket.as_ref().map_or_else(|| self.manifest_path(name).exists(), |bucket| bucket.contains(name))
     }
 
     pub(crate) fn manifest(&self, name: &str) -> Result<Manifest, DirectoryError> {
-        Manifest::read(&self.manifest_path(name))
+        let path = self.manifest_path(name);
+        let text = self.bucket.as_ref().map_or_else(|| fs::read(&path), |bucket| bucket.manifest(name));
+        Manifest::parse(&path, &text.map_err(DirectoryError::reading(&path))?)
     }
 
     /// The manifests of a backup and of all that it builds on, newest first. The last one is a full backup.
@@ -141,6 +154,9 @@ impl Directory {
 
     /// Commits a backup by writing its manifest. The files that it names must be complete.
     pub(crate) fn commit(&self, name: &str, manifest: &Manifest) -> Result<(), DirectoryError> {
+        if let Some(bucket) = &self.bucket {
+            return self.commit_to(bucket, name, manifest);
+        }
         let json = manifest.encode()?;
         let write = || {
             // The directory entries of the files must be durable before the manifest is.

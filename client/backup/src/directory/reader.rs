@@ -1,18 +1,20 @@
 //! Reads the data files and settings of a backup. A file's hash is checked before any of its content is returned.
 
-use super::{DataFile, Directory, DirectoryError, Manifest};
+use super::{DataFile, Directory, DirectoryError, Manifest, storage::FileReader};
 use bytes::BytesMut;
 use rondel_server::backup::{Frame, Row, Settings};
 use std::{
     fs::File,
-    io::{BufReader, Read},
+    io::{self, BufReader, Cursor, Read},
 };
 use zstd::stream::read::Decoder;
 
 /// How many decompressed bytes are read at once.
 const READ_BYTES: usize = 1 << 20;
+/// More than any file of rows has, including one that was copied from a local directory into a bucket.
+const FILE_BYTES_MAX: u64 = 512 << 20;
 
-type Decompressor = Decoder<'static, BufReader<File>>;
+type Decompressor = Decoder<'static, BufReader<FileReader<'static>>>;
 
 impl Directory {
     pub(crate) fn settings(&self, manifest: &Manifest) -> Result<Settings, DirectoryError> {
@@ -23,25 +25,74 @@ impl Directory {
         Ok(RowReader { file: self.open_checked(&file.name)?, buffer: BytesMut::new(), rows_left: file.rows })
     }
 
-    /// Checks the hash of every file that the manifest names, without decompressing any.
+    /// Checks the hashes of a manifest's settings and data files, without decompressing any. S3 data is not among them.
     pub(crate) fn check_files(&self, manifest: &Manifest) -> Result<(), DirectoryError> {
-        manifest.file_names().try_for_each(|name| self.check_hash(name))
+        manifest
+            .files
+            .iter()
+            .map(|file| &file.name)
+            .chain([&manifest.settings])
+            .try_for_each(|name| self.check_hash(name))
     }
 
-    fn check_hash(&self, name: &str) -> Result<(), DirectoryError> {
-        let path = self.file_path(name);
-        let unreadable = |source| DirectoryError::UnreadableFile { path: path.clone(), source };
+    /// Checks a chain before a backup builds on it. Packs, and all files in a bucket, are only checked for their sizes:
+    /// reading them for each incremental backup would cost as much as a full one.
+    pub(crate) fn check_base(&self, chain: &[Manifest]) -> Result<(), DirectoryError> {
+        if self.bucket.is_none() {
+            chain.iter().try_for_each(|manifest| self.check_files(manifest))?;
+        }
+        self.check_sizes(chain.iter().filter(|manifest| self.bucket.is_some() || manifest.s3.is_some()))
+    }
+
+    /// Checks that the files of these manifests exist, and have the sizes that the manifests state.
+    pub(super) fn check_sizes<'a>(
+        &self,
+        manifests: impl Iterator<Item = &'a Manifest>,
+    ) -> Result<(), DirectoryError> {
+        let sizes = self.file_sizes()?;
+        let size =
+            |name: &str| sizes.get(name).ok_or_else(|| self.unreadable(name)(io::ErrorKind::NotFound.into()));
+        for manifest in manifests {
+            size(&manifest.settings)?;
+            for (name, bytes) in manifest.sized_files() {
+                if *size(name)? != bytes {
+                    return Err(DirectoryError::CorruptFile(self.file_path(name)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_hash(&self, name: &str) -> Result<(), DirectoryError> {
+        self.check_content(name, self.open_file(name, 0).map_err(self.unreadable(name))?)
+    }
+
+    fn check_content(&self, name: &str, content: impl Read) -> Result<(), DirectoryError> {
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(File::open(&path).map_err(unreadable)?).map_err(unreadable)?;
+        hasher.update_reader(content).map_err(self.unreadable(name))?;
         if hasher.finalize().to_hex().as_str() != name {
-            return Err(DirectoryError::CorruptFile(path));
+            return Err(DirectoryError::CorruptFile(self.file_path(name)));
         }
         Ok(())
     }
 
     fn open_checked(&self, name: &str) -> Result<Decompressor, DirectoryError> {
-        self.check_hash(name)?;
-        Ok(Decoder::new(File::open(self.file_path(name))?)?)
+        if self.bucket.is_none() {
+            self.check_hash(name)?;
+            return Ok(Decoder::new(Box::new(File::open(self.file_path(name))?) as FileReader<'_>)?);
+        }
+        // Holding the file in memory saves a second download.
+        let mut content = Vec::new();
+        let read =
+            self.open_file(name, 0).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut content));
+        read.map_err(self.unreadable(name))?;
+        self.check_content(name, &content[..])?;
+        Ok(Decoder::new(Box::new(Cursor::new(content)) as FileReader<'_>)?)
+    }
+
+    fn unreadable(&self, name: &str) -> impl FnOnce(io::Error) -> DirectoryError + use<> {
+        let path = self.file_path(name);
+        |source| DirectoryError::UnreadableFile { path, source }
     }
 }
 

@@ -3,8 +3,8 @@
 //! Only the process that holds the write lock may call these methods, and only while it writes no backup. If a manifest is
 //! unreadable, the files that it needs are unknown: the methods then remove only drafts, and fail.
 
-use super::{DRAFT, Directory, DirectoryError, FILES, Manifest};
-use std::{collections::BTreeSet, fs, io};
+use super::{DRAFT, Directory, DirectoryError, FILES, MANIFESTS, Manifest};
+use std::collections::BTreeSet;
 
 impl Directory {
     /// Removes the files that belong to no backup, such as those of an aborted attempt.
@@ -13,7 +13,7 @@ impl Directory {
         let manifests = self.manifests()?;
         let needed: BTreeSet<&str> =
             manifests.iter().flat_map(|(_, manifest)| manifest.file_names()).collect();
-        Ok(self.remove_files(|name| is_hash(name) && !needed.contains(name))?)
+        self.remove_files(|name| is_hash(name) && !needed.contains(name))
     }
 
     /// Removes the backups that began before `unix_ms`, collects garbage, and returns how many backups it removed. It
@@ -24,7 +24,11 @@ impl Directory {
     /// notice late that the new one lacks data. If a cluster's last backup has gaps, its last one without gaps stays too.
     pub(crate) fn remove_before(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
         self.remove_files(|name| name.starts_with(DRAFT))?;
-        if self.readers_lock.as_ref().is_some_and(|lock| lock.try_lock().is_err()) {
+        let has_readers = match &self.bucket {
+            Some(bucket) => bucket.has_readers()?,
+            None => self.readers_lock.as_ref().is_some_and(|lock| lock.try_lock().is_err()),
+        };
+        if has_readers {
             return Ok(0);
         }
         let removed = self.remove_expired(unix_ms);
@@ -48,7 +52,7 @@ impl Directory {
             let is_last_complete = awaits_complete && manifest.gaps.is_empty();
             awaits_complete &= !is_last_complete;
             if manifest.began_ms < unix_ms && !is_last && !is_last_complete && !needed.contains(name) {
-                fs::remove_file(self.manifest_path(name))?;
+                self.remove(MANIFESTS, &format!("{name}.json"))?;
                 removed += 1;
                 continue;
             }
@@ -63,14 +67,14 @@ impl Directory {
         self.names()?.into_iter().map(|name| self.manifest(&name).map(|manifest| (name, manifest))).collect()
     }
 
-    fn remove_files(&self, is_garbage: impl Fn(&str) -> bool) -> io::Result<()> {
-        for entry in fs::read_dir(self.path.join(FILES))? {
-            let entry = entry?;
-            if is_garbage(&entry.file_name().to_string_lossy()) {
-                fs::remove_file(entry.path())?;
-            }
+    fn remove_files(&self, is_garbage: impl Fn(&str) -> bool) -> Result<(), DirectoryError> {
+        let mut garbage = self.entries(FILES)?;
+        garbage.retain(|name| is_garbage(name));
+        // Otherwise the files may be those that another writer is about to commit.
+        if !garbage.is_empty() {
+            self.confirm_lease()?;
         }
-        Ok(())
+        Ok(garbage.iter().try_for_each(|name| self.remove(FILES, name))?)
     }
 }
 

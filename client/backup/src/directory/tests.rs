@@ -22,6 +22,7 @@ pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, row
     let copy = Manifest {
         format: FORMAT,
         highest_token: None,
+        s3: None,
         cluster: "c".into(),
         lineage: "l".into(),
         began_ms,

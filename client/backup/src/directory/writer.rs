@@ -1,19 +1,16 @@
 //! Writes the data files and settings of a backup.
 //!
-//! A file is written under a temporary name, synced, and then renamed to its hash. It is garbage until a manifest names it.
+//! A file is named by its hash once it is complete. It is garbage until a manifest names it.
 
-use super::{DRAFT, DataFile, Directory, DirectoryError, FILES};
+use super::{DataFile, Directory, DirectoryError, storage::NewFile};
 use bytes::BytesMut;
 use rondel_server::backup::{Frame, Holds, Row, Settings};
 use std::{
     io::{self, Write},
     mem,
 };
-use tempfile::NamedTempFile;
 use zstd::stream::write::Encoder;
 
-/// A data file is closed once its rows have this many bytes before compression.
-const FILE_BYTES: u64 = 256 << 20;
 /// Rows are passed to the compressor in batches of about this size.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -43,7 +40,8 @@ impl<'a> RowWriter<'a> {
 
     pub(crate) fn put(&mut self, row: Row) -> Result<(), DirectoryError> {
         let has_objects = row.holds == Holds::Object;
-        let must_close = |file: &DataFile| file.has_objects != has_objects || file.bytes >= FILE_BYTES;
+        let must_close =
+            |file: &DataFile| file.has_objects != has_objects || file.bytes >= self.directory.file_bytes();
         if self.current.as_ref().is_some_and(|(_, file)| must_close(file)) {
             self.close_file()?;
         }
@@ -79,46 +77,18 @@ impl<'a> RowWriter<'a> {
     }
 }
 
-/// A compressed file under a temporary name. Dropping it removes the file.
+/// A compressed file that is being written. Dropping it discards the file.
 struct Draft {
-    encoder: Encoder<'static, HashingFile>,
+    encoder: Encoder<'static, NewFile>,
 }
 
 impl Draft {
     fn new(directory: &Directory) -> Result<Self, DirectoryError> {
-        let files = directory.path.join(FILES);
-        let file = tempfile::Builder::new().prefix(DRAFT).tempfile_in(&files);
-        let file = file.map_err(DirectoryError::writing(&files))?;
-        let file = HashingFile { file, hasher: blake3::Hasher::new(), bytes: 0 };
-        Ok(Self { encoder: Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)? })
+        Ok(Self { encoder: Encoder::new(NewFile::new(directory)?, zstd::DEFAULT_COMPRESSION_LEVEL)? })
     }
 
-    /// Syncs the file, renames it to its hash, and returns that name and the file's size.
+    /// Stores the file under its hash, and returns that name and the file's size.
     fn finish(self, directory: &Directory) -> io::Result<(String, u64)> {
-        let HashingFile { file, hasher, bytes } = self.encoder.finish()?;
-        file.as_file().sync_all()?;
-        let name = hasher.finalize().to_hex().to_string();
-        file.persist(directory.file_path(&name))
-            .map_err(|failed| io::Error::new(failed.error.kind(), failed))?;
-        Ok((name, bytes))
-    }
-}
-
-struct HashingFile {
-    file: NamedTempFile,
-    hasher: blake3::Hasher,
-    bytes: u64,
-}
-
-impl Write for HashingFile {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.file.write(bytes)?;
-        self.hasher.update(&bytes[..count]);
-        self.bytes += count as u64;
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        self.encoder.finish()?.finish(directory)
     }
 }

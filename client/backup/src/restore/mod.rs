@@ -1,9 +1,11 @@
-//! Restores a backup into a running cluster: first its settings, then each row in its newest version within the chain.
+//! Restores a backup into a running cluster: first its settings, then each row in its newest version within the chain, and
+//! then its S3 buckets.
 //!
 //! A restore is idempotent, so an interrupted one can be run again.
 
 mod consistent;
 mod merge;
+mod s3;
 mod select;
 mod settings;
 mod upload;
@@ -32,10 +34,10 @@ pub struct RestoreOptions {
     /// Restores the newest backup whose name is not greater than this one. [`name_at`](crate::name_at) turns a time into a
     /// name.
     pub at: Option<String>,
-    /// Restores only the rows and settings of this bucket type.
+    /// Restores only the rows and settings of this bucket type. The type `s3` has all S3 buckets.
     pub bucket_type: Option<String>,
     /// Restores only the rows of this bucket, its own properties, and its type if the cluster lacks that. The type is
-    /// `default` unless one is named.
+    /// `default` unless one is named. Without a type, `s3/NAME` selects an S3 bucket if the backup has it.
     pub bucket: Option<Bytes>,
     /// Restores only the rows with this key, and no properties of buckets.
     pub key: Option<Bytes>,
@@ -130,6 +132,9 @@ pub enum RestoreError {
     /// This many references to unchanged values have no target in the chain. All other rows were uploaded.
     #[error("{0} values are missing from the backups that should contain them")]
     MissingValues(usize),
+    /// The named listener runs a release without S3. The cluster is unchanged.
+    #[error("{0} runs an earlier release, which can't restore S3 buckets")]
+    S3Unsupported(String),
 }
 
 /// Restores a backup of `directory` into `cluster`.
@@ -144,23 +149,45 @@ pub async fn restore(
 ) -> Result<RestoreReport, RestoreError> {
     let name = select::backup(directory, options.at.as_deref())?;
     let chain = directory.chain(&name)?;
-    // A corrupt file must not leave the cluster half restored.
-    chain.iter().try_for_each(|manifest| directory.check_files(manifest))?;
     let sets = directory.settings(&chain[0])?.sets;
-    let overlaps = |gap: &&Gap| gap.overlaps(options.selected_type(), options.bucket.as_deref());
+    // A corrupt file must not leave the cluster half restored.
+    let has_s3 = s3::check(directory, options, &chain)?;
+    let is_s3_only = has_s3 && options.selected_type().is_some();
+    if !is_s3_only {
+        chain.iter().try_for_each(|manifest| directory.check_files(manifest))?;
+    }
+    let overlaps =
+        |gap: &&Gap| !is_s3_only && gap.overlaps(options.selected_type(), options.bucket.as_deref());
     let gaps: Vec<Gap> = chain[0].gaps.iter().filter(overlaps).cloned().collect();
-    if let Some(selection) = options.selection()
+    if let Some(selection) = options.selection().filter(|_| !has_s3)
         && !has_selection(directory, options, &chain, &sets)?
     {
         let selection = gaps.iter().fold(selection, |text, gap| format!("{text}; it lacks {gap}"));
         return Err(RestoreError::NothingSelected { name, selection });
     }
-    let current: Settings = cluster.get(SETTINGS_PATH).await?;
-    consistent::prepare(cluster, options, chain[0].highest_token, &sets, &current.sets).await?;
-    let settings::Outcome { added, differing } = settings::restore(cluster, options, &sets, &current).await?;
+    let (settings, differing_settings) = (Vec::new(), Vec::new());
+    let mut report =
+        RestoreReport { name, settings, differing_settings, gaps, tally: Tally::default(), refused: 0 };
+    // A node that can't restore S3 buckets is found before anything changes.
+    if has_s3 {
+        s3::enable(cluster, true).await?;
+    }
+    if !is_s3_only {
+        let current: Settings = cluster.get(SETTINGS_PATH).await?;
+        consistent::prepare(cluster, options, chain[0].highest_token, &sets, &current.sets).await?;
+        let outcome = settings::restore(cluster, options, &sets, &current).await?;
+        (report.settings, report.differing_settings) = (outcome.added, outcome.differing);
+    }
     on_event(RestoreEvent::UploadStarted);
-    let (tally, refused) = restore_rows(directory, cluster, options, &chain, &mut on_event).await?;
-    Ok(RestoreReport { name, settings: added, differing_settings: differing, gaps, tally, refused })
+    if !is_s3_only {
+        (report.tally, report.refused) =
+            restore_rows(directory, cluster, options, &chain, &mut on_event).await?;
+    }
+    if has_s3 {
+        s3::enable(cluster, options.dry_run).await?;
+        s3::restore(directory, cluster, options, &chain, &mut report, &mut on_event).await?;
+    }
+    Ok(report)
 }
 
 /// Whether the backup has a row of the selection, or the properties of exactly the selected type or bucket.

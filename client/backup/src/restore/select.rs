@@ -60,6 +60,7 @@ mod tests {
                 files: Vec::new(),
                 gaps: Vec::new(),
                 highest_token: None,
+                s3: None,
             };
             directory.commit(&began_ms.to_string(), &copy).unwrap();
         };

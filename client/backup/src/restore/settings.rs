@@ -50,11 +50,21 @@ fn plan(options: &RestoreOptions, backup: &[Setting], cluster: &[Setting]) -> (V
         let exceeds_selection = options.bucket.is_some() && set.name == "type/default";
         match existing.get(&name) {
             Some(existing) if meaning(existing) == meaning(&set) => {}
-            None if !exceeds_selection => missing.push(set),
+            None if !exceeds_selection && !is_key_of_namesake(&set, &existing) => missing.push(set),
             _ => differing.push(name),
         }
     }
     (missing, differing)
+}
+
+/// Whether a setting is an access key whose user's name belongs to another user in the cluster. The key would not work.
+fn is_key_of_namesake(set: &Setting, existing: &BTreeMap<String, &Setting>) -> bool {
+    if !set.is_of_users() || !set.name.starts_with("key/") {
+        return false;
+    }
+    let key = json(set);
+    let user = key["user"].as_str().and_then(|user| existing.get(&format!("{}/role/{user}", set.service)));
+    user.is_some_and(|user| json(user)["id"] != key["user_id"])
 }
 
 /// The id of each group, by name.

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// A batch is closed once it has this many bytes.
 const BATCH_BYTES: usize = 2 << 20;
 /// The attempts for one batch, over all nodes.
-const ATTEMPTS_MAX: usize = 40;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPTS_MAX: usize = 40;
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Groups a stream of rows into batches. It ends after the first error.
 pub(super) struct Batches<R> {

@@ -1,0 +1,75 @@
+//! Opens the backup directory that an argument names: a path, or an `s3://` URL with its settings in the AWS variables.
+
+use super::errors::directory_failure;
+use crate::failure::failure;
+use rondel_backup::{Directory, S3Config};
+use std::{env, path::Path};
+
+/// Opens a directory for reading.
+pub(super) fn open(folder: &Path) -> anyhow::Result<Directory> {
+    let directory = match s3_url(folder) {
+        Some(url) => Directory::open_s3(url, &s3_config(|name| env::var(name).ok())?),
+        None => Directory::open(folder),
+    };
+    directory.map_err(directory_failure)
+}
+
+/// Opens a directory for adding backups.
+pub(super) fn open_or_create(folder: &Path) -> anyhow::Result<Directory> {
+    let directory = match s3_url(folder) {
+        Some(url) => Directory::open_or_create_s3(url, &s3_config(|name| env::var(name).ok())?),
+        None => Directory::open_or_create(folder),
+    };
+    directory.map_err(directory_failure)
+}
+
+pub(super) fn s3_url(folder: &Path) -> Option<&str> {
+    folder
+        .to_str()
+        .filter(|text| text.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("s3")))
+}
+
+/// There is no default endpoint, so that a backup never goes to a server that the operator has not named.
+fn s3_config(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<S3Config> {
+    let first =
+        |names: &[&str]| names.iter().find_map(|name| variable(name).filter(|value| !value.is_empty()));
+    let Some(endpoint) = first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]) else {
+        return Err(failure(
+            "an s3:// URL needs an endpoint, and there is no default",
+            "set AWS_ENDPOINT_URL to the http:// or https:// URL of the S3 server",
+        ));
+    };
+    let Some((id, secret)) = first(&["AWS_ACCESS_KEY_ID"]).zip(first(&["AWS_SECRET_ACCESS_KEY"])) else {
+        return Err(failure(
+            "an s3:// URL needs an access key",
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles and instance roles are not used",
+        ));
+    };
+    let mut config = S3Config::new(endpoint, id, secret);
+    config.region = first(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or(config.region);
+    config.session_token = first(&["AWS_SESSION_TOKEN"]);
+    config.ca_bundle = first(&["AWS_CA_BUNDLE"]).map(Into::into);
+    Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::advice;
+
+    fn config(variables: &[(&str, &str)]) -> anyhow::Result<S3Config> {
+        s3_config(|name| {
+            variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+        })
+    }
+
+    #[test]
+    fn the_endpoint_and_the_key_have_no_default_and_the_endpoint_of_s3_wins() {
+        let key = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+        let endpoints = [("AWS_ENDPOINT_URL", "general"), ("AWS_ENDPOINT_URL_S3", "specific")];
+        let without_endpoint = config(&[key[0], key[1], ("AWS_ENDPOINT_URL", "")]).unwrap_err();
+        assert!(advice(&without_endpoint).unwrap().contains("AWS_ENDPOINT_URL"));
+        assert!(advice(&config(&endpoints).unwrap_err()).unwrap().contains("AWS_ACCESS_KEY_ID"));
+        assert_eq!(config(&[key, endpoints].concat()).unwrap().endpoint, "specific");
+    }
+}

@@ -1,0 +1,241 @@
+//! Sends signed S3 requests over HTTP, with retries.
+//!
+//! A request's URL carries its signature and the session token, so no error may contain one: every foreign text passes
+//! through [`Transport::redact`].
+
+use super::S3Config;
+use crate::runtime;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use md5::{Digest as _, Md5};
+use rusty_s3::{Method, S3Action};
+use std::{
+    fs, io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use ureq::{
+    Agent,
+    http::{HeaderMap, Request},
+    tls::{Certificate, PemItem, RootCerts, TlsConfig},
+};
+
+/// The attempts for one request. With the pauses between them, they outlast an outage of a minute.
+const ATTEMPTS_MAX: u32 = 12;
+/// The attempts while the server has never answered, which more likely means a wrong endpoint.
+const FIRST_ATTEMPTS_MAX: u32 = 3;
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait for a single read or write.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The time limit of one attempt, and the lifetime of its signature.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(900);
+/// The largest response body. Files are read in smaller ranges, and the manifest of 20 TB has less than this.
+const BODY_BYTES_MAX: u64 = 64 << 20;
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// A pool of connections to one server.
+pub(super) struct Transport {
+    agent: Agent,
+    secrets: Vec<String>,
+    has_answered: AtomicBool,
+}
+
+/// A complete response.
+pub(crate) struct Reply {
+    pub(super) status: u16,
+    headers: HeaderMap,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Reply {
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(super) fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+
+    /// Returns the text of an element of an error document.
+    pub(super) fn error_field(&self, name: &str) -> Option<&str> {
+        let (_, error) = str::from_utf8(&self.body).ok()?.split_once("<Error")?;
+        Some(error.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+    }
+
+    fn is_transient(&self, method: Method) -> bool {
+        matches!(self.status, 408 | 429 | 500 | 502..=504)
+            // The completion of an upload can fail after its status has been sent.
+            || self.is_success() && method == Method::Post && self.error_field("Code").is_some()
+            || !self.is_success()
+                && matches!(self.error_field("Code"), Some("RequestTimeout" | "ConditionalRequestConflict" | "BadDigest"))
+    }
+}
+
+impl Transport {
+    pub(super) fn new(config: &S3Config, is_tls: bool) -> io::Result<Self> {
+        let roots = if is_tls { authorities(config.ca_bundle.as_deref())? } else { Vec::new() };
+        let tls = TlsConfig::builder()
+            .unversioned_rustls_crypto_provider(Arc::new(runtime::crypto()))
+            .root_certs(RootCerts::Specific(Arc::new(roots)))
+            .build();
+        // Without proxies and redirects, only the configured server ever sees a request.
+        let agent = Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .tls_config(tls)
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_per_read(Some(SILENCE_MAX))
+            .timeout_per_write(Some(SILENCE_MAX))
+            .timeout_global(Some(ATTEMPT_TIMEOUT))
+            .build()
+            .new_agent();
+        let secrets = [config.secret_access_key.clone()].into_iter().chain(config.session_token.clone());
+        let secrets = secrets.filter(|secret| !secret.is_empty()).collect();
+        Ok(Self { agent, secrets, has_answered: AtomicBool::new(false) })
+    }
+
+    /// Sends a request until the response is not a transient failure. The request must be idempotent.
+    pub(super) fn send<'a, A: S3Action<'a>>(
+        &self,
+        action: &A,
+        header: Option<(&str, &str)>,
+        body: &[u8],
+    ) -> io::Result<Reply> {
+        let (mut attempts, mut delay) = (0, RETRY_DELAY_MIN);
+        loop {
+            attempts += 1;
+            let error = match self.attempt(A::METHOD, action.sign(ATTEMPT_TIMEOUT).as_str(), header, body) {
+                Ok(reply) if reply.is_transient(A::METHOD) => self.failure(&reply),
+                Ok(reply) => return Ok(reply),
+                Err(error) => {
+                    // rustls reports an untrusted certificate as invalid data.
+                    let is_final =
+                        matches!(&error, ureq::Error::Io(io) if io.kind() == io::ErrorKind::InvalidData);
+                    let cause = match error {
+                        ureq::Error::Io(error) => error.to_string(),
+                        error => error.to_string(),
+                    };
+                    let error = io::Error::other(format!(
+                        "the request to the S3 server failed: {}",
+                        self.redact(&cause)
+                    ));
+                    if is_final {
+                        return Err(error);
+                    }
+                    error
+                }
+            };
+            let limit =
+                if self.has_answered.load(Ordering::Relaxed) { ATTEMPTS_MAX } else { FIRST_ATTEMPTS_MAX };
+            if attempts >= limit {
+                return Err(error);
+            }
+            runtime::block_for(delay);
+            delay = (delay * 2).min(RETRY_DELAY_MAX);
+        }
+    }
+
+    /// Turns a response that is no success into an error.
+    pub(super) fn require_success(&self, reply: Reply) -> io::Result<Reply> {
+        if reply.is_success() { Ok(reply) } else { Err(self.failure(&reply)) }
+    }
+
+    fn attempt(
+        &self,
+        method: Method,
+        url: &str,
+        header: Option<(&str, &str)>,
+        body: &[u8],
+    ) -> Result<Reply, ureq::Error> {
+        let mut request = Request::builder().method(method.to_str()).uri(url);
+        if let Some((name, value)) = header {
+            request = request.header(name, value);
+        }
+        let response = match method {
+            // A signed URL does not cover the body.
+            Method::Put => self
+                .agent
+                .run(request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(body))).body(body)?),
+            Method::Post => self.agent.run(request.body(body)?),
+            Method::Get | Method::Head | Method::Delete => self.agent.run(request.body(())?),
+        };
+        let (parts, body) = response?.into_parts();
+        self.has_answered.store(true, Ordering::Relaxed);
+        let body = body.into_with_config().limit(BODY_BYTES_MAX).read_to_vec()?;
+        Ok(Reply { status: parts.status.as_u16(), headers: parts.headers, body })
+    }
+
+    fn failure(&self, reply: &Reply) -> io::Error {
+        let fields = ["Code", "Message"].into_iter().filter_map(|name| reply.error_field(name));
+        let cause: String = fields.map(|text| format!(": {}", self.redact(text))).collect();
+        let kind = if reply.status == 404 { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
+        io::Error::new(kind, format!("the S3 server answers {}{cause}", reply.status))
+    }
+
+    /// Makes a text of the server or the HTTP client fit for a terminal or a log.
+    fn redact(&self, text: &str) -> String {
+        // Every parameter of a signed URL begins with this, whether or not the URL is percent-encoded.
+        let has_url = text.to_ascii_lowercase().contains("x-amz-") && text.contains(['=', '%']);
+        if has_url || self.secrets.iter().any(|secret| text.contains(secret.as_str())) {
+            return "(a message that quotes the request)".to_owned();
+        }
+        text.chars().filter(|letter| !letter.is_control()).take(MESSAGE_CHARS_MAX).collect()
+    }
+}
+
+fn authorities(bundle: Option<&Path>) -> io::Result<Vec<Certificate<'static>>> {
+    let Some(bundle) = bundle else {
+        let system = rustls_native_certs::load_native_certs().certs;
+        if system.is_empty() {
+            return Err(io::Error::other("this system has no certificate authorities: name a CA bundle"));
+        }
+        return Ok(system.iter().map(|der| Certificate::from_der(der).to_owned()).collect());
+    };
+    let unusable =
+        |cause: String| io::Error::other(format!("the CA bundle {} is unusable: {cause}", bundle.display()));
+    let (pem, mut certificates) =
+        (fs::read(bundle).map_err(|error| unusable(error.to_string()))?, Vec::new());
+    for item in ureq::tls::parse_pem(&pem) {
+        if let PemItem::Certificate(certificate) = item.map_err(|_| unusable("it is not PEM".to_owned()))? {
+            certificates.push(certificate);
+        }
+    }
+    if certificates.is_empty() {
+        return Err(unusable("it has no certificate".to_owned()));
+    }
+    Ok(certificates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(status: u16, message: &str) -> Reply {
+        let body = format!("<Error><Code>Denied</Code><Message>{message}</Message><Url>u</Url></Error>");
+        Reply { status, headers: HeaderMap::new(), body: body.into_bytes() }
+    }
+
+    #[test]
+    fn an_error_has_the_server_s_message_unless_that_quotes_a_signed_url_or_a_secret() {
+        let transport =
+            Transport::new(&S3Config::new(String::new(), "id".into(), "rosebud".into()), false).unwrap();
+        let error = |message| transport.failure(&reply(403, message)).to_string();
+        assert_eq!(error("no\u{1b} entry"), "the S3 server answers 403: Denied: no entry");
+        for message in ["bad key rosebud", "/b/k?X-Amz-Signature=f00", "X-Amz-Signature%3Df00"] {
+            assert!(error(message).ends_with("Denied: (a message that quotes the request)"), "{message}");
+        }
+    }
+
+    #[test]
+    fn an_error_document_with_status_200_fails_only_a_completion() {
+        assert!(reply(200, "").is_transient(Method::Post));
+        assert!(!reply(200, "").is_transient(Method::Get));
+        assert!(!reply(403, "").is_transient(Method::Post));
+    }
+}

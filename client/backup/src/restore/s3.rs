@@ -1,0 +1,273 @@
+//! Restores the S3 buckets of a backup, in the order of its catalog.
+//!
+//! The cluster first says which versions of a batch it lacks, so a repeated restore reads and sends no data. Small versions
+//! are then sent together, and each large one is streamed in a request of its own.
+
+use super::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, upload};
+use crate::{
+    Cluster, ClusterError,
+    cluster::{S3_PATH, query_value},
+    directory::{Directory, DirectoryError, Entry, Extent, Manifest, Packs},
+    runtime,
+};
+use bytes::{Bytes, BytesMut};
+use hyper::StatusCode;
+use rondel_admin::client::{AdminClient, AdminError, Answer};
+use rondel_server::backup::s3::{BucketOutcome, S3Frame, VersionOutcome, VersionRecord};
+use serde::{Serialize, de::DeserializeOwned};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read},
+    iter, mem,
+};
+
+/// The bucket type under which options and reports name S3 buckets.
+const S3_TYPE: &str = "s3";
+const BATCH_VERSIONS: usize = 256;
+/// A batch is also closed at this size of data, so that a request holds at most twice as much.
+const BATCH_BYTES: u64 = 8 << 20;
+/// The size of the chunks in which a version above [`BATCH_BYTES`] is streamed.
+const CHUNK_BYTES: u64 = 1 << 20;
+
+impl RestoreOptions {
+    /// Whether an S3 bucket is selected: as the bucket `s3/NAME`, or as `NAME` of the type `s3`.
+    fn includes_s3_bucket(&self, name: &str) -> bool {
+        match (self.bucket_type.as_deref(), self.bucket.as_deref()) {
+            (None | Some(S3_TYPE), None) => true,
+            (Some(S3_TYPE), Some(bucket)) => bucket == name.as_bytes(),
+            (None, Some(bucket)) => bucket == format!("{S3_TYPE}/{name}").as_bytes(),
+            (Some(_), _) => false,
+        }
+    }
+}
+
+/// Streams the selected entries of a backup's catalog. With a key selected, a bucket is included only if it has that key.
+fn selected<'a>(
+    directory: &'a Directory,
+    options: &'a RestoreOptions,
+    manifest: &'a Manifest,
+) -> impl Iterator<Item = Result<Entry, DirectoryError>> + 'a {
+    let (mut is_selected, mut held_back) = (false, None);
+    let entries = directory.catalog(manifest).flat_map(move |entry| match &entry {
+        Ok(Entry::Bucket(bucket)) => {
+            is_selected = options.includes_s3_bucket(&bucket.name);
+            held_back = Some(entry).filter(|_| is_selected);
+            [held_back.take_if(|_| options.key.is_none()), None]
+        }
+        Ok(Entry::Version { record, .. }) => {
+            let has_key = options.key.as_ref().is_none_or(|key| key == record.key.as_bytes());
+            if is_selected && has_key { [held_back.take(), Some(entry)] } else { [None, None] }
+        }
+        Err(_) => [Some(entry), None],
+    });
+    entries.flatten()
+}
+
+/// Checks the hashes of the files that hold the selected S3 data, and returns whether there is any.
+pub(super) fn check(
+    directory: &Directory,
+    options: &RestoreOptions,
+    chain: &[Manifest],
+) -> Result<bool, DirectoryError> {
+    let (packs, mut needed, mut is_selected) = (Packs::new(directory, chain), BTreeSet::new(), false);
+    for entry in selected(directory, options, &chain[0]) {
+        is_selected = true;
+        if let Entry::Version { data, .. } = entry? {
+            needed.extend(packs.holding(data)?);
+        }
+    }
+    needed.into_iter().try_for_each(|pack| directory.check_hash(&pack.name))?;
+    Ok(is_selected)
+}
+
+/// Enables S3 in the cluster. A dry run only checks that the node supports it.
+pub(super) async fn enable(cluster: &Cluster<'_>, dry_run: bool) -> Result<(), RestoreError> {
+    match cluster.post::<serde_json::Value>(&format!("{S3_PATH}/enable?dry_run={dry_run}"), &()).await {
+        Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
+            Err(RestoreError::S3Unsupported(address))
+        }
+        enabled => Ok(enabled.map(drop)?),
+    }
+}
+
+/// Restores the selected buckets and versions, and adds their outcomes to `report`.
+pub(super) async fn restore(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    options: &RestoreOptions,
+    chain: &[Manifest],
+    report: &mut RestoreReport,
+    on_event: &mut dyn FnMut(RestoreEvent),
+) -> Result<(), RestoreError> {
+    let requests = Requests { cluster, options, bucket: String::new(), listener: 0 };
+    let mut upload = Upload { requests, packs: Packs::new(directory, chain), report, on_event };
+    let (mut batch, mut batch_bytes, mut outcome) = (Vec::new(), 0_u64, BucketOutcome::Equal);
+    for entry in selected(directory, options, &chain[0]) {
+        match (entry?, &outcome) {
+            (Entry::Bucket(bucket), _) => {
+                upload.batch(mem::take(&mut batch)).await?;
+                upload.requests.bucket.clone_from(&bucket.name);
+                outcome = upload.requests.post_json("buckets", &bucket).await?;
+                upload.note_bucket(&outcome);
+            }
+            (Entry::Version { .. }, BucketOutcome::Refused(_)) => upload.report.refused += 1,
+            (Entry::Version { .. }, BucketOutcome::Created) if options.dry_run => {
+                upload.report.tally.restored += 1
+            }
+            (Entry::Version { record, data }, _) => {
+                batch_bytes = batch_bytes.saturating_add(record.size);
+                batch.push((record, data));
+                if batch.len() >= BATCH_VERSIONS || batch_bytes >= BATCH_BYTES {
+                    batch_bytes = 0;
+                    upload.batch(mem::take(&mut batch)).await?;
+                }
+            }
+        }
+    }
+    upload.batch(batch).await
+}
+
+struct Upload<'a> {
+    requests: Requests<'a>,
+    packs: Packs<'a>,
+    report: &'a mut RestoreReport,
+    on_event: &'a mut dyn FnMut(RestoreEvent),
+}
+
+impl Upload<'_> {
+    fn note_bucket(&mut self, outcome: &BucketOutcome) {
+        let name = format!("{S3_TYPE}/{}", self.requests.bucket);
+        match outcome {
+            BucketOutcome::Created => self.report.settings.push(name),
+            BucketOutcome::Equal => {}
+            BucketOutcome::Differs => self.report.differing_settings.push(name),
+            BucketOutcome::Refused(reason) => {
+                (self.on_event)(RestoreEvent::Refused(format!("{name}: {reason}")));
+                self.report.differing_settings.push(name);
+            }
+        }
+    }
+
+    fn note_version(&mut self, record: &VersionRecord, outcome: VersionOutcome) {
+        match outcome {
+            VersionOutcome::Missing | VersionOutcome::Restored => self.report.tally.restored += 1,
+            VersionOutcome::Stays => self.report.tally.stayed += 1,
+            VersionOutcome::Refused(reason) => {
+                self.report.refused += 1;
+                let (bucket, key) = (&self.requests.bucket, record.key.escape_debug());
+                (self.on_event)(RestoreEvent::Refused(format!("{S3_TYPE}/{bucket}/{key}: {reason}")));
+            }
+        }
+    }
+
+    /// Restores versions of the current bucket. Only the last can be larger than [`BATCH_BYTES`].
+    async fn batch(&mut self, batch: Vec<(VersionRecord, Extent)>) -> Result<(), RestoreError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let records: Vec<_> = batch.iter().map(|(record, _)| record).collect();
+        let outcomes: Vec<VersionOutcome> = self.requests.post_json("match", &records).await?;
+        let mut missing = Vec::new();
+        for ((record, data), outcome) in batch.into_iter().zip(outcomes) {
+            match outcome {
+                VersionOutcome::Missing if !self.requests.options.dry_run => missing.push((record, data)),
+                outcome => self.note_version(&record, outcome),
+            }
+        }
+        let large = missing.pop_if(|(record, _)| record.size > BATCH_BYTES);
+        if !missing.is_empty() {
+            self.send_small(&missing).await?;
+        }
+        if let Some((record, data)) = large {
+            self.send_large(&record, data).await?;
+        }
+        let tally = self.report.tally;
+        (self.on_event)(RestoreEvent::Uploaded(tally.restored + tally.stayed + tally.deleted));
+        Ok(())
+    }
+
+    async fn send_small(&mut self, versions: &[(VersionRecord, Extent)]) -> Result<(), RestoreError> {
+        let mut body = BytesMut::new();
+        for (record, data) in versions {
+            let bytes = self.packs.open(*data).and_then(|mut data| read_up_to(&mut data, record.size));
+            body.extend_from_slice(&S3Frame::Version(Box::new(record.clone())).encode());
+            body.extend_from_slice(&S3Frame::Data(bytes.map_err(DirectoryError::Io)?).encode());
+        }
+        let outcomes: Vec<VersionOutcome> = self.requests.post("versions", body.freeze()).await?;
+        versions.iter().zip(outcomes).for_each(|((record, _), outcome)| self.note_version(record, outcome));
+        Ok(())
+    }
+
+    async fn send_large(&mut self, record: &VersionRecord, data: Extent) -> Result<(), RestoreError> {
+        let (packs, header) = (&mut self.packs, S3Frame::Version(Box::new(record.clone())).encode());
+        let stream = async |client: &AdminClient, address: &str, path: &str| {
+            let mut data = packs.open(data).map_err(|error| AdminError::Sink(error.into()))?;
+            let chunks = iter::repeat_with(|| read_up_to(&mut data, CHUNK_BYTES));
+            let chunks = chunks.take_while(|chunk| !chunk.as_ref().is_ok_and(Bytes::is_empty));
+            client.post_stream(address, path, iter::once(Ok(header.clone())).chain(chunks)).await
+        };
+        let outcome = self.requests.send("version", stream).await?;
+        self.note_version(record, outcome);
+        Ok(())
+    }
+}
+
+fn read_up_to(from: &mut impl Read, bytes: u64) -> io::Result<Bytes> {
+    let mut buffer = Vec::new();
+    from.take(bytes).read_to_end(&mut buffer)?;
+    Ok(buffer.into())
+}
+
+/// Sends the requests for one bucket, with retries over all nodes. Each request is idempotent.
+struct Requests<'a> {
+    cluster: &'a Cluster<'a>,
+    options: &'a RestoreOptions,
+    bucket: String,
+    /// Selects the admin listener, and advances with each failure.
+    listener: usize,
+}
+
+impl Requests<'_> {
+    async fn post_json<T: DeserializeOwned>(
+        &mut self,
+        resource: &str,
+        body: &impl Serialize,
+    ) -> Result<T, RestoreError> {
+        self.post(resource, serde_json::to_vec(body).map_err(DirectoryError::Json)?.into()).await
+    }
+
+    async fn post<T: DeserializeOwned>(&mut self, resource: &str, body: Bytes) -> Result<T, RestoreError> {
+        self.send(resource, async |client, address, path| {
+            client.post_bytes(address, path, body.clone()).await
+        })
+        .await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &mut self,
+        resource: &str,
+        mut request: impl AsyncFnMut(&AdminClient, &str, &str) -> Result<Answer, AdminError>,
+    ) -> Result<T, RestoreError> {
+        let (bucket, RestoreOptions { replace, dry_run, .. }) = (query_value(&self.bucket), self.options);
+        let path = format!("{S3_PATH}/{resource}?bucket={bucket}&replace={replace}&dry_run={dry_run}");
+        let mut attempts = 0;
+        loop {
+            let (client, address) = self.cluster.endpoint(self.listener)?;
+            let error = match request(&client, &address, &path).await {
+                Ok(answer) if answer.status.is_success() => {
+                    return Ok(answer.json(&address, &path).map_err(ClusterError::InvalidResponse)?);
+                }
+                Ok(answer) => ClusterError::refused(address, answer),
+                Err(AdminError::Sink(error)) => {
+                    return Err(DirectoryError::Io(io::Error::other(error)).into());
+                }
+                Err(error) => ClusterError::Transfer(error),
+            };
+            (attempts, self.listener) = (attempts + 1, self.listener + 1);
+            if attempts >= upload::ATTEMPTS_MAX || !error.is_transient() {
+                return Err(error.into());
+            }
+            runtime::sleep(upload::RETRY_DELAY).await;
+        }
+    }
+}
