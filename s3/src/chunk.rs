@@ -5,7 +5,7 @@ use bytes::Bytes;
 use rondel_core::{
     message,
     proto::{Msg, Wire as _},
-    reply::FailureCode,
+    reply::{Failure, FailureCode},
     request::{IndexEntry, IndexPage, IndexQuery, Need, Options, RequestError},
     ring::Partition,
     vnode::{BoxError, Ctx, Digest, Handle, Held, Index, Merged, Refusal, Registry, Settled, State, Vnode},
@@ -162,14 +162,30 @@ impl Store {
         }
     }
 
-    /// Reads a chunk from the first replica that has it. `None` means that it is deleted, or that no replica has it.
+    /// Reads a chunk from the first replica that has it. `None` means that it is deleted, or that no reachable replica has
+    /// a valid copy.
     pub(crate) async fn read_chunk(&self, at: ChunkKey) -> Result<Option<Bytes>, Error> {
         let options = Options { need: Need::Count(1), notfound_ok: false, ..self.chunk_options()? };
-        let found = self.0.chunks.read(at.encode()).options(options).await?;
-        Ok(found
-            .item
-            .filter(|chunk| !chunk.key.is_empty())
-            .map(|chunk| chunk.bytes().slice_ref(&chunk.bytes)))
+        self.read_chunk_with(at, options).await
+    }
+
+    /// Reads a chunk from all owners. `None` means that it is deleted, lost or corrupt.
+    pub(crate) async fn read_chunk_from_all(&self, at: ChunkKey) -> Result<Option<Bytes>, Error> {
+        let options = Options { need: Need::All, owners: Need::All, ..self.chunk_options()? };
+        self.read_chunk_with(at, options).await
+    }
+
+    async fn read_chunk_with(&self, at: ChunkKey, options: Options) -> Result<Option<Bytes>, Error> {
+        let is_corrupt = |(_, failure): &(_, Failure)| failure.code == FailureCode::Corrupt;
+        let item = match self.0.chunks.read(at.encode()).options(options).await {
+            Err(RequestError::Unmet { failures, .. })
+                if !failures.is_empty() && failures.iter().all(is_corrupt) =>
+            {
+                None
+            }
+            found => found?.item,
+        };
+        Ok(item.filter(|chunk| !chunk.key.is_empty()).map(|chunk| chunk.bytes().slice_ref(&chunk.bytes)))
     }
 
     /// Returns a page of the live chunks of one upload, or of all, ordered by upload.

@@ -46,3 +46,37 @@ pub use read::Download;
 pub use restore::VersionRecord;
 pub use store::{Config, KEY_BYTES_MAX, OBJECT_BYTES_MAX, PUT_BYTES_MAX, Store, add_services};
 pub use write::Body;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_core::{
+        proto::Schema as _,
+        testing::{check_state_laws, schemas_of, schemas_of_register},
+    };
+
+    #[test]
+    fn chunks_obey_the_merge_laws() {
+        let chunk = chunk::Chunk { key: "key".into(), bytes: vec![1, 2] };
+        check_state_laws::<chunk::ChunkVnode>(&[0; 36], &[chunk, chunk::Chunk::default()]);
+    }
+
+    /// A changed line makes stored data unreadable, or nodes of different releases incompatible.
+    #[test]
+    fn stored_types_and_messages_keep_their_schemas() {
+        let known = [
+            schemas_of_register::<Bucket>(),
+            schemas_of_register::<head::Head>(),
+            schemas_of::<chunk::ChunkVnode>(()),
+        ];
+        let stored = [
+            ("Bucket", Bucket::SHAPE),
+            ("BucketSummary", BucketSummary::SHAPE),
+            ("Head", head::Head::SHAPE),
+            ("Chunk", chunk::Chunk::SHAPE),
+            ("Part", Part::SHAPE),
+        ];
+        let stored = stored.map(|(name, shape)| format!("stored - {name} {shape:016x}\n"));
+        assert_eq!(known.concat() + &stored.concat(), include_str!("../schemas.lock"));
+    }
+}

@@ -73,11 +73,13 @@ pub struct VersionSummary {
     pub object: Option<(u64, String)>,
 }
 
+type TermDecoder<T> = fn(&str, &[u8]) -> Option<T>;
+
 /// How one kind of listing gets its items.
 struct Kind<T> {
     field: Field,
     /// Gets a key's item from the rest of its term. Without it, the listing reads every head.
-    of_term: Option<fn(&str, &[u8]) -> Option<T>>,
+    of_term: Option<TermDecoder<T>>,
     of_head: fn(&str, &Head) -> Vec<T>,
 }
 

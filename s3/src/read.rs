@@ -142,30 +142,15 @@ impl Store {
         if self.read_head(head).await?.version_of_upload(at.upload).is_none() {
             return Err(Error::Replaced);
         }
-        // A read can end without the chunk while its replicas are unreachable. An index query is exact, or fails.
-        if self.is_chunk_listed(at).await? {
-            let retried = self.read_chunk(at).await?.filter(|bytes| bytes.len() == len);
-            let unavailable = || Error::Unavailable("no replica of a chunk is reachable".into());
-            return retried.map(|bytes| bytes.slice(wanted)).ok_or_else(unavailable);
+        // The first read can end without the chunk while some replicas are unreachable.
+        if let Some(bytes) = self.read_chunk_from_all(at).await?.filter(|bytes| bytes.len() == len) {
+            return Ok(bytes.slice(wanted));
         }
         if self.read_head(head).await?.version_of_upload(at.upload).is_none() {
             return Err(Error::Replaced);
         }
         self.note_missing_chunk(head);
         Err(Error::MissingData(format!("no replica has chunk {} of piece {:016x}", at.index, at.piece)))
-    }
-
-    async fn is_chunk_listed(&self, at: ChunkKey) -> Result<bool, Error> {
-        let mut after = None;
-        loop {
-            let mut page = self.list_chunks(Some((at.bucket, at.upload)), after).await?;
-            let is_listed =
-                page.entries.iter().any(|entry| ChunkKey::of_entry(entry).is_ok_and(|(key, _)| key == at));
-            if is_listed || !page.more {
-                return Ok(is_listed);
-            }
-            after = page.entries.pop();
-        }
     }
 }
 

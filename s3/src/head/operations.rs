@@ -83,6 +83,7 @@ pub(crate) enum Source {
 
 /// The result of a change.
 #[wire(released = none)]
+#[expect(clippy::large_enum_variant, reason = "most changes return a version")]
 pub(crate) enum Outcome {
     Done,
     /// The version that was added, removed or annotated. It has no inline data.

@@ -35,6 +35,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     schema_upgrades.env("ROLLS", SCHEMA_UPGRADE_SEEDS);
     let mut search = tests(&["--test=cluster", "faults::a_search_reflects"])?;
     search.env("SEARCH_SEEDS", "100");
+    let mut s3 = tests(&["--test=storage", "faults::objects_and_listings_reflect"])?;
+    s3.env("S3_SEEDS", "100");
     let mut steps = vec![
         Step::new("deny", cargo(["deny", "--locked", "check", "bans", "licenses", "sources"])?),
         Step::new("deny-advisories", cargo(["deny", "--locked", "check", "advisories"])?),
@@ -45,6 +47,7 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
             .expecting(TestCount::Exactly(1)),
         Step::new("schema-upgrades", schema_upgrades).expecting(TestCount::AtLeastOne),
         Step::new("search", search).expecting(TestCount::Exactly(1)),
+        Step::new("s3", s3).expecting(TestCount::Exactly(1)),
         Step::new("mutants", optimized_sim(&["sim".into(), "--mutants".into()])?),
         Step::new("mutants-strong", optimized_sim(&["sim", "--strong", "--mutants"].map(String::from))?),
     ];

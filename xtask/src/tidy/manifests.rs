@@ -6,7 +6,7 @@ use std::path::Path;
 use toml::Table;
 
 /// Each restricted package, and the workspace crates that it may depend on.
-const MAY_USE: [(&str, &[&str]); 17] = [
+const MAY_USE: [(&str, &[&str]); 18] = [
     ("rondel-macros", &[]),
     ("rondel-proto", &["rondel-macros", "rondel-proto"]),
     ("rondel-pki", &[]),
@@ -24,6 +24,7 @@ const MAY_USE: [(&str, &[&str]); 17] = [
         "rondel-mapreduce",
         &["rondel-access", "rondel-buckets", "rondel-core", "rondel-kv", "rondel-script", "rondel-search"],
     ),
+    ("rondel-s3", &["rondel-core"]),
     ("rondel-fulltext", &[]),
     ("rondel-search", &["rondel-buckets", "rondel-core", "rondel-dt", "rondel-fulltext", "rondel-kv"]),
     (
@@ -35,6 +36,7 @@ const MAY_USE: [(&str, &[&str]); 17] = [
             "rondel-dt",
             "rondel-mapreduce",
             "rondel-search",
+            "rondel-s3",
             "rondel-buckets",
             "rondel-core",
             "rondel-proto",

@@ -57,7 +57,7 @@ const CORE: [&str; 4] = ["core/src", "core/env/src", "core/sim/src", "core/store
 const APPLICATION_NOUNS: [&str; 6] = ["bucket", "crdt", "riak", "vclock", "rondel_kv", "rondel_dt"];
 
 /// Where I6 holds. (The simulator is run by tests, and tells their reader the seed.)
-const LIBRARIES: [&str; 17] = [
+const LIBRARIES: [&str; 19] = [
     "core/src",
     "core/env/src",
     "core/store/src",
@@ -68,6 +68,8 @@ const LIBRARIES: [&str; 17] = [
     "kv/search/src",
     "kv/search/fulltext/src",
     "dt/src",
+    "s3/src",
+    "server/s3/src",
     "server/src",
     "server/admin/src",
     "server/node/src",

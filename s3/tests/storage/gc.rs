@@ -1,0 +1,228 @@
+//! The collector, the sweep and lifecycle rules.
+
+use super::*;
+use futures_util::StreamExt as _;
+use rondel_core::testing::RowKind;
+use rondel_s3::{Expiry, LifecycleRule, Versioning};
+
+#[test]
+fn replaced_data_stays_readable_for_a_while() {
+    simulate(1, 3, &config(None), async |cluster, clients| {
+        let client = &clients[0];
+        client.put("key", &data(0, 4 * CHUNK)).await.unwrap();
+        let old = client.store.version(&client.bucket, "key", None).await.unwrap();
+        client.put("key", &data(1, 2 * CHUNK)).await.unwrap();
+        cluster.control().sleep(KEEP_REPLACED / 2).await;
+        assert_eq!(client.read("key", &old, 0..10).await.unwrap(), data(0, 4 * CHUNK)[..10]);
+        cluster.control().sleep(COLLECTED).await;
+        assert!(matches!(client.read("key", &old, 0..10).await, Err(Error::Replaced)));
+        assert_eq!((client.chunks().await, client.store.status().missing_chunks), (2, 0));
+
+        client.delete("key").await.unwrap();
+        clients[1].store.expedite(client.bucket.id);
+        cluster.control().sleep(KEEP_REPLACED / 2).await;
+        assert_eq!(client.chunks().await, 0);
+        cluster.control().sleep(COLLECTED).await;
+        let usage = client.store.usage(&[client.bucket.id]).await.unwrap()[0];
+        assert_eq!((usage.items, usage.bytes), (0, 0));
+    });
+}
+
+#[test]
+fn only_unused_parts_are_collected() {
+    let survives = |mutant| {
+        simulate(2, 3, &config(mutant), async |cluster, clients| {
+            let (client, upload) = (&clients[0], clients[0].begin("key").await.unwrap());
+            let mut parts = Vec::new();
+            client.put_part("key", upload, 1, &data(0, 100)).await.unwrap();
+            for number in 1..=21 {
+                parts.push(client.put_part("key", upload, number, &data(1, 100)).await.unwrap());
+            }
+            client.store.sweep(true).await.unwrap();
+            let is_complete = client.complete("key", upload, &parts[..20]).await.is_ok();
+            cluster.control().sleep(COLLECTED).await;
+            // 20 parts, and a manifest of one or two chunks.
+            is_complete
+                && client.get("key").await.is_ok_and(|bytes| bytes == data(1, 100).repeat(20))
+                && (21..=22).contains(&client.chunks().await)
+        })
+    };
+    assert!(survives(None));
+    assert!(!survives(Some(Mutant::TrustGarbageEntry)));
+    assert!(!survives(Some(Mutant::SweepOpenUploads)));
+}
+
+#[test]
+fn versions_that_share_data_keep_it_until_the_last_is_deleted() {
+    simulate(3, 3, &config(None), async |cluster, mut clients| {
+        let client = &mut clients[0];
+        client.configure(|bucket| bucket.versioning = Versioning::Enabled).await;
+        let Client { store, bucket } = &*client;
+        let first = client.put("key", &data(0, 1_000)).await.unwrap();
+        let second = store
+            .copy_in_place(bucket, "key", &first, Attributes::default(), WriteOptions::default())
+            .await
+            .unwrap();
+        store.delete(bucket, "key", Some(first.id()), Conditions::default()).await.unwrap();
+        cluster.control().sleep(COLLECTED).await;
+        assert_eq!(client.get("key").await.unwrap(), data(0, 1_000));
+        store.delete(bucket, "key", Some(second.id()), Conditions::default()).await.unwrap();
+        cluster.control().sleep(COLLECTED).await;
+        assert_eq!(client.chunks().await, 0);
+    });
+}
+
+#[test]
+fn a_put_that_sleeps_for_a_day_cannot_commit() {
+    simulate(4, 3, &config(None), async |cluster, clients| {
+        let Client { store, bucket } = &clients[0];
+        let staged = store
+            .stage(bucket, "key", 1_000, &mut body(&data(0, 1_000)), WriteOptions::default())
+            .await
+            .unwrap();
+        cluster.control().sleep(COLLECTED).await;
+        assert_eq!(clients[0].chunks().await, 2);
+        advance_clocks(cluster, DAY);
+        cluster.control().sleep(COLLECTED).await;
+        assert_eq!(clients[0].chunks().await, 0);
+        assert!(matches!(store.commit(staged, Attributes::default()).await, Err(Error::Unavailable(_))));
+        assert!(matches!(clients[0].get("key").await, Err(Error::NoSuchKey)));
+    });
+}
+
+#[test]
+fn the_sweep_finds_late_chunks_but_stops_at_too_many() {
+    simulate(5, 3, &config(None), async |cluster, clients| {
+        let Client { store, bucket } = &clients[0];
+        for (chunks, is_stopped) in [(3, false), (300, true)] {
+            let (upload, bytes) = (clients[0].begin("key").await.unwrap(), data(0, chunks * CHUNK));
+            let (release, released) = tokio::sync::oneshot::channel();
+            let mut late = stream::once(released).flat_map(|_| body(&bytes));
+            let abort = async {
+                cluster.control().sleep(Duration::from_secs(1)).await;
+                store.abort_upload(bucket, "key", upload).await.unwrap();
+                cluster.control().sleep(COLLECTED).await;
+                release.send(()).unwrap();
+            };
+            let (staged, ()) = tokio::join!(biased; store.stage_part(bucket, "key", (upload, 1), bytes.len() as u64, &mut late), abort);
+            drop(staged.unwrap());
+            let report = store.sweep(false).await.unwrap();
+            assert_eq!((report.stray_chunks, report.is_stopped), (chunks as u64, is_stopped));
+            assert_eq!(store.status().last_sweep, Some(report));
+            assert_eq!(
+                store.sweep(true).await.unwrap().deleted_chunks,
+                if is_stopped { chunks as u64 } else { 0 }
+            );
+            assert_eq!(clients[0].chunks().await, 0);
+        }
+    });
+}
+
+#[test]
+fn a_key_that_is_overwritten_all_the_time_keeps_little_garbage() {
+    simulate(6, 3, &Config { keep_replaced: DAY, ..config(None) }, async |cluster, clients| {
+        for round in 0..130 {
+            clients[0].put("key", &data(round, 300)).await.unwrap();
+        }
+        cluster.control().sleep(Duration::from_secs(10)).await;
+        assert_eq!(clients[0].chunks().await, 101);
+    });
+}
+
+#[test]
+fn full_disks_accept_deletes_and_collect_at_once() {
+    let sim = Sim::new(7);
+    let cluster = TestCluster::with_config(&sim, Shape::of(3), rondel_s3::add_services, |_, config| {
+        config.store.disk_reserve_bytes = 1 << 30;
+    });
+    sim.run_until(async {
+        cluster.form().await;
+        let store = Store::start(&cluster.node(0).await, Config { keep_replaced: DAY, ..config(None) });
+        store.enable().await.unwrap();
+        let client =
+            Client { bucket: store.create_bucket("photos", owner(), BTreeMap::new()).await.unwrap(), store };
+        client.put("key", &data(0, 2_000)).await.unwrap();
+        (0..3).for_each(|node| sim.disk(node).set_capacity(1 << 30));
+        sim.sleep(Duration::from_secs(5)).await;
+        for len in [1, 2_000] {
+            assert!(matches!(client.put("more", &data(0, len)).await, Err(Error::DiskFull)));
+        }
+        client.delete("key").await.unwrap();
+        sim.sleep(Duration::from_secs(10)).await;
+        assert_eq!(client.chunks().await, 0);
+        client.store.delete_bucket(&client.bucket).await.unwrap();
+    });
+}
+
+#[test]
+fn a_chunk_that_every_replica_has_lost_is_reported() {
+    simulate(8, 3, &config(None), async |cluster, clients| {
+        let client = &clients[0];
+        client.put("key", &data(0, 1_000)).await.unwrap();
+        cluster.settle().await.unwrap();
+        for node in 0..3 {
+            let rows = cluster.rows(node).await.unwrap();
+            let chunks = rows
+                .iter()
+                .filter(|row| row.service == "s3-chunks" && matches!(row.kind, RowKind::Item { .. }));
+            let lost = chunks.min_by_key(|row| row.position).unwrap();
+            cluster.node(node).await.forget_row(lost).unwrap();
+        }
+        cluster.control().sleep(Duration::from_secs(1)).await;
+        assert!(matches!(client.get("key").await, Err(Error::MissingData(_))));
+        let defects = client.store.check(&client.bucket, "").await.unwrap().defects;
+        assert_eq!(defects.iter().map(|defect| defect.key.as_str()).collect::<Vec<_>>(), ["key"]);
+        assert!(client.store.status().missing_chunks > 0);
+    });
+}
+
+#[test]
+fn lifecycle_rules_expire_what_they_select() {
+    simulate(9, 3, &config(None), async |cluster, mut clients| {
+        let client = &mut clients[0];
+        let logs = LifecycleRule {
+            prefix: "logs/".into(),
+            expiry: Some(Expiry::Days(2)),
+            noncurrent_days: Some(1),
+            abort_days: Some(2),
+            ..LifecycleRule::default()
+        };
+        let tags = vec![("keep".to_owned(), "no".to_owned())];
+        let tagged = LifecycleRule {
+            tags: tags.clone(),
+            noncurrent_days: Some(1),
+            noncurrent_kept: 1,
+            ..LifecycleRule::default()
+        };
+        client
+            .configure(|bucket| {
+                (bucket.versioning, bucket.lifecycle) =
+                    (Versioning::Enabled, vec![logs.clone(), tagged.clone()])
+            })
+            .await;
+        let Client { store, bucket } = &*client;
+        for key in ["logs/a", "other", "other", "other", "tagged", "tagged", "tagged"] {
+            client.put(key, b"").await.unwrap();
+            store
+                .annotate(bucket, key, None, Some(tags.clone()).filter(|_| key == "tagged"), None)
+                .await
+                .unwrap();
+        }
+        for key in ["logs/b", "other"] {
+            client.begin(key).await.unwrap();
+        }
+        let after = async |days| {
+            advance_clocks(cluster, DAY * days);
+            store.apply_lifecycle().await.unwrap();
+            let mut counts = Vec::new();
+            for key in ["logs/a", "other", "tagged"] {
+                counts.push(store.versions(bucket, key).await.unwrap().len());
+            }
+            (counts, store.list_uploads(bucket, &everything(), None).await.unwrap().items.len())
+        };
+        assert_eq!(after(1).await, (vec![1, 3, 3], 2));
+        assert_eq!(after(2).await, (vec![2, 3, 2], 1));
+        assert!(matches!(client.get("logs/a").await, Err(Error::NoSuchKey)));
+        assert_eq!(after(3).await, (vec![0, 3, 2], 1));
+    });
+}
