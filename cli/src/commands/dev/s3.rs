@@ -12,6 +12,7 @@ use crate::{
 use anyhow::Context as _;
 use rondel_admin::api::{
     access_keys::{AccessKeys, AddKey, NewKey},
+    bucket_types::BucketTypes,
     security::{ChangeRole, Grant, RoleAction, Roles},
 };
 use rondel_node::{config::KEYS, files::write_private};
@@ -23,7 +24,7 @@ pub(super) const VARIABLES_FILE: &str = "s3.env";
 /// The user who owns the key, and may create buckets.
 const USER: &str = "dev";
 const REGION_KEY: &str = "s3.region";
-/// How long the nodes may take to learn of the key.
+/// How long the nodes may take to reach each other, and to learn of the key.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,7 +38,7 @@ pub(super) async fn prepare(
     let cluster = supervisor.cluster();
     let Some(address) = cluster.nodes.first().and_then(|node| node.s3.as_ref()) else { return Ok(None) };
     let hosts = AdminHosts::of_local(dir);
-    change::<Value>(&hosts, "/v1/s3/enable", &json!({})).await?;
+    enable(&hosts).await?;
     let key = match cluster.s3_key.clone() {
         Some(key) if has_key(&hosts, &key).await? => key,
         _ => create_key(&hosts).await?,
@@ -55,6 +56,20 @@ pub(super) async fn prepare(
     write_private(&file, variables.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
     supervisor.publish_s3_key(key);
     Ok(Some(variables))
+}
+
+/// Enables S3. That is refused until all members have connected to each other, which may be after they are ready.
+async fn enable(hosts: &AdminHosts) -> anyhow::Result<()> {
+    let deadline = rt::now() + SPREAD_TIMEOUT;
+    while let Err(error) = change::<Value>(hosts, "/v1/s3/enable", &json!({})).await {
+        let types: BucketTypes = get(hosts, "/v1/bucket-types").await?;
+        let is_permanent = types.bucket_types.iter().any(|kind| kind.name == "s3");
+        if is_permanent || rt::now() >= deadline {
+            return Err(error);
+        }
+        rt::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn has_key(hosts: &AdminHosts, key: &S3Key) -> anyhow::Result<bool> {
