@@ -39,6 +39,7 @@ pub(crate) struct Add {
 #[derive(Args, Debug)]
 pub(crate) struct Delete {
     /// The key's id, as `rondel security keys` lists it
+    #[arg(allow_hyphen_values = true)]
     id: String,
     #[command(flatten)]
     hosts: AdminHosts,

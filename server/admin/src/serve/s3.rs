@@ -34,12 +34,11 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// The permissions that allow something in S3 buckets.
-const S3_PERMISSIONS: [Permission; 7] = [
+const S3_PERMISSIONS: [Permission; 6] = [
     Permission::Get,
     Permission::Put,
     Permission::Delete,
     Permission::ListKeys,
-    Permission::ListBuckets,
     Permission::GetBucket,
     Permission::SetBucket,
 ];

@@ -341,7 +341,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Path,
         default: "",
         about: "The audit log file: one JSON line for each authentication, refusal and change while security is \
-            enabled. Defaults to the node's log.",
+            enabled, and always for those of S3. Defaults to the node's log.",
     },
     Key {
         name: "mapreduce.enabled",

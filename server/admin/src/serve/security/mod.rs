@@ -55,10 +55,11 @@ impl Node {
         access.ok_or_else(|| bad("this node has no users", "ask another"))
     }
 
-    /// Adds a successful change to the audit log, with what it was made to. The route's own entry has only its path.
+    /// Adds a successful change of S3 or its keys to the audit log, with its target. It does so while security is off
+    /// too, because S3 always checks permissions.
     pub(super) fn audit(&self, who: &Who, what: &str, on: String, more: Value) {
         if let Some(guard) = self.authorizer.guard() {
-            guard.note(&Event { who, what, on: Some(on), result: "ok", more: Some(more) });
+            guard.note_change(&Event { who, what, on: Some(on), result: "ok", more: Some(more) }, true);
         }
     }
 
