@@ -7,6 +7,7 @@
 
 mod alerts;
 mod backup;
+mod backup_s3;
 mod bad_start;
 mod cluster;
 mod command_line;
@@ -33,6 +34,7 @@ mod manual;
 mod map_reduce;
 mod members;
 mod metrics;
+mod object_storage_commands;
 mod operator_commands;
 mod python_client;
 mod quotas;
@@ -43,6 +45,8 @@ mod repair;
 mod revocation;
 mod riak_clients;
 mod rust_client;
+mod s3;
+mod s3_client;
 mod search;
 mod security;
 mod steering;

@@ -82,6 +82,23 @@ fn the_examples_for_security_are_true() {
     are_true(page, folder.path(), &preamble(node.http(), Path::new("false")), &environment);
 }
 
+/// It needs a cluster with S3, and the AWS CLI, which gets its endpoint from the page's first command.
+#[test]
+fn the_examples_for_s3_are_true() {
+    if Command::new("aws").arg("--version").output().is_err() {
+        return skipped("RONDEL_TEST_AWS", "the AWS CLI can't be run");
+    }
+    let cluster = Dev::with_s3(3, &[]);
+    let folder = tempfile::tempdir().unwrap();
+    symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
+    // The CLI must not fall back to Amazon, or to the profile of the user who runs the test.
+    let preamble = "unset AWS_PROFILE AWS_SESSION_TOKEN AWS_ENDPOINT_URL AWS_ENDPOINT_URL_S3
+        aws() { command aws --endpoint-url \"${AWS_ENDPOINT_URL:?}\" \"$@\"; }\n";
+    let environment =
+        [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_CONFIG_FILE", "/dev/null"), ("NO_PROXY", "127.0.0.1")];
+    are_true(include_str!("../../../docs/s3.md"), folder.path(), preamble, &environment);
+}
+
 /// What one cluster had comes back in another, which is empty.
 #[test]
 fn the_examples_for_backups_are_true() {

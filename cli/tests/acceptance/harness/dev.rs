@@ -51,13 +51,27 @@ impl Dev {
     /// The same, with more in the environment of all processes.
     #[track_caller]
     pub(crate) fn in_environment(nodes: u16, settings: &[&str], environment: Vec<(String, String)>) -> Self {
+        Self::with_flags(nodes, &[], settings, environment)
+    }
+
+    /// A new cluster that serves S3, and whose nodes have these keys set.
+    #[track_caller]
+    pub(crate) fn with_s3(nodes: u16, settings: &[&str]) -> Self {
+        Self::with_flags(nodes, &["--s3"], settings, Vec::new())
+    }
+
+    /// A new cluster. `flags` are given only to the first `rondel dev`, and `settings` after restarts too.
+    #[track_caller]
+    fn with_flags(nodes: u16, flags: &[&str], settings: &[&str], environment: Vec<(String, String)>) -> Self {
         let extra = settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]).collect();
         let mut dev = Self::of_names(nodes);
         (dev.extra, dev.environment) = (extra, environment);
         // A program outside of the tests may take a port between the check and the start.
         eventually("a cluster on free ports", || {
             let base = free_ports(PORTS_PER_NODE * (nodes + ADDED_NODES_MAX));
-            match dev.launch(&["--nodes", &nodes.to_string(), "--base-port", &base.to_string()]) {
+            match dev
+                .launch(&[&["--nodes", &nodes.to_string(), "--base-port", &base.to_string()], flags].concat())
+            {
                 None => Some(()),
                 Some(ended) => {
                     assert!(ended.err.contains("ports are in use"), "{ended:?}");
@@ -254,9 +268,15 @@ impl Dev {
         node.unwrap().clone()
     }
 
-    /// `host:port` of a node's `pb` or `admin` listener.
+    /// `host:port` of a node's `pb`, `http`, `s3` or `admin` listener.
     pub(crate) fn address(&self, name: &str, listener: &str) -> String {
         self.node(name)[listener].as_str().unwrap().to_owned()
+    }
+
+    /// The id and the secret of the access key in `cluster.json`.
+    pub(crate) fn s3_key(&self) -> (String, String) {
+        let cluster = json(&fs::read_to_string(self.dir().join("cluster.json")).unwrap());
+        ["s3_access_key", "s3_secret_key"].map(|field| cluster[field].as_str().unwrap().to_owned()).into()
     }
 
     /// `host:port` of all admin listeners.
