@@ -211,6 +211,10 @@ fn refuses_what_a_signature_does_not_cover(client: &S3, address: &str, key_id: S
         403,
         "RequestTimeTooSkewed",
     );
+    let mut s3cmd = Http::connect(address);
+    s3cmd.send(client.head("GET", "/docs", &[], 0).replace("us-east-1", "US").as_bytes());
+    let redirected = fails(s3cmd.answer(false), 400, "AuthorizationHeaderMalformed");
+    assert_eq!(elements(&redirected, "Region"), ["us-east-1"]);
     let put = |lifetime_s, headers: &[&str]| {
         Http::connect(address).ask("PUT", &client.presign("PUT", "/docs/url", lifetime_s), headers, b"text")
     };

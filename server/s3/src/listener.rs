@@ -36,6 +36,7 @@ use s3s::{
     Body, S3Error, S3Result,
     config::{S3Config, StaticConfigProvider},
     dto::CORSRule,
+    region::Region,
     s3_error,
     service::{S3Service, S3ServiceBuilder},
 };
@@ -65,6 +66,8 @@ pub(crate) struct Service {
     store: Store,
     s3: S3Service,
     domain: Domain,
+    /// `None` if the configured region can't be named in a signature.
+    region: Option<Region>,
     signature_2: bool,
     cors_rules: DocumentCache<Vec<CORSRule>>,
     pools: Arc<BufferPools>,
@@ -76,6 +79,7 @@ impl Service {
     pub(crate) fn new(node: &Node<'_>, store: Store, config: Config) -> Self {
         let (env, gateway) = (node.cluster.env().clone(), Gateway::new(node));
         let (gate, domain) = (Gate::new(gateway.clone()), Domain::new(config.domain.as_deref()));
+        let region = Region::new(config.region.as_str().into()).ok();
         let mut limits = S3Config::default();
         limits.xml_max_body_size = body::DOCUMENT_BYTES_MAX;
         limits.post_object_max_file_size = body::FORM_FILE_BYTES_MAX as u64;
@@ -96,6 +100,7 @@ impl Service {
             store,
             s3: s3.build(),
             domain,
+            region,
             signature_2: config.signature_2,
             cors_rules: DocumentCache::new("cors"),
             pools: Arc::default(),
@@ -132,7 +137,11 @@ impl Service {
             self.gate.audit_failed_login(&state.guest, None);
             self.env.sleep_until(started + FAILED_LOGIN_DELAY).await;
         }
-        add_request_id(&mut response, self.next_request_id.fetch_add(1, Ordering::Relaxed));
+        add_details(
+            &mut response,
+            self.next_request_id.fetch_add(1, Ordering::Relaxed),
+            self.region.as_ref(),
+        );
         if skips_continue || state.has_unread_body() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -212,15 +221,17 @@ fn is_failed_login(response: &Response<Body>) -> bool {
     xml.is_some_and(|xml| str::from_utf8(&xml).is_ok_and(|xml| codes.iter().any(|code| xml.contains(code))))
 }
 
-/// Adds the request's id to the headers, and to the document of an error.
-fn add_request_id(response: &mut Response<Body>, id: u64) {
+/// Adds the request's id to the headers. Adds it to the document of an error too, and to a 400 also the node's region.
+fn add_details(response: &mut Response<Body>, id: u64, region: Option<&Region>) {
     let id = format!("{id:016X}");
     if response.status().as_u16() >= 400
         && let Some(xml) = response.body().bytes()
         && let Some(start) = xml.strip_suffix(b"</Error>")
     {
-        *response.body_mut() =
-            [start, b"<RequestId>", id.as_bytes(), b"</RequestId></Error>"].concat().into();
+        let region = region.filter(|_| response.status() == StatusCode::BAD_REQUEST);
+        let region = region.map(|region| format!("<Region>{}</Region>", region.as_str())).unwrap_or_default();
+        let end = format!("{region}<RequestId>{id}</RequestId></Error>");
+        *response.body_mut() = [start, end.as_bytes()].concat().into();
     }
     if let Ok(id) = HeaderValue::try_from(id) {
         response.headers_mut().insert(s3s::header::X_AMZ_REQUEST_ID, id);

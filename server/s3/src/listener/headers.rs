@@ -5,7 +5,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use percent_encoding::percent_decode_str;
-use s3s::{S3Result, s3_error};
+use s3s::{S3Result, region::Region, s3_error};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// S3's limit for the lifetime of a presigned URL.
@@ -98,6 +98,7 @@ pub(super) fn check(request: &mut Parts, allows_signature_2: bool, now: Duration
                 || s3_error!(AuthorizationHeaderMalformed, "the Authorization header is malformed");
             let is_regular = value.starts_with("AWS4-HMAC-SHA256 ") && value.matches(',').count() == 2;
             check_signed(headers, signed.filter(|_| is_regular).ok_or_else(malformed)?)?;
+            check_region(value)?;
         }
         (Some(_), false, false) => check_v2_header(headers, allows_signature_2, now)?,
         (None, true, false) => {
@@ -123,6 +124,18 @@ fn check_signed(headers: &HeaderMap, signed: &str) -> S3Result<()> {
     match names.find(|name| !signed.split(';').any(|signed| signed == *name)) {
         Some(name) => Err(s3_error!(AccessDenied, "the header {name} is not signed")),
         None => Ok(()),
+    }
+}
+
+/// Refuses a region that `s3s` can't represent, such as s3cmd's default `US`. After this error, s3cmd signs again with
+/// the region in the response.
+fn check_region(authorization: &str) -> S3Result<()> {
+    match authorization.split('/').nth(2) {
+        Some(region) if !region.is_empty() && Region::new(region.into()).is_err() => Err(s3_error!(
+            AuthorizationHeaderMalformed,
+            "the region {region:?} is wrong: a region has lower-case letters, digits and hyphens"
+        )),
+        _ => Ok(()),
     }
 }
 
