@@ -68,7 +68,7 @@ pub(super) async fn buckets(
 ) -> Result<Option<S3Files>, CreateError> {
     let writer = S3Writer::new(directory, base.bytes)?;
     let mut download = Download { writer, on_event, versions: 0, listener: 0, failures: 0 };
-    let mut page: Vec<BucketRecord> = match download.get(cluster, "buckets").await {
+    let page: Vec<BucketRecord> = match download.get(cluster, "buckets").await {
         // S3 can't be enabled while any member runs a release without it.
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
         page => page?,
@@ -77,14 +77,9 @@ pub(super) async fn buckets(
         return Ok(None);
     }
     (download.on_event)(CreateEvent::DownloadStarted);
-    while let Some(last) = page.last() {
-        let next = format!("buckets?after={}", query_value(&last.name));
-        for bucket in page {
-            download.bucket(cluster, base, bucket).await?;
-        }
-        page = download.get(cluster, &next).await?;
-    }
+    let downloaded = download.all_buckets(cluster, base, page).await;
     (download.on_event)(CreateEvent::DownloadEnded);
+    downloaded?;
     Ok(Some(download.writer.finish()?))
 }
 
@@ -122,6 +117,23 @@ enum StreamError {
 }
 
 impl Download<'_> {
+    /// Downloads the buckets of the first page, and those of all later pages.
+    async fn all_buckets(
+        &mut self,
+        cluster: &Cluster<'_>,
+        base: &S3Base,
+        mut page: Vec<BucketRecord>,
+    ) -> Result<(), CreateError> {
+        while let Some(last) = page.last() {
+            let next = format!("buckets?after={}", query_value(&last.name));
+            for bucket in page {
+                self.bucket(cluster, base, bucket).await?;
+            }
+            page = self.get(cluster, &next).await?;
+        }
+        Ok(())
+    }
+
     async fn bucket(
         &mut self,
         cluster: &Cluster<'_>,

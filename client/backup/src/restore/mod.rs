@@ -280,10 +280,12 @@ impl RestoreOptions {
 
     /// Describes what is selected; `None` if everything is.
     fn selection(&self) -> Option<String> {
+        let names_s3 =
+            self.bucket_type.is_none() && self.bucket.as_ref().is_some_and(|name| name.starts_with(b"s3/"));
         let parts = [
             ("key", self.key.as_deref()),
             ("bucket", self.bucket.as_deref()),
-            ("bucket type", self.selected_type()),
+            ("bucket type", self.selected_type().filter(|_| !names_s3)),
         ];
         let named = parts.into_iter().filter_map(|(what, name)| {
             Some(format!("{what} `{}`", String::from_utf8_lossy(name?).escape_debug()))
