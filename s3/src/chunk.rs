@@ -21,6 +21,8 @@ const PARTS: &[u8] = b"p";
 const UPLOAD_PREFIX_BYTES: usize = 8 + 16;
 /// The chunk index under which a piece's [`Part`] is stored.
 pub(crate) const PART_INDEX: u32 = u32::MAX;
+/// No further attempt to write a chunk begins after this long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -148,16 +150,19 @@ impl Store {
     /// Writes a chunk durably to a quorum, and retries while replicas are overloaded or unreachable.
     pub(crate) async fn write_chunk(&self, at: ChunkKey, chunk: Chunk) -> Result<(), Error> {
         let (env, frees_room) = (self.env(), chunk.key.is_empty());
-        let options = Options { retry_elsewhere: true, frees_room, ..self.chunk_options()? };
-        let (until, mut pause) = (env.now() + REQUEST_TIMEOUT, RETRY_PAUSE_MIN);
+        let mut options = Options { frees_room, ..self.chunk_options()? };
+        let (until, mut pause) = (env.now() + WRITE_TIMEOUT, RETRY_PAUSE_MIN);
         loop {
             let write = self.0.chunks.update(at.encode(), WriteChunk { chunk: chunk.clone() });
             match write.options(options.clone()).await {
                 Ok(()) | Err(RequestError::Repeated) => return Ok(()),
                 Err(error) if is_disk_full(&error) => return Err(Error::DiskFull),
                 Err(error) if env.now() >= until => return Err(error.into()),
-                Err(_) => env.sleep(pause).await,
+                // This option skips a hung coordinator. It also gives up on one after a second, which a chunk can need on
+                // a slow network, so only every other attempt has it.
+                Err(error) => options.retry_elsewhere = !options.retry_elsewhere && !error.nothing_was_done(),
             }
+            env.sleep(pause).await;
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
     }

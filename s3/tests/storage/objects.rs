@@ -2,6 +2,7 @@
 
 use super::*;
 use futures_util::{StreamExt as _, future::join_all};
+use rondel_core::testing::Link;
 use rondel_s3::Versioning;
 
 #[test]
@@ -172,6 +173,17 @@ fn a_restore_keeps_ids_times_and_parts() {
             join_all(versions.iter().map(|version| copy.store.record(&copy.bucket, "key", version))).await;
         assert_eq!(restored.into_iter().map(Result::unwrap).collect::<Vec<_>>(), records);
         assert_eq!(copy.get_version("key", Some(versions[1].id())).await.unwrap(), data(1, 2_000));
+    });
+}
+
+#[test]
+fn chunks_that_take_seconds_to_cross_the_network_are_written() {
+    simulate(8, 5, &Config::default(), async |cluster, clients| {
+        let link = Link { bandwidth: Some(1 << 20), ..Link::perfect() };
+        cluster.control().net().set_links(link);
+        let bytes = data(0, 6 << 20);
+        clients[0].put("key", &bytes).await.unwrap();
+        assert!(clients[1].get("key").await.unwrap() == bytes);
     });
 }
 
