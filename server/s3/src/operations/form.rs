@@ -19,6 +19,8 @@ use s3s::{
 
 /// The limit for all that precedes the file's data. S3 allows 20 KB.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The size of the frames that are passed on. s3s refuses one of 64 KiB while it looks for a boundary.
+const FRAME_BYTES: usize = 16 << 10;
 /// The limit for a boundary [RFC 2046 §5.1.1].
 const BOUNDARY_BYTES_MAX: usize = 70;
 /// The limit for the name of a file, as in common file systems.
@@ -58,12 +60,13 @@ pub(crate) async fn prepare_form(request: Request<Body>) -> S3Result<Request<Bod
                 "the form is malformed, or has no field named file in its first {HEAD_BYTES_MAX} bytes"
             )
         })?;
-    form.check()?;
-    let head = [Bytes::from(form.encode(&boundary)), Bytes::from(start).slice(file_at..)];
+    form.check(parts.uri.path().trim_matches('/'))?;
+    let mut head = vec![Ok(Bytes::from(form.encode(&boundary)))];
+    head.extend(start[file_at..].chunks(FRAME_BYTES).map(|frame| Ok(Bytes::copy_from_slice(frame))));
     let kind = format!("multipart/form-data; boundary=\"{boundary}\"").try_into();
     parts.headers.insert(CONTENT_TYPE, kind.map_err(s3s::S3Error::internal_error)?);
     parts.extensions.insert(form);
-    let frames = stream::iter(head.map(Ok)).chain(body).map_ok(Frame::data);
+    let frames = stream::iter(head).chain(body).map_ok(Frame::data);
     Ok(Request::from_parts(parts, Body::http_body_unsync(StreamBody::new(frames))))
 }
 
@@ -126,7 +129,8 @@ impl Form {
     }
 
     /// Refuses a form that can't succeed, with S3's status and before its file is read. s3s checks the policy again.
-    fn check(&self) -> S3Result<()> {
+    /// `bucket` is empty if the host names it.
+    fn check(&self, bucket: &str) -> S3Result<()> {
         let is_signed = self.field("signature").or(self.field("x-amz-signature")).is_some();
         if !is_signed && self.field("awsaccesskeyid").or(self.field("x-amz-credential")).is_some() {
             return Err(s3_error!(InvalidArgument, "the form has an access key but no signature"));
@@ -137,18 +141,19 @@ impl Form {
         let Some(policy) = self.field("policy") else { return Ok(()) };
         let policy =
             PostPolicy::from_base64(policy).map_err(|error| s3_error!(InvalidPolicyDocument, "{error}"))?;
+        let actual = |name: &str| if name == "bucket" { Some(bucket) } else { self.field(name) };
         let mut names_bucket = false;
         for condition in &policy.conditions {
             let (name, holds) = match condition {
-                PostPolicyCondition::Eq { field, value } => (field, self.field(field) == Some(value)),
+                PostPolicyCondition::Eq { field, value } => (field, actual(field) == Some(value)),
                 PostPolicyCondition::StartsWith { field, prefix } => {
-                    (field, self.field(field).unwrap_or_default().starts_with(prefix))
+                    (field, actual(field).unwrap_or_default().starts_with(prefix))
                 }
                 PostPolicyCondition::ContentLengthRange { .. } => continue,
             };
-            if name == "bucket" {
-                names_bucket = true;
-            } else if !holds {
+            names_bucket |= name == "bucket";
+            let is_known = name != "bucket" || !bucket.is_empty();
+            if is_known && !holds {
                 return Err(s3_error!(
                     AccessDenied,
                     "the field {name:?} does not meet the policy's condition"
