@@ -188,6 +188,7 @@ impl Service {
     async fn call(&self, state: &Arc<RequestState>, request: Request<Incoming>) -> S3Result<Response<Body>> {
         let (mut parts, body) = request.into_parts();
         let encoding = headers::check(&mut parts, self.signature_2, self.env.unix_time())?;
+        self.domain.restore_signed_slash(&mut parts);
         parts.extensions.insert(Arc::clone(state));
         let body = match body.is_end_stream() {
             true => Body::empty(),

@@ -1,6 +1,6 @@
 //! Virtual-hosted-style addressing, in which the host `BUCKET.domain` names the bucket.
 
-use http::{Request, header};
+use http::{Request, header, request::Parts};
 use percent_encoding::percent_decode_str;
 use s3s::{
     S3Result,
@@ -25,6 +25,23 @@ impl Domain {
             path.split('/').nth(1).map(str::to_owned)
         };
         host.and_then(|host| self.bucket_in(host)).or_else(in_path).filter(|name| check_bucket_name(name))
+    }
+
+    /// Appends a slash to the path of a bucket if botocore has signed it with version 2. It sends `/bucket`, but signs
+    /// `/bucket/`. Both name the same resource.
+    pub(super) fn restore_signed_slash(&self, request: &mut Parts) {
+        let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let path = request.uri.path();
+        if text(header::AUTHORIZATION).starts_with("AWS ")
+            && text(header::USER_AGENT).contains("Botocore")
+            && self.bucket_in(text(header::HOST)).is_none()
+            && path.strip_prefix('/').is_some_and(check_bucket_name)
+        {
+            let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            if let Ok(uri) = format!("{path}/{query}").parse() {
+                request.uri = uri;
+            }
+        }
     }
 
     fn bucket_in(&self, host: &str) -> Option<String> {
