@@ -39,6 +39,14 @@ fn objects_are_read_back_and_one_conditional_put_wins_while_a_node_is_down() {
     assert_eq!(elements(&listing, "Key"), ["empty", "parts"]);
     assert!(elements(&listing, "Prefix").contains(&"a/".to_owned()));
 
+    let deletion = b"<Delete><Object><Key>empty</Key></Object></Delete>";
+    for digest in [("content-md5", "1B2M2Y8AsgTpgAmY7PhCfg=="), ("x-amz-checksum-crc32", "AAAAAA==")] {
+        fails(one.send("POST", "/docs?delete", &[digest], deletion), 400, "BadDigest");
+    }
+    ok(two.get("/docs/empty"));
+    ok(one.send("POST", "/docs?delete", &[("content-md5", "GLVjMfi9jy48uG0WRfDaYQ==")], deletion));
+    fails(two.get("/docs/empty"), 404, "NoSuchKey");
+
     let statuses: Vec<u16> = std::thread::scope(|scope| {
         let clients = [&one, &two].into_iter().cycle().zip(0..8);
         let put =

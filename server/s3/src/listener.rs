@@ -194,7 +194,14 @@ impl Service {
             true => Body::empty(),
             false => {
                 let (state, pools) = (Arc::clone(state), Arc::clone(&self.pools));
-                Body::http_body_unsync(RequestBody::new(body, encoding, state, pools, self.env.clone()))
+                Body::http_body_unsync(RequestBody::new(
+                    body,
+                    &parts,
+                    encoding,
+                    state,
+                    pools,
+                    self.env.clone(),
+                ))
             }
         };
         let request = operations::prepare_form(Request::from_parts(parts, body)).await?;

@@ -10,6 +10,7 @@ mod checksum;
 mod conditions;
 mod copy;
 mod delete;
+mod document;
 mod dto;
 mod form;
 mod get;
@@ -24,6 +25,7 @@ mod settings;
 mod tags;
 
 pub(crate) use amend::amend_response;
+pub(crate) use document::DocumentDigests;
 pub(crate) use form::prepare_form;
 
 use crate::gate::Gate;

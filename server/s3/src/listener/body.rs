@@ -4,8 +4,10 @@
 //! budget, because a request that holds a buffer goes on to wait for that budget.
 
 use super::{chunked::Reframer, headers::Encoding, state::RequestState};
+use crate::operations::DocumentDigests;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use http::request::Parts;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use metrics::Counter;
 use rondel_core::env::Env;
@@ -113,6 +115,7 @@ pub(super) struct RequestBody {
     declared_bytes: Option<usize>,
     is_form: bool,
     reframer: Option<Reframer>,
+    digests: DocumentDigests,
     /// Bytes that were received, and that `s3s` has not read yet.
     ready: VecDeque<Bytes>,
     state: Arc<RequestState>,
@@ -127,6 +130,7 @@ pub(super) struct RequestBody {
 impl RequestBody {
     pub(super) fn new(
         incoming: Incoming,
+        request: &Parts,
         encoding: Encoding,
         state: Arc<RequestState>,
         pools: Arc<BufferPools>,
@@ -139,6 +143,11 @@ impl RequestBody {
             reframer: match encoding {
                 Encoding::Chunked { is_signed } => Some(Reframer::new(is_signed)),
                 Encoding::Plain | Encoding::Form => None,
+            },
+            digests: if encoding == Encoding::Plain {
+                DocumentDigests::of(request)
+            } else {
+                DocumentDigests::default()
             },
             ready: VecDeque::new(),
             state,
@@ -170,6 +179,9 @@ impl RequestBody {
                 }
                 Poll::Ready(None) => {
                     self.state.finish_body();
+                    if !self.is_upload() {
+                        std::mem::take(&mut self.digests).verify()?;
+                    }
                     return Poll::Ready(
                         self.reframer.as_ref().map_or(Ok(()), Reframer::finish).map(|()| None),
                     );
@@ -193,6 +205,9 @@ impl RequestBody {
         if self.incoming.is_end_stream() {
             self.state.finish_body();
         }
+        if !self.is_upload() {
+            self.digests.update(&data);
+        }
         match &mut self.reframer {
             Some(reframer) => reframer.push(data, &mut self.ready)?,
             None => self.ready.push_back(data),
@@ -200,10 +215,15 @@ impl RequestBody {
         Ok(())
     }
 
+    /// Whether the body is object data, which its operation streams and verifies.
+    fn is_upload(&self) -> bool {
+        self.state.admitted().is_some_and(|admitted| admitted.is_upload)
+    }
+
     /// Returns the memory in which `s3s` will buffer the body.
     fn buffered_bytes(&self) -> S3Result<usize> {
         let chunk = self.reframer.as_ref().map_or(0, |reframer| reframer.buffered_bytes);
-        if self.state.admitted().is_some_and(|admitted| admitted.is_upload) {
+        if self.is_upload() {
             return Ok(chunk);
         }
         let limit =

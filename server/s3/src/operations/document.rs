@@ -1,0 +1,49 @@
+//! Verifies the digests of XML and JSON bodies, which `s3s` consumes before an operation runs.
+
+use super::checksum::{Algorithm, Hasher};
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use http::{HeaderValue, request::Parts};
+use s3s::{
+    S3Result,
+    crypto::{Checksum as _, Md5},
+    s3_error,
+};
+
+/// The digests that a request declares for its body, each with the state of its computation.
+#[derive(Default)]
+pub(crate) struct DocumentDigests {
+    md5: Option<(Md5, HeaderValue)>,
+    checksum: Option<Box<(Hasher, HeaderValue)>>,
+}
+
+impl DocumentDigests {
+    pub(crate) fn of(request: &Parts) -> Self {
+        let header = |name: &str| request.headers.get(name).filter(|value| !value.is_empty()).cloned();
+        // The checksum of a completion is that of the object.
+        let names_upload = request
+            .uri
+            .query()
+            .is_some_and(|query| query.split('&').any(|pair| pair.starts_with("uploadId=")));
+        let checksum = Algorithm::ALL.into_iter().filter(|_| !names_upload).find_map(|algorithm| {
+            let declared = header(&format!("x-amz-checksum-{}", algorithm.name()))?;
+            Some(Box::new((Hasher::new(algorithm), declared)))
+        });
+        Self { md5: header("content-md5").map(|declared| (Md5::new(), declared)), checksum }
+    }
+
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        self.md5.iter_mut().for_each(|(md5, _)| md5.update(bytes));
+        self.checksum.iter_mut().for_each(|checksum| checksum.0.update(bytes));
+    }
+
+    pub(crate) fn verify(self) -> S3Result<()> {
+        if self.md5.is_some_and(|(md5, declared)| declared != BASE64.encode(md5.finalize())) {
+            return Err(s3_error!(BadDigest, "the body does not match Content-MD5"));
+        }
+        if self.checksum.map(|pair| *pair).is_some_and(|(hasher, declared)| declared != hasher.finish().value)
+        {
+            return Err(s3_error!(BadDigest, "the body does not match its checksum"));
+        }
+        Ok(())
+    }
+}
