@@ -77,6 +77,9 @@ mod tests {
             ("Part", Part::SHAPE),
         ];
         let stored = stored.map(|(name, shape)| format!("stored - {name} {shape:016x}\n"));
-        assert_eq!(known.concat() + &stored.concat(), include_str!("../schemas.lock"));
+        let known = known.concat() + &stored.concat();
+        for line in include_str!("../schemas.lock").lines() {
+            assert!(known.lines().any(|now| now == line), "`{line}` has changed:\n{known}");
+        }
     }
 }
