@@ -10,6 +10,7 @@ const HEADER_BYTES: usize = 5;
 
 /// One unit of a stream of S3 versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "a backup is complete only if it handles every frame")]
 pub enum S3Frame {
     /// A version. Its data follows, unless the receiver has that.
     Version(Box<VersionRecord>),

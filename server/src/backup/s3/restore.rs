@@ -21,6 +21,7 @@ const KEYS_AT_ONCE: usize = 32;
 /// What a restore did with a bucket, or would do in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::exhaustive_enums, reason = "a restore must account for every outcome")]
 pub enum BucketOutcome {
     /// The bucket was created.
     Created,
@@ -35,6 +36,7 @@ pub enum BucketOutcome {
 /// What a restore did with a version, or would do in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::exhaustive_enums, reason = "a restore must account for every outcome")]
 pub enum VersionOutcome {
     /// The version is to be restored, and its data is needed.
     Missing,
