@@ -21,6 +21,7 @@ mod gc;
 mod head;
 mod lifecycle;
 mod listing;
+mod memory;
 mod metrics;
 mod multipart;
 #[doc(hidden)]

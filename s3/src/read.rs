@@ -4,6 +4,7 @@ use crate::{
     Bucket, Error, ObjectPart, Store, UploadId, Version,
     chunk::ChunkKey,
     head::HeadKey,
+    memory::Reservation,
     object::{Content, Piece},
 };
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use futures_util::{
 };
 use rondel_core::proto::Msg;
 use std::{collections::VecDeque, iter::Peekable, ops::Range};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 /// The number of chunks that one download reads ahead, if memory is free.
 const READS_AT_ONCE: usize = 4;
@@ -31,7 +32,7 @@ struct Extent {
 /// Data that counts against the memory budget until the last reference to it is dropped.
 struct Reserved {
     bytes: Bytes,
-    _memory: OwnedSemaphorePermit,
+    _memory: Reservation,
 }
 
 impl AsRef<[u8]> for Reserved {
@@ -174,8 +175,8 @@ impl<I: Iterator<Item = Extent>> Reader<I> {
         {
             // Waiting for memory while holding some could deadlock.
             let memory = match self.reads.is_empty() {
-                true => Some(self.store.reserve_chunk(len).await),
-                false => self.store.try_reserve_chunk(len),
+                true => Some(self.store.0.memory.buffer(len).await),
+                false => self.store.0.memory.try_buffer(len),
             };
             let Some((memory, extent)) = memory.and_then(|memory| Some((memory, self.extents.next()?)))
             else {
@@ -188,14 +189,12 @@ impl<I: Iterator<Item = Extent>> Reader<I> {
         Ok(Some((bytes, self)))
     }
 
-    fn begin(&mut self, extent: Extent, mut memory: OwnedSemaphorePermit) {
+    fn begin(&mut self, extent: Extent, buffer: Reservation) {
         let (store, head, (done, read)) = (self.store.clone(), self.head.clone(), oneshot::channel());
         self.store.env().spawn("s3-read", async move {
-            let kib = extent.len.div_ceil(1_024);
+            let _transfer = store.0.memory.read(extent.len).await;
             let bytes = store.read_extent(&head, extent).await;
-            // Only the chunk itself waits for the client, so the rest of the reservation is released.
-            let _memory = memory.split(kib).unwrap_or(memory);
-            let _ = done.send(bytes.map(|bytes| Bytes::from_owner(Reserved { bytes, _memory })));
+            let _ = done.send(bytes.map(|bytes| Bytes::from_owner(Reserved { bytes, _memory: buffer })));
         });
         self.reads.push_back(read);
     }

@@ -1,7 +1,8 @@
 //! The handle to a cluster's object storage, and its configuration.
 
 use crate::{
-    Bucket, Error, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head, metrics::Metrics, mutant::Mutant,
+    Bucket, Error, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head, memory::Budget, metrics::Metrics,
+    mutant::Mutant,
 };
 use metrics::{NoopRecorder, Recorder};
 use rondel_core::{
@@ -13,7 +14,6 @@ use rondel_core::{
     sequence::PropertySet,
 };
 use std::{fmt, sync::Arc, time::Duration};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
@@ -28,8 +28,6 @@ const ENABLED: &str = "enabled";
 const REPLICAS: u8 = 3;
 /// The timeout of each request to other nodes.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// How many copies of a chunk the node that serves the client holds at most: its buffer, messages and row.
-const COPIES_IN_MEMORY: usize = 4;
 
 /// Adds the services of object storage to a node. They are idle until [`Store::enable`] is called.
 #[must_use]
@@ -90,8 +88,7 @@ pub(crate) struct Shared {
     pub(crate) gc: gc::State,
     pub(crate) metrics: Metrics,
     properties: Properties,
-    /// One permit for each KiB of [`Config::memory_bytes`].
-    memory: Arc<Semaphore>,
+    pub(crate) memory: Budget,
 }
 
 impl fmt::Debug for Store {
@@ -114,7 +111,7 @@ impl Store {
             gc: gc::State::default(),
             metrics: Metrics::new(&*config.recorder),
             properties: cluster.properties_of(PROPERTIES),
-            memory: Arc::new(Semaphore::new(kib(config.memory_bytes) as usize)),
+            memory: Budget::new(config.memory_bytes),
             config,
         }));
         gc::start(&store, cluster.properties_of(PROPERTIES));
@@ -165,29 +162,6 @@ impl Store {
         Ok(heads.into_iter().zip(chunks).map(sum).collect())
     }
 
-    /// Waits until `bytes` of [`Config::memory_bytes`] are free, and holds them until the result is dropped. Requests
-    /// for more than the whole budget get all of it.
-    ///
-    /// Don't wait for another reservation, or call another method with a body, while holding one: that can deadlock.
-    pub async fn reserve_memory(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let permits = self.0.memory.clone().acquire_many_owned(self.permits(bytes));
-        permits.await.expect("the semaphore is never closed")
-    }
-
-    /// Reserves the memory that a chunk of this size takes while it is written or read.
-    pub(crate) async fn reserve_chunk(&self, bytes: usize) -> OwnedSemaphorePermit {
-        self.reserve_memory(bytes * COPIES_IN_MEMORY).await
-    }
-
-    /// As [`Store::reserve_chunk`], if the memory is free now.
-    pub(crate) fn try_reserve_chunk(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.0.memory.clone().try_acquire_many_owned(self.permits(bytes * COPIES_IN_MEMORY)).ok()
-    }
-
-    fn permits(&self, bytes: usize) -> u32 {
-        kib(bytes.min(self.0.config.memory_bytes))
-    }
-
     pub(crate) fn env(&self) -> &Env {
         self.0.cluster.env()
     }
@@ -203,9 +177,4 @@ impl Store {
     pub(crate) fn breaks(&self, rule: Mutant) -> bool {
         self.0.config.mutant == Some(rule)
     }
-}
-
-/// Converts bytes to permits. The upper bound is within a semaphore's on every platform.
-fn kib(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(1_024)).unwrap_or(u32::MAX).clamp(1, u32::MAX >> 4)
 }

@@ -142,14 +142,15 @@ impl Store {
                     written(oldest).await?;
                 }
                 let len = piece.chunk_len(index);
-                let memory = self.reserve_chunk(len).await;
+                let buffer = self.0.memory.buffer(len).await;
                 let chunk = Chunk { key: head.key().to_owned(), bytes: body.read(len).await? };
                 let at = ChunkKey { bucket: head.bucket(), upload, piece: piece.id, index };
                 let (store, (done, write)) = (self.clone(), oneshot::channel());
                 // A task of its own frees the memory even while this request waits for its client.
                 self.env().spawn("s3-chunk", async move {
+                    let _transfer = store.0.memory.write(len).await;
+                    drop(buffer);
                     let _ = done.send(store.write_chunk(at, chunk).await);
-                    drop(memory);
                 });
                 writes.push_back(write);
             }
