@@ -104,7 +104,7 @@ impl Gate {
         resource: Resource<'_>,
     ) -> bool {
         let is_owner = caller.user_id == Some(bucket.owner.id);
-        // Somebody must be able to repair a policy that denies everything, even after the owner was removed.
+        // The owner, or an administrator once the owner is removed, must be able to repair a policy that denies all.
         if action.manages_policy()
             && (is_owner || self.has_grant(caller, Permission::Administer, On::Cluster))
         {

@@ -16,7 +16,7 @@ use s3s::{
 /// The document that a bucket has while its ACL is [`PUBLIC_READ`].
 pub(super) const DOCUMENT: &str = "acl";
 pub(super) const PUBLIC_READ: &str = "public-read";
-/// The name of the group of everybody, including anonymous clients.
+/// The name of the group of all clients, including anonymous ones.
 const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
 pub(super) async fn get_bucket_acl(
@@ -72,7 +72,7 @@ pub(super) async fn put_object_acl(
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }
 
-/// Returns whether a canned ACL lets everybody read.
+/// Returns whether a canned ACL lets all clients read.
 pub(super) fn is_public(canned: Option<&str>) -> S3Result<bool> {
     match canned {
         None | Some("" | "private" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(false),
