@@ -6,7 +6,8 @@
 //! * [`mod@message`]: typed messages that are archived once and read in place ([`Wire`], [`Message`], [`Msg`]);
 //! * [`frame`]: the framing of messages on a stream;
 //! * [`hello`]: the connection handshake;
-//! * [`id`]: the identifiers that nodes exchange.
+//! * [`id`]: the identifiers that nodes exchange;
+//! * [`position`]: the hash that places a key on the ring.
 
 // The attributes expand to paths in this crate.
 extern crate self as rondel_proto;
@@ -17,6 +18,7 @@ pub mod fuzzing;
 pub mod hello;
 pub mod id;
 pub mod message;
+pub mod position;
 #[cfg(feature = "riak")]
 pub mod riak;
 pub mod schema;

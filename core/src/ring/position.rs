@@ -11,12 +11,7 @@ use rondel_proto::id::Position;
 /// The lengths keep `["ab", "c"]` and `["a", "bc"]` apart.
 #[must_use]
 pub fn position_of(parts: &[&[u8]]) -> Position {
-    let mut hasher = blake3::Hasher::new();
-    for part in parts {
-        hasher.update(&(part.len() as u64).to_be_bytes());
-        hasher.update(part);
-    }
-    Position(leading_u64(&hasher.finalize()))
+    rondel_proto::position::position_of(parts)
 }
 
 /// The first 8 bytes of a hash as a big-endian number.
