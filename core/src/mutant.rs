@@ -251,6 +251,36 @@ pub enum PipeMutant {
     StaleOwner = RegisterMutant::TrustRestartedVoters as u8 + 1,
 }
 
+/// A mutation of the cluster state's rules for ring splits, or of bounded fallback lists (docs/protocols.md §4, §5).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum RingMutant {
+    /// The children of a split partition get its `ver` plus one, instead of the ring's highest plus one.
+    ChildOfParentVersion = 120,
+    /// Owners do not query the nodes that are draining.
+    SkipDraining,
+    /// A lane stores hints for a partition that does not list its node.
+    AcceptUnlisted,
+    /// A draining node proposes its release while it still holds hints or copies.
+    ReleaseWhileHolding,
+}
+
+/// A mutation of the rules by which requests and background work follow a ring split (docs/protocols.md §4).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum SplitMutant {
+    /// The scan of a partition that was split ends with its first child.
+    ScanFirstChild = 112,
+    /// A key's lane follows its current partition.
+    LaneByPartition,
+    /// The hints of a partition that was split count only for its first child.
+    HintsOfFirstChild,
+    /// A partition's lost registers count as lost only in its first child.
+    LossOfFirstChild,
+}
+
 /// The set of active mutations. Empty except in tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Mutants(u128);
@@ -329,6 +359,32 @@ impl Mutants {
     #[must_use]
     pub fn has_pipe(self, mutant: PipeMutant) -> bool {
         self.0 & (1 << mutant as u8) != 0
+    }
+
+    /// Whether this rule of the ring is broken.
+    #[must_use]
+    pub fn has_ring(self, mutant: RingMutant) -> bool {
+        self.0 & (1 << mutant as u8) != 0
+    }
+
+    /// One rule of the ring broken.
+    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
+    pub fn only_ring(mutant: RingMutant) -> Self {
+        Self(1 << mutant as u8)
+    }
+
+    /// Whether this rule of ring splits is broken.
+    #[must_use]
+    pub fn has_split(self, mutant: SplitMutant) -> bool {
+        self.0 & (1 << mutant as u8) != 0
+    }
+
+    /// One rule of ring splits broken.
+    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
+    pub fn only_split(mutant: SplitMutant) -> Self {
+        Self(1 << mutant as u8)
     }
 
     /// One rule of pipes broken.

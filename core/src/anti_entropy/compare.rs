@@ -215,6 +215,10 @@ pub(crate) async fn serve(
     let bad = || Failure::because(FailureCode::BadRequest, "a comparison that does not decode");
     let partition = topology.partition(head.position);
     fence(topology, partition, head)?;
+    // A request to a hint holder is not fenced. If it predates a split, the first child is only a part of its range.
+    if head.slots == 0 && topology.placement().partitions.iter().all(|slots| slots.ver > head.ver) {
+        return Err(Failure::new(FailureCode::Stale));
+    }
     if body.len() < 4 {
         return Err(bad());
     }

@@ -31,8 +31,8 @@ impl Shared {
         let _ = self.topologies().wait_for(are_used).await.map(drop);
     }
 
-    /// Waits for a topology in which `partition` has reached `ver`, and requests it from the node `ahead`. Returns
-    /// `None` if it has not arrived by `until`.
+    /// Waits for a topology in which `partition` has reached `ver` or was split, and requests it from the node
+    /// `ahead`. Returns `None` if it has not arrived by `until`.
     pub(crate) async fn newer(
         &self,
         partition: Partition,
@@ -43,7 +43,9 @@ impl Shared {
         let mut topologies = self.topologies();
         loop {
             let topology = topologies.borrow_and_update().clone();
-            if let Some(topology) = topology.filter(|topology| topology.ver(partition) >= ver) {
+            let is_newer =
+                |it: &Arc<Topology>| it.placement().slots(partition).is_none_or(|slots| slots.ver >= ver);
+            if let Some(topology) = topology.filter(is_newer) {
                 return Some(topology);
             }
             let now = self.env.now();

@@ -1,7 +1,12 @@
 //! The state of register coordinators: queued operations, rounds and reusable ballots. Also the registers that wait
 //! for repair.
 
-use crate::{caspaxos::Ballot, reply::ReplyTo, store::RowKey};
+use crate::{
+    caspaxos::Ballot,
+    reply::ReplyTo,
+    ring::{Bits, Partition},
+    store::RowKey,
+};
 use bytes::Bytes;
 use rondel_proto::id::NodeId;
 use rustc_hash::{FxBuildHasher, FxHashMap};
@@ -66,6 +71,8 @@ struct CachedBallot {
 
 #[derive(Default)]
 struct Repairs {
+    /// The size of the ring that the indexes below refer to.
+    bits: Option<Bits>,
     corrupt: BTreeSet<RowKey>,
     /// The partitions with a corrupt row that has too few intact replicas.
     unrepairable: Vec<u16>,
@@ -190,8 +197,21 @@ impl RegisterState {
         lock(&self.repairs).accepted_losses.extend(partitions);
     }
 
-    pub(crate) fn is_loss_accepted(&self, partition: u16) -> bool {
-        lock(&self.repairs).accepted_losses.contains(&partition)
+    pub(crate) fn is_loss_accepted(&self, partition: Partition) -> bool {
+        let repairs = lock(&self.repairs);
+        repairs.bits == Some(partition.bits()) && repairs.accepted_losses.contains(&partition.index())
+    }
+
+    /// Forgets all partition indexes if the ring's size has changed. An operator must then accept a loss again.
+    pub(crate) fn follow_ring(&self, bits: Bits) {
+        let mut repairs = lock(&self.repairs);
+        if repairs.bits.replace(bits).is_some_and(|known| known != bits) {
+            *repairs = Repairs {
+                bits: Some(bits),
+                corrupt: std::mem::take(&mut repairs.corrupt),
+                ..Repairs::default()
+            };
+        }
     }
 
     /// Ends the permission for partitions that need no rebuild, so that it does not cover a later loss.

@@ -39,6 +39,13 @@ const ROW_DEADLINE: Duration = Duration::from_secs(30);
 /// Pause before a failed comparison is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// The progress of the check.
+enum Cursor {
+    /// At the start of a partition.
+    At(Position),
+    After(RowPlace),
+}
+
 /// Checks all rows of this node, and returns how many were quarantined. Waits for owners that are down.
 pub(crate) async fn sift(shared: &Arc<Shared>) -> u64 {
     let mut aside = 0;
@@ -46,22 +53,22 @@ pub(crate) async fn sift(shared: &Arc<Shared>) -> u64 {
     // Registers are rebuilt from a majority instead.
     let services = services.filter(|(_, of)| !of.holds_registers());
     for (service, _) in services.filter(|(_, of)| of.storage == Storage::Durable && !of.is_former()) {
-        let Some(topology) = shared.topology() else { return aside };
-        for partition in topology.placement().bits.partitions() {
-            let mut after = None;
-            loop {
-                match sift_slice(shared, service, partition, after.clone()).await {
-                    Ok((set_aside, next)) => {
-                        aside += set_aside;
-                        after = next;
-                        if after.is_none() {
-                            break;
-                        }
-                    }
-                    Err(failure) => {
-                        tracing::info!(%failure, "the stale replica check cannot run yet");
-                        shared.env.sleep(PAUSE).await;
-                    }
+        let mut next = Some(Cursor::At(Position(0)));
+        while let Some(cursor) = &next {
+            // The topology may change, and the ring be split, while the check waits for other owners.
+            let Some(topology) = shared.topology() else { return aside };
+            let (partition, after) = match cursor {
+                Cursor::At(position) => (topology.partition(*position), None),
+                Cursor::After(place) => (topology.partition(place.0), Some(place.clone())),
+            };
+            match sift_slice(shared, topology, service, partition, after).await {
+                Ok((set_aside, reached)) => {
+                    aside += set_aside;
+                    next = reached.map(Cursor::After).or(partition.end().map(Cursor::At));
+                }
+                Err(failure) => {
+                    tracing::info!(%failure, "the stale replica check cannot run yet");
+                    shared.env.sleep(PAUSE).await;
                 }
             }
         }
@@ -71,12 +78,11 @@ pub(crate) async fn sift(shared: &Arc<Shared>) -> u64 {
 
 async fn sift_slice(
     shared: &Arc<Shared>,
+    topology: Arc<Topology>,
     service: usize,
     partition: Partition,
     after: Option<RowPlace>,
 ) -> Result<(u64, Option<RowPlace>), Failure> {
-    // The topology may change while the check waits for other owners.
-    let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
     let service = former::in_use(&shared.master.services, &topology, service);
     let of = &shared.master.services[service];
     let (rows, next) =

@@ -158,7 +158,7 @@ impl HintWalk {
         while let Some(slice) = rows.next().await? {
             for hint in slice.into_iter().filter_map(|(row, value)| self.hint(row, value)) {
                 let partition = self.topology.partition(hint.item.position);
-                *left.entry((partition.index(), hint.slot)).or_default() += 1;
+                *left.entry((partition, hint.slot)).or_default() += 1;
             }
         }
         Ok(())
@@ -174,7 +174,7 @@ impl HintWalk {
     /// Delivers one hinted item to its slot. Returns the slot, and whether the hint was removed.
     async fn deliver(&self, reach: &Reach, hint: Hint) -> (SlotOf, bool) {
         let partition = self.topology.partition(hint.item.position);
-        let slot_of = (partition.index(), hint.slot);
+        let slot_of = (partition, hint.slot);
         let slots = &self.topology.slots(partition).slots;
         let Some(entry) = slots.get(usize::from(hint.slot)) else { return (slot_of, false) };
         let targets: Vec<Occupant> =

@@ -110,7 +110,7 @@ impl Fetch<'_> {
                 Some(owner) => (vec![owner], Vec::new()),
                 None => self.intact_owners(service).await,
             };
-            if !lost.is_empty() && !shared.registers.is_loss_accepted(partition.index()) {
+            if !lost.is_empty() && !shared.registers.is_loss_accepted(partition) {
                 return Err(not_ready("too few intact replicas of its registers are up"));
             }
             let part =
@@ -309,7 +309,7 @@ pub(crate) async fn repair(shared: &Arc<Shared>, topology: &Topology, at: &RowKe
         let is_intact = |node| node != shared.me && !phase.lost.contains(&node);
         let all_answered =
             owners.iter().all(|(node, _)| phase.has_agreed(*node) || phase.lost.contains(node));
-        if !(all_answered && shared.registers.is_loss_accepted(partition.index())) {
+        if !(all_answered && shared.registers.is_loss_accepted(partition)) {
             return match quorums.iter().all(|quorums| quorums.can_promise(is_intact)) {
                 true => Err(not_ready("too few replicas of the register have answered")),
                 false => Ok(false),

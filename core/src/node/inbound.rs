@@ -153,7 +153,9 @@ impl Node {
             return;
         };
         let partition = topology.partition(head.position);
-        let must_know = head.slots != 0 || routing::is_by_first_owner(&head);
+        // A comparison covers a partition of the sender's ring, even on a node that owns no slot of it.
+        let must_know =
+            head.slots != 0 || head.message == core_message::COMPARE || routing::is_by_first_owner(&head);
         if must_know && head.ver > topology.ver(partition) {
             return self.catch_up(from, partition, request);
         }

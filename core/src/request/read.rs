@@ -91,13 +91,14 @@ async fn read_then(
     mut spec: ReadSpec,
     finish: fn(Reading),
 ) -> Result<RawFound, RequestError> {
-    let (mut topology, partition) = (topology.clone(), topology.partition(spec.at.position));
+    let mut topology = topology.clone();
     spec.service = former::in_use(&shared.master.services, &topology, spec.service);
     let mut reading = Reading::new(shared, &topology, spec)?;
     let (mut found, mut lost_until) = (reading.run().await, None);
     while let Err(RequestError::Unmet { .. }) = found {
         if let Some((ver, ahead)) = reading.overtaken {
             // Ownership has changed: retry with the new owners.
+            let partition = reading.list.partition();
             let Some(newer) = shared.newer(partition, ver, ahead, reading.spec.deadline).await else { break };
             topology = newer;
             let before = reading.spec.service;

@@ -5,6 +5,8 @@
 //! owners that are up answer. Their rows are merged in ring order, and a quorum read resolves any disagreement. An
 //! owner with a lost range contributes its remaining rows alongside a complete owner.
 //!
+//! After a ring split, the scan of a partition resumes by position and continues through the partition's children.
+//!
 //! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
 //! silent omission.
 
@@ -16,7 +18,7 @@ use super::{
 };
 use crate::{
     dispatch::{Outgoing, Shared},
-    mutant::Mutant,
+    mutant::{Mutant, SplitMutant},
     quorum::{Quorum, ReadRule},
     reply::{Failure, FailureCode, Outcome},
     ring::Partition,
@@ -57,6 +59,9 @@ pub(crate) type RawRow = (Bytes, Bytes);
 
 /// The progress of a scan in a partition: the last row examined.
 type Cursor = Option<(Position, Bytes)>;
+
+/// A partition, with the topology whose version fences its pages.
+type Located<'a> = (&'a Topology, Partition);
 
 /// The retry state of one partition.
 struct Tried {
@@ -117,7 +122,7 @@ pub(crate) fn start(
         stream::iter(partitions)
             .for_each_concurrent(PARTITIONS_AT_ONCE, |partition| {
                 let (scan, sender) = (scan.clone(), sender.clone());
-                async move { scan.partition(partition, sender).await }
+                async move { scan.range(partition, sender).await }
             })
             .await;
     });
@@ -137,12 +142,36 @@ struct Scan {
 }
 
 impl Scan {
-    async fn partition(&self, partition: Partition, sender: mpsc::Sender<Result<Vec<RawRow>, RequestError>>) {
-        let (mut given, env) = (None, &self.shared.env);
+    /// Scans the positions of a partition of the ring at the scan's start.
+    async fn range(&self, range: Partition, sender: mpsc::Sender<Result<Vec<RawRow>, RequestError>>) {
+        let mut next = Some(range.first());
+        while let Some(first) = next.filter(|first| *first <= range.last() && !sender.is_closed()) {
+            match self.partition(first, &sender).await {
+                Ok(_) if self.shared.mutants.has_split(SplitMutant::ScanFirstChild) => return,
+                Ok(scanned) => next = scanned.end(),
+                Err(error) => return drop(sender.send(Err(error)).await),
+            }
+        }
+    }
+
+    /// Scans from `first` to the end of a partition, and returns that partition. After a split it is the child with the
+    /// last returned row.
+    async fn partition(
+        &self,
+        first: Position,
+        sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
+    ) -> Result<Partition, RequestError> {
+        let (mut given, env): (Cursor, _) = (None, &self.shared.env);
         let mut tried = Tried { unfit: Unfit::new(), patience: PATIENCE };
         let (mut reached, mut passes_by) = (None, env.now() + PASSING_MAX);
         // Each retry resumes after the last row returned.
-        while let Err(failure) = self.answer(partition, &mut tried, &mut given, &sender).await {
+        loop {
+            let topology = self.topology();
+            let partition = topology.partition(given.as_ref().map_or(first, |(position, _)| *position));
+            let Err(failure) = self.answer((&topology, partition), &mut tried, &mut given, sender).await
+            else {
+                return Ok(partition);
+            };
             if reached != given {
                 (reached, passes_by) = (given.clone(), env.now() + PASSING_MAX);
             }
@@ -157,8 +186,7 @@ impl Scan {
                 None => may_pass(&failure) && env.now() < passes_by,
             };
             if !goes_on {
-                let uncovered = RequestError::Uncovered { partition: partition.index(), failure };
-                return drop(sender.send(Err(uncovered)).await);
+                return Err(RequestError::Uncovered { partition: partition.index(), failure });
             }
             env.sleep(LOOK_AGAIN).await;
         }
@@ -169,32 +197,35 @@ impl Scan {
         let until = self.shared.env.now() + PAGE_DEADLINE;
         let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(self.shared.me);
         let newer = self.shared.newer(partition, ver, ahead, until).await;
-        let has_followed = newer.is_some();
-        if let Some(newer) = newer {
-            *self.topology.lock().unwrap_or_else(PoisonError::into_inner) = newer;
+        let Some(newer) = newer else { return false };
+        let mut known = self.topology.lock().unwrap_or_else(PoisonError::into_inner);
+        // A resolved fork can make the ring smaller, and its partitions would overlap the ranges that are done.
+        let has_followed = newer.placement().bits >= known.placement().bits;
+        if has_followed {
+            *known = newer;
         }
         has_followed
     }
 
     async fn answer(
         &self,
-        partition: Partition,
+        (topology, partition): Located<'_>,
         tried: &mut Tried,
         given: &mut Cursor,
         sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
     ) -> Result<Walked, Failure> {
-        let (topology, of) = (self.topology(), (self.service, self.n));
-        let covers = Covers::look(&self.shared, &topology, of, &[partition], &tried.unfit).await;
+        let of = (self.service, self.n);
+        let covers = Covers::look(&self.shared, topology, of, &[partition], &tried.unfit).await;
         let cover = covers.of(partition);
         if cover.is_err() {
             tried.unfit.clear();
         }
         let Cover { owners, one_is_enough } = cover?;
         if !one_is_enough {
-            return self.walk(partition, &owners, PAGE_DEADLINE, given, sender).await;
+            return self.walk((topology, partition), &owners, PAGE_DEADLINE, given, sender).await;
         }
         let patience = if owners.len() > 1 { tried.patience } else { PAGE_DEADLINE };
-        let walked = self.walk(partition, &owners[..1], patience, given, sender).await;
+        let walked = self.walk((topology, partition), &owners[..1], patience, given, sender).await;
         if matches!(&walked, Err(failure) if newer_ver(failure).is_none()) {
             tried.unfit.insert((owners[0].0, partition.index()));
         }
@@ -209,7 +240,7 @@ impl Scan {
     /// others lack.
     async fn walk(
         &self,
-        partition: Partition,
+        partition: Located<'_>,
         owners: &[(NodeId, u16)],
         patience: Duration,
         given: &mut Cursor,
@@ -281,7 +312,7 @@ impl Scan {
     /// Fetches an owner's next page. An owner with a lost range may return partial results while another is complete.
     async fn next_page(
         &self,
-        partition: Partition,
+        partition: Located<'_>,
         walks: &mut [OwnerWalk],
         index: usize,
         patience: Duration,
@@ -304,13 +335,13 @@ impl Scan {
 
     async fn page(
         &self,
-        partition: Partition,
+        (topology, partition): Located<'_>,
         walk: &OwnerWalk,
         patience: Duration,
     ) -> Result<Page, Failure> {
         let &OwnerWalk { node, slots, partial, .. } = walk;
         let mut body = BytesMut::with_capacity(9 + self.query.len());
-        let (after, topology) = (walk.reached.as_ref(), self.topology());
+        let after = walk.reached.as_ref();
         body.put_u8(u8::from(after.is_some()));
         body.put_u64_le(after.map_or(0, |(position, _)| position.0));
         body.put_u16_le(self.message);
@@ -324,7 +355,7 @@ impl Scan {
         };
         let key = after.map_or_else(Bytes::new, |(_, key)| key.clone());
         if node == self.shared.me {
-            return parse(serve(&self.shared, &topology, self.service, &head, key, body.freeze()).await?);
+            return parse(serve(&self.shared, topology, self.service, &head, key, body.freeze()).await?);
         }
         let deadline = self.shared.env.now() + patience;
         let outgoing = Outgoing { head, key, body: body.freeze(), deadline };
@@ -384,6 +415,10 @@ pub(crate) async fn serve(
     if lacks() {
         return Err(lacking());
     }
+    // The node may have handed the slots off and deleted their rows since `topology`, which for a local page dates from
+    // the start of the scan.
+    let now = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
+    crate::vnode::master::fence(&now, now.partition(head.position), head)?;
     let mut out = BytesMut::with_capacity(4_096);
     out.put_u8(u8::from(slice.end));
     match slice.rows.last() {

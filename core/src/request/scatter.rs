@@ -125,12 +125,12 @@ impl Scatter<'_> {
             let until = self.until.min(env.now() + patience);
             let outcomes =
                 join_all(plan.parts.iter().map(|(node, parts)| ask(*node, parts.clone(), until))).await;
-            let mut answers = Vec::new();
+            let (mut answers, bits) = (Vec::new(), topology.placement().bits);
             for ((node, parts), outcome) in plan.parts.iter().zip(outcomes) {
                 match outcome {
                     Asked::Answered(answer) => answers.push(answer),
                     Asked::Overtaken(partition, ver) => {
-                        let newer = match Partition::at(partition, topology.placement().bits) {
+                        let newer = match Partition::at(partition, bits) {
                             Some(at) => self.shared.newer(at, ver, *node, self.until).await,
                             None => None,
                         };
@@ -156,6 +156,11 @@ impl Scatter<'_> {
             }
             if answers.len() == plan.parts.len() {
                 return Ok(Gathered { topology, plan, answers });
+            }
+            if topology.placement().bits != bits {
+                // The indexes name other partitions after a split.
+                unfit.clear();
+                reasons.clear();
             }
             if env.now() >= self.until {
                 return Err(RequestError::Timeout { need: 1, have: 0 });

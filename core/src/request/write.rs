@@ -97,12 +97,13 @@ pub(crate) async fn coordinate(
         Err(code) => return Err(RequestError::of(Failure::new(code))),
     }
     shared.requests.hedge_budget.earn();
-    let (partition, mut topology) = (topology.partition(spec.at.position), topology.clone());
+    let mut topology = topology.clone();
     loop {
         match run(shared, &topology, spec.clone(), message, body.clone()).await? {
             Ran::Written(_) if shared.has_withdrawn() => return Err(RequestError::Unknown),
             Ran::Written(written) => return Ok(written),
             Ran::Overtaken(ver) => {
+                let partition = topology.partition(spec.at.position);
                 let newer = shared.newer(partition, ver, shared.me, spec.deadline).await;
                 let late = RequestError::Timeout { need: spec.quorum.need, have: 0 };
                 topology = newer.ok_or(late)?;

@@ -19,6 +19,7 @@ pub struct BitsError(pub u64);
 impl Bits {
     /// 64 partitions: the default ring.
     pub const DEFAULT: Self = Self(6);
+    pub(crate) const SMALLEST: Self = Self(Self::MIN);
     const MIN: u8 = 3;
     const MAX: u8 = 15;
 
@@ -124,6 +125,17 @@ impl Partition {
         Self::of(position, self.bits) == self
     }
 
+    /// Returns the partitions of a ring of size `bits` that share positions with this one, in ring order.
+    pub(crate) fn overlapping(self, bits: Bits) -> impl ExactSizeIterator<Item = Self> + DoubleEndedIterator {
+        let (first, last) = (Self::of(self.first(), bits), Self::of(self.last(), bits));
+        (first.index..last.index + 1).map(move |index| Self { bits, index })
+    }
+
+    /// Returns the position after the partition's last; `None` at the end of the ring.
+    pub(crate) fn end(self) -> Option<Position> {
+        self.last().0.checked_add(1).map(Position)
+    }
+
     /// Returns the partition's halves in a ring of twice the size; `None` at the maximum size.
     #[must_use]
     pub fn split(self) -> Option<[Self; 2]> {
@@ -175,6 +187,15 @@ mod tests {
                 next = partition.last().0.checked_add(1);
             }
             prop_assert_eq!(next, None);
+        }
+
+        #[test]
+        fn the_overlapping_partitions_of_another_ring_cover_a_partition(
+            (bits, other) in (any_bits(), any_bits()), position: u64,
+        ) {
+            let partition = Partition::of(Position(position), bits);
+            let overlaps = |it: &Partition| it.first() <= partition.last() && partition.first() <= it.last();
+            prop_assert!(partition.overlapping(other).eq(other.partitions().filter(overlaps)));
         }
 
         #[test]

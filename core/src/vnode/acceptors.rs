@@ -6,8 +6,8 @@
 use super::service::{ErasedService, acceptors_table};
 use crate::{
     caspaxos::{Acceptor, Bounds, Quorums},
-    mutant::{Mutants, RegisterMutant},
-    ring::Partition,
+    mutant::{Mutants, RegisterMutant, SplitMutant},
+    ring::{Bits, Partition},
     store::{Gap, RangeQuery, RowKey, Store, StoreError, TableId, Write, until_durable},
     topology::Topology,
 };
@@ -25,12 +25,17 @@ use twox_hash::xxhash3_64;
 
 /// The table of the markers for partitions that must be rebuilt. They apply to all register services.
 const LOSS_TABLE: TableId = acceptors_table(0);
+/// The number of top bits of a position that select its counter of unsynced rows.
+const UNSYNCED_BITS: u32 = 10;
 
 pub(crate) struct Acceptors {
     store: Arc<dyn Store>,
     mutants: Mutants,
     /// By service code and the partition's first position.
     partitions: RwLock<FxHashMap<(u32, Position), Arc<PartitionAcceptor>>>,
+    /// The number of rows that may be visible but are not yet durable, by position. Unlike a partition's count, these
+    /// include the writes from before a ring split.
+    unsynced_rows: Arc<[AtomicU32]>,
     losses: Mutex<Losses>,
     has_losses: AtomicBool,
     /// The members that have answered the rollback check.
@@ -48,9 +53,48 @@ pub(crate) struct PartitionAcceptor {
 
 #[derive(Default)]
 struct Losses {
-    /// The number of each marked partition's latest loss, by its first position.
-    marked: BTreeMap<Position, u64>,
+    /// By the first position of each marked range.
+    marked: BTreeMap<Position, Marker>,
     count: u64,
+}
+
+/// A range with lost registers: a partition of this ring or an earlier one, or a single position that stands for its
+/// partition.
+#[derive(Clone, Copy)]
+struct Marker {
+    last: Position,
+    /// The number of the range's latest loss.
+    loss: u64,
+}
+
+impl Losses {
+    /// Marks a range, and returns its last position, which is that of a larger marker that it replaces.
+    fn mark(&mut self, first: Position, last: Position) -> Position {
+        let last = self.marked.get(&first).map_or(last, |known| known.last.max(last));
+        self.marked.insert(first, Marker { last, loss: self.count });
+        last
+    }
+
+    fn overlaps(&self, partition: Partition) -> bool {
+        let rings = std::iter::successors(Some(Bits::SMALLEST), |bits| bits.split());
+        let mut ancestors = rings
+            .take_while(|bits| *bits < partition.bits())
+            .map(|bits| Partition::of(partition.first(), bits));
+        self.marked.range(partition.positions()).next().is_some()
+            || ancestors.any(|it| self.marked.get(&it.first()).is_some_and(|it| it.last >= partition.first()))
+    }
+}
+
+/// Counts a write of a register's row until it is durable.
+pub(super) struct UnsyncedRow {
+    counters: Arc<[AtomicU32]>,
+    index: usize,
+}
+
+impl UnsyncedRow {
+    pub(super) fn synced(self) {
+        self.counters[self.index].fetch_sub(1, SeqCst);
+    }
 }
 
 /// Why a node does not vote in a partition.
@@ -80,7 +124,7 @@ impl Acceptors {
         for service in &services {
             for (at, value) in read_table(&**store, acceptors_table(service.code)).await? {
                 let Some(mut bounds) = decode_bounds(&at, &value) else {
-                    losses.marked.insert(at.position, 0);
+                    losses.mark(at.position, at.position);
                     continue;
                 };
                 if mutants.has_register(RegisterMutant::CeilingForgotten) {
@@ -92,13 +136,15 @@ impl Acceptors {
             }
         }
         if !services.is_empty() {
-            let markers = read_table(&**store, LOSS_TABLE).await?;
-            losses.marked.extend(markers.into_iter().map(|(at, _)| (at.position, 0)));
+            for (at, value) in read_table(&**store, LOSS_TABLE).await? {
+                losses.mark(at.position, decode_marker(at.position, &value));
+            }
         }
         Ok(Self {
             store: store.clone(),
             mutants,
             partitions: partitions.into(),
+            unsynced_rows: (0..1 << UNSYNCED_BITS).map(|_| AtomicU32::new(0)).collect(),
             has_losses: (!losses.marked.is_empty()).into(),
             losses: losses.into(),
             vouchers: Mutex::default(),
@@ -112,6 +158,18 @@ impl Acceptors {
         known.unwrap_or_else(|| {
             self.partitions.write().unwrap_or_else(PoisonError::into_inner).entry(key).or_default().clone()
         })
+    }
+
+    pub(super) fn begin_write(&self, at: &RowKey) -> UnsyncedRow {
+        let index = unsynced_index(at);
+        self.unsynced_rows[index].fetch_add(1, SeqCst);
+        UnsyncedRow { counters: self.unsynced_rows.clone(), index }
+    }
+
+    /// Whether the row, and the bounds of its partition's `acceptor`, are certainly durable.
+    pub(super) fn is_synced(&self, acceptor: &PartitionAcceptor, at: &RowKey) -> bool {
+        (acceptor.unsynced.load(SeqCst) == 0 && self.unsynced_rows[unsynced_index(at)].load(SeqCst) == 0)
+            || self.mutants.has_register(RegisterMutant::AnswerFromMemory)
     }
 
     /// Checks that this node may vote on a key with the replication factor `n`, or on all keys if `n` is 0.
@@ -149,8 +207,7 @@ impl Acceptors {
     /// Whether this node has lost registers of a partition and has not rebuilt them.
     pub(crate) fn is_lost(&self, partition: Partition) -> bool {
         // The lost ranges come first: a partition is marked before they are cleared.
-        let is_marked =
-            || self.has_losses.load(SeqCst) && lock(&self.losses).marked.contains_key(&partition.first());
+        let is_marked = || self.has_losses.load(SeqCst) && lock(&self.losses).overlaps(partition);
         (self.has_gap(partition) || is_marked()) && !self.mutants.has_register(RegisterMutant::LossUnnoticed)
     }
 
@@ -162,27 +219,57 @@ impl Acceptors {
     /// Marks partitions as lost. The markers are durable with the next batch that the caller waits for.
     pub(crate) fn mark_lost(&self, partitions: &[Partition]) -> Result<(), StoreError> {
         let mut losses = lock(&self.losses);
+        let markers = self.mark(&mut losses, partitions.iter().copied());
+        self.store.apply(markers).map(drop)
+    }
+
+    /// Marks partitions with a new loss, and returns the writes of their markers.
+    fn mark(&self, losses: &mut Losses, partitions: impl Iterator<Item = Partition>) -> Vec<Write> {
         losses.count += 1;
-        let count = losses.count;
-        losses.marked.extend(partitions.iter().map(|partition| (partition.first(), count)));
-        self.has_losses.store(!losses.marked.is_empty(), SeqCst);
-        let marker = |partition: &Partition| Write {
-            at: row(LOSS_TABLE, partition.first()),
-            value: Some(Bytes::from_static(&[1])),
+        let marker = |partition: Partition| {
+            let last = losses.mark(partition.first(), partition.last());
+            Write { at: row(LOSS_TABLE, partition.first()), value: Some(encode_marker(last)) }
         };
-        self.store.apply(partitions.iter().map(marker).collect()).map(drop)
+        let markers = partitions.map(marker).collect();
+        self.has_losses.store(!losses.marked.is_empty(), SeqCst);
+        markers
     }
 
-    /// Returns the first positions of the marked partitions, each with the number of its latest loss.
+    /// Replaces each marker that is no partition of the ring `bits` by those that it overlaps, as new losses.
+    pub(crate) fn align(&self, bits: Bits) -> Result<(), StoreError> {
+        let mut losses = lock(&self.losses);
+        let is_misaligned = |first: &Position, marker: &mut Marker| {
+            Partition::of(*first, bits).positions() != (*first..=marker.last)
+        };
+        let misaligned: Vec<_> = losses.marked.extract_if(.., is_misaligned).collect();
+        if misaligned.is_empty() {
+            return Ok(());
+        }
+        let heirs = if self.mutants.has_split(SplitMutant::LossOfFirstChild) { 1 } else { usize::MAX };
+        let children = misaligned.iter().flat_map(|(first, marker)| {
+            let next = move |it: &Partition| {
+                it.end().filter(|end| *end <= marker.last).map(|end| Partition::of(end, bits))
+            };
+            std::iter::successors(Some(Partition::of(*first, bits)), next).take(heirs)
+        });
+        let mut writes = self.mark(&mut losses, children);
+        let gone = misaligned.iter().filter(|(first, _)| !losses.marked.contains_key(first));
+        writes.extend(gone.map(|(first, _)| Write { at: row(LOSS_TABLE, *first), value: None }));
+        self.store.apply(writes).map(drop)
+    }
+
+    /// Returns the first positions of the marked ranges, each with the number of its latest loss.
     pub(crate) fn marked(&self) -> BTreeMap<Position, u64> {
-        lock(&self.losses).marked.clone()
+        lock(&self.losses).marked.iter().map(|(first, marker)| (*first, marker.loss)).collect()
     }
 
-    /// Removes a marker, unless there has been a loss after the one with this number. Rebuilt rows must be durable.
-    pub(crate) async fn clear(&self, first: Position, loss: u64) -> Result<(), StoreError> {
+    /// Removes a partition's marker, unless it covers more than the partition, or there has been a loss after the one
+    /// with this number. Rebuilt rows must be durable.
+    pub(crate) async fn clear(&self, partition: Partition, loss: u64) -> Result<(), StoreError> {
+        let first = partition.first();
         let removed = {
             let mut losses = lock(&self.losses);
-            if losses.marked.get(&first) != Some(&loss) {
+            if !losses.marked.get(&first).is_some_and(|it| it.loss == loss && it.last <= partition.last()) {
                 return Ok(());
             }
             let removed = self.store.apply(vec![Write { at: row(LOSS_TABLE, first), value: None }])?;
@@ -211,6 +298,32 @@ fn decode_bounds(at: &RowKey, value: &[u8]) -> Option<Bounds> {
         ceiling: u64::from_le_bytes(ceiling),
         token_floor: u64::from_le_bytes(token_floor),
     })
+}
+
+/// Encodes a marker's last position, followed by its complement as a check.
+fn encode_marker(last: Position) -> Bytes {
+    [last.0.to_le_bytes(), (!last.0).to_le_bytes()].concat().into()
+}
+
+/// Returns the last position of a marker. A corrupt one covers the largest partition that can begin at `first`.
+fn decode_marker(first: Position, value: &[u8]) -> Position {
+    match value.as_chunks::<8>() {
+        // The marker was written before rings could be split.
+        ([], [1]) => first,
+        (&[last, check], []) if u64::from_le_bytes(last) == !u64::from_le_bytes(check) => {
+            Position(u64::from_le_bytes(last))
+        }
+        _ => {
+            let aligned = first.0 | (first.0 & first.0.wrapping_neg()).wrapping_sub(1);
+            Position(aligned).min(Partition::of(first, Bits::SMALLEST).last())
+        }
+    }
+}
+
+/// Returns a row's counter in [`Acceptors::unsynced_rows`]. Services use different counters at the same position.
+fn unsynced_index(at: &RowKey) -> usize {
+    let bucket = (at.position.0 >> (u64::BITS - UNSYNCED_BITS)).wrapping_add(at.table.0.into());
+    usize::try_from(bucket % (1 << UNSYNCED_BITS)).unwrap_or_default()
 }
 
 fn row(table: TableId, position: Position) -> RowKey {

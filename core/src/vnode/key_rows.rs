@@ -134,7 +134,7 @@ impl KeyRows {
         let is_shared = slots.count_ones() > 1 || of_slots(others).any(is_hinted);
         for slot in of_slots(slots) {
             side.write_hint(hint_key(service.code, at, slot), digest);
-            context.hints.written((target.partition.index(), slot), is_shared);
+            context.hints.written((target.partition, slot), is_shared);
             context.metrics.hints_written.increment(1);
         }
     }

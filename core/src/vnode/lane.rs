@@ -92,7 +92,7 @@ impl Lane {
             match self.next(&mut batch).await {
                 Event::Jobs => {
                     self.gather(&mut batch);
-                    self.topology = self.context.topology.borrow().clone();
+                    self.follow_topology();
                     self.context.env.stand_still().await;
                     self.context.metrics.batch_jobs.record(batch.len() as f64);
                     for job in batch.drain(..) {
@@ -101,7 +101,7 @@ impl Lane {
                 }
                 Event::Progress(storage) => self.side(storage).release(),
                 Event::Loaded(storage, loaded) => {
-                    self.topology = self.context.topology.borrow().clone();
+                    self.follow_topology();
                     self.context.env.stand_still().await;
                     self.resume(storage, loaded);
                 }
@@ -139,6 +139,16 @@ impl Lane {
             }
             () = &mut self.tidy => Event::Tidy,
         }
+    }
+
+    /// Takes the node's current topology. After a ring split it closes all vnodes, and the children open on demand.
+    fn follow_topology(&mut self) {
+        let current = self.context.topology.borrow().clone();
+        let bits = |topology: &Option<Arc<Topology>>| topology.as_ref().map(|it| it.placement().bits);
+        if bits(&self.topology).is_some_and(|known| Some(known) != bits(&current)) {
+            self.vnodes.clear();
+        }
+        self.topology = current;
     }
 
     fn tidy_up(&mut self) {
@@ -193,9 +203,13 @@ impl Lane {
 
     /// Runs a job on its row. `hint` is any hint row of the key, if the job loads them. A `trusted` row came from
     /// memory, which holds only verified rows.
-    fn run_job(&mut self, job: Job, [row, hint]: [Option<Bytes>; 2], trusted: bool) {
+    fn run_job(&mut self, mut job: Job, [row, hint]: [Option<Bytes>; 2], trusted: bool) {
         let (context, topology) = (self.context.clone(), self.topology.clone());
         let service = &context.services[job.service];
+        if let Some(topology) = &topology {
+            // The ring may have been split since the job was admitted.
+            job.partition = topology.partition(job.at.position);
+        }
         if let Err(failure) = self.fence(&job) {
             return job.fail(failure);
         }

@@ -2,9 +2,13 @@
 //!
 //! A count is exact after each walk over a slot's hints, and an upper bound in between. Other nodes query it to learn
 //! which writes they may have missed (docs/protocols.md §2).
+//!
+//! A lane may record a hint under a partition of an earlier ring, even after the split. Such an entry counts for every
+//! partition that it overlaps.
 
 use crate::{
-    ring::{Arcs, Partition},
+    mutant::{Mutants, SplitMutant},
+    ring::{Arcs, Bits, Partition},
     topology::Topology,
 };
 use rondel_proto::id::NodeId;
@@ -16,8 +20,8 @@ use std::{
     },
 };
 
-/// A partition index and a slot number.
-pub(crate) type SlotOf = (u16, u8);
+/// A partition and a slot number.
+pub(crate) type SlotOf = (Partition, u8);
 
 #[derive(Debug, Default)]
 pub(crate) struct HintLedger {
@@ -31,15 +35,33 @@ struct Counts {
     /// Slots without hints are absent, unless they are being walked.
     kept: BTreeMap<SlotOf, SlotHints>,
     /// Partitions in which one write may be hinted for several slots.
-    shared: BTreeSet<u16>,
+    shared: BTreeSet<Partition>,
     /// By node, the acknowledged writes that have neither reached it nor become hints for it.
     owed: BTreeMap<NodeId, u64>,
 }
 
 impl Counts {
-    /// Counts the slots of a partition that have hints.
-    fn slots_of(&self, partition: u16) -> usize {
-        self.kept.range((partition, 0)..=(partition, u8::MAX)).filter(|(_, kept)| kept.count() > 0).count()
+    /// Returns the ring sizes from the smallest to the largest that has an entry.
+    fn ring_sizes(&self) -> impl Iterator<Item = Bits> {
+        let bits = |((partition, _), _): (&SlotOf, _)| partition.bits();
+        let largest = self.kept.last_key_value().map(bits);
+        let larger = move |bits: &Bits| bits.split().filter(|larger| Some(*larger) <= largest);
+        std::iter::successors(self.kept.first_key_value().map(bits), larger)
+    }
+
+    /// Returns the bit mask of the slots that have hints anywhere in a partition.
+    fn slots_of(&self, partition: Partition) -> u16 {
+        let of_ring = |bits| {
+            let (first, last) =
+                (Partition::of(partition.first(), bits), Partition::of(partition.last(), bits));
+            self.kept.range((first, 0)..=(last, u8::MAX))
+        };
+        let hinted = self.ring_sizes().flat_map(of_ring).filter(|(_, kept)| kept.count() > 0);
+        hinted.fold(0, |mask, ((_, slot), _)| mask | 1_u16.unbounded_shl((*slot).into()))
+    }
+
+    fn has_several_slots(&self, partition: Partition) -> bool {
+        self.slots_of(partition).count_ones() > 1
     }
 }
 
@@ -58,6 +80,13 @@ impl SlotHints {
     fn count(&self) -> u64 {
         self.left + self.written
     }
+
+    fn add(&mut self, hints: u64) {
+        self.written += hints;
+        if let Some(in_walk) = &mut self.written_in_walk {
+            *in_walk += hints;
+        }
+    }
 }
 
 impl HintLedger {
@@ -67,11 +96,7 @@ impl HintLedger {
         if is_shared {
             counts.shared.insert(slot.0);
         }
-        let kept = counts.kept.entry(slot).or_default();
-        kept.written += 1;
-        if let Some(in_walk) = &mut kept.written_in_walk {
-            *in_walk += 1;
-        }
+        counts.kept.entry(slot).or_default().add(1);
         self.is_any.store(true, Ordering::Release);
     }
 
@@ -80,7 +105,7 @@ impl HintLedger {
         let mut counts = self.lock();
         counts.kept.entry(slot).or_default().left += hints;
         // It is unknown whether these hints belong to the same writes, so assume that they do.
-        if counts.slots_of(slot.0) > 1 {
+        if counts.has_several_slots(slot.0) {
             counts.shared.insert(slot.0);
         }
         drop(counts);
@@ -121,7 +146,7 @@ impl HintLedger {
         let mut counts = self.lock();
         let written = counts.kept.get_mut(&slot).and_then(|kept| kept.written_in_walk.take()).unwrap_or(0);
         counts.kept.insert(slot, SlotHints { left, written, written_in_walk: None });
-        self.tidy_up(counts);
+        self.tidy_up(counts, slot);
     }
 
     /// Aborts a slot's walk, and keeps the previous count.
@@ -130,14 +155,38 @@ impl HintLedger {
         if let Some(kept) = counts.kept.get_mut(&slot) {
             kept.written_in_walk = None;
         }
-        self.tidy_up(counts);
+        self.tidy_up(counts, slot);
     }
 
-    fn tidy_up(&self, mut counts: MutexGuard<'_, Counts>) {
-        counts.kept.retain(|_, kept| kept.count() > 0 || kept.written_in_walk.is_some());
-        let shared = std::mem::take(&mut counts.shared);
-        counts.shared = shared.into_iter().filter(|partition| counts.slots_of(*partition) > 1).collect();
+    fn tidy_up(&self, mut counts: MutexGuard<'_, Counts>, slot: SlotOf) {
+        if counts.kept.get(&slot).is_some_and(|kept| kept.count() == 0) {
+            counts.kept.remove(&slot);
+        }
+        if !counts.has_several_slots(slot.0) {
+            counts.shared.remove(&slot.0);
+        }
         self.is_any.store(!counts.kept.is_empty(), Ordering::Release);
+    }
+
+    /// Moves the entries of other ring sizes to the partitions of the ring `bits`, so that their walks can begin. Each
+    /// child gets an equal share of its parent's hints, and at least one. An entry that is being walked stays.
+    pub(crate) fn align(&self, bits: Bits, mutants: Mutants) {
+        let mut counts = self.lock();
+        if counts.ring_sizes().all(|size| size == bits) {
+            return;
+        }
+        let heirs = if mutants.has_split(SplitMutant::HintsOfFirstChild) { 1 } else { usize::MAX };
+        let is_movable =
+            |slot: &SlotOf, kept: &mut SlotHints| slot.0.bits() != bits && kept.written_in_walk.is_none();
+        for ((partition, slot), kept) in counts.kept.extract_if(.., is_movable).collect::<Vec<_>>() {
+            let share = kept.count().div_ceil(partition.overlapping(bits).len() as u64);
+            for child in partition.overlapping(bits).take(heirs) {
+                counts.kept.entry((child, slot)).or_default().add(share);
+            }
+        }
+        let shared =
+            std::mem::take(&mut counts.shared).into_iter().flat_map(|partition| partition.overlapping(bits));
+        counts.shared = shared.filter(|partition| counts.has_several_slots(*partition)).collect();
     }
 
     /// Returns whether no hints are known.
@@ -146,15 +195,8 @@ impl HintLedger {
     }
 
     /// Returns whether there are hints for any slot in the bit mask `slots`.
-    pub(crate) fn has_for(&self, partition: u16, slots: u16) -> bool {
-        if !self.is_any.load(Ordering::Acquire) {
-            return false;
-        }
-        let counts = self.lock();
-        let mut kept = counts.kept.range((partition, 0)..=(partition, u8::MAX));
-        kept.any(|((_, slot), kept)| {
-            kept.count() > 0 && u32::from(slots).unbounded_shr((*slot).into()) & 1 == 1
-        })
+    pub(crate) fn has_for(&self, partition: Partition, slots: u16) -> bool {
+        self.is_any.load(Ordering::Acquire) && self.lock().slots_of(partition) & slots != 0
     }
 
     /// Returns the slots that have hints.
@@ -182,15 +224,14 @@ impl HintLedger {
 
     /// Returns the ring ranges in which one write may be hinted for several slots.
     pub(crate) fn shared(&self, topology: &Topology) -> Arcs {
-        let partitions = self.lock().shared.clone();
-        let bits = topology.placement().bits;
-        partitions.into_iter().filter_map(|index| Partition::at(index, bits)).fold(
-            Arcs::NONE,
-            |mut all, it| {
-                all.add(Arcs::of(it));
-                all
-            },
-        )
+        let (bits, mut arcs) = (topology.placement().bits, Arcs::NONE);
+        let counts = self.lock();
+        counts
+            .shared
+            .iter()
+            .flat_map(|partition| partition.overlapping(bits))
+            .for_each(|it| arcs.add(Arcs::of(it)));
+        arcs
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
@@ -200,13 +241,14 @@ impl HintLedger {
 
 /// Calls `tell` with the target node, partition and hint count of each slot that has hints.
 fn for_whom(counts: &Counts, topology: &Topology, mut tell: impl FnMut(NodeId, Partition, u64)) {
-    for (&(index, slot), kept) in counts.kept.iter().filter(|(_, kept)| kept.count() > 0) {
-        let placement = topology.placement();
-        let Some(partition) = Partition::at(index, placement.bits) else { continue };
-        let slots = placement.slots(partition);
-        let entry = slots.and_then(|slots| slots.slots.get(usize::from(slot)));
-        for member in entry.into_iter().flat_map(|entry| entry.write_set()) {
-            tell(member.node, partition, kept.count());
+    for (&(hinted, slot), kept) in counts.kept.iter().filter(|(_, kept)| kept.count() > 0) {
+        let partitions = hinted.overlapping(topology.placement().bits);
+        let share = kept.count().div_ceil(partitions.len() as u64);
+        for partition in partitions {
+            let entry = topology.slots(partition).slots.get(usize::from(slot));
+            for member in entry.into_iter().flat_map(|entry| entry.write_set()) {
+                tell(member.node, partition, share);
+            }
         }
     }
 }
@@ -215,26 +257,61 @@ fn for_whom(counts: &Counts, topology: &Topology, mut tell: impl FnMut(NodeId, P
 mod tests {
     use super::*;
 
+    fn p(index: u16) -> Partition {
+        Partition::at(index, Bits::SMALLEST).unwrap()
+    }
+
+    #[test]
+    fn a_hint_under_a_parent_counts_for_each_child_until_that_is_walked() {
+        let (ledger, [low, high]) = (HintLedger::default(), p(1).split().unwrap());
+        let walk = |child| {
+            ledger.align(low.bits(), Mutants::default());
+            ledger.walk_begins([(child, 0)]);
+            ledger.walk_ends((child, 0), 0);
+        };
+        ledger.written((p(1), 0), false);
+        assert!(ledger.has_for(low, 1) && ledger.has_for(high, 1) && !ledger.has_for(p(2), 1));
+        walk(low);
+        assert!(!ledger.has_for(low, 1) && ledger.has_for(high, 1) && ledger.has_for(p(1), 1));
+        // A lane that does not know of the split yet adds a hint during the walk.
+        ledger.walk_begins([(high, 0)]);
+        ledger.written((p(1), 0), false);
+        ledger.align(low.bits(), Mutants::default());
+        ledger.walk_ends((high, 0), 0);
+        assert_eq!(ledger.slots(), [(low, 0), (high, 0)]);
+        [low, high].into_iter().for_each(walk);
+        assert!(ledger.is_empty());
+    }
+
+    #[test]
+    fn a_write_that_is_hinted_for_two_slots_stays_known_after_a_split() {
+        let (ledger, [low, high]) = (HintLedger::default(), p(1).split().unwrap());
+        ledger.written((p(1), 0), true);
+        ledger.written((p(1), 1), true);
+        ledger.align(low.bits(), Mutants::default());
+        assert_eq!(ledger.lock().shared, BTreeSet::from([low, high]));
+    }
+
     #[test]
     fn a_walk_corrects_the_count_of_its_slot_and_misses_nothing_that_is_written_meanwhile() {
         let ledger = HintLedger::default();
         let count = |slot: SlotOf| ledger.lock().kept.get(&slot).map_or(0, SlotHints::count);
-        for slot in [(1, 0), (1, 0), (1, 1), (2, 0)] {
+        for slot in [(p(1), 0), (p(1), 0), (p(1), 1), (p(2), 0)] {
             ledger.written(slot, false);
         }
-        assert!(ledger.has_for(1, 0b10) && !ledger.has_for(1, 0b100) && !ledger.has_for(3, 0b11));
-        ledger.walk_begins([(1, 0), (1, 1)]);
-        ledger.written((1, 0), false);
-        ledger.walk_ends((1, 0), 0);
-        ledger.walk_ends((1, 1), 0);
-        assert_eq!([count((1, 0)), count((1, 1)), count((2, 0))], [1, 0, 1]);
-        assert_eq!(ledger.slots(), [(1, 0), (2, 0)]);
-        ledger.walk_begins([(1, 0), (2, 0)]);
-        ledger.walk_fails((1, 0));
-        assert_eq!(count((1, 0)), 1, "what was known stays known");
-        ledger.walk_begins([(1, 0)]);
-        ledger.walk_ends((1, 0), 0);
-        ledger.walk_ends((2, 0), 0);
+        assert!(ledger.has_for(p(1), 0b10) && !ledger.has_for(p(1), 0b100) && !ledger.has_for(p(3), 0b11));
+        ledger.walk_begins([(p(1), 0), (p(1), 1)]);
+        ledger.written((p(1), 0), false);
+        ledger.walk_ends((p(1), 0), 0);
+        ledger.walk_ends((p(1), 1), 0);
+        assert_eq!([count((p(1), 0)), count((p(1), 1)), count((p(2), 0))], [1, 0, 1]);
+        assert_eq!(ledger.slots(), [(p(1), 0), (p(2), 0)]);
+        ledger.walk_begins([(p(1), 0), (p(2), 0)]);
+        ledger.walk_fails((p(1), 0));
+        assert_eq!(count((p(1), 0)), 1, "what was known stays known");
+        ledger.walk_begins([(p(1), 0)]);
+        ledger.walk_ends((p(1), 0), 0);
+        ledger.walk_ends((p(2), 0), 0);
         assert!(ledger.is_empty());
     }
 
@@ -242,17 +319,17 @@ mod tests {
     fn that_a_write_is_kept_for_several_slots_is_known_until_only_one_is_left() {
         let ledger = HintLedger::default();
         let shared = || ledger.lock().shared.iter().copied().collect::<Vec<_>>();
-        ledger.written((1, 0), false);
-        ledger.written((1, 1), false);
+        ledger.written((p(1), 0), false);
+        ledger.written((p(1), 1), false);
         assert!(shared().is_empty(), "each write is kept for one slot");
-        ledger.written((1, 1), true);
-        ledger.found((2, 0), 1);
-        ledger.found((2, 2), 1);
-        ledger.found((3, 2), 5);
-        assert_eq!(shared(), [1, 2]);
-        ledger.walk_begins([(1, 0), (2, 0)]);
-        ledger.walk_ends((2, 0), 1);
-        ledger.walk_ends((1, 0), 0);
-        assert_eq!(shared(), [2]);
+        ledger.written((p(1), 1), true);
+        ledger.found((p(2), 0), 1);
+        ledger.found((p(2), 2), 1);
+        ledger.found((p(3), 2), 5);
+        assert_eq!(shared(), [p(1), p(2)]);
+        ledger.walk_begins([(p(1), 0), (p(2), 0)]);
+        ledger.walk_ends((p(2), 0), 1);
+        ledger.walk_ends((p(1), 0), 0);
+        assert_eq!(shared(), [p(2)]);
     }
 }

@@ -21,9 +21,9 @@ use super::{
 use crate::{
     caspaxos::{self, Action},
     env::TaskHandle,
-    mutant::{MoveMutant, Mutant, UpgradeMutant},
+    mutant::{MoveMutant, Mutant, SplitMutant, UpgradeMutant},
     reply::{Failure, FailureCode, ReplyTo},
-    ring::Partition,
+    ring::{Bits, Partition},
     store::{Peek, RowKey},
     topology::Topology,
 };
@@ -35,7 +35,7 @@ use rondel_proto::{
 };
 use rustc_hash::FxHashMap;
 use std::{
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::sync::mpsc;
@@ -121,6 +121,9 @@ pub(crate) struct VnodeMaster {
     by_code: FxHashMap<u32, usize>,
     by_wire: FxHashMap<u32, usize>,
     lanes: Vec<mpsc::Sender<Job>>,
+    /// The ring size that assigns keys to lanes: the first that this process has seen. A split must not move a key to
+    /// another lane, or two threads could update its row at once.
+    lane_bits: OnceLock<Bits>,
     threads: Vec<TaskHandle>,
     pub(crate) demand: Demand,
     context: Arc<LaneContext>,
@@ -157,6 +160,7 @@ impl VnodeMaster {
             by_code,
             by_wire,
             lanes,
+            lane_bits: OnceLock::new(),
             threads,
             demand: Demand::default(),
             context,
@@ -226,7 +230,8 @@ impl VnodeMaster {
     /// Puts a job into its lane's mailbox, or answers `Overloaded` at once.
     pub(crate) fn submit(&self, job: Job) {
         let home = self.services[job.service].home;
-        let lane = (job.partition.index() as usize).wrapping_add(home) % self.lanes.len();
+        let partition = Partition::of(job.at.position, self.lane_bits(job.partition));
+        let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes.len();
         if let Err(error) = self.lanes[lane].try_send(job) {
             let (code, job) = match error {
                 mpsc::error::TrySendError::Full(job) => (FailureCode::Overloaded, job),
@@ -234,6 +239,13 @@ impl VnodeMaster {
             };
             self.context.metrics.refused_jobs.increment(1);
             job.fail(Failure::new(code));
+        }
+    }
+
+    fn lane_bits(&self, seen: Partition) -> Bits {
+        match self.context.mutants.has_split(SplitMutant::LaneByPartition) {
+            true => seen.bits(),
+            false => *self.lane_bits.get_or_init(|| seen.bits()),
         }
     }
 
@@ -404,14 +416,17 @@ impl VnodeMaster {
 
     /// Completes once all jobs admitted earlier for `partition` are durable or refused.
     pub(crate) async fn pass(&self, partition: Partition, deadline: Instant) -> Result<(), Failure> {
+        // A partition of an earlier ring may span several lanes.
+        let parts = || partition.overlapping(self.lane_bits(partition)).take(self.lanes.len());
         let passed: Vec<_> = (0..self.services.len())
             .filter(|service| !self.services[*service].is_former())
-            .map(|service| {
+            .flat_map(|service| parts().map(move |part| (service, part)))
+            .map(|(service, part)| {
                 let (reply, answer) = ReplyTo::channel();
                 self.submit(Job {
                     service,
                     partition,
-                    at: self.row(service, partition.first(), Bytes::new()),
+                    at: self.row(service, part.first(), Bytes::new()),
                     op: Op::Pass,
                     fence: Fence::default(),
                     request_id: Default::default(),

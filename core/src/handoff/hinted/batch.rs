@@ -71,11 +71,12 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
 /// are later delivered one by one.
 fn by_node(shared: &Shared, topology: &Topology) -> BTreeMap<NodeId, Vec<SlotOf>> {
     let mut nodes: BTreeMap<NodeId, Vec<SlotOf>> = BTreeMap::new();
-    for (index, slot) in shared.handoff.hints.slots() {
-        let slots = topology.placement().partitions.get(usize::from(index));
+    shared.handoff.hints.align(topology.placement().bits, shared.mutants);
+    for (partition, slot) in shared.handoff.hints.slots() {
+        let slots = topology.placement().slots(partition);
         let Some(entry) = slots.and_then(|slots| slots.slots.get(usize::from(slot))) else { continue };
         let first = entry.write_set().find(|member| *member != topology.me());
-        nodes.entry(first.map_or(shared.me, |member| member.node)).or_default().push((index, slot));
+        nodes.entry(first.map_or(shared.me, |member| member.node)).or_default().push((partition, slot));
     }
     nodes
 }
@@ -89,7 +90,7 @@ struct Delivery {
 
 impl Delivery {
     async fn run(&self, slots: Vec<SlotOf>) -> Result<(), StoreError> {
-        let mut partitions: BTreeMap<u16, Vec<u8>> = BTreeMap::new();
+        let mut partitions: BTreeMap<Partition, Vec<u8>> = BTreeMap::new();
         for (partition, slot) in slots {
             partitions.entry(partition).or_default().push(slot);
         }
@@ -98,10 +99,9 @@ impl Delivery {
         stream::iter(partitions).try_for_each_concurrent(PARTITIONS_AT_ONCE, deliver).await
     }
 
-    async fn partition(&self, index: u16, slots: Vec<u8>) -> Result<(), StoreError> {
-        let Some(partition) = Partition::at(index, self.topology.placement().bits) else { return Ok(()) };
+    async fn partition(&self, partition: Partition, slots: Vec<u8>) -> Result<(), StoreError> {
         let ledger = &self.shared.handoff.hints;
-        ledger.walk_begins(slots.iter().map(|slot| (index, *slot)));
+        ledger.walk_begins(slots.iter().map(|slot| (partition, *slot)));
         let mut left: BTreeMap<u8, u64> = slots.iter().map(|slot| (*slot, 0)).collect();
         let mut outcome = Ok(true);
         for service in self.shared.master.in_use(&self.topology) {
@@ -112,8 +112,8 @@ impl Delivery {
         }
         for (slot, left) in left {
             match outcome {
-                Ok(true) => ledger.walk_ends((index, slot), left),
-                Ok(false) | Err(_) => ledger.walk_fails((index, slot)),
+                Ok(true) => ledger.walk_ends((partition, slot), left),
+                Ok(false) | Err(_) => ledger.walk_fails((partition, slot)),
             }
         }
         outcome.map(drop)

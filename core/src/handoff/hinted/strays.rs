@@ -35,8 +35,11 @@ impl HintWalk {
     /// Finds stray replicas, and deletes those that all their owners hold.
     pub(super) async fn strays(&self) -> Result<(), StoreError> {
         let partitions: Vec<Partition> = self.topology.placement().iter().map(|(at, _)| at).collect();
-        for &partition in partitions.iter().filter(|at| self.topology.my_slots(**at) == 0) {
-            self.strays_alone(partition).await?;
+        let is_foreign = |partition: &Partition| self.topology.my_slots(*partition) == 0;
+        for run in
+            partitions.chunk_by(|a, b| is_foreign(a) == is_foreign(b)).filter(|run| is_foreign(&run[0]))
+        {
+            self.strays_in(run[0].first(), run[run.len() - 1].last()).await?;
         }
         let mut seen = BTreeMap::new();
         let mut marks = self.rows_of(strays_table(self.code()), Position(0), Position(u64::MAX));
@@ -51,6 +54,24 @@ impl HintWalk {
         }
         for partition in partitions {
             self.strays_among_own(partition, seen.get(&partition.first())).await?;
+        }
+        Ok(())
+    }
+
+    /// Scans the partitions with rows in a range in which this node owns no slot. An empty range costs one read.
+    async fn strays_in(&self, first: Position, last: Position) -> Result<(), StoreError> {
+        let mut next = Some(first);
+        while let Some(first) = next.filter(|first| *first <= last) {
+            let mut rows = self.rows_of(items_table(self.code()), first, last);
+            rows.by(1, compare::BYTES_MAX);
+            let found = loop {
+                let Some(slice) = rows.next().await? else { return Ok(()) };
+                if let Some((at, _)) = slice.first() {
+                    break self.topology.partition(at.position);
+                }
+            };
+            self.strays_alone(found).await?;
+            next = found.end();
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::{
     maintenance::reindex,
     mutant::RegisterMutant,
     node::{ChangeError, Node},
-    ring::Phase,
+    ring::{Partition, Phase},
     sequence::{Change, RaiseVersions},
     store::RowKey,
     topology::Topology,
@@ -40,12 +40,15 @@ impl Node {
             // This comes before the topology, which may predate the use of registers if the node was rolled back.
             let is_rolled_back = self.safeguards.current().is_unconfirmed;
             let Some(topology) = self.shared.topology().filter(|_| self.answers_members()) else { continue };
+            let bits = topology.placement().bits;
+            self.shared.registers.follow_ring(bits);
+            // A failed store is reported elsewhere.
+            let _ = self.shared.master.acceptors().align(bits);
             if topology.registers().is_none() {
                 for (first, loss) in
                     self.shared.master.acceptors().marked().into_iter().filter(|_| !is_rolled_back)
                 {
-                    // A failed store is reported elsewhere.
-                    let _ = self.shared.master.acceptors().clear(first, loss).await;
+                    let _ = self.shared.master.acceptors().clear(topology.partition(first), loss).await;
                 }
                 continue;
             }
@@ -82,8 +85,10 @@ impl Node {
             let raise = RaiseVersions { partitions: partitions.into_iter().collect(), by: 1 };
             self.commit_here(Change::RaiseVersions(raise)).await?;
         }
-        // The entry has brought this node up to date, so it may own partitions that were not raised.
-        let Some(now) = self.shared.topology() else { return Ok(()) };
+        // The entry has brought this node up to date, so it may own partitions that were not raised. A split that it
+        // did not know of may predate the loss, and so does not count.
+        let is_same_ring = |now: &Arc<Topology>| now.placement().bits == topology.placement().bits;
+        let Some(now) = self.shared.topology().filter(is_same_ring) else { return Ok(()) };
         let is_fenced = |position| is_owned(topology, position) || !is_owned(&now, position);
         fenced.partitions.extend(lost.into_iter().filter(|(first, _)| is_fenced(*first)));
         fenced.rows.extend(corrupt.into_iter().filter(|at| is_fenced(at.position)));
@@ -120,7 +125,7 @@ impl Node {
             // The node may have become responsible for another slot meanwhile.
             let is_current =
                 shared.topology().is_some_and(|now| now.ver(partition) == topology.ver(partition));
-            if is_current && acceptors.clear(first, loss).await.is_ok() {
+            if is_current && acceptors.clear(partition, loss).await.is_ok() {
                 fenced.partitions.remove(&first);
                 reindex::doubt(shared, partition.first(), partition.last());
             }
@@ -143,7 +148,10 @@ impl Node {
         if !waiting.is_empty() {
             let cluster_state = self.sequence.state().await;
             lost = self.lost_majorities(&cluster_state, &cluster_state).await;
-            lost.retain(|partition| waiting.contains(partition) && !state.is_loss_accepted(*partition));
+            let is_accepted = |index| {
+                Partition::at(index, topology.placement().bits).is_some_and(|it| state.is_loss_accepted(it))
+            };
+            lost.retain(|partition| waiting.contains(partition) && !is_accepted(*partition));
         }
         state.set_lost_majorities(lost);
     }

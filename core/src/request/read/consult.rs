@@ -60,7 +60,7 @@ impl Reading {
         }
         let Lack { is_unsure, is_uncompared, mut keepers, is_alone } = self.asked[index].lack.clone();
         // The owner may not know that this node considered it down.
-        if self.shared.handoff.hints.has_for(self.list.partition().index(), owned)
+        if self.shared.handoff.hints.has_for(self.list.partition(), owned)
             && !keepers.contains(&self.shared.me)
         {
             keepers.push(self.shared.me);

@@ -64,16 +64,16 @@ impl Lane {
         }
         drop(acceptor);
         let writes = !matches!(rows.after, After::Same) || !rows.beside.is_empty();
-        let is_synced = !writes
-            && (shared.unsynced.load(SeqCst) == 0
-                || context.mutants.has_register(RegisterMutant::AnswerFromMemory));
+        let is_synced = !writes && context.acceptors.is_synced(&shared, target.at);
         if writes {
             shared.unsynced.fetch_add(1, SeqCst);
+            let row = context.acceptors.begin_write(target.at);
             let mut inner = std::mem::replace(reply, ReplyTo::new(drop));
             let accepted = inner.take_accepted();
             let on_durable = move |outcome: Outcome| {
                 if outcome.is_ok() {
                     shared.unsynced.fetch_sub(1, SeqCst);
+                    row.synced();
                 }
                 inner.send(outcome);
             };
@@ -190,8 +190,7 @@ pub(in crate::vnode) fn read_at_once(
     let held = decode(&content).ok()?;
     check_n(held.as_ref(), n).ok()?;
     // These come after the lookup, during which the row may have been written, handed off or lost.
-    let is_durable = context.acceptors.of(service, partition).unsynced.load(SeqCst) == 0
-        || context.mutants.has_register(RegisterMutant::AnswerFromMemory);
+    let is_durable = context.acceptors.is_synced(&context.acceptors.of(service, partition), at);
     let is_owned = context.topology.borrow().as_ref()?.ver(partition) == topology.ver(partition);
     (is_durable && is_owned && !context.acceptors.is_lost(partition))
         .then(|| Answer::Row(report(context, held.as_ref(), with_item)))
