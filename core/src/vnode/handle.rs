@@ -35,7 +35,7 @@ pub trait Vnode: State + Sized {
     /// The configuration passed to every vnode of the service.
     type Config: Clone + Send + Sync + 'static;
 
-    /// Creates the vnode of a partition. Core calls it again after a handler panics.
+    /// Creates the vnode of a partition. Core calls it again after a handler panics, and for each child after a ring split.
     ///
     /// # Errors
     /// Any application error. The request fails with it, and the next request for the partition tries again.
