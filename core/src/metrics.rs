@@ -18,6 +18,8 @@ pub type SharedRecorder = Arc<dyn Recorder + Send + Sync>;
 pub(crate) struct LaneMetrics {
     pub(crate) batch_jobs: Histogram,
     pub(crate) refused_jobs: Counter,
+    pub(crate) hot_key_refusals: Counter,
+    pub(crate) replica_operations: Counter,
     pub(crate) unreadable_rows: Counter,
     pub(crate) foreign_dots: Counter,
     pub(crate) hints_written: Counter,
@@ -44,6 +46,15 @@ pub(crate) struct ServiceMetrics {
     pub(crate) update: OperationMetrics,
     pub(crate) scan: OperationMetrics,
     pub(crate) other: OperationMetrics,
+    at_owner: Counter,
+    at_other: Counter,
+}
+
+impl ServiceMetrics {
+    /// Counts a request for one key that starts on this node.
+    pub(crate) fn arrived(&self, is_owner: bool) {
+        if is_owner { &self.at_owner } else { &self.at_other }.increment(1);
+    }
 }
 
 /// The metrics of registers.
@@ -75,6 +86,8 @@ pub(crate) struct Metrics {
     pub(crate) compared_partitions: Counter,
     pub(crate) exchanged_rows: Counter,
     pub(crate) exchanged_bytes: Counter,
+    pub(crate) partition_queries_at_owners: Counter,
+    pub(crate) partition_queries_by_coverage: Counter,
     pub(crate) linked_rows: Counter,
     pub(crate) linked_bytes: Counter,
     pub(crate) link_lag_seconds: Gauge,
@@ -132,6 +145,8 @@ impl Metrics {
                 lane: LaneMetrics {
                     batch_jobs: histogram!("rondel_core_lane_batch_jobs"),
                     refused_jobs: counter!("rondel_core_lane_refused_jobs_total"),
+                    hot_key_refusals: counter!("rondel_core_hot_key_refusals_total"),
+                    replica_operations: counter!("rondel_core_replica_operations_total"),
                     unreadable_rows: counter!("rondel_core_unreadable_rows_total"),
                     foreign_dots: counter!("rondel_core_foreign_dots_total"),
                     hints_written: counter!("rondel_core_hints_written_total"),
@@ -149,6 +164,8 @@ impl Metrics {
                 compared_partitions: counter!("rondel_core_compared_partitions_total"),
                 exchanged_rows: counter!("rondel_core_exchanged_rows_total"),
                 exchanged_bytes: counter!("rondel_core_exchanged_bytes_total"),
+                partition_queries_at_owners: counter!("rondel_core_partition_queries_total", "asked" => "owners"),
+                partition_queries_by_coverage: counter!("rondel_core_partition_queries_total", "asked" => "members"),
                 linked_rows: counter!("rondel_core_linked_rows_total"),
                 linked_bytes: counter!("rondel_core_linked_bytes_total"),
                 link_lag_seconds: gauge!("rondel_core_link_lag_seconds"),
@@ -215,6 +232,8 @@ fn of_service(service: &'static str) -> ServiceMetrics {
         update: operation("update"),
         scan: operation("scan"),
         other: operation("other"),
+        at_owner: counter!("rondel_core_key_requests_total", "service" => service, "at" => "owner"),
+        at_other: counter!("rondel_core_key_requests_total", "service" => service, "at" => "other"),
     }
 }
 
@@ -257,11 +276,26 @@ fn describe() {
         Unit::Seconds,
         "request latency at the coordinator (per page for scans), by service, operation and outcome"
     );
+    describe_counter!(
+        "rondel_core_key_requests_total",
+        count,
+        "requests for one key that started on this node, by service and by whether the node owns the key"
+    );
     describe_histogram!("rondel_core_lane_batch_jobs", count, "jobs per lane batch");
     describe_counter!(
         "rondel_core_lane_refused_jobs_total",
         count,
         "jobs refused because a lane's mailbox was full"
+    );
+    describe_counter!(
+        "rondel_core_hot_key_refusals_total",
+        count,
+        "client requests refused because their key held over a quarter of a lane's mailbox"
+    );
+    describe_counter!(
+        "rondel_core_replica_operations_total",
+        count,
+        "reads and writes of this node's replicas, without repairs and handoff"
     );
     describe_counter!("rondel_core_unreadable_rows_total", count, "reads of corrupt or lost rows");
     describe_counter!(
@@ -301,6 +335,11 @@ fn describe() {
     );
     describe_counter!("rondel_core_exchanged_rows_total", Unit::Count, "items fetched by anti-entropy");
     describe_counter!("rondel_core_exchanged_bytes_total", Unit::Bytes, "bytes fetched by anti-entropy");
+    describe_counter!(
+        "rondel_core_partition_queries_total",
+        Unit::Count,
+        "pages of index queries on one partition, by whether only its owners or all members were asked"
+    );
     describe_counter!(
         "rondel_core_linked_rows_total",
         Unit::Count,

@@ -10,11 +10,13 @@
 mod belated;
 mod config;
 pub(crate) mod control;
+mod draining;
 mod events;
 mod forks;
 mod gc_horizon;
 mod handlers;
 mod health;
+mod hot_keys;
 mod inbound;
 mod joining;
 mod layouts;
@@ -22,6 +24,7 @@ mod leaving;
 mod life;
 mod links;
 mod members;
+mod polling;
 mod properties;
 mod proposing;
 mod recovering;
@@ -29,11 +32,14 @@ mod registers;
 mod reluctance;
 mod repairs;
 mod report;
+mod ring_changes;
 mod ring_view;
 mod rollback;
+mod routes;
 mod safeguards;
 mod sequence;
 mod stale_check;
+mod staleness;
 mod start;
 mod status;
 mod upgrades;
@@ -43,10 +49,12 @@ mod voting;
 pub use crate::{
     dispatch::NodeState,
     replication::{Carries, Travels},
+    vnode::hot_keys::Traffic,
 };
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
 pub use events::{MemberEvent, MemberEvents};
 pub use forks::{DroppedBranch, Fork, ForkResolution};
+pub use hot_keys::{HotKey, HotSpots};
 pub use joining::JoinError;
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 pub use members::{Members, PlanView, PlannedMember, Transfer, Transfers};
@@ -54,8 +62,11 @@ pub use properties::{Properties, PropertySets};
 pub use recovering::Recovered;
 pub use registers::RegisterStatus;
 pub use repairs::{MemberRepair, PartitionRepair, Repairs};
+pub use ring_changes::FallbackBound;
 pub use ring_view::{RingView, ServedSlot, SlotView};
+pub use routes::{RouteMember, Routes};
 pub use sequence::ChangeError;
+pub use staleness::{Observation, Probe};
 pub use start::{Builder, StartError};
 pub use status::{MemberState, MemberStatus, NodeStatus, StartPhase, StoreState, is_disk_failure};
 pub use upgrades::Upgrade;
@@ -136,6 +147,8 @@ pub(crate) struct Node {
     /// The property sets of all services.
     catalog: watch::Sender<Arc<Vec<PropertySet>>>,
     links: Links,
+    /// The addresses of this node's client listeners.
+    advertised: Mutex<Vec<crate::membership::gossip::Address>>,
     /// Held while this node enables registers, so that concurrent first writes propose that once.
     enabling_registers: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<TaskHandle>>,
@@ -409,17 +422,13 @@ impl Node {
             boot: self.hello.boot,
             nonce: self.hello.nonce,
             store: self.data.store(),
-            addrs: Vec::new(),
+            addrs: self.advertised(),
             services: if serving { codes.collect() } else { Vec::new() },
             lineage,
             epoch,
             root,
             format: FORMAT_READ,
-            load: Load {
-                queued_requests: self.shared.master.queued() as u64,
-                stored_bytes: self.shared.durable.stats().file_bytes,
-                free_bytes: 0,
-            },
+            load: Load::default(),
             hints: hints.into_iter().collect(),
             reluctant: self.is_reluctant(),
             lacking_ppm: u32::try_from(self.shared.durable.stats().gap_ppm).unwrap_or(u32::MAX),

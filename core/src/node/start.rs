@@ -331,6 +331,7 @@ impl Builder {
             members: watch::Sender::default(),
             catalog: watch::Sender::default(),
             links: Links::default(),
+            advertised: Mutex::default(),
             enabling_registers: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
         });

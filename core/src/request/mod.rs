@@ -19,6 +19,7 @@ mod cover;
 pub(crate) mod coverage;
 mod fewer;
 mod first;
+mod holders;
 pub(crate) mod late;
 pub(crate) mod local;
 mod loss;
@@ -385,6 +386,8 @@ impl<V: Vnode, K> Request<V, K> {
         let position = V::position(&self.key);
         let at = self.service.shared.master.row(self.service.index, position, self.key.clone());
         let shared = &self.service.shared;
+        shared.metrics.services[self.service.index]
+            .arrived(topology.is_mine(topology.partition(position), n));
         let deadline = shared.env.now() + options.deadline.min(shared.requests.deadline_max);
         let request_id = options.request_id.unwrap_or_else(|| self.service.new_request_id());
         Ok(Plan { topology, service, at, quorum, deadline, request_id })

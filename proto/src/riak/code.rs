@@ -3,7 +3,7 @@
 //! The table is complete for riak_pb 7a5e535, so that an error can name an unsupported message. Missing numbers are
 //! unassigned.
 
-use super::messages::*;
+use super::{messages::*, ring::RoutingKey};
 use std::fmt;
 
 macro_rules! codes {
@@ -154,13 +154,23 @@ pub trait Coded: prost::Message + Default {
     const CODE: Code;
     /// The numbers of its required fields: proto2 refuses a message that lacks one.
     const REQUIRED: &'static [u32];
+
+    /// Returns the one key that this request reads or writes, if it names one.
+    fn routing_key(&self) -> Option<RoutingKey<'_>> {
+        None
+    }
 }
 
 macro_rules! coded {
-    ($($name:ident = $required:expr,)*) => {
+    ($($name:ident = $required:expr $(=> |$it:ident| $key:expr)?,)*) => {
         $(impl Coded for $name {
             const CODE: Code = Code::$name;
             const REQUIRED: &'static [u32] = &$required;
+
+            $(fn routing_key(&self) -> Option<RoutingKey<'_>> {
+                let $it = self;
+                Some($key)
+            })?
         })*
 
         #[cfg(test)]
@@ -179,11 +189,11 @@ coded! {
     RpbGetClientIdResp = [1],
     RpbSetClientIdReq = [1],
     RpbGetServerInfoResp = [],
-    RpbGetReq = [1, 2],
+    RpbGetReq = [1, 2] => |it| RoutingKey::read(it.r#type.as_ref(), &it.bucket, &it.key),
     RpbGetResp = [],
-    RpbPutReq = [1, 4],
+    RpbPutReq = [1, 4] => |it| RoutingKey::write(it.r#type.as_ref(), &it.bucket, it.key.as_ref()?),
     RpbPutResp = [],
-    RpbDelReq = [1, 2],
+    RpbDelReq = [1, 2] => |it| RoutingKey::write(it.r#type.as_ref(), &it.bucket, &it.key),
     RpbListBucketsReq = [],
     RpbListBucketsResp = [],
     RpbListKeysReq = [1],
@@ -205,9 +215,9 @@ coded! {
     RpbCSBucketReq = [1, 2],
     RpbCSBucketResp = [],
     RpbIndexBodyResp = [],
-    RpbCounterUpdateReq = [1, 2, 3],
+    RpbCounterUpdateReq = [1, 2, 3] => |it| RoutingKey::write(None, &it.bucket, &it.key),
     RpbCounterUpdateResp = [],
-    RpbCounterGetReq = [1, 2],
+    RpbCounterGetReq = [1, 2] => |it| RoutingKey::read(None, &it.bucket, &it.key),
     RpbCounterGetResp = [],
     RpbYokozunaIndexGetReq = [],
     RpbYokozunaIndexGetResp = [],
@@ -218,9 +228,9 @@ coded! {
     RpbYokozunaSchemaPutReq = [1],
     RpbCoverageReq = [2],
     RpbCoverageResp = [],
-    DtFetchReq = [1, 2, 3],
+    DtFetchReq = [1, 2, 3] => |it| RoutingKey::read(Some(&it.r#type), &it.bucket, &it.key),
     DtFetchResp = [2],
-    DtUpdateReq = [1, 3, 5],
+    DtUpdateReq = [1, 3, 5] => |it| RoutingKey::write(Some(&it.r#type), &it.bucket, it.key.as_ref()?),
     DtUpdateResp = [],
     RpbAuthReq = [1, 2],
 }

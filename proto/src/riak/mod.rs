@@ -6,6 +6,7 @@
 //! * [`pbc`]: the frames that carry them, and their codes;
 //! * [`http`]: the paths and links of the HTTP interface;
 //! * [`quorum`]: how many replicas a request asks for;
+//! * [`ring`]: Rondel's own messages for ring-aware clients;
 //! * [`error`]: the error messages that clients parse;
 //! * [`vclock`]: version vectors that come from a Riak cluster.
 //!
@@ -17,6 +18,7 @@ pub mod http;
 pub mod messages;
 pub mod pbc;
 pub mod quorum;
+pub mod ring;
 pub mod vclock;
 
 pub use code::{Code, Coded};

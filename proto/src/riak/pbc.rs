@@ -142,6 +142,13 @@ pub(crate) fn field_numbers(payload: &[u8]) -> Option<Vec<u32>> {
     Some(numbers)
 }
 
+/// Counts the outer fields of an encoded message. For a malformed message, it counts those before the error.
+pub(super) fn count_fields(payload: &[u8]) -> usize {
+    let mut count = 0;
+    scan_fields(payload, |_| count += 1);
+    count
+}
+
 /// A bitmask of the message's fields below 64. For a malformed message, it has those before the error.
 fn present_fields(payload: &[u8]) -> u64 {
     let mut present = 0;

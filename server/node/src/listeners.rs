@@ -53,6 +53,11 @@ pub(crate) fn listen(
     open().map_err(|source| NodeError::Listen { key, address, source })
 }
 
+/// Returns the `host:port` that this node advertises to ring-aware clients, if any.
+pub(crate) fn advertised_pb(config: &Config, interfaces: &[BoundInterface]) -> Option<String> {
+    config.advertised_pb(interfaces.iter().find(|bound| bound.key == "listen.pb")?.address)
+}
+
 /// Returns the names by which clients reach this node, for a certificate that it issues itself.
 pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) -> Vec<String> {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
@@ -61,7 +66,9 @@ pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) 
     let addresses = addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let fixed = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let s3_hosts = config.s3.domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]);
-    let said = config.tls_names.iter().cloned().chain(s3_hosts);
+    let pb_host = advertised_pb(config, interfaces)
+        .and_then(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned()));
+    let said = config.tls_names.iter().cloned().chain(s3_hosts).chain(pb_host);
     let mut names: Vec<String> = host.into_iter().chain(said).chain(addresses).chain(fixed).collect();
     names.sort();
     names.dedup();
@@ -105,6 +112,22 @@ mod tests {
         };
         assert!(listen(false).unwrap().is_empty());
         assert!(listen(true).err().unwrap().to_string().contains("(listen.http)"));
+    }
+
+    #[test]
+    fn the_advertised_client_address_defaults_to_one_that_clients_can_reach() {
+        for (setting, bound, expected) in [
+            ("advertise.host=192.0.2.7", "0.0.0.0:8087", Some("192.0.2.7:8087")),
+            ("advertise.host=2001:db8::7", "[::]:8087", Some("[2001:db8::7]:8087")),
+            ("advertise.host=192.0.2.7", "192.0.2.8:9000", Some("192.0.2.8:9000")),
+            ("advertise.pb=db1.example.org:443", "0.0.0.0:8087", Some("db1.example.org:443")),
+            ("advertise.pb=none", "127.0.0.1:8087", None),
+        ] {
+            let mut layers = Layers::defaults();
+            layers.assignment(setting);
+            let advertised = Config::from_layers(layers).unwrap().advertised_pb(bound.parse().unwrap());
+            assert_eq!(advertised.as_deref(), expected, "{setting}");
+        }
     }
 
     #[test]

@@ -7,7 +7,9 @@ use crate::{
     Node, NodeError,
     config::{Config, ReadText, S3_LISTENER},
     files::write_private,
-    listeners::{BoundInterface, certificate_names, connections_max, listen, listen_for_clients},
+    listeners::{
+        BoundInterface, advertised_pb, certificate_names, connections_max, listen, listen_for_clients,
+    },
     origin::guesses,
     probe,
     recorder::recorder,
@@ -153,6 +155,9 @@ impl StartingNode {
             bound.map_or_else(|| "none".to_owned(), |bound| bound.address.to_string())
         };
         let [pb, http, s3] = ["listen.pb", "listen.http", S3_LISTENER].map(address_of);
+        if let Some(address) = advertised_pb(&config, &self.interfaces) {
+            cluster.advertise(rondel_server::pbc::LISTENER, &address);
+        }
         let node = interfaces::Node {
             cluster: &cluster,
             client: &client,

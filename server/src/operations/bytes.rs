@@ -8,6 +8,7 @@ use rondel_core::node::ServedSlot;
 use rondel_dt::Kind;
 use rondel_kv::{DataType, Deleted, Fetched, Match, Matches, Props, Sibling};
 use rondel_mapreduce::Event;
+use rondel_proto::riak::ring::RondelRingResp;
 use rondel_search::{IndexDefinition, Response};
 use serde_json::Value;
 use std::sync::Arc;
@@ -108,7 +109,7 @@ macro_rules! weightless {
     })* };
 }
 
-weightless!((), Deleted, DataType, Arc<Props>, ServedSlot, IndexDefinition);
+weightless!((), Deleted, DataType, Arc<Props>, ServedSlot, IndexDefinition, RondelRingResp);
 
 impl<T: Weigh> Metered for T {
     fn metered(self, mut meter: Meter) -> Self {

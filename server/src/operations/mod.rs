@@ -14,6 +14,7 @@ mod map_reduce;
 mod objects;
 mod props;
 mod queries;
+mod ring;
 pub(crate) mod search;
 mod services;
 
@@ -25,6 +26,7 @@ pub(crate) use map_reduce::{RunJob, engine};
 pub(crate) use objects::{Delete, FoundValue, Get, Put};
 pub(crate) use props::{BucketProps, ResetBucketProps, SetBucketProps, SetTypeProps, TypeProps};
 pub(crate) use queries::{KeysFrom, Query, has_terms, is_bucket_index};
+pub(crate) use ring::{Ring, RingLineage};
 pub(crate) use services::Services;
 
 pub(crate) use rondel_access::{On, Permission, Who};

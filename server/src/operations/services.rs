@@ -4,7 +4,10 @@
 //! References: riak_kv_pb_crdt.erl, riak_kv_pb_counter.erl. Difference from Riak: legacy counters are not objects, so
 //! an object read does not find them.
 
-use super::error::{Error, Side};
+use super::{
+    error::{Error, Side},
+    ring::RingCache,
+};
 use crate::{
     data_types,
     services::{DataTypes, ServiceRegistry, kind_of},
@@ -22,11 +25,13 @@ pub(crate) struct Services {
     pub(super) kv: Client,
     pub(super) dt: DataTypes,
     pub(super) registry: ServiceRegistry,
+    pub(super) ring: RingCache,
 }
 
 impl Services {
     pub(super) fn new(kv: Client, registry: ServiceRegistry) -> Self {
-        Self { dt: DataTypes::new(registry.cluster(), kv.buckets().clone()), kv, registry }
+        let dt = DataTypes::new(registry.cluster(), kv.buckets().clone());
+        Self { dt, kv, registry, ring: RingCache::default() }
     }
 
     /// The properties of a bucket.

@@ -19,6 +19,7 @@ use rondel_proto::riak::{
     Code, Coded, RiakError,
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
+    ring::{self, RondelRingReq},
 };
 use std::{io, pin::pin, sync::Arc, time::Instant};
 use tokio::{
@@ -272,6 +273,12 @@ impl<'a, S: PbService> Connection<'a, S> {
     async fn answer(&mut self, frame: Frame) -> Result<(), Refusal> {
         let (service, who) = (&self.shared.service, &self.who.clone());
         let payload = frame.payload;
+        if frame.code == ring::REQUEST_CODE {
+            let request =
+                RondelRingReq::read(payload).map_err(|error| RiakError::Other(error.to_string()))?;
+            Box::pin(service.ring(who, request)).await?.put(&mut self.out);
+            return Ok(());
+        }
         let code = Code::from_number(frame.code).ok_or(RiakError::UnknownCode(frame.code))?;
         super::bounds::check(code, &payload)?;
         match code {

@@ -17,7 +17,7 @@ use crate::{
     meter::Metered as _,
     operations::{
         BucketProps, Buckets, Delete, Error, Fetch, FoundValue, Get, Keys, Preflist, Put, ResetBucketProps,
-        Server, SetBucketProps, SetTypeProps, TypeProps, Update, Who, parts,
+        Ring, RingLineage, Server, SetBucketProps, SetTypeProps, TypeProps, Update, Who, parts,
     },
     riak::{RawReadQuorums, RawWriteQuorums, SERVER_VERSION, bucket, context, default_type, timeout},
 };
@@ -25,7 +25,11 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use rondel_core::{Cluster, node::ServedSlot, proto::id::RequestId};
 use rondel_kv::{Client, Condition, PutOptions};
-use rondel_proto::riak::{RiakError, messages::*};
+use rondel_proto::riak::{
+    RiakError,
+    messages::*,
+    ring::{RondelRingReq, RondelRingResp},
+};
 use std::time::Duration;
 
 /// Handles Protocol Buffers requests on a node.
@@ -373,6 +377,13 @@ impl PbService for KvService {
             primary: slot.is_owner,
         };
         Ok(slots.into_iter().map(item).collect())
+    }
+
+    async fn ring(&self, who: &Who, request: RondelRingReq) -> Result<RondelRingResp, RiakError> {
+        if request.lineage_only {
+            return Ok(self.server.call(who, RingLineage).await?);
+        }
+        Ok(self.server.call(who, Ring { known_hash: request.known_hash }).await?)
     }
 }
 

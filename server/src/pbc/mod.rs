@@ -31,7 +31,12 @@ use bytes::{Bytes, BytesMut};
 use connection::Connection;
 use futures_util::Stream;
 use rondel_core::env::{Env, Listener};
-use rondel_proto::riak::{Code, RiakError, messages::*, pbc};
+use rondel_proto::riak::{
+    Code, RiakError,
+    messages::*,
+    pbc,
+    ring::{self, RondelRingReq, RondelRingResp},
+};
 use std::{
     future::{Future, ready},
     sync::Arc,
@@ -39,6 +44,8 @@ use std::{
 };
 use tokio::sync::{Semaphore, watch};
 
+/// The name under which a node [advertises](rondel_core::Cluster::advertise) this listener's address.
+pub const LISTENER: &str = "pb";
 /// Large frames are counted against [`PbLimits::frames_bytes_max`] in units of this.
 const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
@@ -232,6 +239,16 @@ pub trait PbService: Send + Sync + 'static {
         who: &Who,
         request: RpbGetBucketKeyPreflistReq,
     ) -> impl Future<Output = Result<Vec<RpbBucketKeyPreflistItem>, RiakError>> + Send;
+
+    /// Returns the ring, for clients that send requests to the owners of their keys. The default refuses the request.
+    fn ring(
+        &self,
+        who: &Who,
+        request: RondelRingReq,
+    ) -> impl Future<Output = Result<RondelRingResp, RiakError>> + Send {
+        let _ = (who, request);
+        ready(Err(RiakError::UnknownCode(ring::REQUEST_CODE)))
+    }
 }
 
 /// Limits on the resources that Protocol Buffers clients can consume.

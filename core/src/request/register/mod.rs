@@ -52,11 +52,20 @@ impl Target {
     pub(crate) fn quorums<'a>(&self, topology: &'a Topology) -> Quorums<'a> {
         Quorums::new(topology.slots(topology.partition(self.at.position)), self.n)
     }
+
+    /// Counts the start of a request, by whether this node owns the register.
+    fn count_arrival(&self, shared: &Shared) {
+        if let Some(topology) = shared.topology() {
+            let is_owner = topology.is_mine(topology.partition(self.at.position), self.n);
+            shared.metrics.services[self.service].arrived(is_owner);
+        }
+    }
 }
 
 /// Reads a register: in one round trip if a majority agrees, and otherwise in a round of its coordinator.
 pub(crate) async fn read(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>, RegisterError> {
     let started = shared.env.now();
+    target.count_arrival(shared);
     let found = async {
         let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
         if let Some(found) = quorum_read::read(shared, &topology, target).await {
@@ -86,6 +95,7 @@ pub(crate) async fn update(
     operation: Operation,
 ) -> Result<Bytes, RegisterError> {
     let started = shared.env.now();
+    target.count_arrival(shared);
     let reply = route(shared, target, &operation).await;
     shared.metrics.services[target.service].update.finished(reply.is_ok(), shared.env.now() - started);
     count(shared, reply)

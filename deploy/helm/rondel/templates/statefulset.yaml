@@ -68,6 +68,8 @@ spec:
               # Clients and other nodes verify the certificate against these names.
               node="$host.$SERVICE-nodes"
               export RONDEL_TLS_NAMES="$node,$node.$NAMESPACE.svc,$SERVICE,$SERVICE.$NAMESPACE.svc${RONDEL_TLS_NAMES:+,$RONDEL_TLS_NAMES}"
+              # Ring-aware clients connect to each pod by a name that its certificate has.
+              export RONDEL_ADVERTISE_PB="${RONDEL_ADVERTISE_PB:-$node.$NAMESPACE.svc:8087}"
               exec rondel-member
           env:
             - {name: FOUNDERS, value: {{ .Values.founders | quote }}}

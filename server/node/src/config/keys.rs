@@ -118,6 +118,14 @@ pub const KEYS: &[Key] = &[
             Defaults to the address advertised within the cluster.",
     },
     Key {
+        name: "advertise.pb",
+        kind: Kind::EndpointOrNone,
+        default: "",
+        about: "The host and port at which ring-aware clients reach this node's Protocol Buffers listener; `none` \
+            keeps them from connecting directly. Defaults to listen.pb, with the address advertised within the \
+            cluster in place of 0.0.0.0 or [::].",
+    },
+    Key {
         name: "cluster.name",
         kind: Kind::Name,
         default: "rondel",
@@ -132,7 +140,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "cluster.founders",
-        kind: Kind::Count { min: 1, max: 64 },
+        kind: Kind::Count { min: 1, max: 1024 },
         default: "1",
         about: "Number of initial members of a new cluster, which stores nothing until all have joined. Only \
             used by the node that starts the cluster. A node on a non-loopback address bootstraps a cluster \
@@ -142,7 +150,8 @@ pub const KEYS: &[Key] = &[
         name: "cluster.partitions",
         kind: Kind::PowerOfTwo { min: 8, max: 32_768 },
         default: "64",
-        about: "Number of partitions in the ring of a new cluster. Only used by the node that starts it.",
+        about: "Number of partitions in the ring of a new cluster. Only used by the node that starts it. \
+            `rondel cluster partitions` raises it later.",
     },
     Key {
         name: "cluster.replicas",

@@ -53,6 +53,8 @@ pub struct Config {
     /// The address at which other nodes reach this one.
     pub(crate) advertise: IpAddr,
     pub(crate) advertise_links: Option<IpAddr>,
+    /// The value of `advertise.pb`, if it is set.
+    advertise_pb: Option<String>,
     /// The cluster to join.
     pub(crate) join: Option<Join>,
     /// The name of a new cluster.
@@ -193,6 +195,19 @@ impl Config {
         self.tls.check(now)
     }
 
+    /// Returns the `host:port` at which clients reach the Protocol Buffers listener that is bound to `bound`, or `None`
+    /// if the node advertises none.
+    pub(crate) fn advertised_pb(&self, bound: SocketAddr) -> Option<String> {
+        match self.advertise_pb.as_deref() {
+            Some(value::NONE) => None,
+            Some(address) => Some(address.to_owned()),
+            None if bound.ip().is_unspecified() => {
+                Some(SocketAddr::new(self.advertise, bound.port()).to_string())
+            }
+            None => Some(bound.to_string()),
+        }
+    }
+
     /// Validates the layers as a whole, and returns the resulting configuration.
     ///
     /// # Errors
@@ -216,6 +231,7 @@ impl Config {
             bulk: address(&layers, "listen.bulk"),
             advertise: host(&layers, "advertise.host").unwrap_or(cluster.ip()),
             advertise_links: host(&layers, "advertise.links"),
+            advertise_pb: text(&layers, "advertise.pb"),
             join: text(&layers, "cluster.join").map(|text| match text.strip_prefix('@') {
                 Some(path) => Join::File(PathBuf::from(path)),
                 None => Join::Token(text),

@@ -58,6 +58,8 @@ pub enum Kind {
     Domain,
     /// One label of a domain name, in lower case.
     Label,
+    /// A host name or IP address and a port, or the word `none`.
+    EndpointOrNone,
 }
 
 /// A value that fits its key's kind.
@@ -77,7 +79,7 @@ pub enum Value {
 }
 
 /// The word that disables a listener, in place of its address.
-const NONE: &str = "none";
+pub(super) const NONE: &str = "none";
 /// The longest name. Names appear in logs, labels and tables.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -103,6 +105,11 @@ impl Kind {
                 Ok(host) => Ok(Value::Host(host)),
                 Err(_) => Err(format!("is `{text}`; give an IP address, such as 192.0.2.7")),
             },
+            Self::EndpointOrNone if text == NONE || is_endpoint(text) => Ok(Value::Text(text.into())),
+            Self::EndpointOrNone => Err(format!(
+                "is `{text}`; give a host and a port that clients can connect to, such as db1.example.org:8087 or \
+                 [2001:db8::7]:8087, or none"
+            )),
             Self::Secret => Ok(Value::Text(text.into())),
             Self::Count { min, max } => parse_number(text, min, max),
             Self::PowerOfTwo { min, max } => match parse_number(text, min, max)? {
@@ -170,6 +177,7 @@ impl fmt::Display for Kind {
             Self::Address => out.write_str("address:port"),
             Self::AddressOrNone => out.write_str("address:port, or none"),
             Self::Host => out.write_str("address"),
+            Self::EndpointOrNone => out.write_str("host:port, or none"),
             Self::Secret => out.write_str("secret text"),
             Self::Count { min, max } => write!(out, "number from {min} to {max}"),
             Self::PowerOfTwo { min, max } => write!(out, "power of two from {min} to {max}"),
@@ -207,6 +215,17 @@ fn is_host(name: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_part = |part: &str| (1..=63).contains(&part.len()) && part.bytes().all(fits);
     name.len() <= 253 && name.strip_prefix("*.").unwrap_or(name).split('.').all(is_part)
+}
+
+/// Whether a text is a `host:port` that a client can connect to.
+fn is_endpoint(text: &str) -> bool {
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return address.port() != 0 && !address.ip().is_unspecified();
+    }
+    text.rsplit_once(':').is_some_and(|(host, port)| {
+        let is_name = is_host(host) && !host.starts_with('*');
+        is_name && !port.starts_with('+') && port.parse::<std::num::NonZeroU16>().is_ok()
+    })
 }
 
 /// Whether a text is a domain name in lower case. An IPv4 address is not.
@@ -297,6 +316,10 @@ mod tests {
             (Kind::Address, "localhost", "an IP address and a port"),
             (Kind::Address, "127.0.0.1:70000", "an IP address and a port"),
             (Kind::AddressOrNone, "off", "127.0.0.1:8087 or [::1]:8087, or none"),
+            (Kind::EndpointOrNone, "db1", "a host and a port"),
+            (Kind::EndpointOrNone, "db1:0", "a host and a port"),
+            (Kind::EndpointOrNone, "0.0.0.0:8087", "a host and a port"),
+            (Kind::EndpointOrNone, "::1:8087", "a host and a port"),
             (Kind::Host, "127.0.0.1:80", "an IP address"),
             (Kind::Count { min: 1, max: 7 }, "0", "from 1 to 7"),
             (Kind::Count { min: 1, max: 7 }, "-1", "from 1 to 7"),
