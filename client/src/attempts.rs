@@ -2,11 +2,14 @@
 
 use crate::{
     error::{ConnectionError, Error},
-    refusal, runtime,
+    refusal,
+    routing::{Route, Router},
+    runtime,
     servers::{Host, Servers},
 };
-use rondel_proto::riak::Code;
-use std::{sync::Arc, time::Duration};
+use bytes::Bytes;
+use rondel_proto::riak::{Code, ring::RoutingKey};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// The initial backoff, once every server has been tried. It doubles with each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -27,15 +30,19 @@ pub struct Persistence {
 pub(crate) struct Attempts {
     servers: Arc<Servers>,
     persistence: Persistence,
-    /// The index of this attempt's host.
+    /// The owners of the request's key that are still to be tried, before the seeds. The first has this attempt.
+    owners: VecDeque<Route>,
+    /// The router that chose the owners.
+    router: Option<Arc<Router>>,
+    /// The index of the seed that has this attempt, or the first one after the owners.
     current: usize,
     pub(crate) number: u32,
     only_unsent: bool,
     /// Whether the request is known to be a put or a delete.
     is_write: bool,
-    /// The host and error of the last attempt that may have taken effect. A later failure to reach another server must
+    /// The address and error of the last attempt that may have taken effect. A later failure to reach another server must
     /// not hide it.
-    perhaps_done: Option<(usize, ConnectionError)>,
+    perhaps_done: Option<(String, ConnectionError)>,
 }
 
 impl Attempts {
@@ -43,6 +50,8 @@ impl Attempts {
         Self {
             servers: servers.clone(),
             persistence,
+            owners: VecDeque::new(),
+            router: None,
             current: servers.choose(),
             number: 1,
             only_unsent: false,
@@ -61,8 +70,24 @@ impl Attempts {
         Self { is_write: matches!(code, Code::RpbPutReq | Code::RpbDelReq), ..self }
     }
 
+    /// Tries the owners of `key` first. Of several attempts, at least the last is left for a seed.
+    pub(crate) fn via_owners(self, router: &Arc<Router>, key: &RoutingKey<'_>) -> Self {
+        let mut owners = router.routes(key);
+        owners.truncate(self.persistence.attempts.saturating_sub(1).max(1) as usize);
+        Self { owners: owners.into(), router: Some(router.clone()), ..self }
+    }
+
+    /// Returns the seed that is next in turn.
     pub(crate) fn host(&self) -> &Host {
         &self.servers.hosts()[self.current]
+    }
+
+    /// Makes this attempt on a shared connection, and returns the payload of the response.
+    pub(crate) async fn ask(&self, frame: Bytes, want: Code) -> Result<Bytes, ConnectionError> {
+        match self.owners.front() {
+            Some(owner) => owner.ask(frame, want).await,
+            None => self.host().ask(frame, want).await,
+        }
     }
 
     /// Moves on to the next attempt after a failure.
@@ -71,24 +96,37 @@ impl Attempts {
     /// The error for the caller, if the request is not to be retried.
     pub(crate) async fn failed(&mut self, cause: ConnectionError) -> Result<(), Error> {
         let is_refusal = matches!(cause, ConnectionError::Server(_));
+        let owner = self.owners.pop_front();
         if !is_refusal && !cause.is_final() {
-            self.host().has_failed();
+            match owner.as_ref().zip(self.router.as_ref()) {
+                Some((owner, router)) => {
+                    owner.has_failed();
+                    router.refresh_soon();
+                }
+                None => self.host().has_failed(),
+            }
         }
+        // A connection to an owner that had already broken does not use up an attempt.
+        if owner.is_some() && matches!(cause, ConnectionError::Unsent) {
+            return Ok(());
+        }
+        let host = owner.as_ref().map_or(&*self.host().address, Route::address).to_owned();
         let is_final = cause.is_final()
             || (is_refusal && !self.persistence.despite_refusals)
             || (self.only_unsent && cause.may_be_done());
         if self.number >= self.persistence.attempts || is_final {
             let before = self.perhaps_done.take().filter(|_| self.leaves_earlier_attempts_open(&cause));
-            let (of, cause) = before.unwrap_or((self.current, cause));
-            let host = self.servers.hosts()[of].address.clone();
+            let (host, cause) = before.unwrap_or((host, cause));
             return Err(Error { attempts: self.number, host, cause });
         }
         if cause.may_be_done() {
-            self.perhaps_done = Some((self.current, cause));
+            self.perhaps_done = Some((host, cause));
         }
         let hosts = self.servers.hosts().len();
-        self.current = (self.current + 1) % hosts;
-        // Every server is tried once before the first wait.
+        if owner.is_none() {
+            self.current = (self.current + 1) % hosts;
+        }
+        // There are as many attempts as seeds before the first wait. Routing does not shorten the time that retries span.
         if self.number as usize >= hosts {
             let doublings = (self.number - 1).min(10);
             runtime::sleep((PAUSE_MIN * 2_u32.pow(doublings)).min(PAUSE_MAX)).await;

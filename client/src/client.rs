@@ -5,6 +5,7 @@ use crate::{
     bucket::Bucket,
     connection::Connection,
     error::{ConnectionError, Error},
+    routing::{Dialer, Router, Routing, RoutingStatus},
     runtime,
     servers::Servers,
     socket::Login,
@@ -42,6 +43,8 @@ impl Default for Options {
 #[derive(Debug, Clone)]
 pub struct Client {
     servers: Arc<Servers>,
+    /// `None` if all requests go to the seeds.
+    router: Option<Arc<Router>>,
     options: Options,
 }
 
@@ -73,9 +76,38 @@ impl Client {
     ) -> Self {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         assert!(!addresses.is_empty(), "a client needs an address");
-        let servers =
-            Servers::new(addresses, options.timeout, options.connections.max(1), options.spread, login);
-        Self { servers: Arc::new(servers), options }
+        let dialer =
+            Dialer { login: login.cloned(), timeout: options.timeout, lines_max: options.connections.max(1) };
+        Self { servers: Arc::new(Servers::new(addresses, dialer, options.spread)), router: None, options }
+    }
+
+    /// Sets which servers receive the requests of this handle and of its later clones, which share one ring.
+    ///
+    /// With [`Routing::Owners`] the client fetches the ring and connects to the owners in the background. Requests go to
+    /// the seeds until then, and whenever the servers are too old, the user lacks `riak_kv.get_preflist` on `any`, or no
+    /// owner is reachable. [`Client::routing_status`] shows where they go.
+    #[must_use]
+    pub fn with_routing(mut self, routing: Routing) -> Self {
+        self.router = Router::new(routing, &self.servers);
+        self
+    }
+
+    /// Fetches the ring now, and connects to every available member, so that the very next requests go to owners. It is
+    /// optional, and does nothing with [`Routing::Seeds`]. Unreachable members show in the status and are no error.
+    ///
+    /// # Errors
+    /// [`Error`] of a seed, if no server has handed out a valid ring. The client remains usable.
+    pub async fn connect_to_owners(&self) -> Result<RoutingStatus, Error> {
+        if let Some(router) = &self.router {
+            router.connect().await?;
+        }
+        Ok(self.routing_status())
+    }
+
+    /// Returns what the client knows of the ring, and where its requests have gone. It is empty with [`Routing::Seeds`].
+    #[must_use]
+    pub fn routing_status(&self) -> RoutingStatus {
+        self.router.as_ref().map(|router| router.status()).unwrap_or_default()
     }
 
     /// Sets this handle's retry policy.
@@ -143,12 +175,15 @@ impl Client {
         read: impl Fn(Bytes) -> Result<A, ConnectionError>,
     ) -> Result<A, Error> {
         let mut attempts = attempts.of_message(Q::CODE);
+        if let Some((router, key)) = self.router.as_ref().zip(request.routing_key()) {
+            attempts = attempts.via_owners(router, &key);
+        }
         let mut frame = BytesMut::new();
         let encoded = pbc::put(&mut frame, request);
         let frame = frame.freeze();
         loop {
             let answer = match encoded {
-                Ok(()) => attempts.host().ask(frame.clone(), want).await,
+                Ok(()) => attempts.ask(frame.clone(), want).await,
                 Err(error) => Err(ConnectionError::TooLong(error)),
             };
             match answer.and_then(&read) {
@@ -200,6 +235,12 @@ mod tests {
     };
     use rondel_proto::riak::{messages::*, pbc::Frame};
     use std::sync::Mutex;
+
+    impl Client {
+        pub(crate) fn router(&self) -> &Router {
+            self.router.as_ref().unwrap()
+        }
+    }
 
     /// Answers each read with its key as the value.
     fn its_name(request: Frame) -> Option<Vec<u8>> {

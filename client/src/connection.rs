@@ -5,7 +5,7 @@
 
 use crate::{
     error::ConnectionError,
-    runtime,
+    routing, runtime,
     socket::{Login, Socket},
 };
 use bytes::{Bytes, BytesMut};
@@ -13,6 +13,7 @@ use rondel_proto::riak::{
     Code, Coded,
     messages::*,
     pbc::{self, Frame},
+    ring::{self, RondelRingReq, RondelRingResp},
 };
 use std::{marker::PhantomData, time::Duration};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -55,6 +56,26 @@ impl Connection {
     /// Whether the connection is reusable: no request is in flight, and the server has not closed it.
     pub(crate) fn is_in_step(&self) -> bool {
         !self.in_flight && self.stream.is_silent()
+    }
+
+    /// Returns the socket of an idle connection.
+    pub(crate) fn into_socket(self) -> Socket {
+        self.stream
+    }
+
+    /// Asks for the ring. The response is refused by its declared length if that is too long.
+    pub(crate) async fn ring(&mut self, request: &RondelRingReq) -> Result<RondelRingResp, ConnectionError> {
+        request.put(self.begin()?);
+        self.flush().await?;
+        let frame = next_frame_within(&mut self.stream, &mut self.received, ring::RESPONSE_BYTES_MAX);
+        let frame = runtime::timeout(self.timeout, frame).await??;
+        let payload = match frame.code {
+            ring::RESPONSE_CODE => Ok(frame.payload),
+            code if code == Code::RpbErrorResp.number() => Err(server_error(frame.payload)?),
+            code => return Err(routing::invalid(format!("received message {code}, expected the ring"))),
+        };
+        self.in_flight = false;
+        RondelRingResp::read(payload?).map_err(routing::invalid)
     }
 
     /// Pings the server.
@@ -241,16 +262,30 @@ pub(crate) fn understand(frame: Frame, want: Code) -> Result<Bytes, ConnectionEr
     if frame.code != Code::RpbErrorResp.number() {
         return Err(ConnectionError::Unexpected { got: frame.code, want });
     }
-    let refusal: RpbErrorResp = pbc::decode(frame.payload)?;
-    Err(ConnectionError::Server(String::from_utf8_lossy(&refusal.errmsg).into_owned()))
+    Err(server_error(frame.payload)?)
+}
+
+/// Decodes the payload of an error response.
+fn server_error(payload: Bytes) -> Result<ConnectionError, pbc::DecodeError> {
+    let refusal: RpbErrorResp = pbc::decode(payload)?;
+    Ok(ConnectionError::Server(String::from_utf8_lossy(&refusal.errmsg).into_owned()))
 }
 
 pub(crate) async fn next_frame(
     stream: &mut (impl AsyncRead + Unpin),
     received: &mut BytesMut,
 ) -> Result<Frame, ConnectionError> {
+    next_frame_within(stream, received, u32::MAX as usize).await
+}
+
+/// Reads the next frame, and fails if it declares more than `bytes_max`.
+pub(crate) async fn next_frame_within(
+    stream: &mut (impl AsyncRead + Unpin),
+    received: &mut BytesMut,
+    bytes_max: usize,
+) -> Result<Frame, ConnectionError> {
     loop {
-        if let Some(frame) = pbc::take_frame(received, u32::MAX as usize)? {
+        if let Some(frame) = pbc::take_frame(received, bytes_max)? {
             return Ok(frame);
         }
         received.reserve(READ_BYTES);

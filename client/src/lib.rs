@@ -39,6 +39,8 @@
 //!
 //! To authenticate to a cluster with security enabled, use [`Client::with_login`].
 //!
+//! [`Client::with_routing`] sends each request straight to a node that owns its key.
+//!
 //! [`Client::call`] sends any other message of the API.
 
 mod attempts;
@@ -52,6 +54,7 @@ mod error;
 mod line;
 mod object;
 mod refusal;
+mod routing;
 mod runtime;
 mod search;
 mod servers;
@@ -69,6 +72,7 @@ pub use data_types::{Counter, GrowingSet, HyperLogLog, Map, MapChange, MapHandle
 pub use error::{ConnectionError, Error};
 pub use object::{Context, Object, Value};
 pub use rondel_proto::riak::{QuorumArg, messages};
+pub use routing::{Routing, RoutingStatus};
 pub use runtime::Elapsed;
 pub use search::{Document, IndexDefinition, SearchIndex, SearchQuery, SearchResults};
 pub use socket::Login;

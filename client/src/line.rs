@@ -5,7 +5,7 @@ use crate::{
     connection::{READ_BYTES, next_frame, understand},
     error::ConnectionError,
     runtime,
-    socket::{Login, ReadHalf, Socket, WriteHalf},
+    socket::{ReadHalf, Socket, WriteHalf},
 };
 use bytes::{Bytes, BytesMut};
 use rondel_proto::riak::Code;
@@ -48,16 +48,13 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    pub(crate) async fn connect(
-        address: &str,
-        limit: Duration,
-        login: Option<&Login>,
-    ) -> Result<Self, ConnectionError> {
-        let (read, write) = Socket::connect(address, limit, login).await?.into_split();
+    /// Starts pipelining on an idle connection.
+    pub(crate) fn over(socket: Socket) -> Self {
+        let (read, write) = socket.into_split();
         let (requests, pending) = mpsc::channel(QUEUE_LEN);
         let (due, answers) = mpsc::unbounded_channel();
         let tasks = [runtime::spawn(write_all(write, pending, due)), runtime::spawn(read_all(read, answers))];
-        Ok(Self { requests, load: Arc::default(), is_broken: AtomicBool::new(false), tasks })
+        Self { requests, load: Arc::default(), is_broken: AtomicBool::new(false), tasks }
     }
 
     pub(crate) fn load(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Server selection and the per-server connection pools.
 
-use crate::{connection::Connection, error::ConnectionError, line::Line, runtime, socket::Login};
+use crate::{connection::Connection, error::ConnectionError, line::Line, routing::Dialer, runtime};
 use bytes::Bytes;
 use rondel_proto::riak::Code;
 use std::{
@@ -20,27 +20,25 @@ pub(crate) struct Servers {
     next: AtomicUsize,
     /// Whether requests are distributed round robin.
     spread: bool,
+    dialer: Arc<Dialer>,
 }
 
 impl Servers {
-    pub(crate) fn new(
-        addresses: Vec<String>,
-        timeout: Duration,
-        lines_max: usize,
-        spread: bool,
-        login: Option<&Login>,
-    ) -> Self {
+    pub(crate) fn new(addresses: Vec<String>, dialer: Dialer, spread: bool) -> Self {
+        let dialer = Arc::new(dialer);
         let host = |address| Host {
             address,
-            login: login.cloned(),
-            timeout,
-            lines_max,
+            dialer: dialer.clone(),
             lines: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
             failed_at: Mutex::default(),
         };
-        Self { hosts: addresses.into_iter().map(host).collect(), next: AtomicUsize::new(0), spread }
+        Self { hosts: addresses.into_iter().map(host).collect(), next: AtomicUsize::new(0), spread, dialer }
+    }
+
+    pub(crate) fn dialer(&self) -> &Arc<Dialer> {
+        &self.dialer
     }
 
     pub(crate) fn hosts(&self) -> &[Host] {
@@ -59,9 +57,7 @@ impl Servers {
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) address: String,
-    login: Option<Login>,
-    timeout: Duration,
-    lines_max: usize,
+    dialer: Arc<Dialer>,
     lines: Mutex<Vec<Arc<Line>>>,
     /// Held while connecting, so that concurrent requests open only one new connection.
     turn: tokio::sync::Mutex<()>,
@@ -70,7 +66,7 @@ pub(crate) struct Host {
     failed_at: Mutex<Option<Instant>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -79,9 +75,9 @@ impl Host {
     pub(crate) async fn ask(&self, frame: Bytes, want: Code) -> Result<Bytes, ConnectionError> {
         let line = match self.line() {
             Some(line) => line,
-            None => runtime::timeout(self.timeout, self.one_more()).await??,
+            None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,
         };
-        line.ask(frame, want, self.timeout).await
+        line.ask(frame, want, self.dialer.timeout).await
     }
 
     async fn one_more(&self) -> Result<Arc<Line>, ConnectionError> {
@@ -89,7 +85,7 @@ impl Host {
         if let Some(line) = self.line() {
             return Ok(line);
         }
-        let line = Arc::new(Line::connect(&self.address, self.timeout, self.login.as_ref()).await?);
+        let line = Arc::new(Line::over(self.dialer.connect(&self.address).await?.into_socket()));
         lock(&self.lines).push(line.clone());
         Ok(line)
     }
@@ -100,7 +96,7 @@ impl Host {
         let mut lines = lock(&self.lines);
         lines.retain(|line| !line.is_broken());
         let least = lines.iter().min_by_key(|line| line.load())?;
-        (least.load() == 0 || lines.len() >= self.lines_max).then(|| least.clone())
+        (least.load() == 0 || lines.len() >= self.dialer.lines_max).then(|| least.clone())
     }
 
     /// Returns an exclusive connection.
@@ -112,7 +108,7 @@ impl Host {
         };
         match idle {
             Some(connection) => Ok(connection),
-            None => Connection::connect_as(&self.address, self.timeout, self.login.as_ref()).await,
+            None => self.dialer.connect(&self.address).await,
         }
     }
 

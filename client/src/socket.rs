@@ -1,7 +1,7 @@
 //! Connection setup and authentication: Riak's `RpbStartTls`, the TLS handshake, then `RpbAuthReq`.
 
 use crate::{
-    connection::{next_frame, understand},
+    connection::{READ_BYTES, next_frame_within, understand},
     error::ConnectionError,
     runtime,
     tls::{self, BadCertificate},
@@ -127,14 +127,14 @@ async fn log_in(address: &str, mut stream: TcpStream, login: &Login) -> Result<S
     let (mut out, mut received) = (BytesMut::new(), BytesMut::new());
     pbc::put_empty(&mut out, Code::RpbStartTls);
     stream.write_all(&out).await.map_err(failed)?;
-    understand(next_frame(&mut stream, &mut received).await?, Code::RpbStartTls)?;
+    understand(next_frame_within(&mut stream, &mut received, READ_BYTES).await?, Code::RpbStartTls)?;
     let mut stream = tls::connect(login.tls.clone(), address, stream).await.map_err(failed)?;
     let (user, password) = (login.user.clone().into(), login.password.clone().into());
     out.clear();
     pbc::put(&mut out, &RpbAuthReq { user, password }).map_err(ConnectionError::TooLong)?;
     stream.write_all(&out).await.map_err(failed)?;
     stream.flush().await.map_err(failed)?;
-    understand(next_frame(&mut stream, &mut received).await?, Code::RpbAuthResp)?;
+    understand(next_frame_within(&mut stream, &mut received, READ_BYTES).await?, Code::RpbAuthResp)?;
     Ok(Socket::Tls(Box::new(stream)))
 }
 

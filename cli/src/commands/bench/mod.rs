@@ -14,6 +14,7 @@ mod contexts;
 mod guard;
 mod pace;
 mod report;
+mod routed;
 mod workload;
 
 use super::kv::Overwrite;
@@ -28,14 +29,19 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use contexts::Contexts;
-use futures_util::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt as _,
+    future::{join, try_join_all},
+    stream::FuturesUnordered,
+};
 use pace::Pace;
 use report::{Answer, BenchReport, Load, Preload, Recorder};
 use rondel_client::{Connection, ConnectionError, Login};
 use rondel_proto::riak::{
     QuorumArg,
-    messages::{RpbPutReq, RpbPutResp},
+    messages::{DtUpdateResp, RpbGetResp, RpbPutReq, RpbPutResp},
 };
+use routed::{Routed, Routing};
 use std::{cell::Cell, cell::RefCell, time::Duration};
 use workload::{Datatype, Distribution, Operation, Workload};
 
@@ -61,7 +67,13 @@ pub(crate) struct BenchArgs {
     /// As whom, to servers with security: from the environment.
     #[arg(skip)]
     login: Option<Login>,
-    /// Total number of connections
+    /// The ring-aware client, with `--routing owners`.
+    #[arg(skip)]
+    routed: Option<Routed>,
+    /// Which servers receive the requests
+    #[arg(long, value_enum, default_value_t = Routing::Seeds)]
+    pub(crate) routing: Routing,
+    /// Total number of connections; with --routing owners, of requests in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) connections: u32,
     /// Duration of the measurement, in seconds
@@ -151,10 +163,13 @@ pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
 /// # Errors
 /// An argument out of range, no server at the first host, a bucket with other data, or a preload that can't be finished.
 /// Errors during the load are counted in the report instead.
-async fn measure(args: BenchArgs, output: Output) -> anyhow::Result<BenchReport> {
+async fn measure(mut args: BenchArgs, output: Output) -> anyhow::Result<BenchReport> {
     check(&args)?;
     let server = server_name(&args).await?;
     guard::check_bucket(&args, output).await?;
+    if args.routing == Routing::Owners {
+        args.routed = Some(Routed::connect(&args).await?);
+    }
     let workload = Workload::new(&args);
     let contexts = Contexts::default();
     let preload = if args.preload { Some(preload(&args, &workload, &contexts).await?) } else { None };
@@ -164,10 +179,17 @@ async fn measure(args: BenchArgs, output: Output) -> anyhow::Result<BenchReport>
     let drivers: FuturesUnordered<_> = (0..args.connections)
         .map(|index| drive(Link::new(&args, index, &contexts), &workload, &pace, &recorder))
         .collect();
-    drivers.collect::<()>().await;
+    let counts = || args.routed.as_ref().map_or((0, 0), Routed::counts);
+    let after_warmup = async {
+        rt::sleep(Duration::from_secs(args.warmup.into())).await;
+        counts()
+    };
+    let (before, ()) = join(after_warmup, drivers.collect::<()>()).await;
+    let (to_owners, all) = (counts().0 - before.0, counts().1 - before.1);
 
     let load = Load::of(&args, server, preload, &pace);
-    Ok(recorder.into_inner().report(load))
+    let owner_share = (all > 0).then(|| to_owners as f64 / all as f64);
+    Ok(BenchReport { owner_share, ..recorder.into_inner().report(load) })
 }
 
 fn check(args: &BenchArgs) -> anyhow::Result<()> {
@@ -276,6 +298,9 @@ impl<'a> Link<'a> {
     }
 
     async fn perform(&mut self, operation: Operation<'_>) -> Result<Answer, ConnectionError> {
+        if let Some(routed) = &self.args.routed {
+            return self.perform_routed(routed, operation).await;
+        }
         let mut client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
@@ -298,6 +323,32 @@ impl<'a> Link<'a> {
             Err(_) => self.move_on(),
         }
         answer
+    }
+
+    async fn perform_routed(
+        &self,
+        routed: &Routed,
+        operation: Operation<'_>,
+    ) -> Result<Answer, ConnectionError> {
+        match operation {
+            Operation::Get(key, request) => {
+                let answer: RpbGetResp = routed.call(request).await?;
+                self.saw(key, answer.vclock.as_ref());
+                Ok(Answer::of_get(&answer))
+            }
+            Operation::Put(key, request) => {
+                let answer: RpbPutResp = match routed.call(request).await {
+                    Err(error) if error.is_conflict() && !self.args.blind => {
+                        Box::pin(routed.overwrite(request)).await
+                    }
+                    answer => answer,
+                }?;
+                self.saw(key, answer.vclock.as_ref());
+                Ok(Answer::of_put(&answer))
+            }
+            Operation::Fetch(request) => Ok(Answer::of_fetch(&routed.call(request).await?)),
+            Operation::Update(request) => routed.call::<DtUpdateResp>(request).await.map(|_| Answer::Done),
+        }
     }
 
     async fn put(&self, client: &mut Connection, request: &RpbPutReq) -> Result<RpbPutResp, ConnectionError> {

@@ -6,6 +6,7 @@
 use super::{
     BenchArgs,
     pace::Pace,
+    routed::Routing,
     workload::{Datatype, Distribution, Kind},
 };
 use crate::output::Report;
@@ -84,7 +85,7 @@ impl Recorder {
         let seconds = f64::from(load.seconds);
         let gets = OperationStats::of(self.gets, seconds);
         let puts = OperationStats::of(self.puts, seconds);
-        BenchReport { ops_per_s: gets.ops_per_s + puts.ops_per_s, gets, puts, load }
+        BenchReport { ops_per_s: gets.ops_per_s + puts.ops_per_s, gets, puts, owner_share: None, load }
     }
 }
 
@@ -132,6 +133,8 @@ pub(crate) struct BenchReport {
     pub(crate) gets: OperationStats,
     /// Writes.
     pub(crate) puts: OperationStats,
+    /// With `--routing owners`, the share of requests that were sent to an owner of their key, 0 to 1.
+    pub(crate) owner_share: Option<f64>,
     /// The workload's parameters.
     pub(crate) load: Load,
 }
@@ -170,6 +173,8 @@ pub(crate) struct Latency {
 pub(crate) struct Load {
     /// The name and version that the first host reports.
     pub(crate) server: String,
+    /// Which servers received the requests.
+    pub(crate) routing: Routing,
     /// How many connections.
     pub(crate) connections: u32,
     /// When the measurement began, in milliseconds since the Unix epoch.
@@ -215,6 +220,7 @@ impl Load {
     pub(super) fn of(args: &BenchArgs, server: String, preload: Option<Preload>, pace: &Pace) -> Self {
         Self {
             server,
+            routing: args.routing,
             connections: args.connections,
             measured_from_unix_ms: pace.measure_from_unix_ms(),
             seconds: args.seconds,
@@ -268,6 +274,9 @@ impl Report for BenchReport {
 impl fmt::Display for BenchReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.load.fmt(out)?;
+        if let Some(share) = self.owner_share {
+            writeln!(out, "routing {:.1} % of the requests went to an owner of their key", share * 100.0)?;
+        }
         writeln!(out, "total   {:>11.0} ops/s", self.ops_per_s)?;
         writeln!(
             out,
