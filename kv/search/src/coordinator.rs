@@ -214,6 +214,9 @@ impl Execution<'_> {
     }
 
     /// Sums the term statistics, counting each partition once.
+    ///
+    /// In a large ring each node sends only its sum, so a contested partition counts once for each of its owners. Scores
+    /// depend on ratios of the counts, which that barely changes.
     async fn gather_statistics(&mut self) -> Result<(), Error> {
         if !self.query.needs_statistics() {
             return Ok(());
@@ -221,8 +224,13 @@ impl Execution<'_> {
         let mut total = Statistics::default();
         for part in &self.spec.parts {
             let Replies { replies, .. } = self.ask::<Vec<(u16, Statistics)>>(part, Phase::Statistics).await?;
-            let by_partition: BTreeMap<u16, Statistics> =
-                replies.into_iter().flat_map(|(_, of)| of).collect();
+            let mut by_partition = BTreeMap::<u16, Statistics>::new();
+            for (scope, entries) in replies {
+                match &entries[..] {
+                    [(_, sum)] if scope.partitions.len() > 1 => total.add(sum),
+                    _ => by_partition.extend(entries),
+                }
+            }
             by_partition.values().for_each(|statistics| total.add(statistics));
         }
         self.statistics = total;
@@ -235,8 +243,10 @@ impl Execution<'_> {
         for part in &self.spec.parts {
             let phase = Phase::Hits { statistics: self.statistics.clone(), limit, after: after.cloned() };
             let Replies { replies, is_contested, is_partial } = self.ask::<Matches>(part, phase).await?;
-            let mut counts = BTreeMap::<u16, u64>::new();
-            for (_, matches) in replies {
+            // A split between two rounds gives their replies different rings, each of which covers all matches.
+            let mut by_ring = BTreeMap::<u8, BTreeMap<u16, u64>>::new();
+            for (scope, matches) in replies {
+                let counts = by_ring.entry(scope.bits.get()).or_default();
                 ranking.is_complete &= matches.hits.len() < limit as usize;
                 ranking.max_score = ranking.max_score.max(matches.max_score);
                 for (partition, count) in matches.counts {
@@ -246,7 +256,7 @@ impl Execution<'_> {
                     .candidates
                     .extend(matches.hits.into_iter().map(|hit| Candidate { hit, part: part.clone() }));
             }
-            ranking.found += counts.values().sum::<u64>();
+            ranking.found += by_ring.values().map(|counts| counts.values().sum::<u64>()).max().unwrap_or(0);
             ranking.is_contested |= is_contested;
             ranking.is_partial |= is_partial;
         }

@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 const START_PAUSE: Duration = Duration::from_millis(20);
 const START_PAUSES_MAX: usize = 5;
 
-/// A [`Question`] as JSON. The reply is JSON too: the statistics of each partition, or the matches.
+/// A [`Question`] as JSON. The reply is JSON too: the statistics of each partition or their sum, or the matches.
 #[message(id = 1, reply = Vec<u8>, released = none)]
 pub(crate) struct Ask {
     pub(crate) question: Vec<u8>,
@@ -69,7 +69,9 @@ impl<V: Searchable> Responder<V> for LocalSearch {
         let (partition_bits, now_ms) = (scope.bits.get(), question.now_ms);
         let view = View { segments: &segments, partition_bits, partitions: &scope.partitions, now_ms };
         let reply = match question.phase {
-            Phase::Statistics => query.statistics(&view).map(|statistics| serde_json::to_vec(&statistics)),
+            Phase::Statistics => {
+                query.bounded_statistics(&view).map(|statistics| serde_json::to_vec(&statistics))
+            }
             Phase::Hits { statistics, limit, after } => {
                 let limit = limit.min(crate::WINDOW_MAX) as usize;
                 query

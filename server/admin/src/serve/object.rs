@@ -101,6 +101,8 @@ async fn look_up(
     let bucket = Bucket::typed(kind, name).map_err(|error| wrong(error.to_string()))?;
     authorizer.may_read(&who, &bucket)?;
     let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
+    // The replicas name their partition by its number in this ring, which may be split while they are read.
+    let ring = cluster.ring();
     // Inspect the replicas first, because the read triggers read repair.
     let copies = client.copies(&bucket, &key).await.map_err(refused)?;
     let fetched = client.get(&bucket, &key, options).await.map_err(refused)?;
@@ -108,7 +110,7 @@ async fn look_up(
         partition: copies.first().map(|copy| copy.slot.partition),
         siblings: fetched.iter().flat_map(|fetched| &fetched.siblings).map(SiblingView::new).collect(),
         copies: match authorizer.shows_cluster(&who) {
-            true => shown(&copies).into_iter().chain(away(cluster, &copies)).collect(),
+            true => shown(&copies).into_iter().chain(away(cluster, ring.as_ref(), &copies)).collect(),
             false => Vec::new(),
         },
     }))
@@ -169,9 +171,9 @@ impl SiblingView {
 }
 
 /// Returns the owners that fallbacks have replaced.
-fn away(cluster: &Cluster, copies: &[CopyAt]) -> Vec<Copy> {
-    let (names, ring) = (Names::of_members(cluster), cluster.ring());
-    let Some((ring, first)) = ring.as_ref().zip(copies.first()) else { return Vec::new() };
+fn away(cluster: &Cluster, ring: Option<&rondel_core::node::RingView>, copies: &[CopyAt]) -> Vec<Copy> {
+    let names = Names::of_members(cluster);
+    let Some((ring, first)) = ring.zip(copies.first()) else { return Vec::new() };
     let owners =
         ring.partitions.get(usize::from(first.slot.partition)).into_iter().flatten().take(copies.len());
     let answers = |node| copies.iter().any(|copy| copy.slot.is_owner && copy.slot.node == node);

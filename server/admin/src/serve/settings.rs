@@ -42,10 +42,19 @@ pub(super) async fn warn(said: Vec<ExplicitSetting>, cluster: Cluster, client: C
 fn told(said: &[ExplicitSetting], node: &str, decided: impl Fn(&str) -> Option<Value>) -> Vec<String> {
     let differs = |(key, said): &ExplicitSetting| {
         let decided = decided(key).filter(|decided| decided != said)?;
+        // The setting is the size of a new ring, so a ring that has grown since does not contradict it.
+        if *key == "cluster.partitions" && decided.as_u64() > said.as_u64() {
+            return None;
+        }
+        // The key sets the initial size of the ring, and a ring that has been split since agrees with it.
+        if *key == "cluster.partitions" && said.as_u64() < decided.as_u64() {
+            return None;
+        }
         let (said, decided) = (text(said), text(&decided));
         let change = match *key {
             "node.zone" => format!(", or change it with `rondel cluster zone {node} {said}`"),
             "node.capacity" => format!(", or change it with `rondel cluster capacity {node} {said}`"),
+            "cluster.partitions" => format!(", or grow the ring with `rondel cluster partitions {said}`"),
             _ => match key.strip_prefix(OF_DEFAULT_TYPE) {
                 Some(name) => {
                     format!(", or change it with `rondel bucket-type update default {name}={said}`")
@@ -82,13 +91,16 @@ mod tests {
             "cluster.partitions" => Some(64.into()),
             _ => Some(3.into()),
         };
+        assert_eq!(
+            told(&[("cluster.partitions", 16.into())], "node1", decided),
+            [""; 0],
+            "the ring has grown"
+        );
         let told = told(&said, "node1", decided);
         assert_eq!(told.len(), 3, "{told:?}");
         assert!(told[0].contains("node.zone = rack2") && told[0].contains("zone node1 rack2`"), "{told:?}");
-        assert!(
-            told[1].ends_with("cluster has 64, which takes precedence: correct the configuration"),
-            "{told:?}"
-        );
+        assert!(told[1].contains("cluster has 64") && told[1].ends_with("partitions 128`"), "{told:?}");
+        assert!(super::told(&[("cluster.partitions", 16.into())], "node1", decided).is_empty());
         assert!(told[2].ends_with("`rondel bucket-type update default n_val=2`"), "{told:?}");
     }
 }

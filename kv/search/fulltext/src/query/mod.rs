@@ -125,7 +125,21 @@ impl Query {
     /// # Errors
     /// If a segment cannot be read, or the view has more than 16 partition bits.
     pub fn statistics(&self, view: &View<'_>) -> Result<Vec<(u16, Statistics)>, SearchError> {
-        catch_panic(|| Ok(Statistics::collect(&self.vocabulary, view, &view.valid_partitions()?)?))
+        catch_panic(|| Ok(Statistics::collect(&self.vocabulary, view, &view.valid_partitions()?, 1)?))
+    }
+
+    /// Like [`Query::statistics`], but of bounded size: in a large ring, or for a query with very many words, it returns
+    /// the sum over all partitions of `view` as one entry.
+    ///
+    /// # Errors
+    /// As [`Query::statistics`].
+    pub fn bounded_statistics(&self, view: &View<'_>) -> Result<Vec<(u16, Statistics)>, SearchError> {
+        catch_panic(|| {
+            let partitions = view.valid_partitions()?;
+            let is_summed = Statistics::are_too_many(&self.vocabulary, view.partition_bits);
+            let group_len = if is_summed { partitions.len() } else { 1 };
+            Ok(Statistics::collect(&self.vocabulary, view, &partitions, group_len)?)
+        })
     }
 
     /// Returns the best `limit` hits that follow `after`, and counts all matches.

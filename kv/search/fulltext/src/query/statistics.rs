@@ -11,6 +11,10 @@ use crate::{LiveSegment, SegmentError, bits::Bits, segment::Total};
 use serde::{Deserialize, Serialize};
 use tantivy::{fieldnorm::FieldNormReader, schema::IndexRecordOption};
 
+/// The largest ring, and the most counts over all its partitions, for which statistics are kept apart by partition.
+const SEPARATE_BITS_MAX: u8 = 10;
+const SEPARATE_COUNTS_MAX: usize = 1 << 18;
+
 /// What BM25 must know about a set of documents to score one query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statistics {
@@ -32,13 +36,21 @@ impl Statistics {
         self.terms.iter_mut().zip(&other.terms).for_each(|(sum, docs)| *sum = sum.saturating_add(*docs));
     }
 
-    /// Counts for each of `partitions`, which must be valid for the view.
+    /// Whether the statistics of each partition of a ring would be too large for one node to gather.
+    pub(super) fn are_too_many(vocabulary: &Vocabulary, partition_bits: u8) -> bool {
+        partition_bits > SEPARATE_BITS_MAX
+            || (vocabulary.fields.len() + vocabulary.terms.len()) << partition_bits > SEPARATE_COUNTS_MAX
+    }
+
+    /// Counts for each run of `group_len` of the `partitions`, under its first one. They must be valid for the view.
     pub(super) fn collect(
         vocabulary: &Vocabulary,
         view: &View<'_>,
         partitions: &[u16],
+        group_len: usize,
     ) -> Result<Vec<(u16, Self)>, SegmentError> {
-        let mut result: Vec<_> = partitions.iter().map(|&partition| (partition, Self::default())).collect();
+        let groups = partitions.chunks(group_len.max(1));
+        let mut result: Vec<_> = groups.clone().map(|group| (group[0], Self::default())).collect();
         let bits = view.partition_bits;
         let segments: Vec<_> = view.segments.iter().map(|live| (live, live.visible(view.now_ms))).collect();
         for field in &vocabulary.fields {
@@ -46,14 +58,21 @@ impl Statistics {
             for (live, visible) in &segments {
                 count_lengths(live, visible, field, bits, &mut totals)?;
             }
-            result.iter_mut().for_each(|(partition, sum)| sum.fields.push(totals[usize::from(*partition)]));
+            for ((_, sum), group) in result.iter_mut().zip(groups.clone()) {
+                let of_group = group.iter().map(|&partition| totals[usize::from(partition)]);
+                let (docs, words) =
+                    of_group.fold((0, 0), |sum, total| (sum.0 + total.docs, sum.1 + total.words));
+                sum.fields.push(Total { docs, words });
+            }
         }
         for term in &vocabulary.terms {
             let mut counts = vec![0; 1 << bits];
             for (live, visible) in &segments {
                 count_term(live, visible, term, bits, &mut counts)?;
             }
-            result.iter_mut().for_each(|(partition, sum)| sum.terms.push(counts[usize::from(*partition)]));
+            for ((_, sum), group) in result.iter_mut().zip(groups.clone()) {
+                sum.terms.push(group.iter().map(|&partition| counts[usize::from(partition)]).sum());
+            }
         }
         Ok(result)
     }

@@ -2,15 +2,17 @@
 //!
 //! A length takes one byte, in Lucene's encoding: exact up to 40, then rounded down by at most an eighth.
 
-use std::sync::OnceLock;
+use std::sync::{Mutex, PoisonError};
 use tantivy::fieldnorm::FieldNormReader;
 
 /// The encoded lengths of one field in one segment. Zero means that the document has no word in the field.
 pub(crate) struct Lengths {
     layout: Layout,
-    /// The totals per partition, and the number of partition bits for which they were computed.
-    totals: OnceLock<(u8, Vec<(u16, Total)>)>,
+    totals: Mutex<Option<CachedTotals>>,
 }
+
+/// The number of partition bits of the last query, and the totals of its non-empty partitions.
+type CachedTotals = (u8, Vec<(u16, Total)>);
 
 /// A count of documents that have words in a field, and the sum of their lengths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -46,7 +48,7 @@ impl Lengths {
         } else {
             Layout::Sparse(bytes.as_chunks().0.iter().map(entry).collect())
         };
-        Self { layout, totals: OnceLock::new() }
+        Self { layout, totals: Mutex::default() }
     }
 
     /// The encoded length of `doc`.
@@ -76,7 +78,7 @@ impl Lengths {
 
     /// Adds all documents, even deleted ones, to `totals`, which has an element for each partition.
     ///
-    /// Only the first call scans the lengths, as long as the number of partitions stays the same.
+    /// Only the first call scans the lengths, and the first after the number of partitions has changed.
     pub(crate) fn add_totals(&self, segment: &super::Segment, partition_bits: u8, totals: &mut [Total]) {
         let scan = || {
             let mut dense = vec![Total::default(); 1 << partition_bits];
@@ -87,9 +89,9 @@ impl Lengths {
             });
             (0..=u16::MAX).zip(dense).filter(|(_, total)| total.docs > 0).collect::<Vec<_>>()
         };
-        let (cached_bits, cached) = self.totals.get_or_init(|| (partition_bits, scan()));
-        let rescanned = (*cached_bits != partition_bits).then(scan);
-        for &(partition, total) in rescanned.as_ref().unwrap_or(cached) {
+        let mut cached = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|(bits, _)| *bits != partition_bits);
+        for &(partition, total) in &cached.get_or_insert_with(|| (partition_bits, scan())).1 {
             totals[usize::from(partition)].docs += total.docs;
             totals[usize::from(partition)].words += total.words;
         }
