@@ -457,13 +457,20 @@ impl View {
             return Ok(Slice { rows: Vec::new(), end: true });
         };
         let upper = upper.as_ref().map_or(Bound::Unbounded, |upper| Bound::Excluded(upper.as_ref()));
+        // One row beyond the slice shows whether the range ends. More are needed only if rows were removed.
+        let mut rows_max = query.rows_max.saturating_add(2).min(CAPTURED_ROWS_MAX);
         loop {
-            let captured = self.capture(lower.as_ref().map(Bytes::as_ref), upper)?;
+            let captured = self.capture(lower.as_ref().map(Bytes::as_ref), upper, rows_max)?;
             let stop = captured.stop.clone();
             let resolve = |key: &Bytes, place| self.value_of_captured(key, place);
             let slice = merge::slice(captured, lower.as_ref().map(Bytes::as_ref), upper, query, &resolve)?;
             let Some(slice) = slice else { continue };
+            let is_short = || {
+                let bytes = slice.rows.iter().map(|(at, value)| at.key.len() + value.len()).sum::<usize>();
+                slice.rows.len() < query.rows_max && bytes < query.bytes_max / 2
+            };
             match stop {
+                Some(_) if rows_max < CAPTURED_ROWS_MAX && is_short() => rows_max = CAPTURED_ROWS_MAX,
                 // The slice covered only removed rows. Continue, because an empty slice gives the caller no key to
                 // resume from.
                 Some(stop) if slice.rows.is_empty() && !slice.end => lower = Bound::Excluded(stop),
@@ -525,17 +532,22 @@ impl View {
         Some(look(&in_tables.chain(in_memtables).collect::<Vec<_>>()))
     }
 
-    fn capture(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> Result<Captured, StoreError> {
+    fn capture(
+        &self,
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
+        rows_max: usize,
+    ) -> Result<Captured, StoreError> {
         let state = self.read_state();
         if state.taking == Taking::Stopped {
             return Err(StoreError::Stopped);
         }
         let tables = state.tables.clone().ok_or(StoreError::Closed)?;
-        let active = rows_of(&state.active, lower, upper);
-        let folded = rows_of(&state.folded, lower, upper);
+        let active = rows_of(&state.active, lower, upper, rows_max);
+        let folded = rows_of(&state.folded, lower, upper, rows_max);
         let stop = [&active, &folded]
             .into_iter()
-            .filter(|rows| rows.len() == CAPTURED_ROWS_MAX)
+            .filter(|rows| rows.len() == rows_max)
             .filter_map(|rows| rows.last().map(|(key, _)| key.clone()))
             .min();
         let (frozen, moving) = (state.frozen.clone(), state.moving.clone());
@@ -636,8 +648,9 @@ fn rows_of<E: Entry>(
     table: &Memtable<E>,
     lower: Bound<&[u8]>,
     upper: Bound<&[u8]>,
+    rows_max: usize,
 ) -> Vec<(Bytes, Option<Stored>)> {
-    let rows = table.range(lower, upper).take(CAPTURED_ROWS_MAX);
+    let rows = table.range(lower, upper).take(rows_max);
     rows.map(|(key, entry)| (key.clone(), entry.stored())).collect()
 }
 
