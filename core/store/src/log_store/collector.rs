@@ -33,6 +33,8 @@ const PASSES_MAX: usize = 8;
 const FULL_PAUSE: Duration = Duration::from_millis(2);
 /// On a full disk, a segment is collected if at most `1 / NEEDED_WHEN_FULL` of it is live, regardless of total garbage.
 const NEEDED_WHEN_FULL: u64 = 2;
+/// The pause between the flushes on a full disk. Only a flush shows which values later writes have replaced.
+const FLUSH_WHEN_FULL_EVERY: Duration = Duration::from_secs(5);
 /// On an idle store, a segment is collected if at most `1 / NEEDED_AT_REST` of it is live, which keeps the work small.
 const NEEDED_AT_REST: u64 = 16;
 /// Maximum attempts on a segment that keeps live rows because they are unreadable or change constantly.
@@ -115,6 +117,7 @@ impl Log {
     /// Runs log garbage collection until the store closes.
     pub(super) async fn collect(self: Arc<Self>) {
         let mut rest = Rest { taken_bytes: 0, since: self.serving.env.now(), is_tidy: false };
+        let mut next_flush_when_full = self.serving.env.now();
         while self.serving.view.taking() == Taking::Yes {
             let is_full = self.serving.space.is_full();
             if is_full && let Err(error) = self.remove_surplus(FREE_MAX_WHEN_FULL).await {
@@ -126,7 +129,13 @@ impl Log {
             // On a full disk, collect one segment at a time: rewriting uses space before it frees any.
             let Some(victim) = victim.filter(|_| !is_full || waiting_bytes == 0) else {
                 let worth = if needed.is_some() { 1 } else { self.serving.config.log.garbage_bytes_min };
-                if waiting_bytes >= worth {
+                let (now, has_room) = (self.serving.env.now(), self.serving.space.has_last_room());
+                let may_free_space = is_full
+                    && has_room
+                    && now >= next_flush_when_full
+                    && self.serving.view.memtable_bytes() > 0;
+                if waiting_bytes >= worth || may_free_space {
+                    next_flush_when_full = now + FLUSH_WHEN_FULL_EVERY;
                     self.flush_asked.store(true, Relaxed);
                     self.flush.notify_one();
                 }

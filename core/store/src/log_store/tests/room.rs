@@ -175,3 +175,29 @@ fn without_room_on_the_disk_a_compaction_is_put_off() {
         store.close().await.unwrap();
     });
 }
+
+#[test]
+fn a_few_deletes_of_large_values_free_a_full_disk() {
+    let sim = Sim::new(18);
+    let env = sim.node_env(0);
+    sim.control().disk(0).set_capacity(64 << 20);
+    sim.run_until(async {
+        let mut config = StoreConfig { disk_reserve_bytes: 48 << 20, ..with_values_in_files(1) };
+        // No flush is due, and the tombstones are too few for the flush of an idle store.
+        (config.backlog_bytes_max, config.log.log_bytes_max) = (8 << 20, 256 << 20);
+        config.log.segment_bytes = 1 << 20;
+        let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
+        let (value, mut rows) = (Bytes::from(vec![7; 200_000]), 0);
+        while store.admission() != crate::Admission::DiskFull {
+            let put = Write { value: Some(value.clone()), ..numbered(rows, None) };
+            settle(&store, store.apply(vec![put]).unwrap()).await;
+            sim.sleep(Duration::from_millis(100)).await;
+            rows += 1;
+        }
+        settle(&store, store.apply((0..rows).map(|number| numbered(number, None)).collect()).unwrap()).await;
+        sim.sleep(Duration::from_secs(20)).await;
+        assert!(env.disk().free_bytes(Path::new("/data")).unwrap() > 54 << 20, "{:?}", store.stats());
+        assert_eq!(store.admission(), crate::Admission::Open);
+        store.close().await.unwrap();
+    });
+}
