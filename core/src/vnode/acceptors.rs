@@ -6,7 +6,7 @@
 use super::service::{ErasedService, acceptors_table};
 use crate::{
     caspaxos::{Acceptor, Bounds, Quorums},
-    mutant::{Mutants, RegisterMutant, SplitMutant},
+    mutant::{Mutants, RegisterMutant},
     ring::{Bits, Partition},
     store::{Gap, RangeQuery, RowKey, Store, StoreError, TableId, Write, until_durable},
     topology::Topology,
@@ -245,12 +245,11 @@ impl Acceptors {
         if misaligned.is_empty() {
             return Ok(());
         }
-        let heirs = if self.mutants.has_split(SplitMutant::LossOfFirstChild) { 1 } else { usize::MAX };
         let children = misaligned.iter().flat_map(|(first, marker)| {
             let next = move |it: &Partition| {
                 it.end().filter(|end| *end <= marker.last).map(|end| Partition::of(end, bits))
             };
-            std::iter::successors(Some(Partition::of(*first, bits)), next).take(heirs)
+            std::iter::successors(Some(Partition::of(*first, bits)), next)
         });
         let mut writes = self.mark(&mut losses, children);
         let gone = misaligned.iter().filter(|(first, _)| !losses.marked.contains_key(first));
@@ -347,4 +346,50 @@ async fn read_table(store: &dyn Store, table: TableId) -> Result<Vec<(RowKey, By
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        testing::{Shape, Sim},
+        vnode::fixture::cluster,
+    };
+
+    #[test]
+    fn each_child_of_a_lost_partition_is_lost_until_it_is_rebuilt() {
+        let sim = Sim::new(1);
+        let cluster = cluster(&sim, Shape::of(1), Mutants::default());
+        sim.run_until(async {
+            cluster.form().await;
+            let store = cluster.node(0).await.shared().durable.clone();
+            let acceptors = Acceptors::open(&store, &[], false, Mutants::default()).await.unwrap();
+            let [parent, next] = [3, 4].map(|index| Partition::at(index, Bits::SMALLEST).unwrap());
+            let [low, high] = parent.split().unwrap();
+            let lost = || [low, high, next].map(|partition| acceptors.is_lost(partition));
+            let clear = async |child: Partition| {
+                acceptors.clear(child, acceptors.marked()[&child.first()]).await.unwrap();
+            };
+            acceptors.mark_lost(&[parent]).unwrap();
+            clear(low).await;
+            assert_eq!(lost(), [true, true, false], "the marker covers more than the child");
+            acceptors.align(low.bits()).unwrap();
+            clear(low).await;
+            assert_eq!(lost(), [false, true, false]);
+            let stored = read_table(&*store, LOSS_TABLE).await.unwrap();
+            let ranges = stored.iter().map(|(at, value)| at.position..=decode_marker(at.position, value));
+            assert!(ranges.eq([high.positions()]));
+        });
+    }
+
+    #[test]
+    fn a_corrupt_marker_covers_every_partition_that_can_begin_at_its_position() {
+        for (index, count) in [(0, 8), (5, 8), (5, 64), (6, 64), (32_767, 32_768)] {
+            let partition = Partition::at(index, Bits::of_count(count).unwrap()).unwrap();
+            let mut marker = encode_marker(partition.last()).to_vec();
+            assert_eq!(decode_marker(partition.first(), &marker), partition.last());
+            marker[7] ^= 0x80;
+            assert!(decode_marker(partition.first(), &marker) >= partition.last());
+        }
+    }
 }

@@ -308,3 +308,29 @@ fn a_row_that_was_damaged_is_not_found_by_what_it_said_before() {
     });
     assert_eq!(sim.panicked_work(), 0);
 }
+
+#[test]
+fn pages_are_exact_while_the_ring_is_split_with_a_node_down() {
+    let sim = Sim::new(52);
+    let cluster = cluster(&sim, 4);
+    sim.run_until(async {
+        cluster.form().await;
+        tell(&cluster, 0, 0..60, "Oslo").await;
+        sim.sleep(Duration::from_secs(10)).await;
+        cluster.kill(3);
+        sim.sleep(Duration::from_secs(10)).await;
+        let is_split = AtomicBool::new(false);
+        let split = async {
+            cluster.split(256).await.unwrap();
+            sim.sleep(Duration::from_millis(300)).await;
+            is_split.store(true, Ordering::Relaxed);
+        };
+        let list = async {
+            while !is_split.load(Ordering::Relaxed) {
+                assert_eq!(found(&cluster, ("", None), 13).await.unwrap(), expected("Oslo", 0..60));
+            }
+        };
+        tokio::join!(biased; list, split);
+    });
+    assert_eq!(sim.panicked_work(), 0);
+}

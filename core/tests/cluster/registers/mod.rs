@@ -6,6 +6,7 @@ mod losses;
 mod moves;
 mod requests;
 mod rules;
+mod splits;
 mod voters;
 
 use rondel_core::{

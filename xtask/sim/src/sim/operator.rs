@@ -36,6 +36,10 @@ pub(crate) enum Kind {
     Remove { node: u32 },
     /// A node rejoins after losing its disk.
     Rejoin { node: u32 },
+    /// The ring is split.
+    Split { partitions: u32 },
+    /// Each partition's fallback list is bounded.
+    BoundFallbacks { count: u8 },
 }
 
 impl Kind {
@@ -51,7 +55,9 @@ impl Kind {
     pub(super) fn leaver(self) -> Option<u32> {
         match self {
             Self::Leave { node } | Self::Remove { node } | Self::Replace { old: node, .. } => Some(node),
-            Self::Join { .. } | Self::Rejoin { .. } => None,
+            Self::Join { .. } | Self::Rejoin { .. } | Self::Split { .. } | Self::BoundFallbacks { .. } => {
+                None
+            }
         }
     }
 }
@@ -65,6 +71,10 @@ impl fmt::Display for Change {
             Kind::Replace { old, new } => write!(out, "{at} ms: node {new} replaces node {old} by force"),
             Kind::Remove { node } => write!(out, "{at} ms: node {node} is removed by force"),
             Kind::Rejoin { node } => write!(out, "{at} ms: node {node} takes its place on an empty disk"),
+            Kind::Split { partitions } => {
+                write!(out, "{at} ms: the ring is split into {partitions} partitions")
+            }
+            Kind::BoundFallbacks { count } => write!(out, "{at} ms: partitions get {count} fallbacks"),
         }
     }
 }
@@ -134,6 +144,20 @@ async fn try_to(cluster: &TestCluster, kind: Kind) -> Result<(), ChangeError> {
             remove(&operator, old, |old| Wish::Replace { old, new, forced: true }).await
         }
         Kind::Rejoin { node } => cluster.admit(node).await,
+        Kind::Split { partitions } => {
+            if operator.ring().is_some_and(|ring| ring.partitions.len() >= partitions as usize) {
+                return Ok(());
+            }
+            operator.stage_partitions(partitions).await?;
+            commit(&operator).await
+        }
+        Kind::BoundFallbacks { count } => {
+            if operator.fallback_bound().is_some() {
+                return Ok(());
+            }
+            operator.stage_fallbacks(Some(count)).await?;
+            commit(&operator).await
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use super::{
     operator::{self, Change, Kind},
     pairs::Pair,
     recovery::Recovery,
+    ring::RingChanges,
     run::REAP_AFTER,
     strong, theme,
 };
@@ -147,6 +148,11 @@ impl Plan {
         theme::add(&mut plan, &mut rng);
         plan.few_durable = plan.few_durable.max([0.0, 0.0, 0.4][rng.index(3)]);
         plan.changes = operator::draw(&plan, &mut Rng::from_seed(seed ^ 0x9E_0B_1E_55));
+        // The moves that follow a split would wait for a node that has lost its disk.
+        if let Some(mut ring) = RingChanges::of(seed, bits).filter(|_| plan.schedule.empties().is_empty()) {
+            ring.split(&mut plan.changes, Duration::ZERO, FAULTS * 3 / 4);
+            ring.bound_fallbacks(&mut plan.changes);
+        }
         // A lost disk may have held the only replica of an update.
         plan.data_types = plan.schedule.0.iter().all(|fault| fault.kind.destroys().is_none())
             && Rng::from_seed(seed ^ 0xDA_7A_7E_5D).chance(0.5);
@@ -243,7 +249,7 @@ impl fmt::Display for Plan {
         write!(out, "{} faults", self.schedule.0.len())?;
         if !self.changes.is_empty() {
             let changes = if self.changes.len() == 1 { "change" } else { "changes" };
-            write!(out, ", {} {changes} of the members", self.changes.len())?;
+            write!(out, ", {} {changes} of the cluster", self.changes.len())?;
         }
         if self.data_types {
             write!(out, ", data types")?;

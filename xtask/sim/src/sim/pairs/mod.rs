@@ -59,6 +59,13 @@ pub(super) fn draw(seed: u64) -> Plan {
     trouble::add_slow_return(&spells, nodes, &mut plan.schedule, &mut rng);
     plan.schedule.0.sort_by_key(|fault| fault.at);
     plan.changes.sort_by_key(|change| change.at);
+    // The changes of a pair run concurrently, and a staged split would hold up the others.
+    if let Some(mut ring) =
+        super::ring::RingChanges::of(seed, plan.shape.bits).filter(|_| plan.changes.is_empty())
+        && let Some(fault) = plan.schedule.0.last()
+    {
+        ring.split(&mut plan.changes, fault.at, fault.at + fault.lasts);
+    }
     // In a larger cluster each costs more, and is read through more nodes.
     let keys_missed = if nodes > 3 { 500 + small(&mut rng, 700) } else { 1_000 + small(&mut rng, 1_500) };
     plan.pair = Some(Pair {

@@ -52,7 +52,14 @@ pub(super) fn draw(seed: u64) -> Plan {
     let nodes = [1, 2, 3, 3, 3, 3, 3, 4, 4, 4, 5, 5][rng.index(12)];
     let n = if nodes == 5 && rng.chance(0.5) { 5 } else { 3 };
     let bits = Bits::of_count(8 << rng.below(2)).unwrap_or(Bits::DEFAULT);
-    let (schedule, rounds) = faults::draw(nodes, n, &mut rng);
+    let (schedule, mut rounds) = faults::draw(nodes, n, &mut rng);
+    if let Some(mut ring) = super::ring::RingChanges::of(seed, bits) {
+        for round in &mut rounds {
+            // A node dies at the time of its removal, which a split must not delay.
+            let first = round.changes.first().map_or(round.duration(), |change| change.at);
+            ring.split(&mut round.changes, round.lead_in, first);
+        }
+    }
     let workload = Workload {
         n,
         clients: 3 + small(&mut rng, 4),
