@@ -182,7 +182,10 @@ impl Scan {
             }
             let goes_on = match newer_ver(&failure) {
                 // Ownership has changed.
-                Some(ver) => self.follow(partition, ver).await,
+                Some(ver) => {
+                    self.follow(partition, ver).await
+                        && (!Arc::ptr_eq(&self.topology(), &topology) || env.now() < passes_by)
+                }
                 None => may_pass(&failure) && env.now() < passes_by,
             };
             if !goes_on {
@@ -192,19 +195,11 @@ impl Scan {
         }
     }
 
-    /// Switches to a newer topology, and returns whether one was available.
+    /// Waits for a newer topology, and returns whether it has arrived.
     async fn follow(&self, partition: Partition, ver: Ver) -> bool {
         let until = self.shared.env.now() + PAGE_DEADLINE;
         let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(self.shared.me);
-        let newer = self.shared.newer(partition, ver, ahead, until).await;
-        let Some(newer) = newer else { return false };
-        let mut known = self.topology.lock().unwrap_or_else(PoisonError::into_inner);
-        // A resolved fork can make the ring smaller, and its partitions would overlap the ranges that are done.
-        let has_followed = newer.placement().bits >= known.placement().bits;
-        if has_followed {
-            *known = newer;
-        }
-        has_followed
+        self.shared.newer(partition, ver, ahead, until).await.is_some()
     }
 
     async fn answer(
@@ -232,8 +227,15 @@ impl Scan {
         walked
     }
 
+    /// Returns the node's current topology, unless a resolved fork has made the ring smaller: its partitions would overlap
+    /// the ranges that are done.
     fn topology(&self) -> Arc<Topology> {
-        self.topology.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let mut known = self.topology.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(now) = self.shared.topology().filter(|now| now.placement().bits >= known.placement().bits)
+        {
+            *known = now;
+        }
+        known.clone()
     }
 
     /// Merges the rows of `owners`, starting after `given`. Fails if any owner fails, since it may hold rows that the
@@ -416,7 +418,7 @@ pub(crate) async fn serve(
         return Err(lacking());
     }
     // The node may have handed the slots off and deleted their rows since `topology`, which for a local page dates from
-    // the start of the scan.
+    // the start of its partition's scan.
     let now = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
     crate::vnode::master::fence(&now, now.partition(head.position), head)?;
     let mut out = BytesMut::with_capacity(4_096);
