@@ -11,27 +11,29 @@ use super::{
     belated::AskBelated,
     control::owned,
     forks::AskState,
+    hot_keys::AskTraffic,
     links::{AskLinkNotes, AskLinks},
     proposing::Propose,
     recovering::Adopt,
-    registers::{AcceptLoss, AskLoss},
+    registers::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing},
     repairs::AskRepair,
     report::AskReport,
     rollback::AskPast,
     stale_check::{AskAside, AskReaped},
+    staleness::{AskStaleness, ProbeRead},
     voting::{Confirm, UnanimousAccept, UnanimousPrepare},
 };
 use crate::{
-    anti_entropy::{compare, exchange},
+    anti_entropy::{compare, exchange, roots::CompareRoots},
     gc::tombstones,
     handoff::{hinted::batch, load, refill::slice},
     liveness::{self, Ack, AckFor, Ping, PingFor},
     membership::{
         forming::JoinRequest,
-        gossip::{Delta, Digest},
+        gossip::{Delta, Digest, PartialDigest, Summary},
     },
     replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
-    request::{late, missed, pipe, query, scan, totals, watch::listen},
+    request::{RequestError, late, missed, pipe, query, scan, totals, watch::listen},
     sequence::{Accept, Decided, Prepare, StatePull},
     vnode::master::core_message,
 };
@@ -68,6 +70,14 @@ fn failure_detection_and_gossip(table: &mut ControlTable) {
     table.inline::<AckFor>(|node, from, body| node.on_liveness(from.node, body, liveness::Message::AckFor));
     table.inline::<Digest>(|node, from, body| {
         let (answer, wanted) = node.health.on_digest(&node.shared, from.node, &owned::<Digest>(body)?);
+        node.carry_out(wanted);
+        Ok(answer.encode())
+    });
+    table.inline::<Summary>(|node, from, body| {
+        Ok(node.health.on_summary(&node.shared, from.node, &owned::<Summary>(body)?).encode())
+    });
+    table.inline::<PartialDigest>(|node, _, body| {
+        let (answer, wanted) = node.health.on_partial_digest(&node.shared, &owned::<PartialDigest>(body)?);
         node.carry_out(wanted);
         Ok(answer.encode())
     });
@@ -112,12 +122,20 @@ fn consensus_message<M: Message>(table: &mut ControlTable) {
 fn reports(table: &mut ControlTable) {
     table.inline::<AskReport>(|node, _, _| Ok(node.report().encode()));
     table.inline::<AskRepair>(|node, _, body| Ok(node.repair_report(&owned::<AskRepair>(body)?).encode()));
+    table.inline::<CompareRoots>(|node, _, body| owned::<CompareRoots>(body)?.serve(&node.shared));
     table.inline::<AskReaped>(|node, _, _| Ok(node.reaped().encode()));
     table.spawned::<AskAside, _>(
         "aside-serve",
         |node, _, body| async move { node.on_aside(owned(body)?).await },
     );
     table.inline::<AskPast>(|node, _, _| Ok(node.past().encode()));
+    table.spawned::<AskStaleness, _>("staleness-serve", |node, _, body| async move {
+        Ok(node.replay_writes(&owned(body)?).map_err(RequestError::into_failure)?.encode())
+    });
+    table.spawned::<ProbeRead, _>("probe-serve", |node, _, body| async move {
+        Ok(node.probe_read(owned(body)?).await?.encode())
+    });
+    table.inline::<AskTraffic>(|node, _, body| Ok(node.traffic(&owned(body)?).encode()));
 }
 
 fn replication(table: &mut ControlTable) {
@@ -152,10 +170,16 @@ fn replication(table: &mut ControlTable) {
 }
 
 fn registers(table: &mut ControlTable) {
-    table.inline::<AskLoss>(|node, _, _| Ok(node.loss_report().encode()));
+    table.inline::<AskLoss>(|node, _, _| Ok(node.loss_report(None)?.encode()));
+    table.inline::<AskLossInRing>(|node, _, body| {
+        Ok(node.loss_report(Some(owned::<AskLossInRing>(body)?.bits))?.encode())
+    });
+    table.inline::<AcceptLossInRing>(|node, _, body| {
+        let AcceptLossInRing { bits, partitions } = owned(body)?;
+        node.on_accept_loss(Some(bits), &partitions).map(|()| ().encode())
+    });
     table.inline::<AcceptLoss>(|node, _, body| {
-        node.on_accept_loss(&owned(body)?);
-        Ok(().encode())
+        node.on_accept_loss(None, &owned::<AcceptLoss>(body)?.partitions).map(|()| ().encode())
     });
     table.inline::<Confirm>(|node, _, body| Ok(node.on_confirm(&owned(body)?).encode()));
 }
@@ -171,6 +195,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::QUERY_SINCE, "query-serve", |request| async move {
         query::serve_since(&request.shared, request.service, request.body).await
     });
+    table.spawned(core_message::QUERY_IF_CURRENT, "query-serve", |request| async move {
+        query::serve_if_current(&request.shared, request.service, request.body).await
+    });
     table.spawned(core_message::PIPE, "pipe-serve", |request| {
         pipe::owner::serve(request.shared, request.service, request.body, request.deadline)
     });
@@ -185,7 +212,7 @@ fn client_requests(table: &mut ServiceTable) {
     });
     table.inline(core_message::LATE, |request| late::serve(&request.shared, &request.topology, request.body));
     table.inline(core_message::KEPT, |request| {
-        missed::serve(&request.shared, &request.topology, request.from)
+        missed::serve(&request.shared, &request.topology, request.from, request.body)
     });
 }
 

@@ -75,6 +75,13 @@ impl Cluster {
         self.0.shared.topology_for_requests().ok().map(|topology| topology.replicas())
     }
 
+    /// Returns the committed format of the cluster state, which every member can read, or `None` until the cluster is
+    /// formed.
+    #[must_use]
+    pub fn state_format(&self) -> Option<u32> {
+        Some(self.0.shared.topology()?.format())
+    }
+
     /// Returns the placement as this node knows it, or `None` until the cluster is formed.
     #[must_use]
     pub fn ring(&self) -> Option<RingView> {

@@ -52,7 +52,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use rondel_proto::{Msg, Wire, frame::KEY_BYTES_MAX};
+use rondel_proto::{Msg, Wire, frame::KEY_BYTES_MAX, id::Position};
 use service::RegisterVnode;
 use std::{fmt, time::Duration};
 
@@ -222,6 +222,18 @@ impl<R: Register> Registers<R> {
         self.service.query(&IndexQuery { n: query.n.or(self.n), ..query.clone() }).await
     }
 
+    /// As [`Registers::query`], for the keys in one partition. See [`Service::query_within`].
+    ///
+    /// # Errors
+    /// As [`Registers::query`].
+    pub async fn query_within(
+        &self,
+        query: &IndexQuery,
+        position: Position,
+    ) -> Result<IndexPage, RequestError> {
+        self.service.query_within(&IndexQuery { n: query.n.or(self.n), ..query.clone() }, position).await
+    }
+
     /// As [`Registers::query`], for terms that change with every write. See [`Service::query_candidates`].
     ///
     /// # Errors
@@ -237,6 +249,20 @@ impl<R: Register> Registers<R> {
     pub async fn totals(&self, prefixes: &[Vec<u8>]) -> Result<Vec<Total>, RequestError> {
         match self.cluster.uses_registers() {
             true => self.service.totals(prefixes).await,
+            false => Ok(vec![Total::default(); prefixes.len()]),
+        }
+    }
+
+    /// As [`Registers::totals`], with the positions of [`Service::totals_within`].
+    ///
+    /// # Errors
+    /// As [`Registers::totals`].
+    pub async fn totals_within(
+        &self,
+        prefixes: &[(Vec<u8>, Option<Position>)],
+    ) -> Result<Vec<Total>, RequestError> {
+        match self.cluster.uses_registers() {
+            true => self.service.totals_within(prefixes).await,
             false => Ok(vec![Total::default(); prefixes.len()]),
         }
     }

@@ -86,6 +86,18 @@ pub trait Carries: Send + Sync + 'static {
         false
     }
 
+    /// Prepares this cluster for a property set that the other cluster has too, before the set is created here. An error is a
+    /// message for operators; the set is then not created, and the call is repeated in the next round.
+    fn prepare_set<'a>(
+        &'a self,
+        service: &'a str,
+        name: &'a str,
+        set: &'a PropertySet,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let _ = (service, name, set);
+        Box::pin(ready(Ok(())))
+    }
+
     /// Describes where this cluster's data has come from, in at most 60 KiB, for the other cluster's
     /// [`check_provenance`](Self::check_provenance). An error is a sentence for the operator, and prevents the link.
     fn provenance(&self) -> BoxFuture<'_, Result<Vec<u8>, String>> {

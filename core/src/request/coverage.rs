@@ -136,7 +136,7 @@ impl<V: Vnode, Q: Message> CoverageHandle<V, Q> {
         }
         let (Listed { id: message, shape, .. }, body) = (Listed::of::<Q>(), question.encode());
         let (until, is_tolerant) = (shared.env.now() + options.timeout, options.is_tolerant);
-        let scatter = Scatter { shared, service, n, until, patience: PATIENCE, is_tolerant };
+        let scatter = Scatter { shared, service, n, until, patience: PATIENCE, is_tolerant, within: None };
         let gathered = scatter.gather(topology, |node, parts, until| {
             ask_node(shared, service, node, Question { message, shape, body: body.to_vec(), parts }, until)
         });

@@ -8,6 +8,10 @@
 //! The continuation is the last entry of the previous page. It names no nodes, so any node can serve the next page,
 //! even after the ring has changed.
 
+mod within;
+
+pub(crate) use within::serve_if_current;
+
 use super::{
     RequestError, Service, ask,
     cover::PATIENCE,
@@ -98,6 +102,16 @@ pub struct CandidatePage {
     pub more: bool,
 }
 
+impl CandidatePage {
+    /// Converts a page without disputed entries.
+    fn into_verified(self) -> IndexPage {
+        IndexPage {
+            entries: self.candidates.into_iter().map(|candidate| candidate.entry).collect(),
+            more: self.more,
+        }
+    }
+}
+
 /// An index entry that at least one owner has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -126,8 +140,7 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// [`RequestError::Uncovered`], also while a member runs an earlier program.
     pub async fn query_since(&self, query: &IndexQuery, entries: u32) -> Result<IndexPage, RequestError> {
-        let CandidatePage { candidates, more } = self.index_page(query, entries, true).await?;
-        Ok(IndexPage { entries: candidates.into_iter().map(|candidate| candidate.entry).collect(), more })
+        Ok(self.index_page(query, entries, true, None).await?.into_verified())
     }
 
     /// As [`Service::query`], but returns the entries on which the owners disagree instead of verifying them.
@@ -138,7 +151,7 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// As [`Service::query`].
     pub async fn query_candidates(&self, query: &IndexQuery) -> Result<CandidatePage, RequestError> {
-        self.index_page(query, 0, false).await
+        self.index_page(query, 0, false, None).await
     }
 
     async fn index_page(
@@ -146,6 +159,7 @@ impl<V: Vnode> Service<V> {
         query: &IndexQuery,
         entries: u32,
         verifies: bool,
+        within: Option<Position>,
     ) -> Result<CandidatePage, RequestError> {
         let topology = self.topology()?;
         let replicas = topology.replicas();
@@ -156,7 +170,7 @@ impl<V: Vnode> Service<V> {
         let limit = if query.limit == 0 { PAGE_ENTRIES_MAX } else { query.limit.min(PAGE_ENTRIES_MAX) };
         let (shared, started) = (&self.shared, self.shared.env.now());
         let (service, after, until) = (self.index, query.after.clone(), started + PAGE_DEADLINE);
-        let asking = Asking { shared, service, query, entries, verifies, after, n, limit, until };
+        let asking = Asking { shared, service, query, entries, verifies, within, after, n, limit, until };
         let page = asking.next_page(topology).await;
         let took = shared.env.now() - started;
         shared.metrics.services[self.index].scan.finished(page.is_ok(), took);
@@ -219,6 +233,8 @@ struct Asking<'a> {
     entries: u32,
     /// Whether quorum reads decide on the entries that only some owners have.
     verifies: bool,
+    /// A position in the only partition to query.
+    within: Option<Position>,
     /// The continuation, or `None` for the first page.
     after: Option<IndexEntry>,
     n: u8,
@@ -244,13 +260,25 @@ impl Asking<'_> {
         &self,
         topology: Arc<Topology>,
     ) -> Result<(CandidatePage, Option<IndexEntry>), RequestError> {
-        let Self { shared, service, n, until, .. } = *self;
-        let scatter = Scatter { shared, service, n, until, patience: PATIENCE, is_tolerant: false };
-        let (now_ms, partitions) = (shared.env.unix_ms(), topology.placement().iter().count());
+        let Self { shared, service, n, until, within, .. } = *self;
+        if let Some(position) = within {
+            // The plan for registers involves only their owners anyway.
+            if shared.master.services[service].holds_registers() {
+                shared.metrics.partition_queries_at_owners.increment(1);
+            } else if let Some(page) = self.page_of_owners(&topology, position).await {
+                shared.metrics.partition_queries_at_owners.increment(1);
+                return Ok(page);
+            } else {
+                shared.metrics.partition_queries_by_coverage.increment(1);
+            }
+        }
+        let scatter = Scatter { shared, service, n, until, patience: PATIENCE, is_tolerant: false, within };
+        let partitions = if within.is_some() { 1 } else { topology.placement().iter().count() };
+        let now_ms = shared.env.unix_ms();
         let gathered = scatter.gather(topology, |node, parts, until| async move {
             let partition = parts.first().map_or(0, |part| part.partition);
             let limit = share(self.limit, parts.len(), partitions);
-            match self.ask(node, parts, (limit, now_ms), until).await {
+            match self.ask(node, parts, (limit, now_ms), until, false).await {
                 Ok(Answer::Page { entries, end }) => Asked::Answered((entries, end)),
                 Ok(Answer::Overtaken { partition, ver }) => Asked::Overtaken(partition, ver),
                 Ok(Answer::Lacking { partition }) => Asked::Lacking(vec![partition], None),
@@ -261,15 +289,17 @@ impl Asking<'_> {
             }
         });
         let Gathered { topology, plan, answers } = gathered.await?;
-        self.merge(&topology, &plan, answers, now_ms).await
+        self.merge(&topology, &plan, answers, now_ms, n / 2 + 1).await
     }
 
+    /// Asks a node for a page. With `if_current`, the node refuses if it may have missed writes.
     async fn ask(
         &self,
         node: NodeId,
         partitions: Vec<Part>,
         (limit, now_ms): (usize, u64),
         until: Instant,
+        if_current: bool,
     ) -> Result<Answer, Failure> {
         let IndexQuery { field, from, to, .. } = self.query;
         let after = self
@@ -280,7 +310,15 @@ impl Asking<'_> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let (after, before) = (after.to_vec(), before.to_vec());
         let asked = Ask { after, before, limit, n: self.n, now_ms, partitions };
-        let outcome = if node == self.shared.me {
+        let outcome = if if_current {
+            let body = AskSince { entries: self.entries, ask: asked }.encode();
+            match node == self.shared.me {
+                true => serve_if_current(self.shared, self.service, body).await,
+                false => {
+                    ask(self.shared, self.service, node, core_message::QUERY_IF_CURRENT, body, until).await
+                }
+            }
+        } else if node == self.shared.me {
             answer(self.shared, self.service, &asked).await
         } else {
             let (message, body) = match self.entries {
@@ -293,13 +331,14 @@ impl Asking<'_> {
         Ok(answer.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned())
     }
 
-    /// Merges the nodes' pages, up to the last entry that all of them cover.
+    /// Merges the nodes' pages, up to the last entry that all of them cover. Reads from `need` replicas verify entries.
     async fn merge(
         &self,
         topology: &Arc<Topology>,
         plan: &Plan,
         pages: Vec<(Vec<Entry>, bool)>,
         now_ms: u64,
+        need: u8,
     ) -> Result<(CandidatePage, Option<IndexEntry>), RequestError> {
         let of = |entry: &Entry| (entry.term.clone(), entry.key.clone());
         let reached = pages.iter().filter(|(_, end)| !end).filter_map(|(entries, _)| entries.last().map(of));
@@ -324,7 +363,7 @@ impl Asking<'_> {
             let all_have_it = plan.contested.get(&partition).is_none_or(|asked| times >= *asked);
             let (term, key) = (Bytes::from(term), Bytes::from(key));
             let is_disputed = !all_have_it && !self.verifies;
-            if all_have_it || is_disputed || self.stands(topology, &term, &key, now_ms).await? {
+            if all_have_it || is_disputed || self.stands(topology, &term, &key, now_ms, need).await? {
                 entries.push(Candidate { entry: IndexEntry { term, key }, is_disputed });
             }
         }
@@ -342,9 +381,9 @@ impl Asking<'_> {
         term: &Bytes,
         key: &Bytes,
         now_ms: u64,
+        need: u8,
     ) -> Result<bool, RequestError> {
         let of = &self.shared.master.services[self.service];
-        let need = self.n / 2 + 1;
         let spec = ReadSpec {
             service: self.service,
             at: self.shared.master.row(self.service, (of.position)(key), key.clone()),

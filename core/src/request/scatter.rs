@@ -14,7 +14,7 @@ use crate::{
 };
 use futures_util::future::join_all;
 use rondel_proto::{
-    id::{NodeId, Ver},
+    id::{NodeId, Position, Ver},
     wire,
 };
 use std::{
@@ -95,6 +95,8 @@ pub(super) struct Scatter<'a> {
     pub(super) patience: Duration,
     /// Whether to leave out the partitions that too few owners can answer for, instead of failing.
     pub(super) is_tolerant: bool,
+    /// A position in the only partition to cover. `None` covers the whole ring.
+    pub(super) within: Option<Position>,
 }
 
 impl Scatter<'_> {
@@ -113,6 +115,8 @@ impl Scatter<'_> {
                 if failure.code == FailureCode::NotReady && env.now() < passes_by {
                     unfit.clear();
                     env.sleep(LOOK_AGAIN).await;
+                    // A member may have refused its report because the fallback lists have changed.
+                    topology = self.shared.topology().unwrap_or(topology);
                     continue;
                 }
                 if !self.is_tolerant {
@@ -171,23 +175,27 @@ impl Scatter<'_> {
     /// Returns the plan, and the partitions that too few owners can answer for.
     async fn plan(&self, topology: &Topology, unfit: &Unfit) -> (Plan, Vec<(u16, Failure)>) {
         let of = (self.service, self.n);
+        let partitions: Vec<Partition> = match self.within {
+            Some(position) => vec![topology.partition(position)],
+            None => topology.placement().iter().map(|(at, _)| at).collect(),
+        };
         if self.shared.master.services[self.service].holds_registers() {
-            return plan_with(topology, |partition| {
+            return plan_with(topology, &partitions, |partition| {
                 majority_cover(self.shared, topology, of, partition, unfit)
             });
         }
-        let partitions: Vec<Partition> = topology.placement().iter().map(|(at, _)| at).collect();
         let covers = Covers::look(self.shared, topology, of, &partitions, unfit).await;
-        plan_with(topology, |partition| covers.of(partition))
+        plan_with(topology, &partitions, |partition| covers.of(partition))
     }
 }
 
 fn plan_with(
     topology: &Topology,
+    partitions: &[Partition],
     cover: impl Fn(Partition) -> Result<Cover, Failure>,
 ) -> (Plan, Vec<(u16, Failure)>) {
     let (mut plan, mut uncovered) = (Plan::default(), Vec::new());
-    for (partition, _) in topology.placement().iter() {
+    for &partition in partitions {
         let index = partition.index();
         let Cover { mut owners, one_is_enough } = match cover(partition) {
             Ok(cover) => cover,

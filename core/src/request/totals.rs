@@ -1,7 +1,8 @@
 //! Cluster-wide item counts and sizes by key prefix.
 //!
 //! Each member reports its totals by replication factor, and each row counts as 1/N of an item. The share of members
-//! that are down is extrapolated from the others, since keys are spread evenly.
+//! that are down is extrapolated from the others, since keys are spread evenly. The total of a prefix whose items share a
+//! partition is the mean of the owners that have answered.
 
 use super::{Service, ask};
 use crate::{
@@ -14,8 +15,12 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rondel_proto::{Msg, Wire, id::NodeId, wire};
-use std::{sync::Arc, time::Duration};
+use rondel_proto::{
+    Msg, Wire,
+    id::{NodeId, Position},
+    wire,
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// How long a member may take to count.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -30,6 +35,9 @@ struct Asked(Vec<Vec<u8>>);
 #[wire(crate = rondel_proto, released = none)]
 struct Counted(Vec<Vec<(u8, u64, u64)>>);
 
+/// The content of [`Counted`].
+type Counts = Vec<Vec<(u8, u64, u64)>>;
+
 impl<V: Vnode> Service<V> {
     /// Returns the number and size of the items for each of `beginnings`, summed over the key prefixes
     /// ([`State::family`](crate::vnode::State::family)) that start with it.
@@ -41,9 +49,22 @@ impl<V: Vnode> Service<V> {
     /// [`RequestError::NotServing`], also if no member has counted its items yet.
     #[doc(alias = "key prefix")]
     pub async fn totals(&self, beginnings: &[Vec<u8>]) -> Result<Vec<Total>, RequestError> {
+        let prefixes: Vec<_> = beginnings.iter().map(|prefix| (prefix.clone(), None)).collect();
+        self.totals_within(&prefixes).await
+    }
+
+    /// As [`Service::totals`]. A prefix with a position has all its items in the partition of that position, so its total
+    /// does not depend on which other members are down.
+    ///
+    /// # Errors
+    /// As [`Service::totals`].
+    pub async fn totals_within(
+        &self,
+        prefixes: &[(Vec<u8>, Option<Position>)],
+    ) -> Result<Vec<Total>, RequestError> {
         let topology = self.topology()?;
-        let mut totals = Vec::with_capacity(beginnings.len());
-        for some in beginnings.chunks(FAMILIES_MAX) {
+        let mut totals = Vec::with_capacity(prefixes.len());
+        for some in prefixes.chunks(FAMILIES_MAX) {
             totals.extend(self.some_totals(&topology, some).await?);
         }
         Ok(totals)
@@ -52,10 +73,10 @@ impl<V: Vnode> Service<V> {
     async fn some_totals(
         &self,
         topology: &Topology,
-        beginnings: &[Vec<u8>],
+        beginnings: &[(Vec<u8>, Option<Position>)],
     ) -> Result<Vec<Total>, RequestError> {
         let (shared, service) = (&self.shared, self.index);
-        let asked = Asked(beginnings.to_vec()).encode();
+        let asked = Asked(beginnings.iter().map(|(prefix, _)| prefix.clone()).collect()).encode();
         let until = shared.env.now() + ANSWER_MAX;
         let answers = join_all(topology.members.keys().map(async |node| {
             let answer = match *node == shared.me {
@@ -77,6 +98,9 @@ impl<V: Vnode> Service<V> {
         // A node that has several slots of a partition has one row for all of them.
         let copies_max = topology.members.len().min(topology.replicas().into()).max(1);
         let total = |at: usize| {
+            if let Some(position) = beginnings[at].1 {
+                return mean_of_owners(topology, position, &answers, at);
+            }
             let (mut items, mut bytes) = (0, 0);
             for (n, of_items, of_bytes) in answers.iter().flat_map(|(_, counted)| &counted[at]) {
                 let copies = usize::from(if *n == 0 { super::N_DEFAULT } else { *n }).min(copies_max);
@@ -91,6 +115,26 @@ impl<V: Vnode> Service<V> {
         };
         Ok((0..beginnings.len()).map(total).collect())
     }
+}
+
+/// Returns the total of prefix number `at`, whose items are all in the partition of `position`.
+fn mean_of_owners(topology: &Topology, position: Position, answers: &[(NodeId, Counts)], at: usize) -> Total {
+    let slots = topology.slots(topology.partition(position));
+    let (mut items, mut bytes) = (0, 0);
+    for (node, counted) in answers {
+        for (n, of_items, of_bytes) in &counted[at] {
+            let n = usize::from(if *n == 0 { super::N_DEFAULT } else { *n });
+            let owners = slots.slots.iter().take(n).map(|slot| slot.owner.node);
+            let heard: BTreeSet<NodeId> =
+                owners.filter(|owner| answers.iter().any(|(it, _)| it == owner)).collect();
+            if heard.contains(node) {
+                items += share_of(*of_items, heard.len());
+                bytes += share_of(*of_bytes, heard.len());
+            }
+        }
+    }
+    let whole = |shares: i128| u64::try_from(((shares + SHARES / 2) / SHARES).max(0)).unwrap_or(u64::MAX);
+    Total { items: whole(items), bytes: whole(bytes) }
 }
 
 /// The fixed-point scale of an item count. Every replication factor up to 16 divides it.

@@ -12,8 +12,10 @@ use super::{
     followers::Followers,
     former,
     histories::Histories,
+    hot_keys::{Access, TrafficCounter},
     job::{Job, Op},
     lane::Lane,
+    mailbox::Mailbox,
     service::{ErasedService, items_table},
     state::Digest,
     work::register::{self, RegisterOp},
@@ -38,10 +40,6 @@ use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
-use tokio::sync::mpsc;
-
-/// The capacity of a lane's mailbox. Further jobs are refused as `Overloaded`.
-const MAILBOX_JOBS_MAX: usize = 8_192;
 
 /// Messages of core, the same for every service. They carry items as they are stored.
 ///
@@ -80,6 +78,8 @@ pub(crate) mod core_message {
     pub(crate) const TOTALS: u16 = 0xFF20;
     /// As `QUERY`, with a minimum index version.
     pub(crate) const QUERY_SINCE: u16 = 0xFF21;
+    /// As `QUERY_SINCE`, but refused by an owner that may have missed writes. See `request::query::within`.
+    pub(crate) const QUERY_IF_CURRENT: u16 = 0xFF22;
 
     /// Change notifications for watched keys. See `request::watch`.
     pub(crate) const LISTEN: u16 = 0xFF30;
@@ -89,7 +89,7 @@ pub(crate) mod core_message {
     /// A question for a responder. See `request::coverage`.
     pub(crate) const COVER: u16 = 0xFF61;
 
-    pub(crate) const ALL: [(u16, &str); 18] = [
+    pub(crate) const ALL: [(u16, &str); 19] = [
         (ABSORB, "absorb"),
         (FETCH, "fetch"),
         (SCAN, "scan"),
@@ -105,6 +105,7 @@ pub(crate) mod core_message {
         (ABSENT, "absent"),
         (TOTALS, "totals"),
         (QUERY_SINCE, "query-since"),
+        (QUERY_IF_CURRENT, "query-if-current"),
         (LISTEN, "listen"),
         (PIPE, "pipe"),
         (COVER, "cover"),
@@ -120,12 +121,13 @@ pub(crate) struct VnodeMaster {
     pub(crate) services: Arc<Vec<ErasedService>>,
     by_code: FxHashMap<u32, usize>,
     by_wire: FxHashMap<u32, usize>,
-    lanes: Vec<mpsc::Sender<Job>>,
+    lanes: Vec<Mailbox>,
     /// The ring size that assigns keys to lanes: the first that this process has seen. A split must not move a key to
     /// another lane, or two threads could update its row at once.
     lane_bits: OnceLock<Bits>,
     threads: Vec<TaskHandle>,
     pub(crate) demand: Demand,
+    pub(crate) traffic: TrafficCounter,
     context: Arc<LaneContext>,
 }
 
@@ -150,9 +152,9 @@ impl VnodeMaster {
         let context = Arc::new(context);
         let (lanes, threads) = (0..lanes.max(1))
             .map(|index| {
-                let (sender, receiver) = mpsc::channel(MAILBOX_JOBS_MAX);
+                let (mailbox, receiver) = Mailbox::new(context.metrics.clone(), context.mutants);
                 let lane = Lane::new(context.clone(), receiver);
-                (sender, context.env.spawn_thread(format!("rondel-lane-{index}"), lane.run()))
+                (mailbox, context.env.spawn_thread(format!("rondel-lane-{index}"), lane.run()))
             })
             .unzip();
         Self {
@@ -163,6 +165,7 @@ impl VnodeMaster {
             lane_bits: OnceLock::new(),
             threads,
             demand: Demand::default(),
+            traffic: TrafficCounter::default(),
             context,
         }
     }
@@ -232,14 +235,7 @@ impl VnodeMaster {
         let home = self.services[job.service].home;
         let partition = Partition::of(job.at.position, self.lane_bits(job.partition));
         let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes.len();
-        if let Err(error) = self.lanes[lane].try_send(job) {
-            let (code, job) = match error {
-                mpsc::error::TrySendError::Full(job) => (FailureCode::Overloaded, job),
-                mpsc::error::TrySendError::Closed(job) => (FailureCode::NotServing, job),
-            };
-            self.context.metrics.refused_jobs.increment(1);
-            job.fail(Failure::new(code));
-        }
+        self.lanes[lane].post(job);
     }
 
     fn lane_bits(&self, seen: Partition) -> Bits {
@@ -273,6 +269,15 @@ impl VnodeMaster {
             reply.send(Err(failure));
             return;
         }
+        let reply = match head.flags & flags::REPAIR {
+            0 => {
+                let is_write = matches!(head.message, core_message::ABSORB | caspaxos::message::ACCEPT);
+                let (service, position) = (self.services[service].name, head.position);
+                let access = Access { service, position, key: &key, is_write, bytes: body.len() };
+                self.traffic.count(&self.context.env, &access, reply)
+            }
+            _ => reply,
+        };
         if self.services[service].holds_registers() {
             return self.register_request(topology, service, RowRequest { head, key, body, deadline, reply });
         }
@@ -530,7 +535,7 @@ impl VnodeMaster {
 
     /// Returns the number of jobs in the lanes' mailboxes.
     pub(crate) fn queued(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.max_capacity() - lane.capacity()).sum()
+        self.lanes.iter().map(Mailbox::queued).sum()
     }
 }
 

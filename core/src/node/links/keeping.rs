@@ -184,9 +184,11 @@ impl Node {
             // The settings may have changed on either side.
             let settings = blake3::hash(&[map.settings, self.settings_hash()].concat()).into();
             if taker.is_open() && settings != known.adopted {
-                let remarks = self.adopt(topology, taker, &door).await?;
+                let (remarks, is_complete) = self.adopt(topology, taker, &door).await?;
                 lock(&self.links.remarks).insert(name.to_owned(), remarks);
-                known.adopted = settings;
+                if is_complete {
+                    known.adopted = settings;
+                }
             }
         }
         known.best = Some(door);
@@ -211,18 +213,18 @@ impl Node {
     }
 
     /// Creates the remote property sets that are missing here, such as bucket types. Existing sets are kept unless they
-    /// are drafts. Returns warnings about sets that should not differ.
+    /// are drafts. Returns warnings about sets that should not differ, and whether this cluster was ready for all sets.
     async fn adopt(
         self: &Arc<Self>,
         topology: &Topology,
         taker: &Taker,
         door: &LinkDoor,
-    ) -> Result<Vec<String>, Failure> {
-        let mut remarks = Vec::new();
+    ) -> Result<(Vec<String>, bool), Failure> {
+        let (mut remarks, mut is_complete) = (Vec::new(), true);
         let LinkAnswer::Settings(sets) = taker.other.ask(door, LinkQuestion::Settings).await? else {
             return Err(odd());
         };
-        let Some(carries) = self.links.carries.get() else { return Ok(remarks) };
+        let Some(carries) = self.links.carries.get() else { return Ok((remarks, true)) };
         for set in sets {
             let Some((service, name)) = set.name.split_once('/') else { continue };
             let Some(service) = carries.settings().iter().find(|carried| **carried == service) else {
@@ -233,11 +235,19 @@ impl Node {
             }
             let properties = Cluster(self.clone()).properties_of(service);
             let stays = |ours: &&PropertySet| !carries.replaces(service, name, [*ours, &set]);
-            if let Some(ours) = properties.current().get(name).filter(stays) {
+            let ours = properties.current().get(name).filter(stays).cloned();
+            if let Some(ours) = &ours {
                 remarks.extend(carries.differs(service, name, [ours, &set]));
+            } else if !carries.makes(service, name) || !carries.carries_set(service, name, &set) {
                 continue;
             }
-            if !carries.makes(service, name) || !carries.carries_set(service, name, &set) {
+            // An earlier release may have created the set without this preparation.
+            if let Err(remark) = carries.prepare_set(service, name, ours.as_ref().unwrap_or(&set)).await {
+                remarks.push(remark);
+                is_complete = false;
+                continue;
+            }
+            if ours.is_some() {
                 continue;
             }
             // This cluster may have fewer slots per partition, and replication must not raise that number.
@@ -251,7 +261,7 @@ impl Node {
             tracing::info!(set = set.name, "created to match the linked cluster");
         }
         remarks.truncate(REMARKS_MAX);
-        Ok(remarks)
+        Ok((remarks, is_complete))
     }
 
     fn tallies(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Mutex<Tally>>>> {
