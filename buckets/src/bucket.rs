@@ -1,14 +1,20 @@
 //! Row key encoding of bucket types, buckets and keys.
 //!
 //! A row key is the type and the bucket, each prefixed with its length, followed by the key. All rows of a bucket or
-//! type therefore share a prefix. The ring position is a hash of all three parts.
+//! type therefore share a prefix. The top four bits of the type's length hold its [`Placement`], so that the ring
+//! position follows from the row key alone.
 
 use crate::error::NameError;
 use bytes::{BufMut, Bytes, BytesMut};
 use rondel_core::{
-    proto::{frame::KEY_BYTES_MAX, id::Position},
+    proto::{
+        frame::KEY_BYTES_MAX,
+        id::Position,
+        position::{Placement, key_position},
+    },
     ring::position_of,
 };
+use std::borrow::Cow;
 
 /// The name of the default bucket type.
 pub const DEFAULT_TYPE: &[u8] = b"default";
@@ -17,9 +23,12 @@ const RESERVED_BYTES: usize = 2_048;
 /// The limit on the combined length of type, bucket and key, in bytes.
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - RESERVED_BYTES - 2 * LENGTH_BYTES;
 const LENGTH_BYTES: usize = 2;
-/// The longest type name. The unused bits of its length field are reserved for selecting which part of a key determines
-/// its position.
+/// The longest type name. The remaining bits of its length field hold the placement.
 const TYPE_BYTES_MAX: usize = 4_095;
+/// The placement's offset within the first byte of a row key.
+const PLACEMENT_SHIFT: u8 = 4;
+/// The bits of a row key's first byte that belong to the type's length.
+const LENGTH_MASK: u8 = (1 << PLACEMENT_SHIFT) - 1;
 
 /// A bucket: its type and its name, neither of them empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,7 +79,8 @@ impl Bucket {
         &self.name
     }
 
-    /// Returns the prefix of all row keys in the bucket.
+    /// Returns the prefix of all row keys in the bucket, for [`Placement::Key`].
+    /// [`Buckets::place`](crate::Buckets::place) adapts it to the bucket's type.
     #[must_use]
     pub fn prefix(&self) -> Vec<u8> {
         let mut prefix = type_prefix(&self.kind);
@@ -78,11 +88,16 @@ impl Bucket {
         prefix
     }
 
-    /// Returns the row key for `key` in this bucket.
+    /// Returns the row key for `key` in this bucket, for [`Placement::Key`]. A service that honors the placement of
+    /// bucket types calls [`Buckets::row`](crate::Buckets::row) instead.
     ///
     /// # Errors
     /// [`NameError::EmptyKey`] or [`NameError::TooLong`].
     pub fn row(&self, key: &[u8]) -> Result<Bytes, NameError> {
+        self.placed_row(key, Placement::Key)
+    }
+
+    pub(crate) fn placed_row(&self, key: &[u8], placement: Placement) -> Result<Bytes, NameError> {
         if key.is_empty() {
             return Err(NameError::EmptyKey);
         }
@@ -92,11 +107,12 @@ impl Bucket {
         put_part(&mut row, &self.kind);
         put_part(&mut row, &self.name);
         row.put_slice(key);
+        row[0] |= placement.number() << PLACEMENT_SHIFT;
         Ok(row.freeze())
     }
 }
 
-/// Returns the prefix of all row keys of a bucket type.
+/// Returns the prefix of all row keys of a bucket type, for [`Placement::Key`].
 #[doc(hidden)]
 #[must_use]
 pub fn type_prefix(kind: &[u8]) -> Vec<u8> {
@@ -108,9 +124,38 @@ pub fn type_prefix(kind: &[u8]) -> Vec<u8> {
 /// Splits a row key ([`Bucket::row`]) into bucket type, bucket and key; `None` if it is malformed.
 #[must_use]
 pub fn parts(row: &[u8]) -> Option<[&[u8]; 3]> {
-    let (kind, rest) = take_part(row)?;
+    let (kind, rest) = take_type(row)?;
     let (bucket, key) = take_part(rest)?;
     Some([kind, bucket, key])
+}
+
+/// Splits off the bucket type of a row key or prefix, and returns it with the remainder. `None` if it is malformed, or
+/// has a placement that this release does not know.
+#[doc(hidden)]
+#[must_use]
+pub fn take_type(row: &[u8]) -> Option<(&[u8], &[u8])> {
+    placement_of(row)?;
+    let (&[high, low], rest) = row.split_first_chunk::<LENGTH_BYTES>()?;
+    rest.split_at_checked(usize::from(u16::from_be_bytes([high & LENGTH_MASK, low])))
+}
+
+/// Returns the placement that a row key or prefix is encoded for. `None` if it is empty, or this release does not know
+/// the placement.
+#[must_use]
+pub fn placement_of(row: &[u8]) -> Option<Placement> {
+    Placement::from_number(row.first()? >> PLACEMENT_SHIFT)
+}
+
+/// Re-encodes a row key or prefix for a placement. A malformed one is returned as it is.
+#[doc(hidden)]
+#[must_use]
+pub fn with_placement(row: &[u8], placement: Placement) -> Cow<'_, [u8]> {
+    if placement_of(row).is_none_or(|encoded| encoded == placement) {
+        return Cow::Borrowed(row);
+    }
+    let mut row = row.to_vec();
+    row[0] = row[0] & LENGTH_MASK | placement.number() << PLACEMENT_SHIFT;
+    Cow::Owned(row)
 }
 
 /// Returns the index field under which a service lists the keys of the bucket type `kind`. It begins with a zero byte,
@@ -138,7 +183,10 @@ pub fn bucket_bytes(row: &[u8]) -> usize {
 /// Returns the ring position of a row key. Services with buckets use it as their vnode's `position`.
 #[must_use]
 pub fn position(row: &[u8]) -> Position {
-    parts(row).map_or_else(|| position_of(&[row]), |parts| position_of(&parts))
+    match (parts(row), placement_of(row)) {
+        (Some([kind, bucket, key]), Some(placement)) => key_position(kind, bucket, key, placement),
+        _ => position_of(&[row]),
+    }
 }
 
 /// Validates the name of a bucket type.
@@ -188,6 +236,24 @@ mod tests {
     }
 
     #[test]
+    fn placed_rows_and_positions_never_change() {
+        let bucket = Bucket::new("bucket").unwrap();
+        let row = bucket.placed_row(b"key", Placement::Bucket).unwrap();
+        assert_eq!(&row[..], b"\x10\x07default\x00\x06bucketkey");
+        assert_eq!(position(&row), Position(0x8a2c_d90c_68b0_f927));
+        let row = bucket.placed_row(b"key/a/b", Placement::Prefix).unwrap();
+        assert_eq!(&row[..], b"\x20\x07default\x00\x06bucketkey/a/b");
+        assert_eq!(position(&row), Position(0x5659_58cc_79ca_1ea2));
+    }
+
+    #[test]
+    fn a_row_with_an_unknown_placement_is_malformed_and_stays_so() {
+        let row = b"\x30\x07default\x00\x06bucketkey";
+        assert_eq!(parts(row), None);
+        assert_eq!(with_placement(row, Placement::Key), &row[..]);
+    }
+
+    #[test]
     fn names_have_bounds() {
         assert_eq!(Bucket::new(""), Err(NameError::EmptyBucket));
         assert_eq!(Bucket::typed("", "b"), Err(NameError::EmptyType));
@@ -213,8 +279,20 @@ mod tests {
         }
 
         #[test]
+        fn a_row_keeps_its_parts_under_every_placement(
+            kind_bytes in prop_oneof![1..300usize, Just(TYPE_BYTES_MAX)], from in 0..3u8, to in 0..3u8,
+        ) {
+            let [from, to] = [from, to].map(|number| Placement::from_number(number).unwrap());
+            let bucket = Bucket::typed(vec![b't'; kind_bytes], "b").unwrap();
+            let [before, after] = [from, to].map(|placement| bucket.placed_row(b"k", placement).unwrap());
+            prop_assert_eq!(with_placement(&before, to), &after[..]);
+            prop_assert_eq!(parts(&after), Some([&bucket.kind()[..], b"b", b"k"]));
+            prop_assert!(after.starts_with(&with_placement(&bucket.prefix(), to)));
+        }
+
+        #[test]
         fn any_row_has_a_position(row: Vec<u8>) {
-            let _ = (parts(&row), position(&row));
+            let _ = (parts(&row), position(&row), with_placement(&row, Placement::Prefix));
         }
     }
 }

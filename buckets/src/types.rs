@@ -6,16 +6,18 @@
 
 mod consistent;
 mod copies;
+mod placement;
 mod replicas;
 
 pub use consistent::is_consistent;
 pub use copies::{ShortOfCopies, SurplusCopies};
+pub use placement::{Located, placement_of_set};
 
 use crate::{
     bucket::{Bucket, DEFAULT_TYPE, check_type},
     error::{NameError, PropsError},
     known::Known,
-    props::{CONSISTENT, InvalidProp, Phase, Props, PropsChange, check},
+    props::{CONSISTENT, InvalidProp, Phase, Props, PropsChange, check, placement::PLACEMENT},
 };
 use bytes::Bytes;
 use copies::ReplicaCountRange;
@@ -36,9 +38,9 @@ use std::{
 pub const SERVICE: &str = "kv";
 const N_VAL: &str = "n_val";
 /// Properties that survive a reset, because they were fixed when the type was created.
-const FIXED: [&str; 3] = ["datatype", "hll_precision", "write_once"];
+const FIXED: [&str; 4] = ["datatype", "hll_precision", "write_once", PLACEMENT];
 /// Likewise for a consistent type. Its buckets can't override them either.
-const FIXED_IF_CONSISTENT: [&str; 2] = [CONSISTENT, N_VAL];
+const FIXED_IF_CONSISTENT: [&str; 3] = [CONSISTENT, N_VAL, PLACEMENT];
 
 /// A bucket type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,13 +98,14 @@ impl CommittedProps {
     fn read(set: &PropertySet) -> Self {
         let json: Value = serde_json::from_slice(&set.properties).unwrap_or_default();
         let n_val = |name: &str| json[name].as_u64().and_then(|n| u8::try_from(n).ok());
-        Self {
+        let common = Self {
             active: json["active"].as_bool().unwrap_or(false),
             least_n_val: n_val("least_n_val"),
             most_n_val: n_val("most_n_val"),
             is_copied: json["is_copied"].as_bool().unwrap_or(false),
-            change: PropsChange::kept(&json["props"]),
-        }
+            change: PropsChange::kept(&json["props"]).without(&[PLACEMENT]),
+        };
+        common.read_placement(&json)
     }
 
     fn write(&self, n_val: u8) -> PropertySet {
@@ -115,6 +118,7 @@ impl CommittedProps {
         if let Some(most) = most_n_val {
             json["most_n_val"] = (*most).into();
         }
+        self.write_placement(&mut json);
         PropertySet::new(n_val, json.to_string().into_bytes())
     }
 
@@ -142,6 +146,8 @@ impl CommittedProps {
 struct Types {
     source: PropertySets,
     replicas: Option<u8>,
+    /// Some active types have a placement, but can't be used until the cluster state format is raised.
+    awaits_format: bool,
     types: BTreeMap<Bytes, Kind>,
     buckets: BTreeMap<Bucket, (Arc<Props>, ReplicaCountRange)>,
 }
@@ -154,7 +160,7 @@ struct Kind {
 }
 
 impl Types {
-    fn read(source: PropertySets, replicas: Option<u8>, default_type: &Props) -> Self {
+    fn read(source: PropertySets, replicas: Option<u8>, default_type: &Props, may_place: bool) -> Self {
         let mut types = BTreeMap::new();
         let mut buckets = BTreeMap::new();
         let fitted = |mut props: Props| {
@@ -174,24 +180,28 @@ impl Types {
         types.insert(Bytes::from_static(DEFAULT_TYPE), default);
         // Buckets sort before types in the catalog but inherit from them, so types take a pass of their own.
         let decided = || source.iter().map(|(name, set)| (Name::read(name), CommittedProps::read(set)));
+        let mut awaits_format = false;
         for (name, decided) in decided() {
             let Some(Name::Type(name)) = name else { continue };
             let is_default = name == DEFAULT_TYPE;
             let base = if is_default { default_type } else { &Props::default() };
-            let decided = CommittedProps { active: decided.active || is_default, ..decided };
+            let decided = if is_default { decided.without_placement() } else { decided };
+            let is_withheld = decided.active && decided.is_placed() && !may_place;
+            awaits_format |= is_withheld;
+            let decided = CommittedProps { active: decided.active && !is_withheld || is_default, ..decided };
             types.insert(name, kind(&decided, base));
         }
         for (name, decided) in decided() {
             let Some(Name::Bucket(bucket)) = name else { continue };
             let Some(of_type) = types.get(bucket.kind()) else { continue };
-            let decided = decided.inheriting_consistency(&of_type.props);
+            let decided = decided.without_placement().inheriting_consistency(&of_type.props);
             let own = kind(&decided, &of_type.props);
             let stands_alone = decided.is_copied && decided.names_n_val();
             let ReplicaCountRange { least, most } = own.written;
             let least = if stands_alone { least } else { least.min(of_type.written.least) };
             buckets.insert(bucket, (own.props, ReplicaCountRange { least, most }));
         }
-        Self { source, replicas, types, buckets }
+        Self { source, replicas, awaits_format, types, buckets }
     }
 
     fn is_of(&self, source: &PropertySets, replicas: Option<u8>) -> bool {
@@ -240,8 +250,9 @@ impl Buckets {
         mut default_type: Props,
         check: impl Fn(&Props, &PropsChange) -> Vec<InvalidProp> + Send + Sync + 'static,
     ) -> Self {
-        // The default type is never consistent.
+        // The default type is never consistent, and always places by key.
         default_type.others.remove(CONSISTENT);
+        default_type.others.remove(PLACEMENT);
         Self {
             cluster: cluster.clone(),
             properties: cluster.properties_of(SERVICE),
@@ -351,7 +362,8 @@ impl Buckets {
     /// it can't be used and can be recreated with other properties.
     ///
     /// A [consistent](Props::is_consistent) type first [enables registers](Cluster::enable_registers), which can't be
-    /// undone and needs all members to be up.
+    /// undone and needs all members to be up. A type with a [placement](Props::placement) first
+    /// [excludes earlier releases](Cluster::exclude_releases_without_scale), likewise.
     ///
     /// # Errors
     /// [`PropsError`]. Nothing has changed, unless the error says that the outcome is unknown.
@@ -363,10 +375,13 @@ impl Buckets {
         let change = self.with_fixed_n_val(change);
         let props = change.on(&Props::default());
         self.allow(Phase::Create, &Props::default(), &props, &change)?;
+        let created = CommittedProps { change, ..CommittedProps::default() };
+        if created.is_placed() {
+            self.prepare_placed_type(kind).await?;
+        }
         if props.is_consistent() {
             self.prepare_consistent_type(kind, props.n_val).await?;
         }
-        let created = CommittedProps { change, ..CommittedProps::default() };
         let to = |held: Option<&PropertySet>| match held.map(CommittedProps::read) {
             Some(CommittedProps { active: true, .. }) => Err(PropsError::Active(lossy(kind))),
             _ => Ok(Some(created.write(props.n_val))),
@@ -381,6 +396,9 @@ impl Buckets {
     pub async fn activate_type(&self, kind: &[u8]) -> Result<(), PropsError> {
         if kind == DEFAULT_TYPE {
             return Ok(());
+        }
+        if let Some(set) = self.properties.current().get(&type_name(kind)) {
+            self.prepare_for_set(set).await?;
         }
         self.prepare_activation(kind).await?;
         let to = |held: Option<&PropertySet>| {
@@ -446,6 +464,7 @@ impl Buckets {
             let change = decided.change.and(change);
             let (before, after) = (decided.change.on(of_type), change.on(of_type));
             self.allow(Phase::Update, &before, &after, &change)?;
+            let change = change.without(&[PLACEMENT]);
             if change.stored().is_empty() && held.is_none() {
                 return Ok(None);
             }
@@ -485,10 +504,12 @@ impl Buckets {
         let source = self.properties.current();
         // `None` if the node is not ready. The request that follows reports that.
         let replicas = self.cluster.replicas();
-        if let Some(known) = self.types.get(|known| known.is_of(&source, replicas)) {
+        let is_current =
+            |known: &Types| known.is_of(&source, replicas) && !(known.awaits_format && self.may_place());
+        if let Some(known) = self.types.get(is_current) {
             return known;
         }
-        self.types.set(Types::read(source, replicas, &self.default_type))
+        self.types.set(Types::read(source, replicas, &self.default_type, self.may_place()))
     }
 
     fn allow(
@@ -512,7 +533,7 @@ impl PropsChange {
     /// [`PropsError::Invalid`].
     pub fn found_with(&self, config: &mut NodeConfig) -> Result<(), PropsError> {
         let Origin::Found(founding) = &mut config.origin else { return Ok(()) };
-        if self.stored().is_empty() {
+        if self.stored().is_empty() && self.placement() == Props::default().placement() {
             return Ok(());
         }
         let props = self.on(&Props::default());

@@ -2,8 +2,10 @@
 
 use super::{
     CONSISTENT, NO_INDEX, Props, SEARCH_INDEX,
+    placement::{self, KEY_FUNCTION, PLACEMENT, placement_word},
     table::{PASSED_OVER, PROPERTIES, Property, fixed},
 };
+use rondel_core::proto::position::Placement;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -52,8 +54,14 @@ impl PropsChange {
             return Err(vec![InvalidProp { name: "properties".into(), why: why.into() }]);
         };
         let mut change = Self::default();
-        let wrong: Vec<InvalidProp> =
+        let mut wrong: Vec<InvalidProp> =
             props.iter().filter_map(|(name, value)| change.set(name, value).err()).collect();
+        let by_word = props.get(PLACEMENT).and_then(placement::of_word);
+        let by_function = props.get(KEY_FUNCTION).and_then(|value| placement::parse_key_function(value).ok());
+        if by_word.zip(by_function).is_some_and(|(one, other)| one != other) {
+            let why = format!("contradicts {KEY_FUNCTION}; give only one of them");
+            wrong.push(InvalidProp { name: PLACEMENT.into(), why });
+        }
         if wrong.is_empty() { Ok(change) } else { Err(wrong) }
     }
 
@@ -80,6 +88,12 @@ impl PropsChange {
             let told = (property.get)(&scratch).filter(|_| *value != ONE).unwrap_or_else(|| value.clone());
             self.values.insert(name.to_owned(), told);
             return Ok(());
+        }
+        if name == KEY_FUNCTION {
+            return match placement::parse_key_function(value) {
+                Ok(placement) => self.set(PLACEMENT, &placement_word(placement).into()),
+                Err(why) => invalid(why),
+            };
         }
         if let Some((_, only, why)) = fixed().into_iter().find(|(fixed, ..)| *fixed == name) {
             return match is_like(&only, value) {
@@ -148,10 +162,16 @@ impl PropsChange {
         self
     }
 
-    /// Returns the part of the change that is stored. `consistent: false` is only checked, since it can change nothing.
+    /// Returns the part of the change that is stored with the properties. `consistent: false` is only checked, since it
+    /// can change nothing. The placement of a type is stored separately, and buckets have none of their own.
     pub(crate) fn stored(&self) -> Self {
         let is_off = self.values.get(CONSISTENT) == Some(&Value::Bool(false));
-        if is_off { self.clone().without(&[CONSISTENT]) } else { self.clone() }
+        self.clone().without(if is_off { &[PLACEMENT, CONSISTENT] } else { &[PLACEMENT] })
+    }
+
+    /// Returns the placement that the change sets, or the default.
+    pub(crate) fn placement(&self) -> Placement {
+        self.values.get(PLACEMENT).and_then(placement::of_word).unwrap_or_default()
     }
 
     /// Applies the change to `props`. Skips values from a newer release that this one can't parse.
@@ -197,7 +217,7 @@ fn is_like(only: &Value, value: &Value) -> bool {
 fn misspelt(name: &str) -> Option<&'static str> {
     let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
     let known = PROPERTIES.iter().map(|property| property.name).chain(fixed().map(|(name, ..)| name));
-    let known = known.chain([SEARCH_INDEX]);
+    let known = known.chain([SEARCH_INDEX, KEY_FUNCTION]);
     let letters = |known: &&str| strsim::damerau_levenshtein(&plain(name), &plain(known));
     let nearest = known.min_by_key(letters)?;
     let far = letters(&nearest);
@@ -234,7 +254,7 @@ mod tests {
     fn what_is_not_offered_is_accepted_if_it_is_off() {
         let off = json!({ "search": "false", "consistent": false, "dvv_enabled": true });
         assert!(PropsChange::from_json(&off).unwrap().stored().is_empty());
-        let on = json!({ "search": true, "placement": "bucket" });
+        let on = json!({ "search": true, "placement": "range" });
         let wrong = PropsChange::from_json(&on).unwrap_err();
         assert_eq!(wrong[0].to_string(), "search can only be false: set search_index instead");
         assert_eq!(wrong.len(), 2);

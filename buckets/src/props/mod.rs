@@ -5,12 +5,14 @@
 
 mod change;
 mod hook;
+pub(crate) mod placement;
 mod rules;
 mod table;
 mod value;
 
 pub use change::{InvalidProp, PropsChange};
 pub use hook::HookName;
+pub use placement::placement_word;
 pub(crate) use rules::{Phase, check};
 
 use rondel_core::request::Need;
@@ -144,7 +146,8 @@ pub struct Props {
     /// `small_vclock`. They are stored, but have no effect on Rondel's pruning.
     pub vclock_limits: [u32; 4],
     /// Custom properties, which are stored but not interpreted; quorums that were set with the word `one`;
-    /// [`search_index`](Props::search_index); and [`consistent`](Props::is_consistent) if it is true.
+    /// [`search_index`](Props::search_index); [`consistent`](Props::is_consistent) if it is true; and
+    /// [`placement`](Props::placement) unless it is `key`.
     pub others: BTreeMap<String, Value>,
 }
 

@@ -1,6 +1,6 @@
 //! Validation of property changes. Reference: riak_kv_bucket.erl.
 
-use super::{CONSISTENT, DataType, InvalidProp, Props, Repl, SEARCH_INDEX};
+use super::{CONSISTENT, DataType, InvalidProp, Props, Repl, SEARCH_INDEX, placement::PLACEMENT};
 use rondel_core::request::Need;
 
 /// Whether a change creates a type or updates existing properties.
@@ -31,6 +31,9 @@ pub(crate) fn check(phase: Phase, before: &Props, after: &Props) -> Vec<InvalidP
         }
         if after.is_consistent() != before.is_consistent() {
             refuse(CONSISTENT, "is fixed when a bucket type is created: create another type".into());
+        }
+        if after.placement() != before.placement() {
+            refuse(PLACEMENT, "is fixed when a bucket type is created: create another type".into());
         }
         if before.is_consistent() && n != before.n_val {
             refuse("n_val", format!("is fixed at {} in a consistent bucket type", before.n_val));

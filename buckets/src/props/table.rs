@@ -1,6 +1,10 @@
 //! The table of supported bucket properties, each with its name, parser and formatter.
 
-use super::{DataType, HookName, Props, Repl, SyncOnWrite, value};
+use super::{
+    DataType, HookName, Props, Repl, SyncOnWrite,
+    placement::{self, KEY_FUNCTION, PLACEMENT},
+    value,
+};
 use rondel_core::ring::REPLICAS_MAX;
 use serde_json::{Map, Value, json};
 
@@ -43,6 +47,7 @@ properties! {
         Some(word_of(props.sync_on_write).into());
     "write_once": |props, value| props.write_once = value::boolean(value)?, Some(props.write_once.into());
     "consistent": |props, value| props.set_consistent(value::boolean(value)?), Some(props.is_consistent().into());
+    "placement": |props, value| props.set_placement(placement::parse(value)?), props.others.get(PLACEMENT).cloned();
     "datatype": |props, value| props.datatype = Some(datatype(value)?),
         props.datatype.map(|datatype| datatype.word().into());
     "hll_precision": |props, value| props.hll_precision = value::small(value, 4..=16)?,
@@ -67,15 +72,9 @@ pub(super) const PASSED_OVER: [&str; 7] =
     ["name", "active", "claimant", "dvv_enabled", "stat_tracked", "aae_tree_exclude", "backend"];
 
 /// Properties that accept only one value: name, value and reason.
-pub(super) fn fixed() -> [(&'static str, Value, &'static str); 4] {
+pub(super) fn fixed() -> [(&'static str, Value, &'static str); 2] {
     [
-        (
-            "chash_keyfun",
-            function("riak_core_util", "chash_std_keyfun"),
-            "the whole key chooses the partition",
-        ),
         ("linkfun", function("riak_kv_wm_link_walker", "mapreduce_linkfun"), "there is no other"),
-        ("placement", "key".into(), "the whole key chooses the partition"),
         ("search", false.into(), "set search_index instead"),
     ]
 }
@@ -86,8 +85,9 @@ impl Props {
     pub fn to_json(&self) -> Map<String, Value> {
         let own =
             PROPERTIES.iter().filter_map(|property| Some((property.name.to_owned(), (property.get)(self)?)));
-        let fixed = fixed().into_iter().filter(|(name, ..)| *name != "placement");
-        let fixed = fixed.map(|(name, value, _)| (name.to_owned(), value));
+        let key_function = (KEY_FUNCTION.to_owned(), placement::key_function(self.placement()));
+        let fixed =
+            fixed().into_iter().map(|(name, value, _)| (name.to_owned(), value)).chain([key_function]);
         let others = self.others.iter().map(|(name, value)| (name.clone(), value.clone()));
         let mut all: Vec<(String, Value)> = own.chain(fixed).chain(others).collect();
         all.sort_by(|a, b| a.0.cmp(&b.0));
