@@ -9,6 +9,9 @@ use rondel_buckets::{NAME_BYTES_MAX, put_part};
 pub const KEY_PARTS_BYTES_MAX: usize = NAME_BYTES_MAX;
 
 /// The key of a value: bucket type, bucket and key.
+///
+/// If the cluster has an active bucket type of that name, its placement applies. Activate such a type before writing
+/// under its name, since values that were placed otherwise are not found.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Key {
     row: Bytes,
@@ -49,7 +52,8 @@ impl Key {
         Ok(Self { row: row.freeze() })
     }
 
-    pub(crate) fn row(&self) -> &Bytes {
+    /// Returns the row key for placement by key. The client re-encodes it for the placement of the bucket type.
+    pub(crate) fn unplaced_row(&self) -> &Bytes {
         &self.row
     }
 }
@@ -80,9 +84,9 @@ mod tests {
     #[test]
     fn rows_and_positions_never_change_and_are_those_of_the_bucket() {
         let key = Key::new("default", "bucket", "key").unwrap();
-        assert_eq!(&key.row()[..], b"\x00\x07default\x00\x06bucketkey");
-        assert_eq!(position(key.row()), Position(0x5658_d90c_68b0_f927));
-        assert_eq!(Bucket::new("bucket").unwrap().row(b"key").unwrap(), key.row());
+        assert_eq!(&key.unplaced_row()[..], b"\x00\x07default\x00\x06bucketkey");
+        assert_eq!(position(key.unplaced_row()), Position(0x5658_d90c_68b0_f927));
+        assert_eq!(Bucket::new("bucket").unwrap().row(b"key").unwrap(), key.unplaced_row());
     }
 
     #[test]

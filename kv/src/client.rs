@@ -1,7 +1,7 @@
 //! The key-value client, used by protocol front ends and embedding applications.
 
 use crate::{consistent::ConsistentObject, hooks::Hooks, pattern::PatternPool, vnode::KvVnode};
-use rondel_buckets::{Bucket, Buckets, NameError, Props, PropsChange};
+use rondel_buckets::{Bucket, Buckets, Located, NameError, Props, PropsChange};
 use rondel_core::{
     Cluster,
     env::Env,
@@ -60,12 +60,12 @@ pub struct Client {
 
 impl Client {
     /// Returns the object count and size in bytes, including keys and metadata, for each prefix. A prefix selects a
-    /// bucket ([`Bucket::prefix`]) or a bucket type ([`type_prefix`](rondel_buckets::type_prefix)).
+    /// bucket ([`Bucket::prefix`]) or a bucket type ([`type_prefix`](rondel_buckets::type_prefix)) of any placement.
     ///
     /// # Errors
     /// [`RequestError::NotServing`], also while no member has counted its objects yet.
     pub async fn totals(&self, prefixes: &[Vec<u8>]) -> Result<Vec<Total>, RequestError> {
-        self.service.totals(prefixes).await
+        self.service.totals_within(&self.buckets.place_prefixes(prefixes)).await
     }
 }
 
@@ -102,8 +102,8 @@ impl Client {
     /// # Errors
     /// [`NameError`].
     pub fn preference_list(&self, bucket: &Bucket, key: &[u8]) -> Result<Vec<ServedSlot>, NameError> {
-        let props = self.buckets.props(bucket)?;
-        let mut slots = self.cluster.serves_key::<KvVnode>(&bucket.row(key)?, props.n_val);
+        let Located { row, props, .. } = self.buckets.locate(bucket, key)?;
+        let mut slots = self.cluster.serves_key::<KvVnode>(&row, props.n_val);
         slots.retain(|slot| slot.is_owner || !props.is_consistent());
         slots.sort_by_key(|slot| !slot.is_owner);
         Ok(slots)

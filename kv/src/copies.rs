@@ -70,7 +70,7 @@ impl Client {
         if self.buckets.props(bucket)?.is_consistent() {
             return Ok(Vec::new());
         }
-        let (slots, row) = (self.preference_list(bucket, key)?, bucket.row(key)?);
+        let (slots, row) = (self.preference_list(bucket, key)?, self.buckets.row(bucket, key)?);
         let n = u8::try_from(slots.len()).unwrap_or(u8::MAX);
         let asked = self.service.all(&row, LookAt {}).n(n).deadline(ANSWERED_WITHIN).await;
         let answers = asked.into_iter().flatten();

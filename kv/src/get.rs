@@ -7,7 +7,7 @@ use crate::{
     object::{self, Object, Sibling, view, view_newest},
 };
 use bytes::Bytes;
-use rondel_buckets::{Bucket, Props, Reads};
+use rondel_buckets::{Bucket, Located, Props, Reads};
 use rondel_core::{
     proto::{Msg, id::RequestId},
     request::{Need, Options, RequestError},
@@ -141,8 +141,7 @@ impl Client {
         key: &[u8],
         options: GetOptions,
     ) -> Result<Option<Fetched>, GetError> {
-        let row = bucket.row(key)?;
-        let (props, least_n_val) = self.buckets.props_to_read(bucket)?;
+        let Located { row, props, least_n_val, .. } = self.buckets.locate(bucket, key)?;
         if props.is_consistent() {
             // Boxed, so that it does not enlarge the future of every read.
             return Ok(Box::pin(self.get_consistent(&row, &props, &options)).await?);
@@ -156,8 +155,7 @@ impl Client {
         key: &[u8],
         asked: &GetOptions,
     ) -> Result<Read, GetError> {
-        let row = bucket.row(key)?;
-        let (props, least_n_val) = self.buckets.props_to_read(bucket)?;
+        let Located { row, props, least_n_val, .. } = self.buckets.locate(bucket, key)?;
         self.read_row(&row, props, least_n_val, asked).await
     }
 

@@ -13,9 +13,9 @@ use crate::{
     pattern::TermFilter,
 };
 use bytes::Bytes;
-use rondel_buckets::{Bucket, NameError, key_term, keys_field, parts, put_part, take_part};
+use rondel_buckets::{Bucket, NAME_BYTES_MAX, NameError, key_term, keys_field, parts, put_part, take_part};
 use rondel_core::{
-    proto::Msg,
+    proto::{Msg, id::Position},
     request::{IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX, RequestError},
     vnode::Index,
 };
@@ -214,14 +214,26 @@ pub trait Indexed: Sync {
 
 impl Indexed for Client {
     async fn page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
-        match type_of_field(&query.field).is_some_and(|kind| self.is_consistent_type(kind)) {
-            true => self.registers()?.query(query).await,
-            false => self.service.query(query).await,
+        let is_consistent = type_of_field(&query.field).is_some_and(|kind| self.is_consistent_type(kind));
+        match (is_consistent, self.position_of_matches(query)) {
+            (true, None) => self.registers()?.query(query).await,
+            (true, Some(position)) => self.registers()?.query_within(query, position).await,
+            (false, None) => self.service.query(query).await,
+            (false, Some(position)) => self.service.query_within(query, position).await,
         }
     }
 }
 
 impl Client {
+    /// Returns a position in the one partition that holds all matches of a query, if the placement ensures that.
+    fn position_of_matches(&self, query: &IndexQuery) -> Option<Position> {
+        let Some(names) = query.field.strip_prefix(&[OF_BUCKET]) else {
+            return self.buckets.position_of_keys(query);
+        };
+        let (kind, rest) = take_part(names)?;
+        self.buckets.position_of_bucket(kind, take_part(rest)?.0)
+    }
+
     /// Queries a secondary index, and returns one page of matches. A page is exact: it includes every matching object
     /// whose write was acknowledged before the call, and no object that had stopped matching.
     ///
@@ -346,7 +358,9 @@ fn prepare(bucket: &Bucket, index: &[u8], terms: &Terms) -> Result<PreparedQuery
     let index = index.to_ascii_lowercase();
     if index == KEY_INDEX {
         let term = |key| key_term(bucket.name(), key);
-        return Ok(of_keys(bucket, term(from), Some(behind(term(to)))));
+        // No key is longer than such a bound, so its trailing 0xFF bytes mean "every key that starts with the rest".
+        let to = if to.len() >= NAME_BYTES_MAX { successor(term(to)) } else { Some(behind(term(to))) };
+        return Ok(of_keys(bucket, term(from), to));
     }
     if index == BUCKET_INDEX {
         return Ok(of_keys(bucket, key_term(bucket.name(), &[]), behind_all_keys(bucket)));

@@ -68,7 +68,8 @@ pub use put::{PutOptions, Stored};
 pub use restore::Restored;
 pub use rondel_buckets::{
     Bucket, BucketType, Buckets, DEFAULT_TYPE, DataType, HookName, InvalidProp, NAME_BYTES_MAX, NameError,
-    Props, PropsChange, PropsError, Reads, Repl, ShortOfCopies, SurplusCopies, SyncOnWrite, Writes,
+    Placement, Props, PropsChange, PropsError, Reads, Repl, ShortOfCopies, SurplusCopies, SyncOnWrite,
+    Writes,
 };
 pub use rondel_core::request::{Need, RequestError, Requirement};
 pub use vnode::{KvVnode, VnodeConfig};

@@ -120,6 +120,7 @@ impl Listing {
     ) -> impl Stream<Item = Result<Vec<Bytes>, ListError>> + Send + use<> {
         let timeout = timeout.unwrap_or(TIMEOUT_DEFAULT);
         let (client, is_consistent) = (client.clone(), client.is_consistent_type(kind));
+        let prefix = client.buckets.place(&prefix).into_owned();
         let patience = if is_consistent { CONSISTENT_PATIENCE } else { Duration::ZERO };
         let listing = of.map(|(n_val, allow_mult)| Self {
             source: Source::Index(IndexQuery { n: Some(n_val), ..query }),

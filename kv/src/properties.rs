@@ -125,8 +125,8 @@ impl Client {
     /// # Errors
     /// [`GetError`]; nothing was changed.
     pub async fn remove_surplus(&self, bucket: &Bucket, key: &[u8]) -> Result<bool, GetError> {
-        let n_val = self.buckets.props(bucket)?.n_val;
-        Ok(self.service.hold_in_fewer(bucket.row(key)?, n_val).await?)
+        let located = self.buckets.locate(bucket, key)?;
+        Ok(self.service.hold_in_fewer(located.row, located.props.n_val).await?)
     }
 
     /// As [`Buckets::note_no_surplus`].

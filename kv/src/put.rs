@@ -14,7 +14,7 @@ use crate::{
     object::nameless,
 };
 use bytes::Bytes;
-use rondel_buckets::{Bucket, Props, Writes};
+use rondel_buckets::{Bucket, Located, Props, Writes};
 use rondel_core::{
     proto::{Msg, id::RequestId},
     request::{Need, Options, RequestError},
@@ -106,8 +106,7 @@ impl Client {
         asked: PutOptions,
     ) -> Result<Stored, PutError> {
         let key = key.map_or_else(|| self.make_key(), Bytes::copy_from_slice);
-        let row = bucket.row(&key)?;
-        let props = self.buckets.props(bucket)?;
+        let Located { row, props, .. } = self.buckets.locate(bucket, &key)?;
         if props.is_consistent() {
             // Boxed, so that it does not enlarge the future of every put.
             let put = Box::pin(self.put_if(bucket, Some(&key), content, asked, Preconditions::default()));

@@ -13,7 +13,7 @@ use crate::{
     vnode::KvVnode,
 };
 use bytes::Bytes;
-use rondel_buckets::{Bucket, NameError, Props, Reads, Writes, parts};
+use rondel_buckets::{Bucket, Located, NameError, Props, Reads, Writes, parts};
 use rondel_core::{
     causal::{Dot, Entries as _, Hlc, VersionVector},
     message,
@@ -119,12 +119,11 @@ impl Client {
     /// known. Returns the outcome of each row, or `None` if it must be restored by itself.
     pub async fn restore_absent(&self, rows: &[(Bytes, Bytes)]) -> Vec<Option<Restored>> {
         let loadable = |(index, (row, object)): (usize, &(Bytes, Bytes))| {
-            let props =
-                self.buckets.props(&bucket_of(row).ok()?.0).ok().filter(|props| plain(props).is_ok())?;
+            let Located { row, props, .. } = self.locate_row(row).filter(|at| plain(&at.props).is_ok())?;
             let object = Msg::<Object>::from_bytes(object.clone()).ok()?;
             let has_value = !self.values_of(&object, Some(&props)).is_empty();
             let outcome = if has_value { Restored::Done } else { Restored::Nothing };
-            Some(((index, outcome), (row.clone(), props.n_val, object)))
+            Some(((index, outcome), (row, props.n_val, object)))
         };
         let (outcomes, items): (Vec<_>, Vec<_>) = rows.iter().enumerate().filter_map(loadable).unzip();
         let mut restored = vec![None; rows.len()];
@@ -140,11 +139,16 @@ impl Client {
     /// # Errors
     /// [`RequestError`]: no quorum has answered.
     pub async fn version_vector(&self, row: &[u8]) -> Result<Option<VersionVector>, RequestError> {
-        let Some(props) = bucket_of(row).ok().and_then(|(bucket, _)| self.buckets.props(&bucket).ok()) else {
-            return Ok(None);
-        };
+        let Some(Located { row, props, .. }) = self.locate_row(row) else { return Ok(None) };
         let found = self.service.read(row).options(Reads::default().of_core(&props)?).await?;
         Ok(found.item.map(|object| object.vector.to_vector()))
+    }
+
+    /// Locates the key of a row from another cluster, whose bucket type may have another placement. `None` if the row is
+    /// malformed or its type is unknown.
+    fn locate_row(&self, row: &[u8]) -> Option<Located> {
+        let (bucket, key) = bucket_of(row).ok()?;
+        self.buckets.locate(&bucket, key).ok()
     }
 
     /// The values that a reader would see in an object, newest first.
@@ -194,7 +198,12 @@ impl Client {
             history == History::Keep && held.is_none_or(|held| backup.vector.descends(&held.vector));
         let object = if keeps_history { backup.to_owned() } else { superseding(held, values, self.now_ms()) };
         let options = Options { retry_elsewhere: true, ..Writes::default().of_core(&props)? };
-        match self.service.update(row, Restore { object, replace }).options(options).await {
+        match self
+            .service
+            .update(self.buckets.row(&bucket, key)?, Restore { object, replace })
+            .options(options)
+            .await
+        {
             Ok(false) if outcome == Restored::Done => Ok(Restored::Stays),
             Ok(_) | Err(RequestError::Repeated) => Ok(outcome),
             Err(error) => Err(error.into()),

@@ -451,11 +451,12 @@ impl Backups {
     ///
     /// # Errors
     /// [`ChangeError`]; some sets may have been committed. `Refused` also if a bucket type is strongly consistent in only
-    /// one of the backup and the cluster, or if the backup has search indexes and a member may run a release without search,
-    /// or if it has a bucket type `s3` and S3 is enabled.
+    /// one of the backup and the cluster, or if the backup has search indexes or types with a placement and a member may run
+    /// a release without them, or if it has a bucket type `s3` and S3 is enabled.
     pub async fn adopt(&self, settings: &[Setting]) -> Result<Vec<String>, ChangeError> {
         self.check_consistent_types(settings)?;
         self.check_reserved_type(settings)?;
+        self.prepare_placed_types(settings).await?;
         self.enable_consistent_types(settings).await?;
         if settings.iter().any(|setting| setting.service == Definitions::SERVICE) {
             self.registry.cluster().exclude_releases_without_coverage().await?;
@@ -477,6 +478,17 @@ impl Backups {
             }
         }
         Ok(new)
+    }
+
+    /// Excludes earlier releases if the restore creates a bucket type with a placement. A type that the cluster has keeps
+    /// its own placement, and its rows are re-encoded.
+    async fn prepare_placed_types(&self, settings: &[Setting]) -> Result<(), ChangeError> {
+        let current = self.registry.cluster().properties_of(SERVICE).current();
+        for setting in settings.iter().filter(|setting| setting.service == SERVICE) {
+            let set = current.get(&setting.name).cloned().unwrap_or_else(|| self.fitted(setting));
+            self.registry.kv().buckets().prepare_for_set(&set).await?;
+        }
+        Ok(())
     }
 }
 

@@ -3,7 +3,8 @@
 //! A replicated key gets as many replicas as its bucket has in this cluster. Missing bucket types and bucket properties
 //! are created, and so are search indexes and schemas; each cluster indexes its own rows. Strongly consistent types stay in
 //! their cluster, with their buckets and keys: two clusters can't agree on one register, and an earlier release would take
-//! such a type for an ordinary one.
+//! such a type for an ordinary one. The keys of a type cross a link only if it has the same placement in both clusters,
+//! since clusters compare rows by position.
 
 mod provenance;
 
@@ -12,7 +13,7 @@ use futures_util::future::BoxFuture;
 use provenance::Provenance;
 use rondel_buckets::{
     Bucket, DEFAULT_TYPE, Props, Repl, SERVICE, data_type_of, escaped, is_active, is_consistent,
-    is_default_type, parts, type_of_set, unescaped,
+    is_default_type, parts, placement_of_set, placement_word, type_of_set, unescaped,
 };
 use rondel_core::{
     Cluster,
@@ -158,6 +159,13 @@ impl Carries for CarriesBuckets {
                 if here { "here" } else { "there" }
             ));
         }
+        let [here, there] = sets.map(|set| placement_word(placement_of_set(set)));
+        if here != there && name.starts_with("type/") {
+            return Some(format!(
+                "the bucket type {} has placement={here} here and placement={there} there: the link carries none of its keys",
+                String::from_utf8_lossy(&type_of_set(name)?),
+            ));
+        }
         let [ours, theirs] = sets.map(data_type_of);
         let kind = type_of_set(name).filter(|_| ours != theirs)?;
         let has = |kind: Option<String>| kind.map_or_else(|| "objects".to_owned(), |kind| format!("{kind}s"));
@@ -167,6 +175,22 @@ impl Carries for CarriesBuckets {
             has(ours),
             has(theirs)
         ))
+    }
+
+    /// A bucket type with a placement is unusable until the cluster has excluded earlier releases.
+    fn prepare_set<'a>(
+        &'a self,
+        service: &'a str,
+        name: &'a str,
+        set: &'a PropertySet,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let Some(kind) = type_of_set(name).filter(|_| service == SERVICE) else { return Ok(()) };
+            self.client.buckets().prepare_for_set(set).await.map_err(|error| {
+                let kind = String::from_utf8_lossy(&kind);
+                format!("the bucket type {kind} has a placement, which this cluster can't use yet: {error}")
+            })
+        })
     }
 
     /// An active remote type replaces a local one that is not active, and so has no buckets yet.
@@ -219,10 +243,13 @@ impl Carries for CarriesBuckets {
         }
     }
 
-    fn travels(&self, _service: &str, key: &[u8]) -> Travels {
+    fn travels(&self, service: &str, key: &[u8]) -> Travels {
         let props = self.props(key);
         let is_reserved = parts(key).is_some_and(|[kind, ..]| self.is_reserved(kind));
-        if is_reserved || props.as_ref().is_some_and(|props| props.is_consistent()) {
+        // Other services may place every row by key.
+        let is_misplaced =
+            [KvVnode::NAME, DtVnode::NAME].contains(&service) && self.client.buckets().is_misplaced(key);
+        if is_reserved || is_misplaced || props.as_ref().is_some_and(|props| props.is_consistent()) {
             return Travels::NOT;
         }
         let repl = props.map(|props| props.repl).unwrap_or_default();

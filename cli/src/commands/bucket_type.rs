@@ -43,7 +43,8 @@ pub(crate) struct Create {
 pub(crate) struct Properties {
     /// The name of the bucket type
     name: String,
-    /// Properties: NAME=VALUE, such as allow_mult=false, or JSON as riak-admin takes it: {"props":{"n_val":2}}
+    /// Properties: NAME=VALUE, such as allow_mult=false or placement=bucket, or JSON as riak-admin takes it:
+    /// {"props":{"n_val":2}}
     #[arg(value_name = "PROPERTY")]
     properties: Vec<String>,
     #[command(flatten)]

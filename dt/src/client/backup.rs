@@ -55,7 +55,7 @@ impl Client {
         if backup.facts.is_empty() {
             return Ok(None);
         }
-        let held = self.service.read(key.row()).options(reads).await?.item;
+        let held = self.service.read(self.row(key)).options(reads).await?.item;
         self.supersede(key, (&backup, held), (replace, is_trial), writes).await
     }
 
@@ -84,7 +84,7 @@ impl Client {
         let restore = Restore { seen, facts, replace };
         // Retrying on another replica is safe: both produce the same facts.
         let options = Options { retry_elsewhere: true, ..writes };
-        match self.service.update(key.row(), restore).options(options).await {
+        match self.service.update(self.row(key), restore).options(options).await {
             Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(Some(true)),
             Ok(RestoreReply::Stays) => Ok(Some(false)),
             Err(error) => Err(error.into()),
@@ -106,7 +106,7 @@ impl Client {
     ) -> Result<Option<bool>, UpdateError> {
         let backup = decode(value)?;
         let has_value = !backup.facts.is_empty();
-        let held = self.service.read(key.row()).options(reads).await?.item;
+        let held = self.service.read(self.row(key)).options(reads).await?.item;
         let stays = !replace && held.as_ref().is_some_and(|held| !held.facts.is_empty());
         let keeps_history = held.as_ref().is_none_or(|held| {
             // An earlier attempt may have reached only some replicas, so the backup's own value is written again.
@@ -119,7 +119,7 @@ impl Client {
         }
         let merge = MergeBackup { facts: backup.to_owned(), replace };
         let options = Options { retry_elsewhere: true, ..writes };
-        match self.service.update(key.row(), merge).options(options).await {
+        match self.service.update(self.row(key), merge).options(options).await {
             Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(has_value.then_some(!stays)),
             Ok(RestoreReply::Stays) => Ok(has_value.then_some(false)),
             Err(error) => Err(error.into()),
@@ -131,7 +131,7 @@ impl Client {
     /// of a removed one, or `None` if it must be restored by itself.
     pub async fn restore_absent(&self, rows: &[(Bytes, u8, Bytes)]) -> Vec<Option<bool>> {
         let loadable = |(index, (row, n, value)): (usize, &(Bytes, u8, Bytes))| {
-            Some((index, (row.clone(), *n, decode(value.clone()).ok()?)))
+            Some((index, (self.buckets.place_bytes(row), *n, decode(value.clone()).ok()?)))
         };
         let (indexes, items): (Vec<_>, Vec<_>) = rows.iter().enumerate().filter_map(loadable).unzip();
         let (loaded, mut restored) = (self.service.load_absent(&items).await, vec![None; rows.len()]);
@@ -150,7 +150,7 @@ impl Client {
         key: &Key,
         reads: Options,
     ) -> Result<Option<VersionVector>, RequestError> {
-        Ok(self.service.read(key.row()).options(reads).await?.item.map(|held| held.vector.to_vector()))
+        Ok(self.service.read(self.row(key)).options(reads).await?.item.map(|held| held.vector.to_vector()))
     }
 
     /// Returns the version vector of an encoded value if a restore has written it under a new dot. Such a value may share

@@ -19,6 +19,8 @@ use crate::{
     limits,
     vnode::DtVnode,
 };
+use bytes::Bytes;
+use rondel_buckets::{Buckets, Props};
 use rondel_core::{
     Cluster,
     causal::Entries,
@@ -100,6 +102,8 @@ impl Fetched {
 pub struct Client {
     service: Service<DtVnode>,
     cluster: Cluster,
+    /// Only for the placement of bucket types.
+    buckets: Buckets,
     config: Config,
     /// One permit for each byte of large updates.
     budget: Arc<Semaphore>,
@@ -113,7 +117,13 @@ impl Client {
     #[must_use]
     pub fn new(cluster: &Cluster, config: Config) -> Self {
         let budget = Arc::new(Semaphore::new(UPDATES_BYTES_MAX));
-        Self { service: cluster.service(), cluster: cluster.clone(), config, budget }
+        let buckets = Buckets::new(cluster, Props::default(), |_, _| Vec::new());
+        Self { service: cluster.service(), cluster: cluster.clone(), buckets, config, budget }
+    }
+
+    /// Returns a key's row key, encoded for the placement of its bucket type.
+    fn row(&self, key: &Key) -> Bytes {
+        self.buckets.place_bytes(key.unplaced_row())
     }
 
     /// Returns the value count and size in bytes, including keys, for each row key prefix.
@@ -121,7 +131,7 @@ impl Client {
     /// # Errors
     /// [`RequestError::NotServing`], also while no member has counted its values yet.
     pub async fn totals(&self, prefixes: &[Vec<u8>]) -> Result<Vec<Total>, RequestError> {
-        self.service.totals(prefixes).await
+        self.service.totals_within(&self.buckets.place_prefixes(prefixes)).await
     }
 
     /// Reads a value of type `kind`, or returns `None` if the key holds none.
@@ -134,7 +144,7 @@ impl Client {
         kind: Kind,
         options: Options,
     ) -> Result<Option<Fetched>, RequestError> {
-        let found = self.service.read(key.row()).options(options).await?;
+        let found = self.service.read(self.row(key)).options(options).await?;
         Ok(found.item.and_then(|facts| Fetched::of(&facts, kind)))
     }
 
@@ -166,7 +176,7 @@ impl Client {
         options: Options,
     ) -> Result<bool, UpdateError> {
         let _memory = self.reserve(change, options.deadline).await?;
-        let found = self.service.read(key.row()).options(options).await?;
+        let found = self.service.read(self.row(key)).options(options).await?;
         let update = Update::of(change, context.map(|context| context.0.clone()));
         Ok(found.item.is_some_and(|facts| update.shrinks(&facts)))
     }
@@ -203,7 +213,7 @@ impl Client {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     pub async fn hold_in_fewer(&self, key: &Key, n: u8) -> Result<bool, RequestError> {
-        self.service.hold_in_fewer(key.row(), n).await
+        self.service.hold_in_fewer(self.row(key), n).await
     }
 
     async fn run(
@@ -222,7 +232,7 @@ impl Client {
         };
         let until = self.cluster.env().now() + asked.options.deadline;
         let options = Options { retry_elsewhere: update.may_be_done_twice(), ..asked.options.clone() };
-        match self.service.update(key.row(), update).options(options).await {
+        match self.service.update(self.row(key), update).options(options).await {
             Ok(Updated::Done) => Ok(None),
             Ok(Updated::Facts(facts)) => Ok(Fetched::of(&Msg::new(&facts), kind)),
             Ok(Updated::Refused(refusal)) => Err(UpdateError::refused(refusal, value_bytes_max)),

@@ -115,6 +115,7 @@ impl Execution {
         let page_size = if has_consistent { READ_AT_ONCE } else { keys.len().max(1) };
         let client = self.node.client.clone();
         let inputs = keys.into_iter().zip(planned).map(move |(key, (keeps_siblings, is_consistent, n))| {
+            let row = client.buckets().row(&key.bucket, &key.key);
             let client = is_consistent.then(|| client.clone());
             async move {
                 let Key { bucket, key, data, is_listed } = key;
@@ -124,7 +125,7 @@ impl Execution {
                     }
                     None => None,
                 };
-                let mut input = Input::new(bucket.row(&key)?);
+                let mut input = Input::new(row?);
                 (input.data, input.n) =
                     (KeyContext { keeps_siblings, is_listed, data, included }.encode(), Some(n));
                 Ok::<_, JobError>(input)

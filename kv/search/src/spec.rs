@@ -1,7 +1,7 @@
 //! What each index must contain, as resolved from the definitions and the bucket properties.
 
 use crate::{Attachment, Definitions, Error};
-use rondel_buckets::{DataType, bucket_bytes, put_part, take_part, type_prefix};
+use rondel_buckets::{DataType, Placement, bucket_bytes, put_part, take_type, type_prefix, with_placement};
 use rondel_core::{
     Cluster,
     node::{Properties, PropertySets},
@@ -195,8 +195,10 @@ impl Selection {
 
 /// Returns the entry for the bucket of a row key or prefix, or else that for its bucket type.
 fn lookup<'a, T>(prefixes: &'a BTreeMap<Vec<u8>, T>, row: &[u8]) -> Option<&'a T> {
-    let type_bytes = row.len() - take_part(row)?.1.len();
-    prefixes.get(&row[..bucket_bytes(row)]).or_else(|| prefixes.get(&row[..type_bytes]))
+    let type_bytes = row.len() - take_type(row)?.1.len();
+    // The prefixes name types and buckets, whatever their placement.
+    let get = |bytes: usize| prefixes.get(&*with_placement(&row[..bytes], Placement::Key));
+    get(bucket_bytes(row)).or_else(|| get(type_bytes))
 }
 
 fn kind_of(datatype: DataType) -> Kind {

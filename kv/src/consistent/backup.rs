@@ -7,7 +7,7 @@ use super::ConsistentObject;
 use crate::{client::Client, content::Content, error::PutError, index, object::nameless, restore::Restored};
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
-use rondel_buckets::{Bucket, BucketType, NameError, keys_field, parts};
+use rondel_buckets::{Bucket, BucketType, Located, NameError, keys_field, parts};
 use rondel_core::{
     message,
     proto::{Msg, Wire, id::RequestId},
@@ -88,18 +88,17 @@ impl Client {
     ) -> Result<Restored, PutError> {
         let [kind, name, key] = parts(row).ok_or(NameError::EmptyKey)?;
         let bucket = Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name))?;
-        let row = bucket.row(key)?;
         let (token, content) =
             decode_item(&item).ok_or_else(|| refused("its value in the backup is malformed"))?;
-        index::check(&row, &content)?;
+        index::check(row, &content)?;
         let ttl_ms = content.expires_at_ms.map(|at_ms| at_ms.saturating_sub(self.now_ms()));
         if ttl_ms == Some(0) {
             return Ok(Restored::Nothing);
         }
-        let props = match self.buckets.props(&bucket) {
+        let Located { row, props, .. } = match self.buckets.locate(&bucket, key) {
             // The real restore creates the bucket type first.
             Err(NameError::UnknownType(_)) if dry_run => return Ok(Restored::Done),
-            props => props?,
+            located => located?,
         };
         if !props.is_consistent() {
             return Err(refused("its bucket type is strongly consistent only in the backup").into());

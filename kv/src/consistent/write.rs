@@ -154,7 +154,7 @@ impl Client {
         expected: Expected,
         preconditions: Preconditions,
     ) -> Result<WriteReply, PutError> {
-        let (row, props) = (bucket.row(key)?, self.consistent_props(bucket)?);
+        let (row, props) = (self.buckets.row(bucket, key)?, self.consistent_props(bucket)?);
         let mut registers = self.registers_for(&props, options.timeout)?;
         let mut content =
             self.run_pre_commit(&props, bucket, key, content).await.map_err(RequestError::Refused)?;

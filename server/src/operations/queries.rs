@@ -7,7 +7,7 @@ use super::{Needs, Operation, Parts, Permission::Index, error::Error, services::
 use crate::services::{KV_RANK, RegistryEntry};
 use bytes::Bytes;
 use futures_util::{future::join_all, stream};
-use rondel_buckets::type_prefix;
+use rondel_buckets::{Placement, type_prefix, with_placement};
 use rondel_core::request::{IndexEntry, IndexPage, IndexQuery, RequestError};
 use rondel_kv::{BUCKET_INDEX, Bucket, Indexed, KEY_INDEX, Matches, QueryOptions, Terms};
 
@@ -96,22 +96,26 @@ impl Operation for KeysFrom {
 }
 
 /// The merged key indexes of the services that serve a bucket.
-struct Entries(Vec<RegistryEntry>);
+struct Entries {
+    services: Vec<RegistryEntry>,
+    placement: Placement,
+}
 
 impl Entries {
     fn of_keys(on: &Services, bucket: &Bucket) -> Self {
         let mut services = on.registry.serving(bucket);
         services.sort_by_key(|registered| registered.rank);
-        Self(services)
+        Self { services, placement: on.kv.buckets().placement(bucket.kind()) }
     }
 }
 
 impl Indexed for Entries {
     async fn page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
-        if let [only] = &self.0[..] {
-            return ranked_page(only, query).await;
+        if let [only] = &self.services[..] {
+            return ranked_page(only, self.placement, query).await;
         }
-        let requests: Vec<_> = self.0.iter().map(|service| ranked_page(service, query)).collect();
+        let requests: Vec<_> =
+            self.services.iter().map(|service| ranked_page(service, self.placement, query)).collect();
         let pages = join_all(requests).await.into_iter().collect::<Result<_, _>>()?;
         Ok(merged(pages, query.limit))
     }
@@ -120,8 +124,13 @@ impl Indexed for Entries {
 /// Returns a page of one service's key index, with the service's rank encoded in each entry.
 ///
 /// An object's entry has its row key. Any other entry has the row key and one more byte, its service's rank less one.
-/// Entries of the same key thus differ, and a continuation can point between them.
-async fn ranked_page(registered: &RegistryEntry, query: &IndexQuery) -> Result<IndexPage, RequestError> {
+/// Entries of the same key thus differ, and a continuation can point between them. All row keys get the type's
+/// `placement`, also those of a service that places every row by key.
+async fn ranked_page(
+    registered: &RegistryEntry,
+    placement: Placement,
+    query: &IndexQuery,
+) -> Result<IndexPage, RequestError> {
     let RegistryEntry { rank, service } = registered;
     if *rank == KV_RANK {
         return service.query_keys(query).await;
@@ -129,12 +138,13 @@ async fn ranked_page(registered: &RegistryEntry, query: &IndexQuery) -> Result<I
     let suffix = [rank - 1];
     let after = query.after.clone().map(|last| {
         let row = [&type_prefix(query.field.get(1..).unwrap_or_default())[..], &last.term].concat();
+        let row = with_placement(&row, placement).into_owned();
         let is_still_due = last.key.strip_prefix(&row[..]).is_some_and(|of_last| of_last < &suffix[..]);
         IndexEntry { key: if is_still_due { Bytes::new() } else { row.into() }, ..last }
     });
     let mut page = service.query_keys(&IndexQuery { after, ..query.clone() }).await?;
     for entry in &mut page.entries {
-        entry.key = [&entry.key[..], &suffix].concat().into();
+        entry.key = [&with_placement(&entry.key, placement)[..], &suffix].concat().into();
     }
     Ok(page)
 }

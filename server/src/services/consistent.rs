@@ -9,7 +9,7 @@ use rondel_core::{
     register::{Register as _, Registers},
     request::{IndexPage, IndexQuery, RequestError, Total},
 };
-use rondel_kv::{Bucket, Client, ConsistentObject, ListOptions, Props, Reads, Restored};
+use rondel_kv::{Bucket, Client, ConsistentObject, Indexed as _, ListOptions, Props, Reads, Restored};
 use std::future::ready;
 
 /// Serves the buckets of strongly consistent types.
@@ -44,11 +44,13 @@ impl BucketService for ConsistentObjects {
     }
 
     fn query_keys<'a>(&'a self, query: &'a IndexQuery) -> BoxFuture<'a, Result<IndexPage, RequestError>> {
-        Box::pin(self.registers.query(query))
+        Box::pin(self.kv.page(query))
     }
 
     fn totals<'a>(&'a self, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, Result<Vec<Total>, RequestError>> {
-        Box::pin(self.registers.totals(prefixes))
+        Box::pin(
+            async move { self.registers.totals_within(&self.kv.buckets().place_prefixes(prefixes)).await },
+        )
     }
 
     /// The tombstones of registers last for minutes, so only a complete list of keys shows what was deleted.

@@ -34,7 +34,9 @@ pub type RowStream = BoxStream<'static, Result<Vec<(Bytes, Bytes)>, RequestError
 ///
 /// The service's vnode **must** key its rows by [`Bucket::row`], and take its [`position`](rondel_buckets::position) and
 /// its [`family`](rondel_core::vnode::State::family) ([`bucket_bytes`](rondel_buckets::bucket_bytes)) from
-/// `rondel-buckets`.
+/// `rondel-buckets`. To honor the placement of bucket types, it uses [`Buckets::row`](rondel_buckets::Buckets::row)
+/// instead, and passes the prefixes of `totals` and the rows of a restore through
+/// [`Buckets::place`](rondel_buckets::Buckets::place).
 ///
 /// # Registering a service
 ///

@@ -1,6 +1,7 @@
 //! Key prefix scans, as queries of the built-in `$key` and `$bucket` indexes.
 
 use bytes::Bytes;
+use rondel_kv::NAME_BYTES_MAX;
 use rondel_proto::riak::messages::{IndexQueryType, RpbIndexReq};
 
 /// Returns a query for the keys with `prefix`, or for the whole bucket if it is empty. The range is inclusive, so the
@@ -17,11 +18,20 @@ pub(super) fn keys(bucket: &Bytes, prefix: &[u8]) -> RpbIndexReq {
             index: Bytes::from_static(rondel_kv::KEY_INDEX),
             qtype: IndexQueryType::Range.into(),
             range_min: Some(Bytes::copy_from_slice(prefix)),
-            range_max: Some(behind(prefix).into()),
+            range_max: Some(upper_bound(prefix).into()),
             ..RpbIndexReq::default()
         },
     };
     RpbIndexReq { bucket: bucket.clone(), stream: Some(true), ..which }
+}
+
+/// Returns the inclusive upper bound for a prefix. That of a whole group, such as `ada/`, is longer than any key. Unlike
+/// `ada0` it belongs to the group, so with `placement=prefix` the query goes to one partition.
+fn upper_bound(prefix: &[u8]) -> Vec<u8> {
+    match prefix.split_last() {
+        Some((b'/', group)) if !group.contains(&b'/') => [prefix, &vec![u8::MAX; NAME_BYTES_MAX]].concat(),
+        _ => behind(prefix),
+    }
 }
 
 /// Returns an upper bound of all keys with `prefix`. The bound may itself be a key.

@@ -8,6 +8,11 @@ use crate::api::status::{NodeStatus, Status};
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 
+/// With fewer partitions per node, the nodes' shares of the data differ by more than a quarter.
+const PARTITIONS_PER_NODE_MIN: u64 = 4;
+/// The largest ring.
+const PARTITIONS_MAX: u64 = 32_768;
+
 pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding> {
     let cluster = &status.cluster;
     let mut found = Vec::new();
@@ -25,9 +30,9 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         Finding::new(
             (Warning, "link-types-differ"),
             remark,
-            "The link replicates the type's data, but clients of the other cluster cannot read it.",
-            "a type's `datatype` cannot change: create an identical new type in both clusters, and move the data \
-             there",
+            "Clients of one cluster cannot read what the other has written in that type.",
+            "a type's `datatype`, `consistent` and `placement` cannot change: create an identical new type in both \
+             clusters, and move the data there. A `placement` needs all nodes of both clusters upgraded",
         )
     }));
     if let Some(trouble) = &cluster.trouble {
@@ -57,6 +62,7 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             "`rondel repair set-aside` shows where they are; add `--restore` or `--discard`",
         ));
     }
+    found.extend(few_partitions(cluster.partitions, cluster.present));
     found.extend(unfinished(status));
     let releases: BTreeSet<&String> = speaking.iter().map(|node| &node.release).collect();
     if releases.len() > 1 {
@@ -86,6 +92,21 @@ fn fork(speaking: &[&NodeStatus]) -> Option<Finding> {
     ))
 }
 
+/// Detects a ring that is too coarse for its members, and suggests one with at least twice the minimum.
+fn few_partitions(partitions: u64, members: u64) -> Option<Finding> {
+    let needed = members.saturating_mul(PARTITIONS_PER_NODE_MIN).min(PARTITIONS_MAX);
+    // A cluster that is bootstrapping reports no partitions.
+    (1..needed).contains(&partitions).then(|| {
+        let suggested = (2 * needed).next_power_of_two().min(PARTITIONS_MAX);
+        Finding::new(
+            (Warning, "few-partitions"),
+            format!("the ring has {partitions} partitions for {members} nodes, fewer than {PARTITIONS_PER_NODE_MIN} each"),
+            "Nodes own whole partitions, so their shares are uneven, and a new node may not relieve the busiest.",
+            format!("`rondel cluster partitions {suggested}`, then `rondel cluster plan` and `rondel cluster commit`"),
+        )
+    })
+}
+
 /// Detects a membership change that was begun and not committed.
 fn unfinished(status: &Status) -> Option<Finding> {
     let idle: Vec<&str> =
@@ -107,4 +128,16 @@ fn unfinished(status: &Status) -> Option<Finding> {
             "review the transfers with `rondel cluster plan`, and start them with `rondel cluster commit`",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ring_with_fewer_than_four_partitions_per_node_is_reported_with_the_command() {
+        assert!(few_partitions(64, 16).is_none() && few_partitions(0, 17).is_none());
+        let finding = format!("{:?}", few_partitions(64, 17).unwrap());
+        assert!(finding.contains("rondel cluster partitions 256`"), "{finding}");
+    }
 }

@@ -3,6 +3,7 @@
 
 mod consistent;
 mod links;
+mod locality;
 mod search;
 
 use bytes::Bytes;
