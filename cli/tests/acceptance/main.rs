@@ -24,6 +24,7 @@ mod deployment;
 mod doctor;
 mod durability;
 mod failures;
+mod fallbacks;
 mod harness;
 mod health;
 mod hostile;

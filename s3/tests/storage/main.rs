@@ -7,6 +7,7 @@ mod faults;
 mod gc;
 mod listings;
 mod objects;
+mod split;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};

@@ -5,6 +5,7 @@
 mod faults;
 mod indexing;
 mod queries;
+mod split;
 
 use metrics::NoopRecorder;
 use rondel_buckets::{Buckets, Props, PropsChange};
