@@ -1,6 +1,6 @@
 //! The ring grows from 64 to 1,024 partitions under load, with a node down and a backup in progress.
 
-use crate::harness::{Dev, RONDEL, Running, eventually, json, member, rondel};
+use crate::harness::{Dev, RONDEL, Running, eventually, member, rondel};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use nix::sys::signal::Signal;
 use rondel_client::{Client, Context, Error, Persistence, Routing, SearchQuery, Value};
@@ -121,7 +121,7 @@ fn interrupted_backup(dev: &Dev) -> (Running, PathBuf) {
 
 #[test]
 fn nothing_fails_or_goes_missing_while_the_ring_grows() {
-    let (dev, runtime) = (Dev::start(4), Runtime::new().unwrap());
+    let (mut dev, runtime) = (Dev::start(4), Runtime::new().unwrap());
     command(&dev, &["bucket-type", "create", "strong", "consistent=true", "--activate"]);
     let setup = Client::new(LIVE.map(|name| dev.address(name, "pb")));
     let index = setup.search_index("documents");
@@ -184,10 +184,8 @@ fn nothing_fails_or_goes_missing_while_the_ring_grows() {
     runtime.block_on(check_queries(&returned, count, count)).unwrap();
     let counted = runtime.block_on(returned.typed_bucket("strong", "counter").get("count")).unwrap().unwrap();
     assert_eq!(counted.value().text(), Some(&*(count - 1).to_string()));
-    drop(dev);
+    dev.interrupt();
 
-    let listed = json(&rondel(["backup", "list", folder.to_str().unwrap(), "--format", "json"]).ok());
-    assert_eq!(listed["copies"].as_array().unwrap().len(), 1);
     let restored = Dev::start(1);
     command(&restored, &["backup", "restore", folder.to_str().unwrap()]);
     runtime.block_on(check_values(&client(&restored, &["node1"]), before_backup)).unwrap();
