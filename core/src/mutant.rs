@@ -256,7 +256,8 @@ pub enum PipeMutant {
 #[repr(u8)]
 #[non_exhaustive]
 pub enum RingMutant {
-    /// The children of a split partition get its `ver` plus one, instead of the ring's highest plus one.
+    /// The children of a split partition get its `ver` plus one, instead of the ring's highest plus one. The
+    /// cluster state is a pure function of its entries, so only the tests of the split itself can set this one.
     ChildOfParentVersion = 120,
     /// Owners do not query the nodes that are draining.
     SkipDraining,
@@ -277,8 +278,15 @@ pub enum SplitMutant {
     LaneByPartition,
     /// The hints of a partition that was split count only for its first child.
     HintsOfFirstChild,
-    /// A partition's lost registers count as lost only in its first child.
-    LossOfFirstChild,
+}
+
+/// A mutation of overload protection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum LoadMutant {
+    /// A hot key may fill a lane's mailbox.
+    NoContainment = 127,
 }
 
 /// The set of active mutations. Empty except in tests.
@@ -384,6 +392,19 @@ impl Mutants {
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn only_split(mutant: SplitMutant) -> Self {
+        Self(1 << mutant as u8)
+    }
+
+    /// Whether this rule of overload protection is broken.
+    #[must_use]
+    pub fn has_load(self, mutant: LoadMutant) -> bool {
+        self.0 & (1 << mutant as u8) != 0
+    }
+
+    /// One rule of overload protection broken.
+    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
+    pub fn only_load(mutant: LoadMutant) -> Self {
         Self(1 << mutant as u8)
     }
 

@@ -2,12 +2,17 @@
 //!
 //! Every request reads it. It is replaced as a whole when an entry is committed.
 
-use crate::ring::{Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember};
+mod holders;
+
+use crate::ring::{
+    Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
+};
 use crate::sequence::{DecidedState, PropertySet, RegisterSettings};
-use rondel_proto::id::{Epoch, Lineage, NodeId, Position, Ver};
+use rondel_proto::id::{Epoch, Lineage, NodeId, Position, StoreId, Ver};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
 
 /// The service whose property sets are the replication links.
@@ -59,6 +64,7 @@ pub struct Topology {
     /// For each partition, whether this node is still receiving its data.
     arriving: Vec<bool>,
     lists: Vec<PreferenceList>,
+    slots_owned: BTreeMap<Occupant, usize>,
     /// The new owner of each slot whose committed move has not begun.
     target: BTreeMap<(u16, u8), NodeId>,
     /// The forcibly removed nodes that may still hand off their data.
@@ -72,6 +78,11 @@ pub struct Topology {
     gc_horizon_ms: Option<u64>,
     registers: Option<RegisterSettings>,
     register_services: Vec<u32>,
+    /// The format of the cluster state.
+    format: u32,
+    /// The fallback lists, if they are bounded.
+    bound: Option<holders::Bound>,
+    released: BTreeMap<StoreId, u64>,
 }
 
 impl Topology {
@@ -94,8 +105,14 @@ impl Topology {
                 may_stand_in: member.valid,
             })
             .collect();
+        let roster = Arc::new(Roster::new(&ring_members));
         let lists =
-            placement.iter().map(|(at, slots)| PreferenceList::new(at, slots, &ring_members)).collect();
+            placement.iter().map(|(at, slots)| PreferenceList::of(at, slots, roster.clone())).collect();
+        let mut slots_owned = BTreeMap::new();
+        let slots = placement.partitions.iter().flat_map(|partition| &partition.slots);
+        for owner in slots.flat_map(|slot| slot.write_set()) {
+            *slots_owned.entry(owner).or_default() += 1;
+        }
         let arriving = placement.partitions.iter().map(|slots| slots.is_arriving(me)).collect();
         let (target, formers) = (BTreeMap::new(), BTreeSet::new());
         Self {
@@ -109,6 +126,7 @@ impl Topology {
             my_slots,
             arriving,
             lists,
+            slots_owned,
             target,
             formers,
             links: Vec::new(),
@@ -118,10 +136,14 @@ impl Topology {
             gc_horizon_ms: None,
             registers: None,
             register_services: Vec::new(),
+            format: 0,
+            bound: None,
+            released: BTreeMap::new(),
         }
     }
 
-    /// Adds the pending moves, removed nodes, links, schema versions and garbage collection horizon from `state`.
+    /// Adds the rest of `state`: pending moves, removed nodes, fallback lists, links, schema versions and the garbage
+    /// collection horizon.
     pub(crate) fn with_target(mut self, state: &DecidedState) -> Self {
         let planned = state.target().into_iter();
         self.target = planned.map(|planned| ((planned.partition, planned.slot), planned.node)).collect();
@@ -141,7 +163,14 @@ impl Topology {
         (self.registers, self.register_services) = (state.registers(), state.register_services());
         let layouts = state.catalog.iter().filter_map(PropertySet::layouts);
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
+        self.format = state.format;
+        self.bound_as_in(state);
         self
+    }
+
+    /// Returns the format of the cluster state. Every member can read it.
+    pub(crate) fn format(&self) -> u32 {
+        self.format
     }
 
     /// Returns the settings of registers, if the cluster has enabled them.
@@ -222,7 +251,17 @@ impl Topology {
     /// Whether this node is receiving a partition of which it has no other slot. A key that is absent here may then
     /// exist elsewhere.
     pub(crate) fn is_arriving(&self, partition: Partition) -> bool {
-        self.arriving.get(usize::from(partition.index())).copied().unwrap_or(false)
+        self.arriving[self.index_of(partition)]
+    }
+
+    /// Returns the index of the partition of this ring that contains the first position of `partition`.
+    fn index_of(&self, partition: Partition) -> usize {
+        usize::from(self.partition(partition.first()).index())
+    }
+
+    /// Returns the number of slots for which an occupant receives writes.
+    pub(crate) fn slots_owned_by(&self, occupant: Occupant) -> usize {
+        self.slots_owned.get(&occupant).copied().unwrap_or(0)
     }
 
     /// This node and its store.
@@ -249,28 +288,22 @@ impl Topology {
         Partition::of(position, self.placement.bits)
     }
 
-    /// The slots of a partition of this ring.
+    /// Returns the slots of a partition.
     ///
-    /// # Panics
-    /// If the partition belongs to a ring of another size.
+    /// Here and in the methods below, a partition of a smaller ring stands for its first child, and a partition of a
+    /// larger ring for its parent. A split raises every `ver` above all earlier ones, so comparing versions detects it.
     #[must_use]
     pub fn slots(&self, partition: Partition) -> &PartitionSlots {
-        self.placement.slots(partition).expect("a partition of this ring")
+        &self.placement.partitions[self.index_of(partition)]
     }
 
     /// Returns a partition's preference list: its owners, followed by all fallbacks in order.
-    ///
-    /// # Panics
-    /// If the partition belongs to a ring of another size.
     #[must_use]
     pub fn preference_list(&self, partition: Partition) -> &PreferenceList {
-        &self.lists[usize::from(partition.index())]
+        &self.lists[self.index_of(partition)]
     }
 
     /// Returns the partition version: how many times its slots have changed.
-    ///
-    /// # Panics
-    /// If the partition belongs to a ring of another size.
     #[must_use]
     pub fn ver(&self, partition: Partition) -> Ver {
         self.slots(partition).ver
@@ -285,6 +318,6 @@ impl Topology {
     /// Returns the bitmask of a partition's slots for which this node receives writes.
     #[must_use]
     pub fn my_slots(&self, partition: Partition) -> u16 {
-        self.my_slots.get(usize::from(partition.index())).copied().unwrap_or(0)
+        self.my_slots[self.index_of(partition)]
     }
 }

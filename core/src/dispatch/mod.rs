@@ -10,6 +10,7 @@ mod expired;
 mod fallback_writes;
 mod following;
 mod gc_progress;
+mod hint_holders;
 mod indexed;
 mod job_threads;
 mod late;
@@ -23,6 +24,7 @@ mod stages;
 mod state;
 mod subsystems;
 mod watches;
+mod write_samples;
 
 pub(crate) use arrivals::Arrivals;
 pub(crate) use comparisons::Comparisons;
@@ -42,6 +44,7 @@ pub(crate) use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Sta
 pub use state::NodeState;
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Teller, WatchedValue, Watches, What};
+pub(crate) use write_samples::{WriteSamples, WriteTrace};
 
 use crate::{
     env::{Env, Rng},
@@ -57,6 +60,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use hint_holders::HintHolders;
 use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, RequestId},
@@ -219,7 +223,12 @@ impl Shared {
 
     pub(crate) fn set_topology(&self, topology: Arc<Topology>) {
         let slots_changed = self.topology().is_some_and(|before| before.has_other_slots(&topology));
+        let doubted =
+            self.topology().map(|before| topology.ranges_with_new_holders(&before)).unwrap_or_default();
+        // The first doubt covers requests at the new `ver`. The second voids a round that has used the old lists.
+        self.handoff.missed_writes.doubt_in(doubted, self.env.now());
         self.routing.topology.send_replace(Some(topology));
+        self.handoff.missed_writes.doubt_in(doubted, self.env.now());
         if slots_changed {
             // Rows of slots that this node has given up can be removed once their owners have them.
             self.handoff.hints_due.notify_one();
@@ -230,10 +239,18 @@ impl Shared {
         self.peers.statuses.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Returns the peers that may hold hints, by owner. The index is never older than an earlier result of
+    /// [`Shared::peers`].
+    pub(crate) fn hint_holders(&self) -> Arc<HintHolders> {
+        self.peers.hint_holders.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Replaces the peer statuses. Wakes hinted handoff if a peer has come up or restarted.
     pub(crate) fn set_peers(&self, peers: BTreeMap<NodeId, PeerStatus>) {
         let is_owed = peers.values().any(|peer| peer.keeps_for().any(|node| node == self.me));
         self.handoff.has_hints_on_peers.store(is_owed, Ordering::Relaxed);
+        let holders = Arc::new(HintHolders::new(&peers));
+        *self.peers.hint_holders.write().unwrap_or_else(PoisonError::into_inner) = holders;
         let before = std::mem::replace(
             &mut *self.peers.statuses.write().unwrap_or_else(PoisonError::into_inner),
             Arc::new(peers),

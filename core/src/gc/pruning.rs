@@ -123,7 +123,7 @@ impl Forgetting {
                 }
             }
         }
-        if (new.is_empty() && again.is_empty() && due.is_empty()) || !pass.all_are_up(service) {
+        if (new.is_empty() && again.is_empty() && due.is_empty()) || !pass.all_are_up(service, &[partition]) {
             return Ok(());
         }
         let (owners, members) = pass.asked_about(partition);

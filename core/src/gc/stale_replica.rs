@@ -10,7 +10,7 @@
 
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
-    dispatch::Shared,
+    dispatch::{Outgoing, Shared},
     handoff::{
         refill::slice::{self, Copy, SliceRange},
         transfer,
@@ -25,11 +25,16 @@ use crate::{
     topology::Topology,
     vnode::{
         Absorbed, Digest, Storage, former,
+        job::hint_rows,
+        master::{HintRemoval, absorb_body, core_message},
         service::{aside_table, items_table},
     },
 };
 use bytes::Bytes;
-use rondel_proto::id::Position;
+use rondel_proto::{
+    frame::{Head, flags},
+    id::Position,
+};
 use std::{sync::Arc, time::Duration};
 
 const ROWS_AT_ONCE: usize = 1_024;
@@ -119,9 +124,13 @@ async fn sift_slice(
         is_elsewhere.fill(true);
     }
     let mut aside = 0;
-    for ((at, item, _), _) in held.into_iter().zip(is_elsewhere).filter(|(_, there)| !there) {
-        let (mut is_replaced, mut is_known) = (false, false);
-        for owner in &owners {
+    // Collections do not ask a node that is neither listed nor draining, so it must keep no replica at all.
+    let may_keep = topology.is_listed(partition) || topology.draining_since(shared.me).is_some();
+    for ((at, item, _), is_there) in
+        held.into_iter().zip(is_elsewhere).filter(|(_, there)| !(*there && may_keep))
+    {
+        let (mut is_replaced, mut is_known) = (is_there, false);
+        for owner in owners.iter().filter(|_| !is_there) {
             let wanted = SliceRange { service, partition, first: at.position, last: at.position, slot: 0 };
             let source = Source::owner(&topology, partition, *owner);
             let copies = slice::ask(shared, &topology, source, wanted, None).await?.copies;
@@ -133,12 +142,35 @@ async fn sift_slice(
         if is_known && shared.mutants.has_heal(HealMutant::KeepBesideNewer) {
             continue;
         }
+        if !is_replaced && !topology.is_listed(partition) {
+            remove_hints(shared, &topology, service, &at).await?;
+        }
         let (reply, answer) = ReplyTo::channel();
         shared.master.set_aside(service, partition, at, !is_replaced, shared.env.now() + ROW_DEADLINE, reply);
         answer.await?;
         aside += u64::from(!is_replaced);
     }
     Ok((aside, next))
+}
+
+/// Removes the hints of an item that is about to be quarantined. They could never be delivered, and would keep this node
+/// draining. If an operator restores the item, it goes to all its owners.
+async fn remove_hints(
+    shared: &Shared,
+    topology: &Topology,
+    service: usize,
+    item: &RowKey,
+) -> Result<(), Failure> {
+    let hints = hint_rows(&shared.master.services[service], item, topology.replicas());
+    let values = shared.durable.read(hints.clone()).await;
+    let values = values.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+    for (at, expected) in hints.into_iter().zip(values).filter_map(|(at, value)| Some((at, value?))) {
+        let ((reply, answer), deadline) = (ReplyTo::channel(), shared.env.now() + ROW_DEADLINE);
+        let partition = topology.partition(at.position);
+        shared.master.remove_hint(HintRemoval { service, partition, at, expected, deadline, reply });
+        answer.await?;
+    }
+    Ok(())
 }
 
 fn other_owners(topology: &Topology, partition: Partition) -> Vec<Occupant> {
@@ -197,8 +229,13 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
                     let partition = topology.partition(at.position);
                     let part = Part { service, partition, slot: 0 };
                     let copy = Copy { position: at.position, key: at.key.clone(), n, item };
-                    let own_slots = topology.my_slots(partition);
-                    transfer::absorb(shared, &topology, part, own_slots, copy, 0).await?;
+                    match topology.is_listed(partition) {
+                        true => {
+                            let own_slots = topology.my_slots(partition);
+                            transfer::absorb(shared, &topology, part, own_slots, copy, 0).await?;
+                        }
+                        false => give_to_owners(shared, &topology, part, copy).await?,
+                    }
                 }
                 shared.durable.apply(vec![Write { at, value: None }]).map_err(failed)?;
             }
@@ -209,4 +246,28 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
         }
     }
     Ok(count)
+}
+
+/// Merges a replica into the rows of all its owners. A node that the partition does not list can't store it.
+async fn give_to_owners(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    part: Part,
+    copy: Copy,
+) -> Result<(), Failure> {
+    let (slots, n) = (topology.slots(part.partition), usize::from(copy.n.max(1)));
+    let (key, body) = (copy.key, absorb_body(copy.n, &copy.item, None));
+    for owner in slots.slots.iter().take(n).flat_map(|slot| slot.write_set()) {
+        let head = Head {
+            flags: flags::REPAIR,
+            slots: slots.written_slots(owner, n),
+            ver: slots.ver,
+            position: copy.position,
+            ..shared.head(part.service, core_message::ABSORB)
+        };
+        let deadline = shared.env.now() + ROW_DEADLINE;
+        let outgoing = Outgoing { head, key: key.clone(), body: body.clone(), deadline };
+        shared.ask_bulk(owner.node, part.service, outgoing).await?;
+    }
+    Ok(())
 }

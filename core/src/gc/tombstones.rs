@@ -5,7 +5,7 @@
 //! has an older replica or a hint for it. The owner of its first slot queries all members in two rounds; the second
 //! catches replicas that were in flight or changed nodes during the first. It then tells the owners, and each checks
 //! once more before it removes the item. A member that is down therefore blocks collection in all partitions, and is
-//! reported.
+//! reported. With bounded fallback lists, only a partition's possible holders are queried, and only they can block it.
 //!
 //! Each round scans everything that is due. The first round records only the items that were refused. The second treats
 //! the others as approved if they were due then and have not changed.
@@ -17,7 +17,7 @@
 
 mod answering;
 
-pub(crate) use answering::serve;
+pub(crate) use answering::{count_release, serve};
 
 use super::{
     horizon,
@@ -256,7 +256,7 @@ impl<'a> Pass<'a> {
                 if due.is_empty() {
                     continue;
                 }
-                if !self.all_are_up(service) {
+                if !self.all_are_up(service, &[partition]) {
                     self.unasked.insert((service, partition));
                     continue;
                 }
@@ -308,11 +308,12 @@ impl<'a> Pass<'a> {
         slots.is_stable() && slots.slots.first().is_some_and(|slot| slot.owner == self.topology.me())
     }
 
-    /// Whether all members are up and no former member remains. Records the nodes that block collection.
-    pub(super) fn all_are_up(&mut self, service: usize) -> bool {
+    /// Whether all possible holders of these partitions are up and no former member remains. Records the nodes that
+    /// block collection.
+    pub(super) fn all_are_up(&mut self, service: usize, partitions: &[Partition]) -> bool {
         let reach = self.shared.reach(self.shared.master.services[service].code);
-        let missing: Vec<NodeId> =
-            self.topology.members.keys().copied().filter(|node| !reach.up(*node)).collect();
+        let mut missing = self.topology.holders(partitions, self.shared.mutants);
+        missing.retain(|node| !reach.up(*node));
         // A former member may still have older replicas.
         let missing: Vec<NodeId> =
             missing.into_iter().chain(self.topology.formers().iter().copied()).collect();
@@ -357,13 +358,13 @@ impl<'a> Pass<'a> {
         Ok(due)
     }
 
-    /// Returns the owners of a partition, and all members, any of which may have an older replica.
+    /// Returns the owners of a partition, and all members that may have an older replica.
     pub(super) fn asked_about(&self, partition: Partition) -> (Vec<NodeId>, Vec<NodeId>) {
         let owners = self.topology.slots(partition).owners(REPLICAS_MAX).map(|owner| owner.node);
         let owners: Vec<NodeId> = owners.collect::<BTreeSet<_>>().into_iter().collect();
         let members = match self.shared.mutants.has_heal(HealMutant::AskOwnersOnly) {
             true => owners.clone(),
-            false => self.topology.members.keys().copied().collect(),
+            false => self.topology.holders(&[partition], self.shared.mutants).into_iter().collect(),
         };
         (owners, members)
     }
@@ -479,7 +480,8 @@ pub(crate) async fn answer(
     due: Vec<Due>,
 ) -> Result<Vec<bool>, Failure> {
     let mut pass = Pass::new(shared, topology, family);
-    if !pass.all_are_up(service) {
+    let partitions: Vec<Partition> = due.iter().map(|due| topology.partition(due.at.position)).collect();
+    if !pass.all_are_up(service, &partitions) {
         return Err(Failure::because(
             FailureCode::NotReady,
             "a member is down and may hold an older replica",

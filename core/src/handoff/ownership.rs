@@ -304,7 +304,7 @@ async fn sources(
     let (slots, me) = (topology.slots(partition), topology.me());
     let as_owner = |of: Occupant| Source { node: of.node, slots: slots.written_slots(of, slots.slots.len()) };
     let entry = &slots.slots[usize::from(slot)];
-    let kept = missed::ask_all(shared, topology).await?;
+    let kept = missed::ask_about(shared, topology, &[partition]).await?;
     let is_whole = |owner: NodeId| !kept.lacks(owner, partition) && !kept.is_uncompared(owner, partition);
     if entry.phase != Phase::Fill && is_whole(entry.owner.node) {
         return Ok(vec![as_owner(entry.owner)]);

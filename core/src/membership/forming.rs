@@ -18,8 +18,8 @@ use super::{
 use crate::{
     ring::{Bits, ClaimError, Claimant, Occupant, REPLICAS_MAX, claim},
     sequence::{
-        ChangeId, DecidedState, Delta, FORMAT_OF_REGISTERS, Member, MemberStatus, Presence, Proposal, Record,
-        TakePlace, Topology,
+        ChangeId, DecidedState, Delta, FORMAT_OF_SCALE, MEMBERS_MAX, Member, MemberStatus, Presence,
+        Proposal, Record, TakePlace, Topology,
     },
 };
 use rondel_proto::id::Lineage;
@@ -27,9 +27,9 @@ use rondel_proto::id::Lineage;
 /// The format of a new cluster's state. The cluster moves to a newer format once all members can read it.
 pub const FORMAT: u32 = 1;
 /// The newest format that this release reads.
-pub const FORMAT_READ: u32 = FORMAT_OF_REGISTERS;
+pub const FORMAT_READ: u32 = FORMAT_OF_SCALE;
 /// The maximum number of initial members.
-pub const FOUNDERS_MAX: u16 = 64;
+pub const FOUNDERS_MAX: u16 = 1_024;
 /// The longest name of a node, a zone or a cluster.
 pub const NAME_BYTES_MAX: usize = 64;
 
@@ -135,6 +135,13 @@ pub fn admit(
     }
     if !state.is_formed() && topology.members.len() >= usize::from(topology.founders) {
         return Err(JoinRefusal::Full { cluster: topology.name.clone(), members: topology.founders });
+    }
+    // A node that takes the place of a member with its name adds no member.
+    if topology.members.len() >= MEMBERS_MAX
+        && topology.members.iter().all(|known| known.name != candidate.name)
+    {
+        let why = format!("the cluster has {MEMBERS_MAX} members, which is the limit; remove one first");
+        return Err(JoinRefusal::BadCandidate { what: "request to join".to_owned(), why });
     }
     if candidate.format_max < state.format {
         return Err(JoinRefusal::TooOld { cluster: state.format, node: candidate.format_max });

@@ -7,7 +7,7 @@ use crate::{
     ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, SlotEntry, claim},
     sequence::{
         AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_CHANGES, Member, MemberStatus, Plan,
-        PlannedMove, Stage, Wish,
+        PlannedMove, Refusal, Stage, Wish,
     },
 };
 use rondel_proto::id::NodeId;
@@ -20,7 +20,7 @@ pub(crate) enum PlanError {
     NotFormed,
     #[error(
         "there is nothing to plan: let a node join (`rondel cluster token`), or stage a change (`rondel cluster leave`, \
-         `replace`, `capacity`, `zone`, `replicas`)"
+         `replace`, `capacity`, `zone`, `replicas`, `partitions`, `fallbacks`)"
     )]
     Nothing,
     #[error("the last member can't leave; to end the cluster, stop it")]
@@ -32,10 +32,16 @@ pub(crate) enum PlanError {
     TooFewMembers { members: usize, replicas: u8 },
     #[error(transparent)]
     Claim(#[from] ClaimError),
+    #[error(transparent)]
+    Split(#[from] Refusal),
 }
 
-/// Computes the plan for the staged changes and the joining members.
+/// Computes the plan for the staged changes and the joining members. If a split is staged, the moves refer to the ring
+/// after it.
 pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError> {
+    let (basis, mut state) = (state.basis(), state.clone());
+    state.split_as_staged()?;
+    let state = &state;
     let destined = state.destined().ok_or(PlanError::NotFormed)?;
     let after = placement_after(state, &destined)?;
     let mut moves = differences(&destined, &after);
@@ -43,10 +49,10 @@ pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError
     // A partition's moves must be in slot order.
     moves.sort_unstable_by_key(|planned| (planned.partition, planned.slot));
     let joining = state.topology.members.iter().any(|member| member.status == MemberStatus::Joining);
-    if moves.is_empty() && state.wishes().is_empty() && !joining {
+    if moves.is_empty() && state.wishes().is_empty() && state.ring_changes().is_empty() && !joining {
         return Err(PlanError::Nothing);
     }
-    Ok(Plan { id, basis: state.basis(), moves })
+    Ok(Plan { id, basis, moves })
 }
 
 fn placement_after(state: &DecidedState, destined: &Placement) -> Result<Placement, PlanError> {
@@ -118,6 +124,7 @@ pub(crate) fn with_replicas(
     // A commit revokes the join token, so restore it.
     changes.push(Delta::SetJoinSecret(state.topology.join_secret).into());
     changes.extend(state.wishes().into_iter().map(|stage| Change::Stage(stage).into()));
+    changes.extend(state.ring_changes().into_iter().map(|change| Change::StageRing(change.into()).into()));
     Ok(changes)
 }
 

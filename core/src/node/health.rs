@@ -8,7 +8,9 @@ use crate::{
     dispatch::{PeerStatus, Shared},
     env::Rng,
     liveness::{Generation, Liveness, Message, Output, Status},
-    membership::gossip::{Answer, Delta, Digest, Entry, Event, Facts, Gossip},
+    membership::gossip::{
+        Answer, BatchCount, Delta, Digest, Entry, Event, Facts, Gossip, PartialDigest, Summary, SummaryReply,
+    },
     ring::{Arcs, PartitionSlots, REPLICAS_MAX},
     sequence::Root,
 };
@@ -21,6 +23,11 @@ use std::{
 
 /// The longest time that a connection to an exited process can remain open.
 const PASSED_MAX: Duration = Duration::from_secs(10);
+
+/// How long the first probe of a member may wait for connections: the transport's connect timeout.
+const HANDSHAKES_MAX: Duration = Duration::from_secs(2);
+/// The most additional gossip partners per round among the members that have come back and not reported since.
+const RETURNED_PARTNERS_MAX: usize = 2;
 
 pub(super) struct Health(Mutex<Machines>);
 
@@ -49,7 +56,8 @@ pub(super) struct HealthEffects {
 }
 
 impl Health {
-    pub(super) fn new(liveness: Liveness, gossip: Gossip, rng: Rng) -> Self {
+    pub(super) fn new(mut liveness: Liveness, gossip: Gossip, rng: Rng) -> Self {
+        liveness.allow_for_handshakes(HANDSHAKES_MAX);
         let (peers, members, accusations) = (BTreeMap::new(), Vec::new(), liveness.generation());
         let (answers, passed) = (BTreeMap::new(), BTreeMap::new());
         let machines = Machines { liveness, gossip, rng, peers, members, answers, passed, accusations };
@@ -69,7 +77,7 @@ impl Health {
     }
 
     pub(super) fn set_own(&self, facts: Facts, batches: u64) {
-        if let Err(error) = self.lock().gossip.set_own_at(facts, batches) {
+        if let Err(error) = self.lock().gossip.update_own(facts, batches) {
             tracing::error!(%error, "cannot gossip this node's metadata");
         }
     }
@@ -102,12 +110,60 @@ impl Health {
         self.with(shared, |machines, now| machines.liveness.report_unreachable(node, now))
     }
 
-    pub(super) fn gossip_partners(&self) -> Vec<(NodeId, Digest)> {
+    /// Chooses the partners of a gossip round. Members that have come back are among them, since their facts may not
+    /// change, and then only a direct exchange shows that those are current.
+    pub(super) fn gossip_partners(&self) -> Vec<NodeId> {
         let mut machines = self.lock();
         let Machines { gossip, rng, peers, .. } = &mut *machines;
         let up = |node: NodeId| peers.get(&node).is_some_and(|peer| peer.up);
-        let partners = gossip.partners(up, rng);
-        partners.into_iter().map(|node| (node, gossip.begin())).collect()
+        let mut partners = gossip.partners(up, rng);
+        let returned =
+            peers.iter().filter(|(node, peer)| peer.up && peer.is_unheard() && !partners.contains(node));
+        let mut returned: Vec<NodeId> = returned.map(|(node, _)| *node).collect();
+        rng.shuffle(&mut returned);
+        partners.extend(returned.into_iter().take(RETURNED_PARTNERS_MAX));
+        partners
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        self.lock().gossip.summary()
+    }
+
+    pub(super) fn digest(&self) -> Digest {
+        self.lock().gossip.begin()
+    }
+
+    pub(super) fn on_summary(&self, shared: &Shared, from: NodeId, summary: &Summary) -> SummaryReply {
+        hear_batch_counts(shared, &summary.batches);
+        let mut machines = self.lock();
+        if machines.gossip.has_version(from, summary.own) {
+            machines.heard(shared, from, shared.env.now());
+        }
+        machines.gossip.handle_summary(summary, shared.env.unix_ms())
+    }
+
+    pub(super) fn on_summary_reply(
+        &self,
+        shared: &Shared,
+        from: NodeId,
+        reply: &SummaryReply,
+    ) -> Option<PartialDigest> {
+        hear_batch_counts(shared, &reply.batches);
+        let mut machines = self.lock();
+        if machines.gossip.has_version(from, reply.own) {
+            machines.heard(shared, from, shared.env.now());
+        }
+        machines.gossip.handle_summary_reply(reply)
+    }
+
+    pub(super) fn on_partial_digest(
+        &self,
+        shared: &Shared,
+        digest: &PartialDigest,
+    ) -> (Answer, HealthEffects) {
+        let mut machines = self.lock();
+        let answer = machines.gossip.handle_partial_digest(digest, shared.env.unix_ms());
+        (answer, machines.drain(shared, shared.env.now()))
     }
 
     /// Begins a gossip round with every member.
@@ -282,6 +338,9 @@ impl Machines {
                 // Its in-flight writes may have reached only the replicas that acknowledged them.
                 shared.handoff.missed_writes.has_ended(owned_by(shared, node));
                 shared.anti_entropy.comparisons.ask(None);
+                // An idle connection to the earlier run would fail the next request that is sent on it.
+                shared.transport.verify(node);
+                shared.bulk.verify(node);
             }
             peer.run = (facts.boot, facts.nonce);
             peer.up_since = Some(now);
@@ -308,7 +367,7 @@ impl Machines {
 
     fn publish(&mut self, shared: &Shared) {
         let now = shared.env.now();
-        let mut has_changed = false;
+        let (topology, mut doubted) = (shared.topology(), Arcs::NONE);
         let Self { liveness, gossip, peers, members, passed, .. } = self;
         for node in members.iter().filter(|node| **node != shared.me) {
             let alive = liveness.status(*node) != Some(Status::Dead);
@@ -328,7 +387,9 @@ impl Machines {
                 peer.came_back = peer.heard.map_or(peer.came_back, |_| Some(now));
             }
             // A peer that has not begun to serve yet is not having an outage.
-            has_changed |= peer.up != up && (peer.up || peer.heard.is_some());
+            if peer.up != up && (peer.up || peer.heard.is_some()) {
+                doubted.add(topology.as_ref().map_or(Arcs::ALL, |it| it.ranges_shared_with(*node)));
+            }
             peer.down_since = if up { None } else { peer.down_since.or(Some(now)) };
             peer.up = up;
             peer.demoted = liveness.is_slow(*node) || liveness.status(*node) == Some(Status::Suspect);
@@ -339,10 +400,8 @@ impl Machines {
             peer.caught_up_at = if peer.behind { peer.caught_up_at } else { Some(now) };
         }
         shared.set_peers(peers.clone());
-        if has_changed {
-            // After `set_peers`, so that any write that saw the old state is in flight when peers are asked for hints.
-            shared.handoff.missed_writes.doubt(now);
-        }
+        // After `set_peers`, so that any write that saw the old state is in flight when peers are asked for hints.
+        shared.handoff.missed_writes.doubt_in(doubted, now);
     }
 }
 
@@ -367,6 +426,12 @@ fn hear_reached(shared: &Shared, entries: &[Entry]) {
     for entry in entries {
         reached.hear(entry.facts.store, entry.facts.boot, entry.batches().unwrap_or(0));
     }
+}
+
+/// Records the batch counts of a summary or its reply.
+fn hear_batch_counts(shared: &Shared, counts: &[BatchCount]) {
+    let mut reached = shared.gc.progress.reached();
+    counts.iter().for_each(|count| reached.hear(count.store, count.boot, count.batches));
 }
 
 /// The interval between gossip rounds.

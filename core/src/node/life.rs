@@ -286,6 +286,7 @@ impl Node {
         self.keep(env.spawn("moving", ownership::run(shared.clone())));
         self.keep(env.spawn("exchange", exchange::run(shared.clone())));
         self.keep(env.spawn("settling", tombstones::run(shared.clone(), self.links.neighbours.clone())));
+        self.keep(env.spawn("draining", self.clone().run_draining()));
         self.keep(env.spawn("gc-horizon", self.clone().run_gc_horizon()));
         self.keep(env.spawn("indexing", reindex::run(shared.clone())));
         self.keep(env.spawn("count-expired", expired::run(shared.clone())));

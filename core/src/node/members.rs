@@ -17,6 +17,9 @@ use rondel_proto::id::{Epoch, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
+/// A plan for more members times partitions than this is computed on a blocking thread, so that it delays no requests.
+const PLANNED_INLINE_MAX: usize = 4_096;
+
 /// The committed membership of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
@@ -41,7 +44,8 @@ pub struct PlannedMember {
     pub status: MemberStatus,
     /// Whether the plan removes the member.
     pub leaves: bool,
-    /// The number of slots that the member owns once all earlier plans have been carried out.
+    /// The number of slots that the member owns once all earlier plans have been carried out, and after this plan's
+    /// split, if it has one.
     pub slots_before: usize,
     /// The number of slots that the member owns after this plan.
     pub slots_after: usize,
@@ -52,7 +56,8 @@ pub struct PlannedMember {
 pub struct PlanView {
     /// The plan's id. A commit with this id applies exactly this plan, or fails.
     pub id: ChangeId,
-    /// The staged changes in the plan. The plan also includes all members that are joining.
+    /// The staged changes in the plan. The plan also includes all members that are joining, and the
+    /// [staged ring changes](Cluster::staged_ring_changes).
     pub wishes: Vec<Wish>,
     /// All members of the cluster, with what the plan changes for each.
     pub members: Vec<PlannedMember>,
@@ -159,7 +164,7 @@ impl Cluster {
         self.0.propose(id, vec![Change::Unstage(None).into()]).await
     }
 
-    /// Returns the staged changes.
+    /// Returns the staged membership changes. See also [`Cluster::staged_ring_changes`].
     pub async fn staged(&self) -> Vec<Wish> {
         self.0.sequence.state().await.wishes().into_iter().map(|stage| stage.wish).collect()
     }
@@ -172,7 +177,16 @@ impl Cluster {
         let node = &self.0;
         let id = ChangeId(node.shared.env.random_u128());
         let state = node.sequence.state().await;
-        let plan = planning::plan(&state, id).map_err(|error| ChangeError::Refused(error.to_string()))?;
+        let plan = if state.topology.members.len() * state.topology.bits.count() <= PLANNED_INLINE_MAX
+            && state.ring_changes().is_empty()
+        {
+            planning::plan(&state, id)
+        } else {
+            let state = state.clone();
+            let planned = node.shared.env.block(move || planning::plan(&state, id)).await;
+            planned.map_err(|_| ChangeError::Undecided("the node stopped while it planned".into()))?
+        };
+        let plan = plan.map_err(|error| ChangeError::Refused(error.to_string()))?;
         node.propose(id, vec![Change::PutPlan(plan.clone()).into()]).await?;
         Ok(node.view_of(&state, &plan).await)
     }
@@ -282,7 +296,9 @@ impl Node {
 
     async fn view_of(self: &Arc<Self>, state: &DecidedState, plan: &Plan) -> PlanView {
         let wishes: Vec<Wish> = state.wishes().into_iter().map(|stage| stage.wish).collect();
-        let before = state.destined().unwrap_or_else(|| empty(state));
+        let mut split = state.clone();
+        let before =
+            split.split_as_staged().ok().and_then(|()| split.destined()).unwrap_or_else(|| empty(state));
         let after = planning::after(state, &before, plan);
         let reports = self.reports(state).await;
         let reports: Vec<&Report> = reports.values().flatten().collect();

@@ -11,7 +11,7 @@ use crate::{
     reply::Outcome,
     sequence::{
         AnyDelta, Change, ChangeId, Decided, DecidedState, Delta, DeltaRecord, FORMAT_OF_CHANGES,
-        FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS, Member, Presence, Step,
+        FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, Member, Presence, Step,
     },
 };
 use bytes::Bytes;
@@ -70,6 +70,15 @@ impl Cluster {
     pub async fn exclude_releases_without_coverage(&self) -> Result<(), ChangeError> {
         // Both features came with the same release.
         self.0.raise_format(FORMAT_OF_REGISTERS).await
+    }
+
+    /// Permanently excludes members whose release can't read [`FORMAT_OF_SCALE`]. Call it before committing a setting
+    /// that such a release would ignore with harmful results, such as a placement of keys by group.
+    ///
+    /// # Errors
+    /// As [`Cluster::exclude_earlier_releases`].
+    pub async fn exclude_releases_without_scale(&self) -> Result<(), ChangeError> {
+        self.0.raise_format(FORMAT_OF_SCALE).await
     }
 }
 

@@ -202,7 +202,11 @@ impl Node {
     }
 
     pub(super) fn reaped(&self) -> Reaped {
-        Reaped { counts: self.shared.gc.progress.counts_to_tell(self.occupant().store).to_bytes().to_vec() }
+        let mut counts = self.shared.gc.progress.counts_to_tell(self.occupant().store);
+        if let Some(topology) = self.shared.topology() {
+            topology.released().iter().for_each(|(store, count)| counts.raise(*store, *count));
+        }
+        Reaped { counts: counts.to_bytes().to_vec() }
     }
 
     async fn set_aside(self: &Arc<Self>, ask: &AskAside) -> BTreeMap<NodeId, u64> {

@@ -2,14 +2,19 @@
 
 use super::{Node, RegisterStatus};
 use crate::{
-    dispatch::NodeState,
+    dispatch::{NodeState, PeerStatus},
     liveness::Status,
     membership::gossip::Facts,
     store::{Admission, StoreStats},
     transport::PeerStats,
 };
 use rondel_proto::id::{Epoch, Lineage, NodeId};
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    time::Duration,
+};
 
 /// The trouble reported for a member whose address is answered by a run other than the latest in gossip.
 const OTHER_RUN: &str = "another run of it answers at its address than was seen last: its data directory was \
@@ -190,6 +195,8 @@ impl Node {
         let stats = self.shared.transport.peer_stats();
         let runs: BTreeMap<_, _> =
             stats.into_iter().filter_map(|peer| Some((peer.node, peer.run?))).collect();
+        let down = peers.values().filter(|peer| !peer.up);
+        let hinted_on_down: BTreeSet<NodeId> = down.flat_map(PeerStatus::keeps_for).collect();
         let of = |member: &crate::topology::Member| {
             let node = member.occupant.node;
             let itself = node == self.shared.me;
@@ -218,17 +225,13 @@ impl Node {
                     .get(&node)
                     .and_then(|peer| Some(now.saturating_duration_since(peer.down_since?))),
                 slow: !suspect && peers.get(&node).is_some_and(|peer| peer.demoted),
-                slots: topology
-                    .placement()
-                    .written_by(member.occupant)
-                    .map(|(_, slots)| slots.count_ones() as usize)
-                    .sum(),
+                slots: topology.slots_owned_by(member.occupant),
                 hints: if itself {
                     self.shared.handoff.hints.by_node(topology).values().sum()
                 } else {
                     facts.get(&node).map_or(0, |facts| facts.hints.iter().map(|(_, count)| count).sum())
                 },
-                behind: self.is_behind(node),
+                behind: hinted_on_down.contains(&node) || self.is_catching_up(node),
                 lacking_ppm: match itself {
                     true => u32::try_from(self.shared.durable.stats().gap_ppm).unwrap_or(u32::MAX),
                     false => facts.get(&node).map_or(0, |facts| facts.lacking_ppm),
@@ -240,14 +243,10 @@ impl Node {
         topology.members.values().map(of).collect()
     }
 
-    /// Whether a member lacks writes because of an outage: its own, or that of a member that keeps hints for it.
-    fn is_behind(&self, node: NodeId) -> bool {
+    /// Whether a member lacks writes because of its own outage. This node also knows of hint holders that are down.
+    fn is_catching_up(&self, node: NodeId) -> bool {
         let (peers, now, missed) =
             (self.shared.peers(), self.shared.env.now(), &self.shared.handoff.missed_writes);
-        let mut down = peers.values().filter(|peer| !peer.up);
-        if down.any(|keeper| keeper.keeps_for().any(|owner| owner == node)) {
-            return true;
-        }
         if node != self.shared.me {
             return peers.get(&node).is_some_and(|peer| peer.is_catching_up(now));
         }
@@ -273,6 +272,7 @@ impl Node {
         metrics.registers.rebuilding_partitions.set(rebuilding.len() as f64);
         metrics.watched_keys.set(self.shared.requests.watches.count() as f64);
         metrics.mailbox_jobs.set(self.shared.master.queued() as f64);
+        metrics.lane.replica_operations.absolute(self.shared.master.traffic.operations());
         if let Some(topology) = self.shared.topology() {
             metrics.members.set(topology.members.len() as f64);
             metrics.epoch.set(topology.epoch.0 as f64);

@@ -1,6 +1,7 @@
 //! Coverage planning: choosing the owners that answer for each partition in a coverage query.
 
 use super::{
+    holders::Holders,
     late::{self, Lacking},
     missed::{self, AllKept},
 };
@@ -57,7 +58,7 @@ pub(super) fn majority_cover(
 /// The state of the members, collected for a coverage query.
 pub(super) struct Covers<'a> {
     reach: Reach,
-    /// The owners that lack writes, if all members are up and have reported.
+    /// The owners that lack writes, if all possible holders of the partitions are up and have reported.
     lacking: Option<Lacking>,
     /// The members' hints. Requested only if some partition has no owner that can answer alone.
     kept: Option<Result<AllKept, Failure>>,
@@ -77,13 +78,14 @@ impl<'a> Covers<'a> {
     ) -> Self {
         let look = || shared.reach(shared.master.services[service].code);
         let reach = look();
-        let lacking = match topology.members.keys().all(|node| reach.up(*node)) {
-            true => late::ask_all(shared, topology, service).await,
+        let holders = Holders::of(shared, topology, partitions);
+        let lacking = match holders.nodes.iter().all(|node| reach.up(*node)) {
+            true => late::ask_all(shared, topology, service, &holders).await,
             false => None,
         };
         let mut covers = Self { reach: look(), lacking, kept: None, unfit, topology, n: usize::from(n) };
         if !partitions.iter().all(|partition| covers.one_is_enough(&covers.owners(*partition), *partition)) {
-            covers.kept = Some(missed::ask_all(shared, topology).await);
+            covers.kept = Some(missed::ask_about(shared, topology, partitions).await);
         }
         covers
     }

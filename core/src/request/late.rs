@@ -1,10 +1,14 @@
 //! Replica lag tracking: which owners lack acknowledged writes that are still in flight or stored as hints.
 //!
 //! A quorum acknowledges a write before every owner has it. Before a coverage query relies on a single owner, it asks
-//! every member which owners its writes have not reached. An owner that no member names has every write that was
+//! every member that may coordinate or hold them which owners its writes have not reached.
+//! An owner that no member names has every write that was
 //! acknowledged before the query.
 
-use super::ask;
+use super::{
+    ask,
+    holders::{Holders, check_versions},
+};
 use crate::{
     dispatch::{Arc256, Shared, arc_of},
     reply::{Failure, FailureCode, Outcome},
@@ -68,16 +72,22 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, mut body: Bytes) -> Ou
     if body.try_get_u64_le().is_ok_and(|epoch| epoch > topology.epoch.0) {
         return Err(Failure::because(FailureCode::NotReady, "this node does not know the members yet"));
     }
+    check_versions(topology, body)?;
     Ok(lacking(shared, topology).encode())
 }
 
-/// Collects the reports of all members. Returns `None` unless all of them respond.
-pub(super) async fn ask_all(shared: &Arc<Shared>, topology: &Topology, service: usize) -> Option<Lacking> {
+/// Collects the reports of `holders`. Returns `None` unless all of them respond.
+pub(super) async fn ask_all(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    service: usize,
+    holders: &Holders,
+) -> Option<Lacking> {
     let until = shared.env.now() + ANSWER_MAX;
-    let others = topology.members.keys().filter(|node| **node != shared.me);
+    let others = holders.nodes.iter().filter(|node| **node != shared.me);
+    let body = &Bytes::from([&topology.epoch.0.to_le_bytes()[..], &holders.versions[..]].concat());
     let answers = join_all(others.map(|node| async move {
-        let epoch = Bytes::copy_from_slice(&topology.epoch.0.to_le_bytes());
-        let answer = ask(shared, service, *node, core_message::LATE, epoch, until).await?;
+        let answer = ask(shared, service, *node, core_message::LATE, body.clone(), until).await?;
         let answer = Msg::<Lacking>::from_bytes(answer);
         answer.map(|answer| answer.to_owned()).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))
     }));

@@ -1,7 +1,10 @@
 //! Hint discovery: while this node may have missed writes, it asks the members which hints they hold for it. See
 //! [`Missed`].
 
-use super::ask;
+use super::{
+    ask,
+    holders::{Holders, check_versions},
+};
 use crate::{
     dispatch::{PeerStatus, Shared},
     reply::{Failure, FailureCode, Outcome},
@@ -71,7 +74,7 @@ impl KeptForOthers {
     }
 }
 
-/// The reports of all members that are up, including this node.
+/// The reports of the members that were asked, including this node.
 pub(crate) struct AllKept(BTreeMap<NodeId, KeptForOthers>);
 
 impl AllKept {
@@ -121,7 +124,8 @@ impl AllKept {
 }
 
 /// Reports this node's hints, but only to a member that it considers up, and therefore includes in all later writes.
-pub(crate) fn serve(shared: &Shared, topology: &Topology, from: NodeId) -> Outcome {
+pub(crate) fn serve(shared: &Shared, topology: &Topology, from: NodeId, versions: Bytes) -> Outcome {
+    check_versions(topology, versions)?;
     let peers = shared.peers();
     let Some(peer) = peers.get(&from).filter(|peer| peer.up) else {
         return Err(Failure::because(FailureCode::NotReady, "this node considers the requester down"));
@@ -161,15 +165,16 @@ fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
 /// Runs hint discovery for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
-        let Some((round, topology)) = shared.handoff.missed_writes.round().zip(shared.topology()) else {
+        let Some((mut round, topology)) = shared.handoff.missed_writes.round().zip(shared.topology()) else {
             // Without a topology there are no members to ask. The node stays possibly stale until it has one.
             let _ = shared.env.timeout(HANDED_OVER, shared.handoff.missed_writes.doubted.notified()).await;
             continue;
         };
         let peers = shared.peers();
-        let up =
-            topology.members.keys().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
-        let asked = up.map(async |(node, peer)| (node, keeps(&shared, node, peer, round).await));
+        round.is_partial = round.scope != Arcs::ALL && topology.fallback_count().is_some();
+        let Holders { nodes, versions } = holders_in(&shared, &topology, round);
+        let up = nodes.iter().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
+        let asked = up.map(async |(node, peer)| (node, keeps(&shared, node, peer, round, &versions).await));
         let answers: BTreeMap<NodeId, Option<Keeps>> = join_all(asked).await.into_iter().collect();
         let all_said = answers.values().all(Option::is_some);
         let was_in_doubt = shared.handoff.missed_writes.to_compare().is_none();
@@ -193,8 +198,28 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-async fn keeps(shared: &Arc<Shared>, node: NodeId, peer: &PeerStatus, round: Round) -> Option<Keeps> {
-    match ask_for(shared, node).await {
+/// Returns the members that a round asks. A partial round asks the holders of this node's partitions in its scope, and
+/// the members that are known or presumed to hold hints for this node.
+fn holders_in(shared: &Shared, topology: &Topology, round: Round) -> Holders {
+    if !round.is_partial {
+        return Holders::all(topology);
+    }
+    let mine = topology.placement().written_by(topology.me()).map(|(partition, _)| partition);
+    let doubted: Vec<Partition> =
+        mine.filter(|partition| round.scope.overlaps(Arcs::of(*partition))).collect();
+    let mut holders = Holders::of(shared, topology, &doubted);
+    holders.nodes.extend(shared.handoff.missed_writes.hint_holders());
+    holders
+}
+
+async fn keeps(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    peer: &PeerStatus,
+    round: Round,
+    versions: &Bytes,
+) -> Option<Keeps> {
+    match ask_for(shared, node, versions).await {
         Ok(kept) => {
             let arcs = kept.hints.get(&shared.me).copied().unwrap_or_default();
             let up_for = kept.up_ms.map(Duration::from_millis);
@@ -216,9 +241,26 @@ async fn keeps(shared: &Arc<Shared>, node: NodeId, peer: &PeerStatus, round: Rou
 /// # Errors
 /// The failure of a member that did not report.
 pub(crate) async fn ask_all(shared: &Arc<Shared>, topology: &Topology) -> Result<AllKept, Failure> {
+    ask_holders(shared, topology, Holders::all(topology)).await
+}
+
+/// Like [`ask_all`], for a result that is valid only in these partitions.
+pub(crate) async fn ask_about(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    partitions: &[Partition],
+) -> Result<AllKept, Failure> {
+    ask_holders(shared, topology, Holders::of(shared, topology, partitions)).await
+}
+
+async fn ask_holders(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    holders: Holders,
+) -> Result<AllKept, Failure> {
     let peers = shared.peers();
-    let up = topology.members.keys().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
-    let asked = up.map(async |(node, peer)| match ask_for(shared, node).await {
+    let up = holders.nodes.iter().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
+    let asked = up.map(async |(node, peer)| match ask_for(shared, node, &holders.versions).await {
         // Fall back to gossip for this member.
         Err(failure) if is_of_another_release(&failure) => {
             let hints = peer.keeps_for().map(|owner| (owner, Arcs::ALL)).collect();
@@ -246,13 +288,13 @@ fn is_of_another_release(failure: &Failure) -> bool {
     matches!(failure.code, FailureCode::Unsupported | FailureCode::BadRequest)
 }
 
-async fn ask_for(shared: &Arc<Shared>, node: NodeId) -> Result<KeptForOthers, Failure> {
+async fn ask_for(shared: &Arc<Shared>, node: NodeId, versions: &Bytes) -> Result<KeptForOthers, Failure> {
     if shared.master.services.is_empty() {
         // A node without services can't miss writes.
         return Ok(KeptForOthers::none());
     }
     let until = shared.env.now() + ANSWER_MAX;
-    let answer = ask(shared, 0, node, core_message::KEPT, Bytes::new(), until).await?;
+    let answer = ask(shared, 0, node, core_message::KEPT, versions.clone(), until).await?;
     let answer = Msg::<KeptForOthers>::from_bytes(answer);
     answer.map(|answer| answer.to_owned()).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))
 }

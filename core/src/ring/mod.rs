@@ -20,5 +20,6 @@ pub use placement::{
     BadPlacement, Move, Occupant, PartitionSlots, Phase, Placement, REPLICAS_MAX, SlotEntry,
 };
 pub use position::position_of;
+pub(crate) use preference_list::Roster;
 pub use preference_list::{ActiveList, PreferenceList, RingMember, Seat, Serving, Use};
 pub use rondel_proto::id::Position;

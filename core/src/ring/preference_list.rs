@@ -10,7 +10,7 @@
 
 use super::{Occupant, Partition, PartitionSlots, REPLICAS_MAX, SlotEntry, position::leading_u64};
 use rondel_proto::id::{NodeId, Ver};
-use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 /// A member of the cluster, as far as preference lists need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,41 +133,90 @@ impl ActiveList {
 }
 
 /// The preference list of a partition: its slots, and all fallbacks in order.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct PreferenceList {
     partition: Partition,
     ver: Ver,
     slots: Vec<SlotEntry>,
-    /// The possible fallbacks, in rendezvous order.
-    fallbacks: Vec<Fallback>,
-    /// The zone index of every member.
-    zones: BTreeMap<NodeId, usize>,
+    roster: Arc<Roster>,
+    /// The possible fallbacks in rendezvous order, as indexes into the roster. Computed when an owner first fails.
+    order: OnceLock<Vec<u32>>,
 }
 
+impl PartialEq for PreferenceList {
+    fn eq(&self, other: &Self) -> bool {
+        (self.partition, self.ver, &self.slots, &self.roster)
+            == (other.partition, other.ver, &other.slots, &other.roster)
+            && self.fallbacks().eq(other.fallbacks())
+    }
+}
+
+impl Eq for PreferenceList {}
+
+/// The members of a cluster, sorted by id. The preference lists of all partitions share it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Roster(Vec<RosterEntry>);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Fallback {
+struct RosterEntry {
     node: NodeId,
     zone: usize,
+    may_stand_in: bool,
+}
+
+impl Roster {
+    pub(crate) fn new(members: &[RingMember<'_>]) -> Self {
+        let mut zones: Vec<&str> = members.iter().map(|member| member.zone).collect();
+        zones.sort_unstable();
+        zones.dedup();
+        let entry = |member: &RingMember<'_>| RosterEntry {
+            node: member.node,
+            zone: zones.partition_point(|zone| *zone < member.zone),
+            may_stand_in: member.may_stand_in,
+        };
+        let mut entries: Vec<RosterEntry> = members.iter().map(entry).collect();
+        entries.sort_by_key(|entry| entry.node);
+        entries.dedup_by_key(|entry| entry.node);
+        Self(entries)
+    }
+
+    fn index_of(&self, node: NodeId) -> Option<usize> {
+        self.0.binary_search_by_key(&node, |entry| entry.node).ok()
+    }
+
+    fn zone_of(&self, node: NodeId) -> Option<usize> {
+        self.index_of(node).map(|index| self.0[index].zone)
+    }
 }
 
 impl PreferenceList {
-    /// Builds the preference list of a partition. This costs one hash per member, so cache it until the slots or the
-    /// members change.
+    /// Builds the preference list of a partition. The first use of a fallback costs one hash per member, so cache the
+    /// list until the slots or the members change.
     #[must_use]
     pub fn new(partition: Partition, slots: &PartitionSlots, members: &[RingMember<'_>]) -> Self {
-        let mut names: Vec<&str> = members.iter().map(|member| member.zone).collect();
-        names.sort_unstable();
-        names.dedup();
-        let zone_of = |member: &RingMember<'_>| names.partition_point(|name| *name < member.zone);
-        let mut fallbacks: Vec<Fallback> = members
-            .iter()
-            .filter(|member| member.may_stand_in)
-            .map(|member| Fallback { node: member.node, zone: zone_of(member) })
-            .collect();
-        fallbacks.sort_by_cached_key(|fallback| (rendezvous(partition, fallback.node), fallback.node));
-        fallbacks.dedup_by_key(|fallback| fallback.node);
-        let zones = members.iter().map(|member| (member.node, zone_of(member))).collect();
-        Self { partition, ver: slots.ver, slots: slots.slots.clone(), fallbacks, zones }
+        Self::of(partition, slots, Arc::new(Roster::new(members)))
+    }
+
+    pub(crate) fn of(partition: Partition, slots: &PartitionSlots, roster: Arc<Roster>) -> Self {
+        Self { partition, ver: slots.ver, slots: slots.slots.clone(), roster, order: OnceLock::new() }
+    }
+
+    /// Restricts the fallbacks to these nodes, in this order.
+    pub(crate) fn restrict_to(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        let indexes = nodes.filter_map(|node| self.roster.index_of(node));
+        let eligible = indexes.filter(|index| self.roster.0[*index].may_stand_in);
+        self.order = OnceLock::from(eligible.filter_map(|index| index.try_into().ok()).collect::<Vec<u32>>());
+    }
+
+    fn fallbacks(&self) -> impl Iterator<Item = &RosterEntry> {
+        let order = self.order.get_or_init(|| {
+            let eligible = (0u32..).zip(&self.roster.0).filter(|(_, entry)| entry.may_stand_in);
+            let mut ranked: Vec<(u64, u32)> =
+                eligible.map(|(index, entry)| (rendezvous(self.partition, entry.node), index)).collect();
+            ranked.sort_unstable();
+            ranked.iter().map(|(_, index)| *index).collect()
+        });
+        order.iter().map(|index| &self.roster.0[*index as usize])
     }
 
     /// Returns the active list for the first `n` slots, given which nodes are `up`.
@@ -243,10 +292,10 @@ impl PreferenceList {
             .seats
             .iter()
             .filter(|seat| up(seat.member.node))
-            .filter_map(|seat| self.zones.get(&seat.member.node).copied())
+            .filter_map(|seat| self.roster.zone_of(seat.member.node))
             .collect();
-        let free = self.fallbacks.iter().filter(|fallback| list.entry(fallback.node).is_none());
-        let (away, near): (Vec<&Fallback>, Vec<&Fallback>) = free
+        let free = self.fallbacks().filter(|fallback| list.entry(fallback.node).is_none());
+        let (away, near): (Vec<&RosterEntry>, Vec<&RosterEntry>) = free
             .filter(|fallback| up(fallback.node))
             .partition(|fallback| !live_zones.contains(&fallback.zone));
         away.into_iter().chain(near).map(|fallback| fallback.node).collect()
@@ -410,7 +459,7 @@ mod tests {
         let order = |index| {
             let partition = Partition::at(index, Bits::DEFAULT).unwrap();
             let list = PreferenceList::new(partition, &slots, &members);
-            list.fallbacks.iter().map(|fallback| fallback.node.0).collect::<Vec<_>>()
+            list.fallbacks().map(|fallback| fallback.node.0).collect::<Vec<_>>()
         };
         assert_ne!(order(0), order(1));
         assert_eq!(order(0), [5, 2, 3, 4, 6, 7, 0, 1]);

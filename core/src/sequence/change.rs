@@ -9,7 +9,7 @@ use super::{
     entry::{Refusal, deltas},
     state::{ChangeId, DecidedState, Member, MemberStatus},
 };
-use crate::ring::Occupant;
+use crate::ring::{Bits, Occupant};
 use rondel_proto::{
     id::{NodeId, Ver},
     wire,
@@ -25,6 +25,8 @@ pub const FORMAT_OF_EXCLUSION: u32 = 4;
 pub const FORMAT_OF_LAYOUTS: u32 = 5;
 /// The first format that allows registers.
 pub const FORMAT_OF_REGISTERS: u32 = 6;
+/// The first format that allows ring splits, bounded fallback lists, and keys that are placed by their group.
+pub const FORMAT_OF_SCALE: u32 = 7;
 
 /// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
 #[doc(alias = "staged change")]
@@ -179,6 +181,22 @@ deltas! {
         UseRegisters(super::UseRegisters) = 20;
         /// Raises the versions of partitions in which a node has lost registers. Requires format 6.
         RaiseVersions(super::RaiseVersions) = 21;
+        /// Stages or withdraws a split, or a bound on fallbacks. Requires format 7.
+        StageRing(super::ring::StagedRing) = 22;
+        /// Replaces `RaiseVersions` from format 7 on, where the ring may be split meanwhile.
+        RaiseVersionsInRing(super::ring::RaiseVersionsInRing) = 23;
+        /// Ends a member's draining. Requires format 7.
+        Release(super::Release) = 24;
+    }
+}
+
+impl Change {
+    /// Returns the delta that raises versions in a ring of size `bits`, for a cluster state of `format`.
+    pub(crate) fn raising(raise: super::RaiseVersions, bits: Bits, format: u32) -> Self {
+        match format >= FORMAT_OF_SCALE {
+            true => Self::RaiseVersionsInRing(super::ring::RaiseVersionsInRing { bits, raise }),
+            false => Self::RaiseVersions(raise),
+        }
     }
 }
 
@@ -219,6 +237,9 @@ impl DecidedState {
             Change::UseLayout(to) => self.use_layout(to),
             Change::UseRegisters(more) => self.use_registers(more),
             Change::RaiseVersions(raise) => self.raise_versions(raise),
+            Change::StageRing(change) => self.stage_ring(*change),
+            Change::RaiseVersionsInRing(raise) => self.raise_versions_in_ring(raise),
+            Change::Release(release) => self.release(*release),
         }
     }
 

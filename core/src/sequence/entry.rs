@@ -8,10 +8,11 @@
 //! kind reports it instead of misreading it.
 
 use super::{
-    change::{Change, FORMAT_OF_CHANGES},
+    change::{Change, FORMAT_OF_CHANGES, refuse},
     properties::Seen,
     state::{
-        ChangeId, DecidedState, Member, MemberStatus, PropertySet, RECENT_CHANGES_MAX, Root, VOTERS_MAX,
+        ChangeId, DecidedState, MEMBERS_MAX, Member, MemberStatus, PropertySet, RECENT_CHANGES_MAX, Root,
+        VOTERS_MAX,
     },
 };
 use crate::ring::{BadPlacement, Occupant, Placement};
@@ -314,14 +315,18 @@ impl DecidedState {
         Ok((entry, after))
     }
 
-    /// Checks that a bootstrap admits no more than the initial members. Concurrent joins may each pass the check
-    /// against an older state, so it is repeated when the entry is built. Committed entries are not checked.
+    /// Checks that a bootstrap admits no more than the initial members, and a cluster no more than [`MEMBERS_MAX`].
+    /// Concurrent joins may each pass the check against an older state, so it is repeated when the entry is built.
+    /// Committed entries are not checked.
     fn has_room(&self, deltas: &[AnyDelta]) -> Result<(), Refusal> {
         let joins = |delta: &&AnyDelta| matches!(delta, AnyDelta::Delta(Delta::AddMember(_)));
         let new = deltas.iter().filter(joins).count();
         let (founders, have) = (self.topology.founders, self.topology.members.len());
         match new {
             0 => Ok(()),
+            _ if have + new > MEMBERS_MAX => {
+                refuse(format!("the cluster has {have} members, and at most {MEMBERS_MAX} are possible"))
+            }
             _ if self.is_formed() => Ok(()),
             _ if have + new > usize::from(founders) => Err(Refusal::FoundersMissing { founders, have }),
             _ => Ok(()),
@@ -364,6 +369,7 @@ impl DecidedState {
             }
         }
         (after.parent, after.epoch, after.change) = (parent, Epoch(self.epoch.0 + 1), change);
+        after.drain_former_owners(self);
         after.recent_changes.push(change);
         let forgotten = after.recent_changes.len().saturating_sub(RECENT_CHANGES_MAX);
         after.recent_changes.drain(..forgotten);

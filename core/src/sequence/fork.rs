@@ -6,6 +6,7 @@
 
 use super::{
     recovery::Recovery,
+    ring::highest_version,
     state::{DecidedState, PropertySet},
 };
 use rondel_proto::id::{Epoch, Ver};
@@ -87,6 +88,7 @@ impl DecidedState {
             let own_epochs = self.last_shared_epoch(branch).0 + 1..=branch.epoch.0;
             let own_changes = own_epochs.filter_map(|epoch| branch.change_at(Epoch(epoch)));
             changes.extend(own_changes.map(|change| change.0.to_le_bytes()));
+            after.note_released(branch.released());
             if !self.has_ring_of(branch) {
                 after.supersede_ring_of(branch);
             }
@@ -102,10 +104,14 @@ impl DecidedState {
     /// Gives every partition a `ver` that the dropped branch has never used, and lets the nodes that only that branch
     /// knows hand off their data.
     fn supersede_ring_of(&mut self, dropped: &Self) {
-        let theirs = dropped.topology.placement.iter().flat_map(|placement| &placement.partitions);
-        let ours = self.topology.placement.iter_mut().flat_map(|placement| &mut placement.partitions);
-        for (ours, theirs) in ours.zip(theirs) {
-            ours.ver = Ver(ours.ver.max(theirs.ver).0 + 1);
+        if let (Some(ours), Some(theirs)) = (&mut self.topology.placement, &dropped.topology.placement) {
+            // In rings of different sizes an index means different ranges, so the rule of a split applies.
+            let highest =
+                (ours.bits != theirs.bits).then(|| highest_version(ours).max(highest_version(theirs)));
+            for (index, partition) in ours.partitions.iter_mut().enumerate() {
+                let used = highest.unwrap_or_else(|| partition.ver.max(theirs.partitions[index].ver));
+                partition.ver = Ver(used.0 + 1);
+            }
         }
         for member in &dropped.topology.members {
             if self.member(member.node).is_none() && self.formers().all(|former| former.node != member.node) {
@@ -114,7 +120,7 @@ impl DecidedState {
         }
     }
 
-    /// Lists how `dropped` differs from this state. Nodes keep no log of entries on disk, so a difference may come from
+    /// Lists how `dropped` differs from this state. Nodes keep no full history of entries, so a difference may come from
     /// a change on either branch.
     pub(crate) fn differences(&self, dropped: &Self) -> Vec<Difference> {
         let [kept_parts, dropped_parts] = [self, dropped].map(parts);
@@ -222,6 +228,22 @@ mod tests {
         let partitions = &resolved.topology.placement.as_ref().unwrap().partitions;
         assert_eq!((partitions[0].ver, partitions[3].ver), (Ver(2), Ver(10)));
         assert_eq!(resolved.formers().collect::<Vec<_>>(), [member(2)]);
+    }
+
+    #[test]
+    fn branches_with_different_ring_sizes_resolve_above_every_version_of_both() {
+        let small = with_set(&formed(), 10, "small");
+        let mut large = with_set(&formed(), 20, "large");
+        let placement = large.topology.placement.as_mut().unwrap();
+        placement.partitions.extend(placement.partitions.clone());
+        placement.bits = placement.bits.split().unwrap();
+        placement.partitions[13].ver = Ver(9);
+        large.topology.bits = placement.bits;
+        for (kept, dropped, count) in [(&small, &large, 8), (&large, &small, 16)] {
+            let resolved = kept.resolved(&[dropped], &recovery(kept, 70)).unwrap();
+            let partitions = resolved.topology.placement.unwrap().partitions;
+            assert_eq!(partitions.iter().map(|it| it.ver).collect::<Vec<_>>(), vec![Ver(10); count]);
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@
 mod acceptor;
 mod change;
 mod entry;
+mod fallbacks;
 pub mod file;
 mod fork;
 mod layouts;
@@ -25,6 +26,7 @@ mod proposer;
 mod recovery;
 mod registers;
 mod replica;
+mod ring;
 mod state;
 mod steps;
 mod voters;
@@ -38,10 +40,13 @@ pub(crate) use state::tests as state_tests;
 pub use acceptor::{Accepted, Ballot, Record};
 pub(crate) use change::{Change, PlannedMove, Stage, Step, StepKind, TakePlace, UseLayout};
 pub use change::{
-    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS, Wish,
+    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS,
+    FORMAT_OF_SCALE, Wish,
 };
 pub(crate) use entry::AnyDelta;
 pub use entry::{Delta, DeltaRecord, Entry, Refusal, SetAddress, SetStore};
+pub use fallbacks::FALLBACKS_MAX;
+pub(crate) use fallbacks::Release;
 pub use file::DecidedFile;
 pub use fork::Difference;
 pub use learner::{CATCHUP_ENTRIES_MAX, Catchup, LearnError};
@@ -58,9 +63,10 @@ pub(crate) use recovery::Recovery;
 pub(crate) use registers::{RaiseVersions, RegisterSettings, TOKEN_FLOOR_MAX, UseRegisters};
 pub(crate) use replica::Voting;
 pub use replica::{Effect, Replica, Report};
+pub use ring::RingChange;
 pub use state::{
-    Ancestor, ChangeId, DecidedState, KeyRouting, Member, MemberStatus, PropertySet, RECENT_CHANGES_MAX,
-    Root, Staged, Topology, VOTERS_MAX,
+    Ancestor, ChangeId, DecidedState, KeyRouting, MEMBERS_MAX, Member, MemberStatus, PropertySet,
+    RECENT_CHANGES_MAX, Root, Staged, Topology, VOTERS_MAX,
 };
 pub(crate) use voters::Presence;
 pub(crate) use wishes::Judged;

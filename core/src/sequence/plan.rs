@@ -13,13 +13,17 @@ use super::{
 };
 use crate::ring::{Occupant, Placement, REPLICAS_MAX, SlotEntry};
 use rondel_proto::{Wire, id::NodeId, wire};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind numbers of staged records. They are never reused.
 const WISH: u16 = 1;
 const PLAN: u16 = 2;
 const TARGET: u16 = 3;
 const FORMER: u16 = 4;
+pub(super) const RING: u16 = 5;
+pub(super) const FALLBACKS: u16 = 6;
+pub(super) const DRAINING: u16 = 7;
+pub(super) const RELEASED: u16 = 8;
 
 /// The refusal message for a plan whose basis has changed. Nodes compare this text.
 pub(crate) const OTHER_BASIS: &str = "the cluster has changed while the plan was made: plan again";
@@ -72,6 +76,26 @@ impl DecidedState {
         self.staged.iter().filter(move |staged| staged.kind == kind)
     }
 
+    /// Returns the record of a kind that occurs at most once.
+    pub(super) fn record<T: Wire>(&self, kind: u16) -> Option<T> {
+        self.staged_of(kind).find_map(|staged| read(&staged.body).ok())
+    }
+
+    pub(super) fn has_record(&self, kind: u16) -> bool {
+        self.staged_of(kind).next().is_some()
+    }
+
+    /// Replaces or removes the record of a kind that occurs at most once.
+    pub(super) fn set_record<T: Wire>(&mut self, kind: u16, record: Option<&T>) {
+        let at = self.staged.iter().position(|staged| staged.kind == kind);
+        match (at, record.map(|record| record.encode().to_vec())) {
+            (Some(at), Some(body)) => self.staged[at].body = body,
+            (Some(at), None) => drop(self.staged.remove(at)),
+            (None, Some(body)) => self.staged.push(Staged { change: ChangeId::default(), kind, body }),
+            (None, None) => {}
+        }
+    }
+
     /// Sets the target. Drops moves that are already complete, which a plan computed during their handoff repeats.
     pub(super) fn set_target(&mut self, mut target: Vec<PlannedMove>) {
         let partitions = self.topology.placement.as_ref().map(|placement| &placement.partitions);
@@ -113,6 +137,9 @@ impl DecidedState {
         }
         for wish in self.wishes() {
             hasher.update(&wish.encode());
+        }
+        if let Some(ring) = self.staged_ring() {
+            hasher.update(&ring.encode());
         }
         for partition in self.destined().iter().flat_map(|placement| &placement.partitions) {
             for slot in &partition.slots {
@@ -182,7 +209,7 @@ impl DecidedState {
     pub(super) fn unstage(&mut self, id: Option<ChangeId>) -> Result<(), Refusal> {
         let before = self.staged.len();
         self.staged.retain(|staged| match (staged.kind, id) {
-            (WISH | PLAN, None) => false,
+            (WISH | PLAN | RING, None) => false,
             (WISH, Some(id)) => staged.change != id,
             _ => true,
         });
@@ -201,7 +228,7 @@ impl DecidedState {
         Ok(())
     }
 
-    /// Commits the plan: the membership changes at once, and the plan's moves are added to the target.
+    /// Commits the plan: the ring is split and the membership changes at once, and the plan's moves are added to the target.
     pub(super) fn commit(&mut self, id: ChangeId) -> Result<(), Refusal> {
         let Some(plan) = self.plan().filter(|plan| plan.id == id) else {
             return refuse("there is no such plan: plan again, and commit what that shows");
@@ -209,6 +236,7 @@ impl DecidedState {
         if plan.basis != self.basis() {
             return refuse("the plan is stale: the cluster has changed since. Plan again");
         }
+        self.split_as_staged()?;
         let wishes = self.wishes();
         for member in &mut self.topology.members {
             if member.status == MemberStatus::Joining {
@@ -231,8 +259,9 @@ impl DecidedState {
         for (gone, _) in wishes.iter().filter_map(|stage| stage.wish.leaver()).filter(|(_, forced)| *forced) {
             self.force_out(gone, &planned)?;
         }
+        self.choose_fallbacks(self.planned_fallback_count());
         self.topology.join_secret = None;
-        self.staged.retain(|staged| !matches!(staged.kind, WISH | PLAN));
+        self.staged.retain(|staged| !matches!(staged.kind, WISH | PLAN | RING));
         Ok(())
     }
 
@@ -261,10 +290,10 @@ impl DecidedState {
 
     /// Adds these moves to the target. They replace earlier moves of the same slots.
     fn aim_at(&mut self, moves: &[PlannedMove]) {
-        let moved = |other: &PlannedMove| {
-            moves.iter().any(|planned| (planned.partition, planned.slot) == (other.partition, other.slot))
-        };
-        let mut target: Vec<PlannedMove> = self.target().into_iter().filter(|known| !moved(known)).collect();
+        let moved: BTreeSet<(u16, u8)> =
+            moves.iter().map(|planned| (planned.partition, planned.slot)).collect();
+        let mut target = self.target();
+        target.retain(|known| !moved.contains(&(known.partition, known.slot)));
         target.extend(moves);
         let owner = |planned: &PlannedMove| {
             let partition =
@@ -312,7 +341,7 @@ impl DecidedState {
 }
 
 impl Wish {
-    fn is_forced(&self) -> bool {
+    pub(super) fn is_forced(&self) -> bool {
         self.leaver().is_some_and(|(_, forced)| forced)
     }
 }

@@ -59,6 +59,8 @@ impl DecidedState {
             // The lost voters may have moved slots, so no ballot of the old lineage may continue.
             after.raise_all_versions();
         }
+        // The lost voters may have listed any member as a fallback.
+        after.drain_all(after.epoch);
         after.recent_changes.push(change);
         let forgotten = after.recent_changes.len().saturating_sub(RECENT_CHANGES_MAX);
         after.recent_changes.drain(..forgotten);

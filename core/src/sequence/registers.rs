@@ -1,7 +1,7 @@
 //! Register settings in the cluster state, and the entry that raises partition versions (docs/consensus.md).
 
 use super::{
-    change::{FORMAT_OF_REGISTERS, refuse},
+    change::{FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, refuse},
     entry::Refusal,
     state::{DecidedState, PropertySet},
 };
@@ -99,6 +99,9 @@ impl DecidedState {
 
     pub(super) fn raise_versions(&mut self, raise: &RaiseVersions) -> Result<(), Refusal> {
         self.must_know_registers()?;
+        if self.format >= FORMAT_OF_SCALE {
+            return refuse("the ring may have been split since these partitions were listed: try again");
+        }
         for index in &raise.partitions {
             let placement = self.topology.placement.as_mut();
             if let Some(partition) = placement.and_then(|it| it.partitions.get_mut(usize::from(*index))) {

@@ -6,6 +6,7 @@
 
 use super::change::{
     FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS,
+    FORMAT_OF_SCALE,
 };
 use crate::ring::{Bits, Occupant, Placement};
 use rondel_proto::{
@@ -20,6 +21,8 @@ use std::fmt;
 pub const RECENT_CHANGES_MAX: usize = 4096;
 /// The maximum number of voters.
 pub const VOTERS_MAX: usize = 5;
+/// The maximum number of members. Gossip carries the facts of this many.
+pub const MEMBERS_MAX: usize = crate::membership::gossip::MEMBERS_MAX;
 
 /// The hash of a cluster state.
 #[doc(alias = "state hash")]
@@ -254,7 +257,8 @@ impl DecidedState {
             FORMAT_OF_FORMERS..FORMAT_OF_EXCLUSION => "rondel 3: decided state",
             FORMAT_OF_EXCLUSION..FORMAT_OF_LAYOUTS => "rondel 4: decided state",
             FORMAT_OF_LAYOUTS..FORMAT_OF_REGISTERS => "rondel 5: decided state",
-            _ => "rondel 6: decided state",
+            FORMAT_OF_REGISTERS..FORMAT_OF_SCALE => "rondel 6: decided state",
+            _ => "rondel 7: decided state",
         });
         hasher.update(&self.lineage.0.to_le_bytes()).update(&self.epoch.0.to_le_bytes());
         hasher.update(&self.parent.0).update(&self.change.0.to_le_bytes()).update(&self.format.to_le_bytes());
@@ -285,7 +289,8 @@ impl DecidedState {
     /// Returns the member with this id.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
-        self.topology.members.iter().find(|member| member.node == node)
+        let members = &self.topology.members;
+        members.get(members.binary_search_by_key(&node, |member| member.node).ok()?)
     }
 
     /// Returns the property set with this name.

@@ -121,6 +121,7 @@ impl DecidedState {
         });
         self.set_target(target.collect());
         self.bury(before.occupant(), |_, _| Some(member.occupant()));
+        self.choose_fallbacks(self.fallback_count());
         // Revoke the token: it stays in the node's configuration, and must not replace the member again.
         self.topology.join_secret = None;
         Ok(())

@@ -435,6 +435,24 @@ impl TestCluster {
         self.expect_operator().stage(wish).await
     }
 
+    /// Splits the ring into `partitions`: stages the count, plans and commits. [`TestCluster::shape`] does not change.
+    ///
+    /// # Errors
+    /// [`ChangeError`]; `Refused` while slots are moving. The count then remains staged.
+    pub async fn split(&self, partitions: u32) -> Result<PlanView, ChangeError> {
+        self.expect_operator().stage_partitions(partitions).await?;
+        self.commit().await
+    }
+
+    /// Bounds each partition's fallbacks to `count`, or lifts the bound with `None`: stages, plans and commits.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub async fn bound_fallbacks(&self, count: Option<u8>) -> Result<PlanView, ChangeError> {
+        self.expect_operator().stage_fallbacks(count).await?;
+        self.commit().await
+    }
+
     /// Wipes a node's disk, and restarts it under the same name with a new join token.
     ///
     /// # Panics

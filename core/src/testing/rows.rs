@@ -60,6 +60,14 @@ impl Cluster {
         self.owners_of_first(usize::MAX, position)
     }
 
+    /// Returns the members that may hold rows or hints of a position, as this node knows them: all members, unless the
+    /// fallback lists are bounded.
+    #[must_use]
+    pub fn holders_of(&self, position: Position) -> Vec<NodeId> {
+        let Some(topology) = self.shared().topology() else { return Vec::new() };
+        topology.holders(&[topology.partition(position)], Default::default()).into_iter().collect()
+    }
+
     /// As [`Cluster::owners_of`], for the first `n` slots: the owners of an item with that replication factor.
     #[must_use]
     pub fn owners_of_first(&self, n: usize, position: Position) -> Vec<NodeId> {

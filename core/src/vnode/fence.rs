@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rondel_proto::{frame::Head, id::Ver};
 
 /// The role in which a node is addressed: a bit mask of slots at partition version `ver`. A fallback has no slots, and
-/// accepts any version.
+/// accepts any version as long as the partition lists it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Fence {
     pub(crate) ver: Ver,
@@ -41,6 +41,17 @@ impl Fence {
             return Err(with_ver(FailureCode::NotOwner));
         }
         Ok(())
+    }
+
+    /// Returns the refusal of a write by a node that the partition does not list. A coordinator with older fallback
+    /// lists is told the current version, and plans again.
+    pub(super) fn unlisted(self, topology: &Topology, partition: Partition) -> Failure {
+        match topology.ver(partition) {
+            ver if self.ver < ver => {
+                Failure { code: FailureCode::Stale, detail: Bytes::copy_from_slice(&ver.0.to_le_bytes()) }
+            }
+            _ => Failure::because(FailureCode::NotReady, "this node is not among the partition's fallbacks"),
+        }
     }
 }
 

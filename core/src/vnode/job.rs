@@ -82,6 +82,16 @@ pub(crate) enum Op {
 }
 
 impl Op {
+    /// Whether the operation may create a row or a hint, given whether the key has a row.
+    pub(super) fn may_add_rows(&self, has_row: bool) -> bool {
+        match self {
+            Self::Coordinate { .. } | Self::Message { .. } => true,
+            // A node repairs a corrupt stray replica before it hands it off.
+            Self::Absorb { stand_in, .. } => *stand_in != 0 || !has_row,
+            _ => false,
+        }
+    }
+
     /// Whether the operation may run on a register's row. Those that merge or replace items may not.
     pub(super) fn suits_registers(&self) -> bool {
         matches!(

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     env::{BoxFuture, Courtesy},
-    mutant::{MoveMutant, Mutant},
+    mutant::{MoveMutant, Mutant, RingMutant},
     reply::{Failure, FailureCode, Outcome},
     store::{RowKey, StoreError, row::Body},
     topology::Topology,
@@ -212,6 +212,13 @@ impl Lane {
         }
         if let Err(failure) = self.fence(&job) {
             return job.fail(failure);
+        }
+        if let Some(topology) = topology.as_deref().filter(|topology| !topology.is_listed(job.partition))
+            && job.op.may_add_rows(row.is_some())
+            && !context.mutants.has_ring(RingMutant::AcceptUnlisted)
+        {
+            let refusal = job.fence.unlisted(topology, job.partition);
+            return job.fail(refusal);
         }
         if service.holds_registers() && !job.op.suits_registers() {
             return job

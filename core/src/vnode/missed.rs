@@ -5,6 +5,9 @@
 //! in which ring ranges they hold hints for it, and is catching up there until they are delivered. It stops being
 //! possibly stale once all have answered twice.
 //!
+//! With bounded fallback lists, another member's failure or return makes the node possibly stale only in the partitions
+//! that list that member, and only their holders are asked.
+//!
 //! Hints can be lost. A node that was marked down, or hears of a possible loss of hints, is therefore also *uncompared*
 //! until anti-entropy has compared its partitions with all other owners that are up.
 //!
@@ -65,10 +68,12 @@ pub(crate) struct Missed {
 struct HintKnowledge {
     /// The remaining rounds in which all members must report their hints.
     rounds_due: u8,
+    /// The ranges in which the node is possibly stale while rounds are due.
+    scope: Arcs,
     /// Counts the times that the node became possibly stale. A round that began before the latest does not count.
     doubts: u64,
     since: Instant,
-    /// When the node last stopped being possibly stale.
+    /// When the node last stopped being possibly stale, after asking all members.
     sure_at: Instant,
     /// The hints that members hold for this node. For members that are down, their last report.
     kept: BTreeMap<NodeId, Owed>,
@@ -108,6 +113,15 @@ pub(crate) struct Down {
 }
 
 impl HintKnowledge {
+    fn doubt(&mut self, ranges: Arcs, now: Instant) {
+        if self.rounds_due == 0 {
+            self.scope = Arcs::NONE;
+        }
+        self.scope.add(ranges);
+        self.doubts += 1;
+        (self.rounds_due, self.since) = (ROUNDS, now);
+    }
+
     /// Returns the reported or presumed hints of each member.
     fn owed(&self) -> impl Iterator<Item = (NodeId, Owed)> {
         let named = self.kept.iter().filter(|(node, _)| !self.presumed.contains(node));
@@ -156,6 +170,10 @@ pub(crate) struct Round {
     doubts: u64,
     /// When the node last became possibly stale.
     pub(crate) since: Instant,
+    /// The ranges in which the node is possibly stale.
+    pub(crate) scope: Arcs,
+    /// Only the possible hint holders of `scope` are asked, and the known ones.
+    pub(crate) is_partial: bool,
 }
 
 /// A member's report in a round.
@@ -183,6 +201,7 @@ impl Missed {
         let presumed = BTreeSet::new();
         let known = HintKnowledge {
             rounds_due,
+            scope: Arcs::ALL,
             doubts: 0,
             since,
             sure_at,
@@ -210,9 +229,16 @@ impl Missed {
 
     /// Marks this node possibly stale.
     pub(crate) fn doubt(&self, now: Instant) {
+        self.doubt_in(Arcs::ALL, now);
+    }
+
+    /// Marks this node possibly stale in these ranges, if there are any.
+    pub(crate) fn doubt_in(&self, ranges: Arcs, now: Instant) {
+        if ranges.is_empty() {
+            return;
+        }
         let mut known = self.lock();
-        known.doubts += 1;
-        (known.rounds_due, known.since) = (ROUNDS, now);
+        known.doubt(ranges, now);
         self.publish(&mut known);
         self.doubted.notify_one();
     }
@@ -279,7 +305,7 @@ impl Missed {
         let known = self.lock();
         let kept = || known.owed().filter(|(_, owed)| owed.arcs.overlaps(at));
         let lack = Lack {
-            is_unsure: stood_still || known.rounds_due > 0,
+            is_unsure: stood_still || known.rounds_due > 0 && known.scope.overlaps(at),
             is_uncompared: known.uncompared.overlaps(at),
             keepers: kept().map(|(node, _)| node).collect(),
             is_alone: known.presumed.is_empty()
@@ -348,7 +374,18 @@ impl Missed {
     /// Returns the next round of hint discovery, if one is needed.
     pub(crate) fn round(&self) -> Option<Round> {
         let known = self.lock();
-        known.is_behind().then_some(Round { doubts: known.doubts, since: known.since })
+        let scope = if known.rounds_due > 0 { known.scope } else { Arcs::NONE };
+        known.is_behind().then_some(Round {
+            doubts: known.doubts,
+            since: known.since,
+            scope,
+            is_partial: false,
+        })
+    }
+
+    /// Returns the members that are known or presumed to hold hints for this node.
+    pub(crate) fn hint_holders(&self) -> Vec<NodeId> {
+        self.lock().owed().map(|(node, _)| node).collect()
     }
 
     /// Applies the reports of the members that are up; `None` is a member that did not respond. `down` lists all
@@ -362,7 +399,13 @@ impl Missed {
     ) {
         let mut known = self.lock();
         let sure_for = now.saturating_duration_since(known.sure_at);
-        if answers.values().flatten().any(|keeps| keeps.up_for.is_some_and(|up_for| up_for <= sure_for)) {
+        let was_down = answers.values().flatten().any(|keeps| keeps.up_for.is_some_and(|it| it <= sure_for));
+        let is_writing = answers.values().flatten().any(|keeps| keeps.is_writing);
+        if round.is_partial && (was_down || is_writing) {
+            // A member has considered this node down, so members that were not asked may have too.
+            known.doubt(Arcs::ALL, now);
+        }
+        if was_down {
             self.be_uncompared(&mut known);
             known.unsettled.get_or_insert_default().answered.clear();
             known.back_at = Some(now);
@@ -380,9 +423,8 @@ impl Missed {
             }
         }
         if round.doubts == known.doubts && answers.values().all(Option::is_some) {
-            let is_writing = answers.values().flatten().any(|keeps| keeps.is_writing);
             known.rounds_due = if is_writing { ROUNDS } else { known.rounds_due.saturating_sub(1) };
-            if known.rounds_due == 0 {
+            if known.rounds_due == 0 && !round.is_partial {
                 known.sure_at = now;
             }
         }
@@ -477,6 +519,24 @@ mod tests {
         hears(&missed, [NOTHING, NOTHING]);
         hears(&missed, [NOTHING, NOTHING]);
         assert!(!is_unsure() && missed.round().is_none());
+    }
+
+    #[test]
+    fn a_doubt_about_some_ranges_spares_the_others_until_a_member_reports_an_absence() {
+        let now = now();
+        let missed = Missed::new(now, true, Mutants::default());
+        let unsure = || [3, 5].map(|at| missed.lacks(arcs(at), now).is_some_and(|lack| lack.is_unsure));
+        let hears = |keeps| {
+            let round = Round { is_partial: true, ..missed.round().unwrap() };
+            missed.heard(round, &BTreeMap::from([(NodeId(1), keeps)]), &[], now);
+        };
+        missed.doubt_in(arcs(5), now);
+        assert_eq!(unsure(), [false, true]);
+        [NOTHING, NOTHING].into_iter().for_each(hears);
+        missed.doubt_in(arcs(3), now);
+        assert_eq!(unsure(), [true, false]);
+        hears(Some(Keeps { up_for: Some(Duration::ZERO), ..NOTHING.unwrap() }));
+        assert_eq!((unsure(), missed.round().unwrap().scope), ([true, true], Arcs::ALL));
     }
 
     /// Reads are unaffected, since an acknowledged write is on more than one node.

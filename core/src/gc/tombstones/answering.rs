@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     dispatch::{Counts, Shared},
-    gc::pruning,
+    gc::{horizon, pruning},
     mutant::HealMutant,
     replication::record::linked,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
@@ -210,6 +210,18 @@ async fn let_go(shared: &Arc<Shared>, topology: &Topology, service: usize, head:
         tracing::debug!(service = of.name, "an item stays: it has changed");
     }
     gone
+}
+
+/// Counts a draining member's release like a query, and returns the new count. Collections no longer ask that member, so
+/// a copy of its store from before the release must pass the stale replica check.
+pub(crate) async fn count_release(shared: &Shared, me: StoreId) -> Result<u64, Failure> {
+    if !horizon::record(shared).await {
+        return Err(Failure::because(
+            FailureCode::NotReady,
+            "the garbage collection horizon is not recorded",
+        ));
+    }
+    take_part(shared, me).await.map_err(|error| Failure::because(FailureCode::StoreFailed, error))
 }
 
 /// Durably increments and returns this store's count of queries. A node that knows the count can detect any earlier

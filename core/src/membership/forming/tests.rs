@@ -243,6 +243,7 @@ fn a_cluster_that_cannot_be_is_not_founded() {
     let secret = JoinSecret::draw(&test_env(&TestDisk::new(), 5));
     let of = |founding| super::found(Lineage(3), ChangeId(1), founding, &candidate(1), [1; 32]).unwrap_err();
     assert_eq!(of(founding(0, &secret)), FoundError::Founders(0));
+    assert_eq!(of(founding(1_025, &secret)), FoundError::Founders(1_025));
     assert_eq!(of(Founding { replicas: 0, ..founding(1, &secret) }), FoundError::Replicas(0));
     assert_eq!(of(Founding { replicas: 17, ..founding(1, &secret) }), FoundError::Replicas(17));
     let bad = of(Founding { name: "two words".to_owned(), ..founding(1, &secret) });

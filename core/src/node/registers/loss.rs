@@ -4,8 +4,9 @@
 use crate::{
     caspaxos::Quorums,
     node::{ChangeError, Cluster, Node},
-    ring::Placement,
-    sequence::{Change, DecidedState, RaiseVersions},
+    reply::{Failure, FailureCode},
+    ring::{Bits, Placement},
+    sequence::{Change, DecidedState, FORMAT_OF_SCALE, RaiseVersions},
     topology::Topology,
 };
 use futures_util::future::join_all;
@@ -18,6 +19,12 @@ const VERSIONS_SKIPPED: u32 = 256;
 /// Asks a member in which partitions it has lost registers.
 #[message(id = 54, reply = LossReport, crate = rondel_proto, released = none)]
 pub(in crate::node) struct AskLoss {}
+
+/// Replaces [`AskLoss`] from format 7 on. A member whose ring has another size refuses it.
+#[message(id = 60, reply = LossReport, crate = rondel_proto, released = none)]
+pub(in crate::node) struct AskLossInRing {
+    pub(in crate::node) bits: Bits,
+}
 
 /// A member's lost registers, by partition index.
 #[wire(crate = rondel_proto, released = none)]
@@ -32,7 +39,14 @@ pub(in crate::node) struct LossReport {
 /// Permits a member to rebuild these partitions from a minority of their replicas.
 #[message(id = 55, reply = (), crate = rondel_proto, released = none)]
 pub(in crate::node) struct AcceptLoss {
-    partitions: Vec<u16>,
+    pub(in crate::node) partitions: Vec<u16>,
+}
+
+/// Replaces [`AcceptLoss`] from format 7 on. A member whose ring has another size refuses it.
+#[message(id = 61, reply = (), crate = rondel_proto, released = none)]
+pub(in crate::node) struct AcceptLossInRing {
+    pub(in crate::node) bits: Bits,
+    pub(in crate::node) partitions: Vec<u16>,
 }
 
 impl Cluster {
@@ -56,34 +70,63 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError`]. The call may be repeated.
     pub async fn accept_register_loss(&self) -> Result<Vec<u16>, ChangeError> {
-        let (node, partitions) = (&self.0, self.lost_registers().await);
+        let (node, state) = (&self.0, self.0.sequence.state().await);
+        let (bits, partitions) = (state.topology.bits, node.lost_majorities(&state, &state).await);
         if partitions.is_empty() {
             return Ok(partitions);
         }
         let raise = RaiseVersions { partitions: partitions.clone(), by: VERSIONS_SKIPPED };
-        let since = node.sequence.state().await.epoch;
-        node.commit_here(Change::RaiseVersions(raise)).await?;
-        node.until_known(since).await;
+        node.commit_here(Change::raising(raise, bits, state.format)).await?;
+        node.until_known(state.epoch).await;
         tracing::warn!(?partitions, "an operator has accepted the loss of registers");
-        let (message, state) = (&AcceptLoss { partitions }, node.sequence.state().await);
-        node.on_accept_loss(message);
-        let told = node.members_up(&state).into_iter().map(|member| node.ask(member, message));
+        let unconfirmed = |failure| ChangeError::Undecided(format!("a member did not respond: {failure}"));
+        node.on_accept_loss(Some(bits), &partitions).map_err(unconfirmed)?;
+        let state = node.sequence.state().await;
+        let told = node.members_up(&state).into_iter().map(|member| {
+            let (partitions, has_ring) = (partitions.clone(), state.format >= FORMAT_OF_SCALE);
+            async move {
+                match has_ring {
+                    true => node.ask(member, &AcceptLossInRing { bits, partitions }).await,
+                    false => node.ask(member, &AcceptLoss { partitions }).await,
+                }
+            }
+        });
         match join_all(told).await.into_iter().find_map(Result::err) {
-            Some(failure) => Err(ChangeError::Undecided(format!("a member did not respond: {failure}"))),
-            None => Ok(message.partitions.clone()),
+            Some(failure) => Err(unconfirmed(failure)),
+            None => Ok(partitions),
         }
     }
 }
 
 impl Node {
-    pub(in crate::node) fn on_accept_loss(&self, message: &AcceptLoss) {
-        self.shared.registers.accept_loss(&message.partitions);
+    pub(in crate::node) fn on_accept_loss(
+        &self,
+        bits: Option<Bits>,
+        partitions: &[u16],
+    ) -> Result<(), Failure> {
+        self.topology_of_ring(bits)?;
+        self.shared.registers.accept_loss(partitions);
+        Ok(())
     }
 
-    pub(in crate::node) fn loss_report(&self) -> LossReport {
-        let Some(topology) = self.shared.topology() else { return LossReport::default() };
+    pub(in crate::node) fn loss_report(&self, bits: Option<Bits>) -> Result<LossReport, Failure> {
+        let topology = self.topology_of_ring(bits)?;
         let unrepairable = self.shared.registers.unrepairable();
-        LossReport { rebuilding: self.lost_partitions(&topology), unrepairable }
+        Ok(LossReport { rebuilding: self.lost_partitions(&topology), unrepairable })
+    }
+
+    /// Returns the topology if a partition index means the same here as to the sender, whose ring has `bits`. A sender
+    /// that names no size knows of no split, which is possible from format 7 on.
+    fn topology_of_ring(&self, bits: Option<Bits>) -> Result<Arc<Topology>, Failure> {
+        let is_same = |topology: &Arc<Topology>| match bits {
+            Some(bits) => bits == topology.placement().bits,
+            None => topology.format() < FORMAT_OF_SCALE,
+        };
+        let topology = self.shared.topology().filter(is_same);
+        let topology = topology
+            .ok_or_else(|| Failure::because(FailureCode::NotReady, "the ring may have been split"))?;
+        self.shared.registers.follow_ring(topology.placement().bits);
+        Ok(topology)
     }
 
     /// Returns the partitions in which this node owns a slot and has lost registers.
@@ -99,7 +142,10 @@ impl Node {
             let commit = [Change::Commit(plan.id).into()];
             state.next_of_any(Default::default(), &commit).ok()
         });
-        let Some((_, after)) = after else { return Vec::new() };
+        // A plan that splits the ring removes no member by force.
+        let Some((_, after)) = after.filter(|(_, after)| after.topology.bits == state.topology.bits) else {
+            return Vec::new();
+        };
         let already = self.lost_majorities(&state, &state).await;
         let mut lost = self.lost_majorities(&state, &after).await;
         lost.retain(|partition| !already.contains(partition));
@@ -111,12 +157,16 @@ impl Node {
         let (Some(settings), Some(placement)) = (after.registers(), &after.topology.placement) else {
             return Vec::new();
         };
-        let asked = self
-            .members_up(state)
-            .into_iter()
-            .map(|member| async move { Some((member, self.ask(member, &AskLoss {}).await.ok()?)) });
+        let bits = state.topology.bits;
+        let asked = self.members_up(state).into_iter().map(|member| async move {
+            let report = match state.format >= FORMAT_OF_SCALE {
+                true => self.ask(member, &AskLossInRing { bits }).await,
+                false => self.ask(member, &AskLoss {}).await,
+            };
+            Some((member, report.ok()?))
+        });
         let mut reports: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
-        reports.insert(self.shared.me, self.loss_report());
+        reports.extend(self.loss_report(Some(bits)).map(|report| (self.shared.me, report)));
         without_majority(placement, &settings.n_vals().collect::<Vec<_>>(), &reports)
     }
 }

@@ -3,7 +3,7 @@
 mod loss;
 mod rebuild;
 
-pub(super) use loss::{AcceptLoss, AskLoss};
+pub(super) use loss::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing};
 
 use super::{ChangeError, Cluster, Node};
 use crate::{

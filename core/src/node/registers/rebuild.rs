@@ -83,7 +83,7 @@ impl Node {
         let partitions: BTreeSet<u16> = owned.map(|position| topology.partition(position).index()).collect();
         if !self.shared.mutants.has_register(RegisterMutant::SameVersionAfterLoss) {
             let raise = RaiseVersions { partitions: partitions.into_iter().collect(), by: 1 };
-            self.commit_here(Change::RaiseVersions(raise)).await?;
+            self.commit_here(Change::raising(raise, topology.placement().bits, topology.format())).await?;
         }
         // The entry has brought this node up to date, so it may own partitions that were not raised. A split that it
         // did not know of may predate the loss, and so does not count.

@@ -10,6 +10,10 @@
 
 use std::cmp::Reverse;
 
+/// With up to this many members, each chain gets a search of its own, which spreads the moves best. A search takes time
+/// quadratic in the members, so with more of them its result is reused.
+const SEARCH_EACH_MAX: usize = 64;
+
 /// The cost of assigning a slot to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cost(i64);
@@ -88,11 +92,28 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
 
     /// Moves partitions along the cheapest chains until every window is met as far as possible.
     pub(super) fn balance(&mut self) {
-        while let Some(chain) = self.cheapest_chain(Self::excess, Self::room) {
+        self.pass_along(Self::excess, Self::room);
+        self.pass_along(Self::spare, Self::lack);
+    }
+
+    fn pass_along(&mut self, source: fn(&Self, usize) -> bool, sink: fn(&Self, usize) -> bool) {
+        let members = self.windows.len();
+        while let Some((cost, chain)) = self.cheapest_chain(source, sink) {
             self.apply(&chain);
-        }
-        while let Some(chain) = self.cheapest_chain(Self::spare, Self::lack) {
-            self.apply(&chain);
+            if members <= SEARCH_EACH_MAX {
+                continue;
+            }
+            // No later chain is cheaper than this one, so a single step of the same cost is a cheapest chain too.
+            for from in 0..members {
+                for to in 0..members {
+                    while source(self, from)
+                        && sink(self, to)
+                        && self.steps[from][to].is_some_and(|(added, ..)| added == cost)
+                    {
+                        self.apply(&[from, to]);
+                    }
+                }
+            }
         }
     }
 
@@ -126,7 +147,7 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
         &self,
         source: impl Fn(&Self, usize) -> bool,
         sink: impl Fn(&Self, usize) -> bool,
-    ) -> Option<Vec<usize>> {
+    ) -> Option<(i64, Vec<usize>)> {
         let members = self.windows.len();
         let mut reached: Vec<Option<(i64, usize)>> =
             (0..members).map(|member| source(self, member).then_some((0, member))).collect();
@@ -160,7 +181,7 @@ impl<F: Fn(usize, usize) -> Cost> Layer<F> {
             at = from;
         }
         chain.reverse();
-        Some(chain)
+        Some((cost, chain))
     }
 
     fn apply(&mut self, chain: &[usize]) {

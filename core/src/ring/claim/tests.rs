@@ -50,6 +50,16 @@ fn one_member_owns_every_slot() {
 }
 
 #[test]
+fn a_large_cluster_that_grows_is_balanced_and_moves_little_more_than_the_new_members_get() {
+    let (before, members) = (claim(&equals(50), bits(512), 3, None).unwrap(), equals(80));
+    let after = claim(&members, bits(512), 3, Some(&before)).unwrap();
+    assert!(spread(&after, &members) <= 1);
+    assert!(after.partitions.iter().all(|slots| slots.distinct_owners(3) == 3));
+    let gained: usize = counts(&after, &members[50..], 3).iter().sum();
+    assert!(before.moves_to(&after).len() <= gained + gained / 10);
+}
+
+#[test]
 fn members_get_slots_by_capacity() {
     let members = [member(0, 100, "z"), member(1, 200, "z"), member(2, 100, "z"), member(3, 400, "z")];
     let placement = claim(&members, Bits::DEFAULT, 1, None).unwrap();
