@@ -34,6 +34,8 @@ const IDENTITY: &str = "identity";
 const BOOT: &str = "boot";
 /// The file with the consensus state.
 const DECIDED: &str = "decided";
+/// The file with the changes of the consensus state since its last snapshot.
+const DECIDED_LOG: &str = "decided.log";
 /// The file with the schema versions that each service has had.
 const LAYOUTS: &str = "layouts";
 /// The file that records rollbacks and forks.
@@ -420,7 +422,9 @@ fn refuse_if_not_empty(disk: &Arc<dyn Disk>, path: &Path) -> Result<(), DataDirE
     let Some(name) = names.find(|name| *name != LOCK && *name != draft.as_os_str()) else { return Ok(()) };
     let file = name.to_string_lossy().into_owned();
     let path = path.to_owned();
-    match [BOOT, DECIDED, LAYOUTS, SAFEGUARDS].contains(&file.as_str()) || file.starts_with(STORE_PREFIX) {
+    match [BOOT, DECIDED, DECIDED_LOG, LAYOUTS, SAFEGUARDS].contains(&file.as_str())
+        || file.starts_with(STORE_PREFIX)
+    {
         true => Err(DataDirError::NoIdentity { path, file }),
         false => Err(DataDirError::Foreign { path, file }),
     }

@@ -43,6 +43,8 @@ pub(super) struct Sequence {
 struct Driver {
     replica: Replica,
     file: Arc<Mutex<DecidedFile>>,
+    /// The epoch of the last record in the file.
+    persisted: Epoch,
     /// The node has stopped, and a later run may be writing the file.
     ended: bool,
 }
@@ -64,9 +66,9 @@ pub enum ChangeError {
 
 impl Sequence {
     pub(super) fn new(replica: Replica, file: DecidedFile, rng: Rng) -> Self {
-        let file = Arc::new(Mutex::new(file));
+        let (file, persisted) = (Arc::new(Mutex::new(file)), replica.state().epoch);
         Self {
-            driver: AsyncMutex::new(Driver { replica, file, ended: false }),
+            driver: AsyncMutex::new(Driver { replica, file, persisted, ended: false }),
             waiting: Mutex::default(),
             rng: Mutex::new(rng),
         }
@@ -275,9 +277,13 @@ impl Sequence {
             match effect {
                 Effect::Persist(record) => {
                     let record: Arc<Record> = Arc::from(record);
+                    let since = std::mem::replace(&mut driver.persisted, record.state.epoch);
+                    let entries = Arc::new(driver.replica.entries_between(since, record.state.epoch));
                     let written = node.write_durably(|| {
-                        let (file, record) = (driver.file.clone(), record.clone());
-                        move || file.lock().unwrap_or_else(PoisonError::into_inner).write(&record)
+                        let (file, record, entries) = (driver.file.clone(), record.clone(), entries.clone());
+                        move || {
+                            file.lock().unwrap_or_else(PoisonError::into_inner).write_after(&entries, &record)
+                        }
                     });
                     match written.await {
                         Ok(Ok(())) => {}

@@ -87,6 +87,11 @@ impl Chain {
         }
     }
 
+    /// Returns the entries in memory, oldest first.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter()
+    }
+
     /// Returns what a node at epoch `have` lacks.
     pub(super) fn since(&self, have: Epoch) -> Catchup {
         let lacks = usize::try_from(self.epoch().0.saturating_sub(have.0)).unwrap_or(usize::MAX);

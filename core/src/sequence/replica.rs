@@ -187,6 +187,16 @@ impl Replica {
         Decided { lineage: self.state().lineage, catchup: self.acceptor.chain().since(have) }
     }
 
+    /// Returns the entries after epoch `since` up to `until`, as far as they are still in memory.
+    pub(crate) fn entries_between(&self, since: Epoch, until: Epoch) -> Vec<super::Entry> {
+        self.acceptor
+            .chain()
+            .entries()
+            .filter(|entry| since < entry.epoch && entry.epoch <= until)
+            .cloned()
+            .collect()
+    }
+
     /// Starts a linearizable read of the cluster state, which ends with [`Report::Read`].
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use crate::{
     membership::data_dir,
     node::control,
     register::{self, Register},
-    sequence::Record,
+    sequence::{Record, file::DecidedUpdate},
     table::{Entry, Keyed, lives},
     vnode::{ErasedService, Listed, Storage, Vnode, layouts::LayoutBook},
 };
@@ -47,6 +47,7 @@ pub fn schemas_of_core() -> String {
         record(name, hashes);
     }
     record("Record", [Record::SHAPE, Record::HASH]);
+    record("DecidedUpdate", [DecidedUpdate::SHAPE, DecidedUpdate::HASH]);
     record("LayoutBook", [LayoutBook::SHAPE, LayoutBook::HASH]);
     out
 }
