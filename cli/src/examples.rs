@@ -19,6 +19,10 @@ rondel status
 rondel status --health --admin 192.0.2.1:8093
 rondel doctor
 rondel top
+rondel top --keys
+rondel top --partitions --count 1
+rondel staleness
+rondel staleness --type carts --probe
 rondel shell
 rondel cluster members
 rondel cluster token > join-token
@@ -32,6 +36,8 @@ rondel cluster replace node3 node5
 rondel cluster capacity node2 200
 rondel cluster zone node2 east
 rondel cluster replicas 5
+rondel cluster partitions 1024
+rondel cluster fallbacks 6
 rondel cluster forget node3
 rondel cluster recover --unsafe
 rondel cluster confirm --unsafe

@@ -44,6 +44,10 @@ pub(crate) enum Command {
     Zone(Zone),
     /// Stage an increase of the cluster's replication factor
     Replicas(Replicas),
+    /// Stage a split of the ring into more partitions; it can never shrink
+    Partitions(Partitions),
+    /// Stage a bound on the fallbacks of each partition, so that a failure concerns few nodes of a large cluster
+    Fallbacks(Fallbacks),
     /// Stop waiting for the data of a force-removed node that is permanently lost
     Forget(Forget),
     /// Restore consensus among the remaining nodes after a majority of the voters is permanently lost
@@ -174,6 +178,32 @@ pub(crate) struct Replicas {
     hosts: AdminHosts,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct Partitions {
+    /// The new number of partitions: a power of two, up to 32768
+    partitions: u32,
+    #[command(flatten)]
+    hosts: AdminHosts,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Fallbacks {
+    /// The number of fallbacks, from 1 to 32, or `all`
+    #[arg(value_parser = fallback_count)]
+    fallbacks: FallbackCount,
+    #[command(flatten)]
+    hosts: AdminHosts,
+}
+
+/// A bound on fallbacks, or `None` for all members.
+#[derive(Debug, Clone, Copy)]
+struct FallbackCount(Option<u8>);
+
+fn fallback_count(text: &str) -> Result<FallbackCount, &'static str> {
+    let count = (text != "all").then(|| text.parse()).transpose();
+    count.map(FallbackCount).map_err(|_| "give a number from 1 to 32, or `all`")
+}
+
 /// The result of staging a change.
 #[derive(Serialize)]
 struct StageReport {
@@ -269,6 +299,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             }
             Command::Replicas(Replicas { replicas, hosts }) => {
                 stage(&hosts, Wish::Replicas { replicas }, output).await
+            }
+            Command::Partitions(Partitions { partitions, hosts }) => {
+                stage(&hosts, Wish::Partitions { partitions }, output).await
+            }
+            Command::Fallbacks(Fallbacks { fallbacks: FallbackCount(fallbacks), hosts }) => {
+                stage(&hosts, Wish::Fallbacks { fallbacks }, output).await
             }
             Command::Forget(Forget { node, hosts }) => {
                 let gone = api::Forget { node };

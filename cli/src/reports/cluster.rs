@@ -3,7 +3,7 @@
 use super::registers::write_planned_loss;
 use crate::output::{Report, Table};
 use indicatif::{HumanBytes, HumanDuration};
-use rondel_admin::api::cluster::{Members, Plan, Recovered, Token, Transfers, Waiting};
+use rondel_admin::api::cluster::{Members, Plan, Recovered, Token, Transfers, Waiting, Wish};
 use std::{
     io::{self, Write},
     time::Duration,
@@ -26,6 +26,12 @@ impl Report for Members {
             ]);
         }
         table.write(out)?;
+        if let Some(count) = self.fallbacks {
+            writeln!(out, "each partition has at most {count} fallbacks")?;
+        }
+        if !self.draining.is_empty() {
+            writeln!(out, "draining, and still queried by all partitions: {}", self.draining.join(", "))?;
+        }
         self.staged.iter().try_for_each(|wish| writeln!(out, "staged: {wish}"))?;
         for node in &self.removed {
             writeln!(
@@ -87,6 +93,9 @@ impl Report for Plan {
 /// Writes what a plan moves.
 pub(crate) fn write_plan(plan: &Plan, out: &mut dyn Write) -> io::Result<()> {
     plan.staged.iter().try_for_each(|wish| writeln!(out, "{wish}"))?;
+    if plan.staged.iter().any(|wish| matches!(wish, Wish::Partitions { .. })) {
+        writeln!(out, "the split moves no data; the slots and moves below are those of the new ring")?;
+    }
     let mut table = Table::new(["NODE", "", "ZONE", "SLOTS NOW", "THEN"]);
     for member in &plan.members {
         table.row([

@@ -6,7 +6,7 @@ use rondel_core::{
     Cluster,
     node::{ChangeError, MemberState, PlanView},
     proto::id::NodeId,
-    sequence::{ChangeId, Member, Wish},
+    sequence::{ChangeId, Member, RingChange, Wish},
 };
 
 /// Returns the output of `command`. Output and errors may still name commands of `rondel`.
@@ -36,7 +36,9 @@ impl Executor<'_> {
         match command {
             Command::Status => Ok(report::status(self.cluster, self.program)),
             Command::Token => self.token().await,
-            Command::Commit => Ok(self.committed(&self.plan_and_commit().await?)),
+            Command::Commit => {
+                Ok(self.ring_changes().await + &self.committed(&self.plan_and_commit().await?))
+            }
             Command::Leave => self.leave_itself().await,
             Command::Cluster(command) => self.run_on_members(command).await,
         }
@@ -52,7 +54,7 @@ impl Executor<'_> {
                 self.commit(plan, give_up_consistent).await
             }
             ClusterCommand::Clear => {
-                let staged = cluster.staged().await.len();
+                let staged = cluster.staged().await.len() + cluster.staged_ring_changes().await.len();
                 // Clear even if nothing seems staged: this node may not have received the latest change yet.
                 cluster.clear_staged().await?;
                 Ok(format!("nothing is staged now; changes discarded: {staged}\n"))
@@ -70,6 +72,10 @@ impl Executor<'_> {
                 self.stage(Wish::SetZone { node: self.member(&node)?, zone }).await
             }
             ClusterCommand::Replicas { replicas } => self.stage(Wish::SetReplicas { replicas }).await,
+            ClusterCommand::Partitions { partitions } => {
+                self.stage_ring(RingChange::Partitions(partitions)).await
+            }
+            ClusterCommand::Fallbacks { change } => self.stage_ring(change).await,
             ClusterCommand::Forget { node } => {
                 cluster.forget_removed(find(&cluster.removed().await, &node, "removed member")?).await?;
                 Ok(format!("the cluster no longer waits for the data of {node}\n"))
@@ -117,6 +123,22 @@ impl Executor<'_> {
         ))
     }
 
+    async fn stage_ring(&self, change: RingChange) -> Result<String> {
+        let Self { cluster, program } = *self;
+        cluster.stage_ring_change(change).await?;
+        if !cluster.staged_ring_changes().await.contains(&change) {
+            return Ok("already in effect, so the staged change is discarded\n".to_owned());
+        }
+        Ok(format!(
+            "staged: {change}\n`{program} cluster plan` shows what would move, and `{program} cluster commit` does it\n"
+        ))
+    }
+
+    /// Returns a line for each staged ring change.
+    async fn ring_changes(&self) -> String {
+        self.cluster.staged_ring_changes().await.iter().map(|change| change.to_string() + "\n").collect()
+    }
+
     /// Returns a line of warning if `--force` does not fit the state of the member that leaves.
     fn warning(&self, wish: &Wish) -> Option<String> {
         let (Wish::Leave { node, forced } | Wish::Replace { old: node, forced, .. }) = wish else {
@@ -136,7 +158,7 @@ impl Executor<'_> {
     async fn plan(&self) -> Result<String> {
         let Self { cluster, program } = *self;
         let plan = cluster.plan().await?;
-        let (moves, id) = (report::plan(&plan), plan.id);
+        let (moves, id) = (self.ring_changes().await + &report::plan(&plan), plan.id);
         let (warning, flag) = match self.planned_loss().await {
             Some(loss) => (format!("warning: {loss}"), " --give-up-consistent"),
             None => (String::new(), ""),
@@ -158,13 +180,14 @@ impl Executor<'_> {
         let plan = plan.ok_or_else(|| {
             format!("there is no such plan, or the cluster has changed since: run `{program} cluster plan`")
         })?;
+        let ring_changes = self.ring_changes().await;
         if !give_up_consistent {
             self.commit_without_loss(plan.id).await?;
-            return Ok(self.committed(&plan));
+            return Ok(ring_changes + &self.committed(&plan));
         }
         let lost = cluster.commit_accepting_loss(Some(plan.id)).await?;
         let accepted = if lost.is_empty() { String::new() } else { self.accepted(&lost) };
-        Ok(format!("{}{accepted}", self.committed(&plan)))
+        Ok(format!("{ring_changes}{}{accepted}", self.committed(&plan)))
     }
 
     /// Commits a plan, or refuses with the registers that it would lose. Core's own refusal gives no details.
@@ -229,7 +252,8 @@ impl Executor<'_> {
     async fn leave_itself(&self) -> Result<String> {
         let Self { cluster, program } = *self;
         let leave = Wish::Leave { node: cluster.node(), forced: false };
-        if cluster.staged().await.iter().any(|staged| *staged != leave) {
+        let has_ring_changes = !cluster.staged_ring_changes().await.is_empty();
+        if has_ring_changes || cluster.staged().await.iter().any(|staged| *staged != leave) {
             return Err(format!(
                 "other changes are staged, and would be committed too: see `{program} cluster plan`, and commit or clear \
                  them first"

@@ -11,7 +11,7 @@ pub(crate) use execute::execute;
 
 use crate::program::Program;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, value_parser};
-use rondel_core::sequence::ChangeId;
+use rondel_core::sequence::{ChangeId, RingChange};
 
 /// The first word of all commands that are not shortcuts.
 pub(crate) const GROUP: &str = "cluster";
@@ -96,6 +96,17 @@ pub(crate) enum ClusterCommand {
         /// The new number of replicas
         replicas: u8,
     },
+    /// Stage a split of the ring into more partitions. It can never shrink
+    Partitions {
+        /// The new number of partitions: a power of two, up to 32768
+        partitions: u32,
+    },
+    /// Stage a bound on the fallbacks of each partition, so that a failure concerns few members of a large cluster
+    Fallbacks {
+        /// The number of fallbacks, from 1 to 32, or `all`
+        #[arg(value_parser = fallbacks, value_name = "FALLBACKS")]
+        change: RingChange,
+    },
     /// Stop waiting for the data of a member that was removed by force
     Forget {
         /// The removed member's name or id
@@ -170,4 +181,9 @@ fn cluster_syntax() -> clap::Command {
 
 fn plan_id(text: &str) -> Result<ChangeId, &'static str> {
     u128::from_str_radix(text, 16).map(ChangeId).map_err(|_| "give the name that `plan` has shown, or none")
+}
+
+fn fallbacks(text: &str) -> Result<RingChange, &'static str> {
+    let count = (text != "all").then(|| text.parse()).transpose();
+    count.map(RingChange::Fallbacks).map_err(|_| "give a number from 1 to 32, or `all`")
 }

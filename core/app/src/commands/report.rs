@@ -80,6 +80,19 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
     for staged in cluster.staged().await {
         let _ = writeln!(text, "staged: {}", wish(&names, &staged));
     }
+    for staged in cluster.staged_ring_changes().await {
+        let _ = writeln!(text, "staged: {staged}");
+    }
+    if let Some(bound) = cluster.fallback_bound() {
+        let _ = writeln!(text, "each partition has at most {} fallbacks", bound.count);
+        if !bound.draining.is_empty() {
+            let _ = writeln!(
+                text,
+                "draining, and still queried by all partitions: {}",
+                names.list(&bound.draining)
+            );
+        }
+    }
     for removed in cluster.removed().await {
         let _ = writeln!(
             text,

@@ -7,7 +7,7 @@ use super::{GROUP, SHORTCUTS, cluster_syntax};
 use crate::program::Program;
 
 /// Commands that are recognised only if spelt exactly, because ordinary words such as `config` resemble them.
-const EXACT_ONLY: [&str; 1] = ["confirm"];
+const EXACT_ONLY: [&str; 3] = ["confirm", "partitions", "fallbacks"];
 
 /// Checks the number of `words` against the arguments that the program has declared.
 pub(crate) fn check_count(program: &Program, declared: &[String], words: &[String]) -> Result<(), String> {

@@ -49,6 +49,17 @@ pub enum Wish {
         /// The new number of replicas of each partition.
         replicas: u8,
     },
+    /// Splits the ring into more partitions.
+    Partitions {
+        /// The new number of partitions: a power of two, up to 32,768.
+        partitions: u32,
+    },
+    /// Bounds the number of fallbacks of each partition.
+    Fallbacks {
+        /// The bound, from 1 to 32; `null` for all members. The field is required.
+        #[serde(deserialize_with = "Option::deserialize")]
+        fallbacks: Option<u8>,
+    },
 }
 
 /// The members and staged changes: `GET /v1/cluster`.
@@ -67,6 +78,12 @@ pub struct Members {
     /// Why the cluster can't be changed, if a majority of its voters is down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// The bound on the fallbacks of each partition; none if all members are fallbacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallbacks: Option<u8>,
+    /// The members that may still hold data of partitions that no longer list them as fallbacks or owners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub draining: Vec<String>,
 }
 
 /// Declares a removed node lost for good: `POST /v1/cluster/forget`.
@@ -151,7 +168,7 @@ pub struct PlannedMember {
     pub becomes: String,
     /// The member's zone afterwards.
     pub zone: String,
-    /// The member's slots once earlier plans have completed.
+    /// The member's slots once earlier plans have completed, counted after this plan's split if it has one.
     pub slots_before: u64,
     /// The member's slots once this plan has completed.
     pub slots_after: u64,
@@ -264,6 +281,13 @@ impl fmt::Display for Wish {
             Self::Capacity { node, capacity } => write!(out, "{node} gets the capacity {capacity}"),
             Self::Zone { node, zone } => write!(out, "{node} moves to the zone {zone}"),
             Self::Replicas { replicas } => write!(out, "{replicas} replicas of each partition"),
+            Self::Partitions { partitions } => write!(out, "the ring is split into {partitions} partitions"),
+            Self::Fallbacks { fallbacks: Some(count) } => {
+                write!(out, "each partition has at most {count} fallbacks")
+            }
+            Self::Fallbacks { fallbacks: None } => {
+                write!(out, "every member is a fallback of every partition")
+            }
         }
     }
 }
@@ -271,6 +295,16 @@ impl fmt::Display for Wish {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_explicit_null_lifts_the_bound_on_fallbacks() {
+        let read = serde_json::from_str::<Wish>;
+        assert_eq!(
+            read(r#"{"change":"fallbacks","fallbacks":null}"#).unwrap(),
+            Wish::Fallbacks { fallbacks: None }
+        );
+        assert!(read(r#"{"change":"fallbacks","count":6}"#).is_err());
+    }
 
     #[test]
     fn a_wish_is_written_as_scripts_write_it() {

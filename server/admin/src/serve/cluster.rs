@@ -23,7 +23,7 @@ use rondel_access::Permission::{Administer, Operate, View};
 use rondel_core::{
     node::{ChangeError, Cluster, PlanView, SlotView},
     ring::Phase,
-    sequence::{self, ChangeId, MemberStatus},
+    sequence::{self, ChangeId, MemberStatus, RingChange},
 };
 use rondel_proto::id::NodeId;
 use serde_json::json;
@@ -53,6 +53,8 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(View, "/v1/history", get(history))
         .route(View, "/v1/transfers", get(transfers))
         .route(Operate, "/v1/transfers/limit", post(limit))
+        .merge(super::hot_keys::router(authorizer))
+        .merge(super::staleness::router(authorizer))
         .merge(super::object::router(authorizer))
         .merge(super::repair::router(authorizer))
         .merge(registers::router(authorizer))
@@ -133,10 +135,29 @@ async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
         })
         .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    let staged = cluster.staged().await.iter().map(|wish| names.told(wish)).collect();
+    let mut staged: Vec<Wish> = cluster.staged().await.iter().map(|wish| names.told(wish)).collect();
+    staged.extend(ring_wishes(cluster).await);
+    let bound = cluster.fallback_bound();
+    let (fallbacks, draining) =
+        bound.map_or((None, Vec::new()), |it| (Some(it.count), names.sorted(&it.draining)));
     let trouble = warnings::majority_lost(cluster);
     let removed = cluster.removed().await.into_iter().map(|member| member.name).collect();
-    Ok(Json(Members { epoch: now.epoch.0, members, staged, removed, trouble }))
+    Ok(Json(Members { epoch: now.epoch.0, members, staged, removed, trouble, fallbacks, draining }))
+}
+
+/// Returns the staged changes of the ring as a whole.
+async fn ring_wishes(cluster: &Cluster) -> impl Iterator<Item = Wish> + use<> {
+    cluster.staged_ring_changes().await.into_iter().filter_map(|change| match change {
+        RingChange::Partitions(partitions) => Some(Wish::Partitions { partitions }),
+        RingChange::Fallbacks(fallbacks) => Some(Wish::Fallbacks { fallbacks }),
+        _ => None,
+    })
+}
+
+/// A change to stage, in the terms of core.
+enum Staging {
+    Members(sequence::Wish),
+    Ring(RingChange),
 }
 
 async fn stage(
@@ -145,7 +166,13 @@ async fn stage(
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(wish)) = (running(&node)?, wish?);
     let names = Names::of_members(cluster);
-    let wish = names.meant(wish)?;
+    let wish = match names.meant(wish)? {
+        Staging::Members(wish) => wish,
+        Staging::Ring(change) => {
+            explained(&node, cluster, cluster.stage_ring_change(change).await).await?;
+            return Ok(Json(json!({ "withdrawn": !cluster.staged_ring_changes().await.contains(&change) })));
+        }
+    };
     let member = |node: &NodeId| names.0.iter().find(|member| member.node == *node);
     // A request for the present value succeeds only if it withdraws a staged change of that value.
     let withdrawn = match &wish {
@@ -170,7 +197,9 @@ async fn plan(State(node): State<Arc<NodeAdmin>>) -> Answer<Plan> {
     let cluster = running(&node)?;
     let plan = refused(&node, cluster, cluster.plan().await).await?;
     let register_loss = registers::loss(&node, cluster, cluster.planned_register_loss().await);
-    Ok(Json(Plan { register_loss, ..Names::of_members(cluster).plan(&plan) }))
+    let mut plan = Plan { register_loss, ..Names::of_members(cluster).plan(&plan) };
+    plan.staged.extend(ring_wishes(cluster).await);
+    Ok(Json(plan))
 }
 
 async fn commit(
@@ -365,8 +394,10 @@ impl Names {
         })
     }
 
-    fn meant(&self, wish: Wish) -> Result<sequence::Wish, ErrorResponse> {
-        Ok(match wish {
+    fn meant(&self, wish: Wish) -> Result<Staging, ErrorResponse> {
+        Ok(Staging::Members(match wish {
+            Wish::Partitions { partitions } => return Ok(Staging::Ring(RingChange::Partitions(partitions))),
+            Wish::Fallbacks { fallbacks } => return Ok(Staging::Ring(RingChange::Fallbacks(fallbacks))),
             Wish::Leave { node, forced } => sequence::Wish::Leave { node: self.node(&node)?, forced },
             Wish::Replace { old, new, forced } => {
                 sequence::Wish::Replace { old: self.node(&old)?, new: self.node(&new)?, forced }
@@ -383,7 +414,7 @@ impl Names {
             }
             Wish::Zone { node, zone } => sequence::Wish::SetZone { node: self.node(&node)?, zone },
             Wish::Replicas { replicas } => sequence::Wish::SetReplicas { replicas },
-        })
+        }))
     }
 
     fn told(&self, wish: &sequence::Wish) -> Wish {

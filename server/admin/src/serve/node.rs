@@ -159,6 +159,7 @@ impl NodeAdmin {
             "vitals",
             self.watch.clone().keep(cluster.clone(), self.metrics.clone(), dir, link_lag_max_s),
         );
+        cluster.sample_writes(&super::staleness::SAMPLED);
         env.spawn("hint rates", self.rates.clone().keep(cluster.clone()));
         env.spawn("settings", settings::warn(said.clone(), cluster.clone(), client.clone()));
         let _ = self.said.set(said);
@@ -294,7 +295,8 @@ impl AdminService for NodeAdmin {
     async fn status(&self, of_all: bool) -> Result<Status, String> {
         let Some(cluster) = self.cluster.get() else { return Err(self.phase.borrow().to_string()) };
         let mut told = self.told(cluster);
-        told.cluster.staged = cluster.staged().await.len() as u64;
+        told.cluster.staged =
+            (cluster.staged().await.len() + cluster.staged_ring_changes().await.len()) as u64;
         if of_all {
             let (others, items) = tokio::join!(
                 status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}),
@@ -361,10 +363,8 @@ fn health(state: &NodeState) -> Health {
 }
 
 fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Status {
-    let name_of = |node: NodeId| {
-        let member = status.members.iter().find(|member| member.node == node);
-        member.map_or_else(|| node.to_string(), |member| member.name.clone())
-    };
+    let names: BTreeMap<NodeId, &String> = status.members.iter().map(|it| (it.node, &it.name)).collect();
+    let name_of = |node: NodeId| names.get(&node).map_or_else(|| node.to_string(), |name| (*name).clone());
     let (present, needed) = match status.state {
         NodeState::Forming { present, needed } => (present, Some(needed as u64)),
         _ => (status.members.len(), None),

@@ -67,6 +67,27 @@ fn a_founder_draws_a_new_token_once_its_cluster_is_formed() {
 }
 
 #[test]
+fn ring_changes_are_staged_shown_and_committed_and_a_leave_does_not_commit_them() {
+    simulate(4, async |cluster| {
+        assert_has(&run(cluster, "cluster partitions 48").await.unwrap_err(), "a power of two");
+        assert_has(&run(cluster, "cluster fallbacks none").await.unwrap_err(), "or `all`");
+        assert_has(
+            &run(cluster, "cluster partitions 32").await.unwrap(),
+            "staged: the ring is split into 32",
+        );
+        assert_has(
+            &run(cluster, "cluster fallbacks 1").await.unwrap(),
+            "staged: each partition has at most 1",
+        );
+        assert_has(&run(cluster, "leave").await.unwrap_err(), "other changes are staged");
+        assert_has(&run(cluster, "cluster plan").await.unwrap(), "split into 32 partitions");
+        assert_has(&run(cluster, "cluster commit").await.unwrap(), "split into 32 partitions");
+        assert_has(&run(cluster, "cluster members").await.unwrap(), "draining");
+        assert_eq!(cluster.node(0).await.status().partitions, 32);
+    });
+}
+
+#[test]
 fn a_refused_leave_is_not_left_staged_for_the_next_commit() {
     simulate(3, async |cluster| {
         assert_has(&run(cluster, "leave").await.unwrap_err(), "2 members would be left");
