@@ -83,6 +83,7 @@ pub mod request;
 pub mod ring;
 #[doc(hidden)]
 pub mod sequence;
+pub mod staleness;
 pub mod table;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -4,7 +4,7 @@
 
 use super::{
     Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, Indexed, LateWrites, Live,
-    MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches,
+    MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples,
     score::{HedgeBudget, Score},
 };
 use crate::{
@@ -61,6 +61,8 @@ pub(crate) struct PeerState {
     pub(crate) gossip_due: Notify,
     /// Each peer's status, from the failure detector and gossip.
     pub(super) statuses: RwLock<Arc<BTreeMap<NodeId, PeerStatus>>>,
+    /// An index of `statuses`.
+    pub(super) hint_holders: RwLock<Arc<super::hint_holders::HintHolders>>,
     /// Each peer's response times, for replica selection and hedging.
     pub(super) scores: DashMap<NodeId, Score, FxBuildHasher>,
 }
@@ -71,6 +73,7 @@ impl Default for PeerState {
             changed: watch::Sender::new(()),
             gossip_due: Notify::new(),
             statuses: RwLock::default(),
+            hint_holders: RwLock::default(),
             scores: DashMap::with_capacity_and_hasher_and_shard_amount(64, FxBuildHasher, MAP_SHARDS),
         }
     }
@@ -112,6 +115,8 @@ pub(crate) struct RequestState {
     pub(crate) fresh_keys: Current,
     /// The keys that applications on this node watch.
     pub(crate) watches: Watches,
+    /// Sampled writes, for staleness prediction.
+    pub(crate) write_samples: WriteSamples,
 }
 
 impl RequestState {
@@ -123,6 +128,7 @@ impl RequestState {
             fallback_writes: FallbackWrites::default(),
             fresh_keys: Current::default(),
             watches: Watches::default(),
+            write_samples: WriteSamples::default(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     options::RequestError,
 };
 use crate::{
-    dispatch::{Admitted, Late, Outgoing, Reach, Shared, Without},
+    dispatch::{Admitted, Late, Outgoing, Reach, Shared, Without, WriteTrace},
     mutant::Mutant,
     quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
@@ -23,6 +23,7 @@ use crate::{
         HintLedger,
         fence::{Fence, newer_ver},
         former,
+        hot_keys::Access,
         job::{Executed, Job, Op},
         master::{absorb_body, core_message},
     },
@@ -124,6 +125,9 @@ async fn run(
     let (early, executed) = oneshot::channel();
     let OwnPart { owned, stand_in, reply } = replication.take_own_part();
     let spec = &replication.spec;
+    let (service, RowKey { position, key, .. }) = (shared.master.services[spec.service].name, &spec.at);
+    let access = Access { service, position: *position, key, is_write: true, bytes: body.len() };
+    let reply = shared.master.traffic.count(&shared.env, &access, reply);
     shared.master.submit(Job {
         service: spec.service,
         partition: replication.list.partition(),
@@ -186,6 +190,8 @@ struct Replication {
     refused: Vec<usize>,
     /// The owners that this write skips because they were down when it began or was rerouted.
     without: Without,
+    /// Set if the write is sampled for staleness prediction.
+    trace: Option<Arc<WriteTrace>>,
     sender: mpsc::UnboundedSender<Answer>,
     answers: mpsc::UnboundedReceiver<Answer>,
 }
@@ -239,6 +245,11 @@ impl Replication {
         let tally = Tally::with_mutants(spec.quorum, &list, shared.mutants)
             .map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
         let (sender, answers) = mpsc::unbounded_channel();
+        // The disk acknowledges a lazy write late, so its times say nothing about other quorums.
+        let trace = spec.quorum.waits_for_a_disk().then(|| {
+            let service = shared.master.services[spec.service].home;
+            shared.requests.write_samples.begin(&shared.env, service, spec.quorum.n, &spec.at.key)
+        });
         Ok(Self {
             shared: shared.clone(),
             topology: topology.clone(),
@@ -253,6 +264,7 @@ impl Replication {
             overtaken: None,
             refused: Vec::new(),
             without,
+            trace: trace.flatten(),
             sender,
             answers,
         })
@@ -276,10 +288,18 @@ impl Replication {
             Box::new(move || drop(sender.send((index, None)))) as Accepted
         });
         let sender = self.sender.clone();
-        ReplyTo::new(move |outcome| drop(sender.send((index, Some(outcome))))).or_accepted(accepted)
+        let reply =
+            ReplyTo::new(move |outcome| drop(sender.send((index, Some(outcome))))).or_accepted(accepted);
+        match &self.trace {
+            Some(trace) => trace.observe(self.tally.ask(ask), reply),
+            None => reply,
+        }
     }
 
     fn send_to_others(&mut self, item: &Bytes, mine: Option<Actor>) {
+        if let Some(trace) = &self.trace {
+            trace.replicated();
+        }
         let mine = mine.filter(|_| self.shared.mutants.has(Mutant::AbsorbMine));
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item, mine));
         if self.shared.replication.recent_writes.is_wanted()
@@ -297,7 +317,7 @@ impl Replication {
     fn send(&mut self, id: AskId) {
         let Ask { node, owned, stand_in, .. } = *self.tally.ask(id);
         let head = Head {
-            flags: flags_of(&self.spec),
+            flags: flags_of(&self.spec) | if self.trace.is_some() { flags::ACCEPT } else { 0 },
             slots: owned,
             stand_in,
             ver: self.list.ver(),

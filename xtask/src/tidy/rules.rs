@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The pure modules (I1): they take time and randomness as arguments, and do no I/O.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "core/src/caspaxos",
     "core/src/ring",
     "core/src/causal",
     "core/src/quorum",
     "core/src/sequence",
+    "core/src/staleness",
     "core/src/liveness",
     "core/src/membership/gossip.rs",
     "core/src/membership/gossip",
