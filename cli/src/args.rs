@@ -3,8 +3,8 @@
 use crate::{
     commands::{
         backup, bench, bucket_type, cluster, config, dev, doctor, dt, hook, jobs, kv, link, lock, manual,
-        mapreduce, new, quota, repair, s3, search, security, shell, start, status, store, top, transfers,
-        usage,
+        mapreduce, new, quota, repair, s3, search, security, shell, staleness, start, status, store, top,
+        transfers, usage,
     },
     examples,
     output::Format,
@@ -72,8 +72,10 @@ pub(crate) enum Command {
     Dt(dt::Command),
     /// Diagnose a cluster: report each problem, its impact and its fix. Exits with 0 if no action is needed
     Doctor(doctor::Options),
-    /// Show live request rates, latencies and hints of each node
+    /// Show live request rates, latencies and hints of each node, or the busiest keys and partitions
     Top(top::Options),
+    /// Show write latency and the probability of a stale read for each R and W
+    Staleness(staleness::Options),
     /// Create and update bucket types, which hold the properties of groups of buckets
     #[command(subcommand)]
     BucketType(bucket_type::Command),

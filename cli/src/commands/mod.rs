@@ -23,6 +23,7 @@ pub(crate) mod s3;
 pub(crate) mod search;
 pub(crate) mod security;
 pub(crate) mod shell;
+pub(crate) mod staleness;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod store;
@@ -60,6 +61,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Search(options) => search::run(*options, output),
         Command::Security(command) => security::run(command, output),
         Command::Shell(options) => shell::run(&options, output),
+        Command::Staleness(options) => staleness::run(&options, output),
         Command::Start(options) => start::run(&options),
         Command::Status(options) => status::run(&options, output),
         Command::Store(command) => store::run(command, output),

@@ -63,6 +63,12 @@ fn a_stranger_and_a_wrong_grant_are_refused_on_every_interface() {
     assert_eq!(curl.ask(&["--cacert", "ca.pem", "-u", "ann:rosebud", &metrics]).0, 403);
     assert_eq!(curl.ask(&["--cacert", "ca.pem", &metrics]).0, 401);
     // Permission to view the cluster does not grant access to its data.
+    let as_viewer = |path: &str, more: &[&str]| {
+        let url = format!("https://{}{path}", node.admin());
+        curl.ask(&[&as_user("bob:kane")[..], more, &[&url]].concat()).0
+    };
+    assert_eq!((as_viewer("/v1/top", &[]), as_viewer("/v1/staleness", &[])), (403, 200));
+    assert_eq!(as_viewer("/v1/staleness/probe", &["-H", "content-type: application/json", "-d", "{}"]), 403);
     let look_up = format!("https://{}/v1/object?bucket=carts&key=k", node.admin());
     let seen_by_bob = || curl.ask(&["--cacert", "ca.pem", "-u", "bob:kane", &look_up]);
     let (status, told) = seen_by_bob();

@@ -1,5 +1,6 @@
 //! `rondel top`: a live view of each node's throughput, latency and state.
 
+mod hot;
 mod keyboard;
 
 use super::status;
@@ -35,6 +36,12 @@ const OPTIONAL_COLUMNS: [&str; 5] = ["DISK", "P99.9", "P50", "HINTS", "P99"];
 /// What to show.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
+    /// Show the busiest keys instead of the nodes; needs rondel.administer
+    #[arg(long)]
+    keys: bool,
+    /// Show the busiest partitions instead of the nodes; needs rondel.administer
+    #[arg(long)]
+    partitions: bool,
     /// Refresh interval, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
     every: u64,
@@ -82,6 +89,9 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 }
 
 async fn show(options: &Options, output: Output) -> anyhow::Result<()> {
+    if options.keys || options.partitions {
+        return hot::show(options, output).await;
+    }
     let (mut before, mut left) = (look(options).await?.1, options.count);
     while left != Some(0) {
         rt::sleep(Duration::from_secs(options.every)).await;

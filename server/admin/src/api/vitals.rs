@@ -45,6 +45,9 @@ pub struct Vitals {
     /// It travels with the vitals because rules run on every node and in the CLI, which lack this node's configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_lag_max_s: Option<u64>,
+    /// The shares of the node's hottest key and partition. None if it is idle, and from older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hottest: Option<LoadShares>,
     /// Recent errors and anomalies.
     pub lately: RecentEvents,
 }
@@ -72,6 +75,35 @@ pub struct RecentEvents {
     pub lacks_items: bool,
     /// Whether anti-entropy ran earlier but has compared nothing for an hour.
     pub compares_nothing: bool,
+    /// Client requests refused in the last five minutes because their key was hot.
+    pub hot_key_refusals: u64,
+    /// The load of the last five minutes. None until the node has run that long, and from older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica_load: Option<ReplicaLoad>,
+}
+
+/// The rate of reads and writes on a node's replicas, without repairs and handoff.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ReplicaLoad {
+    /// The mean rate.
+    pub mean_per_s: f64,
+    /// The lowest rate in any 15 seconds.
+    pub lowest_per_s: f64,
+}
+
+/// Shares of the operations on a node's replicas in the last 10 to 20 seconds, from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LoadShares {
+    /// Reads of the busiest key.
+    pub key_reads: f64,
+    /// Writes of the busiest key.
+    pub key_writes: f64,
+    /// Reads and writes of the busiest partition.
+    pub partition: f64,
 }
 
 /// The recent load of all nodes: `GET /v1/history`.

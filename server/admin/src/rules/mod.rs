@@ -3,6 +3,7 @@
 //! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operations.md` lists every rule.
 
 mod cluster;
+mod load;
 mod member;
 mod node;
 mod registers;
@@ -102,6 +103,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(speaking.iter().flat_map(|node| node::findings(node, &status.members, &speaking)));
     found.extend(registers::findings(status));
     found.extend(speaking.iter().filter_map(|node| scripts::finding(node)));
+    found.extend(load::findings(status, &speaking));
     found.extend(search::findings(&speaking));
     found.extend(s3::findings(&speaking));
     found.sort_by_key(|finding| finding.severity);
@@ -349,6 +351,7 @@ mod tests {
         let sources = [
             include_str!("mod.rs").split("#[cfg(test)]").next().unwrap(),
             include_str!("cluster.rs"),
+            include_str!("load.rs"),
             include_str!("member.rs"),
             include_str!("node.rs"),
             include_str!("registers.rs"),

@@ -36,7 +36,7 @@ pub(crate) trait AdminService: Send + Sync + 'static {
 }
 
 /// The paths that the index lists. From the fifth on, they belong to other modules.
-const RESOURCES: [&str; 13] = [
+const RESOURCES: [&str; 15] = [
     "/health",
     "/live",
     "/metrics",
@@ -46,6 +46,8 @@ const RESOURCES: [&str; 13] = [
     "/v1/repair",
     "/v1/ring",
     "/v1/history",
+    "/v1/staleness",
+    "/v1/top",
     "/v1/object",
     "/v1/bucket-types",
     "/v1/search",

@@ -33,6 +33,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/search.js"),
     include_str!("page/ring.js"),
     include_str!("page/links.js"),
+    include_str!("page/staleness.js"),
     include_str!("page/page.js"),
 );
 

@@ -1,7 +1,7 @@
 //! Self-monitoring: a node samples its own metrics every few seconds, and keeps an hour of history.
 
 use crate::{
-    api::vitals::{NodeHistory, RecentEvents, Vitals},
+    api::vitals::{NodeHistory, RecentEvents, ReplicaLoad, Vitals},
     rates::{Rate, Sample},
 };
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -85,6 +85,8 @@ struct Point {
     unknown_writes: u64,
     lacked_items: u64,
     compared: u64,
+    replica_operations: u64,
+    hot_key_refusals: u64,
 }
 
 impl Watch {
@@ -126,12 +128,14 @@ impl Watch {
             let disk = env.block(move || space(&place)).await.unwrap_or_default();
             let hints = cluster.hints().iter().map(|(_, hints)| hints).sum();
             let machine = Machine::now(disk);
+            let hottest = super::hot_keys::shares(&cluster);
             let running = now.saturating_duration_since(began);
             let point_at_ms = (look % LOOKS_PER_POINT == 0).then(|| env.unix_ms());
             {
                 let mut seen = self.lock();
                 seen.look(&MetricsSnapshot::parse(&text), (now, running), hints, &machine, point_at_ms);
                 seen.vitals.started_often = started_often && running < STARTS_TOLD;
+                seen.vitals.hottest = hottest;
             }
             env.sleep(LOOK_EVERY).await;
         }
@@ -186,6 +190,7 @@ impl WatchState {
             tls_reload_fails: metrics.sum("rondel_cli_tls_reload_failing") > 0.0,
             link_lag_s: count(metrics.sum("rondel_core_link_lag_seconds")),
             link_lag_max_s: self.vitals.link_lag_max_s,
+            hottest: self.vitals.hottest,
             lately: self.vitals.lately.clone(),
         };
     }
@@ -222,6 +227,8 @@ impl WatchState {
             unknown_writes: counted(&["rondel_core_foreign_dots_total"]),
             lacked_items: counted(&["rondel_core_exchanged_rows_total"]),
             compared: counted(&["rondel_core_compared_partitions_total"]),
+            replica_operations: counted(&["rondel_core_replica_operations_total"]),
+            hot_key_refusals: counted(&["rondel_core_hot_key_refusals_total"]),
         });
         while self.points.len() > POINTS_MAX {
             self.points.pop_front();
@@ -264,7 +271,22 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
         compares_nothing: is_whole
             && points.back().map(|point| point.compared) == points.front().map(|point| point.compared)
             && points.front().is_some_and(|point| point.compared > 0),
+        hot_key_refusals: grown(|point| point.hot_key_refusals, 5),
+        replica_load: replica_load(points),
     }
+}
+
+/// Returns the load of the last five minutes, if the points cover them.
+fn replica_load(points: &VecDeque<Point>) -> Option<ReplicaLoad> {
+    let first = points.len().checked_sub(5 * POINTS_PER_MINUTE + 1)?;
+    let rate = |(before, point): (&Point, &Point)| {
+        point.replica_operations.saturating_sub(before.replica_operations) as f64 / point.seconds.max(1.0)
+    };
+    let rates: Vec<f64> = points.range(first..).zip(points.range(first + 1..)).map(rate).collect();
+    Some(ReplicaLoad {
+        mean_per_s: (rates.iter().sum::<f64>() / rates.len() as f64).round(),
+        lowest_per_s: rates.into_iter().reduce(f64::min)?.round(),
+    })
 }
 
 /// Resource figures from the operating system.
@@ -362,6 +384,15 @@ mod tests {
         let still = |at: u64| Point { compared: 7, lacked_items: at, ..Point::default() };
         assert!(lately(&points(POINTS_MAX, still)).compares_nothing);
         assert!(!lately(&points(POINTS_MAX, point(|_| 0))).compares_nothing);
+    }
+
+    #[test]
+    fn the_replica_load_covers_five_whole_minutes() {
+        let point =
+            |at: u64| Point { replica_operations: at.min(29) * 1_500, seconds: 15.0, ..Point::default() };
+        let load =
+            |count| replica_load(&points(count, point)).map(|load| (load.mean_per_s, load.lowest_per_s));
+        assert_eq!([load(20), load(21), load(40)], [None, Some((100.0, 100.0)), Some((50.0, 0.0))]);
     }
 
     #[test]

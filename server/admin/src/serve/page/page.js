@@ -5,6 +5,7 @@ const REFRESH_MS = 2000;
 /** The nodes take a new figure of their history so often. */
 const HISTORY_REFRESH_MS = 15_000;
 const INDEXES_REFRESH_MS = 5000;
+const STALENESS_REFRESH_MS = 15_000;
 const ANSWER_MS_MAX = 10_000;
 
 /** A node that fails stays where it is, with its history as far as it was told. */
@@ -17,6 +18,7 @@ const seen = {
   moves: null,
   links: [],
   indexes: [],
+  staleness: null,
   lostAt: null,
 };
 /** The partition is the one that Tab reaches; the detail is of the one that was reached last. */
@@ -36,6 +38,7 @@ repeat(refreshMoves, REFRESH_MS);
 repeat(refreshLinks, REFRESH_MS);
 repeat(refreshIndexes, INDEXES_REFRESH_MS);
 repeat(refreshHistory, HISTORY_REFRESH_MS);
+repeat(refreshStaleness, STALENESS_REFRESH_MS);
 
 /** Runs a task again and again, each time after the last has ended, while somebody looks. */
 async function repeat(task, everyMs) {
@@ -137,6 +140,7 @@ function showStatus() {
   showMembers(members);
   showMoves();
   showLinks();
+  showStaleness();
   showRing();
 }
 

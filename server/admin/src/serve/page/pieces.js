@@ -58,12 +58,10 @@ function curve(values, label, shown) {
     // A figure between two gaps is a line that one can see.
     return values[i + 1] == null && values[i - 1] == null ? `${step}h.6` : step;
   });
-  const svg = (name, attributes, ...children) =>
-    fill(document.createElementNS("http://www.w3.org/2000/svg", name), attributes, children);
-  const drawn = svg(
+  const drawn = vector(
     "svg",
     { viewBox: `0 0 ${Math.max(values.length - 1, 1)} 21`, preserveAspectRatio: "none", "aria-hidden": true },
-    svg("path", {
+    vector("path", {
       d: path.join("") || "M0 20",
       fill: "none",
       stroke: "currentColor",
@@ -73,6 +71,11 @@ function curve(values, label, shown) {
   );
   const highest = known.length && most > 0 ? `peak ${shown(most)}` : "";
   return h("figure", drawn, h("figcaption", highest && `${label} ${highest}`.trim()));
+}
+
+/** An SVG element. */
+function vector(name, attributes, ...children) {
+  return fill(document.createElementNS("http://www.w3.org/2000/svg", name), attributes, children);
 }
 
 /** A request's error, with the node's advice. */
