@@ -47,7 +47,7 @@ mod trace;
 
 pub use control::Control;
 pub use disk::{CrashMode, DiskImage, SimDisk, Spoil};
-pub use net::{Link, Net, ip, node_of};
+pub use net::{Link, Net, Sent, ip, node_of};
 
 use clock::{Clock, Nanos, Sleep, nanos};
 use executor::Tasks;

@@ -96,6 +96,16 @@ impl Default for Link {
     }
 }
 
+/// What a node has sent over all its runs, including datagrams that were lost.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sent {
+    /// The number of datagrams.
+    pub datagrams: u64,
+    /// Their payload in bytes.
+    pub bytes: u64,
+}
+
 /// What became of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Fate {
@@ -158,6 +168,7 @@ pub(super) struct Network {
     busy_until: BTreeMap<(u32, u32), Nanos>,
     /// The time of the latest delivery, by sender and receiver.
     arrived: BTreeMap<(u32, u32), Nanos>,
+    sent: BTreeMap<u32, Sent>,
     inboxes: BTreeMap<End, Inbox>,
     ports: BTreeMap<u32, u16>,
     sockets: u64,
@@ -173,6 +184,7 @@ impl Network {
             flapping: BTreeMap::new(),
             busy_until: BTreeMap::new(),
             arrived: BTreeMap::new(),
+            sent: BTreeMap::new(),
             inboxes: BTreeMap::new(),
             ports: BTreeMap::new(),
             sockets: 0,
@@ -240,6 +252,9 @@ impl Network {
 
     /// Decides a datagram's fate, and returns the arrival times of it and any duplicate.
     fn fate(&mut self, from: u32, to: u32, bytes: usize, now: Nanos) -> (Fate, Vec<Nanos>) {
+        let sent = self.sent.entry(from).or_default();
+        sent.datagrams += 1;
+        sent.bytes += bytes as u64;
         let link = match from == to {
             true => Link::loopback(),
             false => self.links.get(&(from, to)).unwrap_or(&self.link).clone(),
@@ -443,6 +458,12 @@ impl Net {
     #[must_use]
     pub fn in_touch(&self, node: u32, since: Duration) -> BTreeSet<u32> {
         lock(&self.0.world().network).in_touch(node, nanos(since))
+    }
+
+    /// Returns what a node has sent so far.
+    #[must_use]
+    pub fn sent(&self, node: u32) -> Sent {
+        lock(&self.0.world().network).sent.get(&node).copied().unwrap_or_default()
     }
 
     fn changed(&self, change: &str, from: u32, to: u32) {

@@ -16,6 +16,7 @@ use super::{
     quic,
     shared::Shared,
     tls::{self, Fingerprint},
+    watchdog::Progress,
 };
 use crate::{
     membership::fingerprint,
@@ -33,7 +34,7 @@ use rondel_proto::{
 use rustls::pki_types::CertificateDer;
 use std::{
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -79,6 +80,7 @@ pub(super) struct Caller {
     pub(super) info: PeerInfo,
     shared: Arc<Shared>,
     connection: Connection,
+    progress: Arc<Progress>,
     common: CommonMessages,
     member: AtomicBool,
     dismissed: AtomicBool,
@@ -215,22 +217,32 @@ impl Caller {
             addr: connection.remote_address(),
             standing,
         };
-        Arc::new(Self {
+        let caller = Arc::new_cyclic(|caller: &Weak<Self>| Self {
             id: shared.next_id(),
             info,
             shared: shared.clone(),
             connection: connection.clone(),
+            progress: shared.watchdog.track(connection, {
+                let caller = caller.clone();
+                move || caller.upgrade().is_some_and(|caller| !caller.quiet())
+            }),
             common: CommonMessages::of(ours, theirs),
             member: AtomicBool::new(standing == Standing::Member),
             dismissed: AtomicBool::new(false),
             credit: Semaphore::new(CREDIT_BYTES),
             control_credit: Semaphore::new(CONTROL_CREDIT_BYTES),
             budget: Budget::part_of(&shared.replies_queued, REPLY_BYTES_MAX),
-            called: remote.as_ref().map(Called::by).map_or_else(OnceLock::new, OnceLock::from),
-            traffic: remote.map(|remote| remote.traffic.clone()).unwrap_or_default(),
+            called: OnceLock::new(),
+            traffic: remote.as_ref().map(|remote| remote.traffic.clone()).unwrap_or_default(),
             lanes: Mutex::default(),
             writing: AtomicUsize::new(0),
-        })
+        });
+        if let Some(remote) = &remote {
+            caller.called.get_or_init(|| Called::by(remote, &caller.progress));
+        }
+        // The hello is about to be sent.
+        caller.progress.note_use();
+        caller
     }
 
     pub(super) fn member(&self) -> bool {
@@ -241,7 +253,7 @@ impl Caller {
     pub(super) fn admit(&self) {
         self.member.store(true, Ordering::Relaxed);
         if let Some(remote) = self.shared.peers.get(self.info.node) {
-            self.called.get_or_init(|| Called::by(&remote));
+            self.called.get_or_init(|| Called::by(&remote, &self.progress));
         }
         quic::widen(&self.connection);
     }
@@ -382,6 +394,7 @@ impl Caller {
         let cost = u32::try_from(bytes + REQUEST_COST_BYTES).unwrap_or(u32::MAX);
         let own = if control { &self.control_credit } else { &self.credit };
         own.acquire_many(cost).await.expect("never closed").forget();
+        self.progress.note_use();
         let mut credit = Credit { caller: self.clone(), cost, whole: false, control };
         if !control {
             self.shared.request_credit.acquire_many(cost).await.expect("never closed").forget();

@@ -14,9 +14,10 @@ pub struct TransportConfig {
     pub request_streams: usize,
     /// Timeout for connecting, including the exchange of hellos (2 s).
     pub connect_timeout: Duration,
-    /// Silence after which a connection counts as lost (5 s).
+    /// Silence after which a connection that is in use counts as lost (5 s).
     pub idle_timeout: Duration,
-    /// Keep-alive interval of an idle connection (1.5 s).
+    /// Silence after which a connection that is in use is pinged (1.5 s). An idle connection is pinged only if the peer
+    /// is a non-member or runs an earlier release.
     pub keep_alive: Duration,
     /// Initial reconnect backoff (50 ms). It doubles, with jitter.
     pub backoff_min: Duration,
@@ -29,7 +30,8 @@ pub struct TransportConfig {
     /// Node-wide limit in bytes for each of: outbound requests, their large replies, inbound requests, and their
     /// replies (256 MiB).
     pub node_bytes_max: usize,
-    /// Number of open connections, including outbound ones, at which new inbound connections are refused (1,024).
+    /// Number of open connections, including outbound ones, at which new inbound connections are refused (1,024). Each
+    /// member raises the limit by the connections that it may have.
     pub connections_max: usize,
     /// The (service, message) pairs that a non-member may send, such as the join request.
     pub strangers_may: Vec<(u32, u16)>,

@@ -15,6 +15,7 @@ use super::{
     quic,
     shared::Shared,
     tls::{self, Fingerprint},
+    watchdog::{Progress, allows_silence},
 };
 use crate::{
     env::Env,
@@ -85,6 +86,7 @@ struct Ask {
 /// The state of a link after the handshake.
 struct Up {
     connection: Connection,
+    progress: Arc<Progress>,
     common: CommonMessages,
     boot: u64,
     nonce: u64,
@@ -161,6 +163,9 @@ impl Link {
         };
         let deadline = self.env.now() + Duration::from_micros(head.deadline_us.into());
         let correlation = in_flight.insert(reply, deadline)?;
+        if let Some(progress) = self.progress() {
+            progress.note_use();
+        }
         let key = Bytes::copy_from_slice(key);
         let ask = Ask { correlation, head, key, body, deadline, _held: held };
         // If the link has ended meanwhile, `end` has failed this request and the lane drops it.
@@ -211,6 +216,10 @@ impl Link {
 
     pub(super) fn connected(&self) -> bool {
         self.up.get().is_some() && !self.ended()
+    }
+
+    pub(super) fn progress(&self) -> Option<&Arc<Progress>> {
+        self.up.get().map(|up| &up.progress)
     }
 
     pub(super) fn rtt(&self) -> Option<Duration> {
@@ -383,10 +392,28 @@ pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) 
     Disconnect { why, distrust, is_other_lineage }
 }
 
-async fn dial(shared: &Shared, link: &Link, target: Target) -> Result<(Connection, Vec<Stream>), DialError> {
+/// Connects without keep-alives to a member whose release allows that, and with them to any other node.
+async fn connect(shared: &Shared, target: Target) -> Result<Connection, DialError> {
     let tls = shared.tls().client(target.fingerprint)?;
+    if target.node.is_some() {
+        let client = quic::silent_client(&shared.env, &shared.config, tls.clone());
+        let connection = shared.endpoint.connect_with(client, target.addr, CERTIFICATE_NAME)?.await?;
+        if allows_silence(&connection) {
+            return Ok(connection);
+        }
+        // The peer's idle timeout applies, and quinn can't enable keep-alives on an open connection.
+        connection.close(close::NORMAL.into(), b"connecting again with keep-alives");
+    }
     let client = quic::client(&shared.env, &shared.config, tls);
-    let connection = shared.endpoint.connect_with(client, target.addr, CERTIFICATE_NAME)?.await?;
+    Ok(shared.endpoint.connect_with(client, target.addr, CERTIFICATE_NAME)?.await?)
+}
+
+async fn dial(
+    shared: &Shared,
+    link: &Arc<Link>,
+    target: Target,
+) -> Result<(Connection, Vec<Stream>), DialError> {
+    let connection = connect(shared, target).await?;
     let greeted = greet(shared, &connection, target).await;
     let (control, common, theirs) = match greeted {
         Ok(greeted) => greeted,
@@ -402,9 +429,20 @@ async fn dial(shared: &Shared, link: &Link, target: Target) -> Result<(Connectio
         streams.push((sender, receiver));
     }
     let (boot, nonce) = (theirs.boot, theirs.nonce);
-    let up = Up { connection: connection.clone(), common, boot, nonce, since: shared.env.now() };
+    let dialled = Arc::downgrade(link);
+    let has_requests = move || dialled.upgrade().is_some_and(|link| link.in_flight() > 0);
+    let progress = shared.watchdog.track(&connection, has_requests);
+    let up = Up {
+        connection: connection.clone(),
+        progress: progress.clone(),
+        common,
+        boot,
+        nonce,
+        since: shared.env.now(),
+    };
     // A link is dialled once, so nothing has been set before.
     let _ = link.up.set(up);
+    progress.note_use();
     Ok((connection, streams))
 }
 

@@ -11,6 +11,7 @@
 //! * Only committed members are served, apart from the few messages that are open to non-members (docs/protocols.md
 //!   §3).
 //! * A message is never sent to a peer that has another schema for it.
+//! * An idle connection between members carries no packets (`watchdog`).
 //!
 //! Internally, `link` is an outbound connection, `caller` an inbound one, `peers` tracks the members, and `shared`
 //! connects them.
@@ -31,6 +32,7 @@ mod sweep;
 mod tests;
 mod tls;
 mod visit;
+mod watchdog;
 
 pub use config::{Identity, TransportConfig};
 pub use peers::{Peer, PeerStats};
@@ -153,6 +155,7 @@ mod close {
     pub(super) const NOT_ALLOWED: u32 = 4;
     pub(super) const CROWDED: u32 = 5;
     pub(super) const SHUTDOWN: u32 = 6;
+    pub(super) const SILENT: u32 = 7;
 }
 
 /// This node's connections to its peers. Clones are cheap, and dropping the last one closes the connections.
@@ -168,7 +171,7 @@ impl fmt::Debug for Transport {
 struct Running {
     shared: Arc<Shared>,
     local_addr: SocketAddr,
-    tasks: [TaskHandle; 2],
+    tasks: [TaskHandle; 3],
 }
 
 impl Drop for Running {
@@ -202,10 +205,11 @@ impl Transport {
             endpoint.local_addr().map_err(|source| StartError::Endpoint { addr: config.bind, source })?;
         let shared = Arc::new(Shared::new(env.clone(), config, identity, endpoint, tls, inbound));
         shared.set_hello(hello);
-        let (accepting, sweeping) = (shared.clone(), shared.clone());
+        let (accepting, sweeping, watchdog) = (shared.clone(), shared.clone(), shared.watchdog.clone());
         let tasks = [
             env.spawn("transport accept", async move { accepting.accept().await }),
             env.spawn("transport sweep", async move { sweeping.expire().await }),
+            env.spawn("transport watchdog", async move { watchdog.run().await }),
         ];
         Ok(Self(Arc::new(Running { shared, local_addr, tasks })))
     }
@@ -266,6 +270,13 @@ impl Transport {
         }
     }
 
+    /// Pings a peer on all its connections. Those to a process that has ended close, as they would at their next use.
+    pub(crate) fn verify(&self, peer: NodeId) {
+        if let Some(remote) = self.0.shared.peers.get(peer) {
+            remote.verify();
+        }
+    }
+
     /// Sends one request to a node that is not a peer yet, on a separate connection. The node must present the
     /// certificate with this `fingerprint`, which comes from a join token.
     pub async fn join_request(
@@ -294,8 +305,8 @@ impl Transport {
         self.0.shared.peers.get(peer)?.run()
     }
 
-    /// Returns a number that changes with each new connection to or from a peer; `None` unless both directions are
-    /// connected.
+    /// Returns a number that changes whenever the peer may have been unreachable in either direction; `None` unless both
+    /// connections have carried an acknowledgement within the idle timeout. Regular calls keep them from falling silent.
     pub(crate) fn connection_to(&self, peer: NodeId) -> Option<u64> {
         self.0.shared.peers.get(peer)?.connection()
     }

@@ -6,6 +6,7 @@ use super::{
     lock,
     shared::Shared,
     tls::Fingerprint,
+    watchdog::Progress,
 };
 use crate::{
     env::Rng,
@@ -20,7 +21,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -140,6 +141,15 @@ impl Peers {
         peers.values().find(|remote| remote.at().fingerprint == *fingerprint).map(|remote| remote.node)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
+    /// Whether `node` is a member with this certificate.
+    pub(super) fn has(&self, node: NodeId, fingerprint: &Fingerprint) -> bool {
+        self.get(node).is_some_and(|remote| remote.at().fingerprint == *fingerprint)
+    }
+
     /// Replaces the membership, and closes the links to peers that were removed or changed their certificate.
     pub(super) fn set(&self, members: &[Peer], mut rng: impl FnMut() -> Rng) {
         let mut peers = self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -174,26 +184,34 @@ pub(super) struct Remote {
     pub(super) node: NodeId,
     pub(super) traffic: Arc<Traffic>,
     failures: AtomicU64,
-    /// Total connections in both directions. `callers` counts the open inbound ones.
+    /// Changes with each outbound connection that is dialled, and whenever another inbound one is the newest.
     connections: AtomicU64,
-    callers: AtomicUsize,
+    /// The open inbound connections, oldest first.
+    callers: Mutex<Vec<Arc<Progress>>>,
     state: Mutex<RemoteState>,
 }
 
-/// A guard that counts an inbound connection while it is open.
-pub(super) struct Called(Arc<Remote>);
+/// A guard that lists an inbound connection with its peer while it is open.
+pub(super) struct Called(Arc<Remote>, Arc<Progress>);
 
 impl Called {
-    pub(super) fn by(remote: &Arc<Remote>) -> Self {
+    pub(super) fn by(remote: &Arc<Remote>, progress: &Arc<Progress>) -> Self {
+        // The peer has probably abandoned its earlier connections, and no idle timeout closes them.
+        remote.verify_callers();
+        let mut callers = lock(&remote.callers);
         remote.connections.fetch_add(1, Ordering::Relaxed);
-        remote.callers.fetch_add(1, Ordering::Relaxed);
-        Self(remote.clone())
+        callers.push(progress.clone());
+        Self(remote.clone(), progress.clone())
     }
 }
 
 impl Drop for Called {
     fn drop(&mut self) {
-        self.0.callers.fetch_sub(1, Ordering::Relaxed);
+        let mut callers = lock(&self.0.callers);
+        if callers.last().is_some_and(|newest| Arc::ptr_eq(newest, &self.1)) {
+            self.0.connections.fetch_add(1, Ordering::Relaxed);
+        }
+        callers.retain(|other| !Arc::ptr_eq(other, &self.1));
     }
 }
 
@@ -231,7 +249,7 @@ impl Remote {
             traffic: Arc::default(),
             failures: AtomicU64::new(0),
             connections: AtomicU64::new(0),
-            callers: AtomicUsize::new(0),
+            callers: Mutex::default(),
             state: Mutex::new(state),
         }
     }
@@ -268,6 +286,21 @@ impl Remote {
         if let Some(link) = link {
             link.end(close::NORMAL, "the peer is seen to be down");
         }
+        self.verify_callers();
+    }
+
+    /// Pings the peer on all its connections.
+    pub(super) fn verify(&self) {
+        let link = lock(&self.state).link.clone();
+        if let Some(progress) = link.as_ref().and_then(|link| link.progress()) {
+            progress.verify();
+        }
+        self.verify_callers();
+    }
+
+    fn verify_callers(&self) {
+        let callers = lock(&self.callers).clone();
+        callers.iter().for_each(Progress::verify);
     }
 
     /// Returns the current link, and dials a new one if there is none.
@@ -359,10 +392,12 @@ impl Remote {
         lock(&self.state).link.as_ref().filter(|link| link.connected())?.run()
     }
 
-    /// Returns a number that changes with each new connection; `None` unless both directions are connected.
+    /// See [`Transport::connection_to`](super::Transport::connection_to).
     pub(super) fn connection(&self) -> Option<u64> {
-        let calls = self.callers.load(Ordering::Relaxed) > 0;
-        (calls && self.run().is_some()).then(|| self.connections.load(Ordering::Relaxed))
+        let link = lock(&self.state).link.clone().filter(|link| link.connected())?;
+        let caller = lock(&self.callers).last().cloned()?;
+        let (outbound, inbound) = (link.progress()?.unbroken_period(), caller.unbroken_period());
+        Some((self.connections.load(Ordering::Relaxed) << 32) + outbound? + inbound?)
     }
 
     pub(super) fn stats(&self) -> PeerStats {

@@ -36,6 +36,12 @@ const MTU_MIN: u16 = 1200;
 /// Round-trip time assumed before the first measurement. A lost first packet is resent after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
+/// Pause between searches for a larger MTU. Each costs a connection dozens of probes, so quinn's ten minutes would
+/// dominate the idle traffic of a large cluster. A smaller MTU is detected at once.
+const MTU_DISCOVERY_INTERVAL: Duration = Duration::from_hours(24);
+/// Buffer for received datagrams. They are the watchdog's pings, and are never read.
+const PING_BUFFER_BYTES: usize = 128;
+
 /// Binds and starts an endpoint that dials and accepts.
 pub(super) fn endpoint(
     env: &Env,
@@ -80,31 +86,52 @@ fn endpoint_config(env: &Env, config: &TransportConfig, key_pkcs8_der: &[u8]) ->
     settings
 }
 
-/// Returns the client configuration for the certificate that `tls` pins.
+/// Returns the client configuration for the certificate that `tls` pins, with QUIC's keep-alive and idle timeout.
 pub(super) fn client(
     env: &Env,
     config: &TransportConfig,
     tls: Arc<quinn::crypto::rustls::QuicClientConfig>,
 ) -> quinn::ClientConfig {
+    let idle = u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
+    let mut transport = dialling(config);
+    // One side's pings serve both, and the shorter idle timeout applies to both.
+    transport
+        .keep_alive_interval(Some(config.keep_alive))
+        .max_idle_timeout(Some(VarInt::from_u32(idle).into()));
+    client_with(env, tls, transport)
+}
+
+/// As [`client`], for a connection that is silent while it is idle.
+pub(super) fn silent_client(
+    env: &Env,
+    config: &TransportConfig,
+    tls: Arc<quinn::crypto::rustls::QuicClientConfig>,
+) -> quinn::ClientConfig {
+    client_with(env, tls, dialling(config))
+}
+
+fn client_with(
+    env: &Env,
+    tls: Arc<quinn::crypto::rustls::QuicClientConfig>,
+    transport: quinn::TransportConfig,
+) -> quinn::ClientConfig {
     let ids = env.clone();
     let mut client = quinn::ClientConfig::new(tls);
     client
-        .transport_config(Arc::new(dialling(config)))
+        .transport_config(Arc::new(transport))
         .initial_dst_cid_provider(Arc::new(move || connection_id::<16>(&ids)));
     client
 }
 
-/// Only the dialling side keeps the connection alive: one ping serves both.
 fn dialling(config: &TransportConfig) -> quinn::TransportConfig {
     let mut transport = common(config);
     transport
-        .keep_alive_interval(Some(config.keep_alive))
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS_MAX));
     transport
 }
 
-fn accepting(config: &TransportConfig) -> quinn::TransportConfig {
+pub(super) fn accepting(config: &TransportConfig) -> quinn::TransportConfig {
     let mut transport = common(config);
     transport
         .receive_window(VarInt::from_u32(STRANGER_WINDOW_BYTES))
@@ -120,8 +147,7 @@ pub(super) fn widen(connection: &quinn::Connection) {
 
 fn common(config: &TransportConfig) -> quinn::TransportConfig {
     let mut discovery = quinn::MtuDiscoveryConfig::default();
-    discovery.upper_bound(mtu_max(config));
-    let idle = u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
+    discovery.upper_bound(mtu_max(config)).interval(MTU_DISCOVERY_INTERVAL);
     let mut acks = quinn::AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_AFTER_DATAGRAMS - 1)).max_ack_delay(Some(ACK_WITHIN));
     let congestion = FlooredCubic { floor_bytes: WINDOW_MIN_BYTES, cubic: Arc::default() };
@@ -129,13 +155,13 @@ fn common(config: &TransportConfig) -> quinn::TransportConfig {
     transport
         .ack_frequency_config(Some(acks))
         .congestion_controller_factory(Arc::new(congestion))
-        .max_idle_timeout(Some(VarInt::from_u32(idle).into()))
+        .max_idle_timeout(None)
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(discovery))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
-        .datagram_receive_buffer_size(None);
+        .datagram_receive_buffer_size(Some(PING_BUFFER_BYTES));
     transport
 }
 

@@ -11,6 +11,7 @@ use super::{
     quic,
     sweep::Sweep,
     tls::Tls,
+    watchdog::Watchdog,
 };
 use crate::{
     env::Env,
@@ -36,6 +37,8 @@ use tokio::sync::Semaphore;
 /// Maximum inbound connections from one node; a further one closes the oldest. A live peer has one, and a second while
 /// it joins or reconnects.
 const CALLERS_PER_NODE_MAX: usize = 4;
+/// The connections that one member may have: the inbound ones, an outbound one, and its predecessor that is closing.
+const CONNECTIONS_PER_MEMBER: usize = CALLERS_PER_NODE_MAX + 2;
 /// With this many handshakes in progress, a caller must first validate its address, so that spoofed ones can't crowd
 /// out members.
 const UNPROVEN_MAX: usize = 64;
@@ -61,6 +64,7 @@ pub(super) struct Shared {
     pub(super) callers: Mutex<BTreeMap<u64, Arc<Caller>>>,
     links: Mutex<Vec<Arc<Link>>>,
     sweep: Sweep,
+    pub(super) watchdog: Arc<Watchdog>,
     pub(super) queued: Arc<Budget>,
     pub(super) replies_queued: Arc<Budget>,
     pub(super) request_credit: Semaphore,
@@ -86,6 +90,7 @@ impl Shared {
         let credit_bytes = config.node_bytes_max.clamp(2 * FRAME_BYTES_MAX, Semaphore::MAX_PERMITS);
         Self {
             sweep: Sweep::new(&env),
+            watchdog: Watchdog::new(&env, &config),
             queued: Budget::new(config.node_bytes_max),
             replies_queued: Budget::new(config.node_bytes_max),
             request_credit: Semaphore::new(credit_bytes),
@@ -109,7 +114,7 @@ impl Shared {
 
     pub(super) async fn accept(self: &Arc<Self>) {
         while let Some(incoming) = self.endpoint.accept().await {
-            if self.closing() || self.endpoint.open_connections() >= self.config.connections_max {
+            if self.closing() || self.endpoint.open_connections() >= self.connections_max() {
                 incoming.refuse();
             } else if self.greeting.load(Ordering::Relaxed) >= UNPROVEN_MAX && incoming.may_retry() {
                 // This fails only if the address has already been sent a retry.
@@ -119,6 +124,10 @@ impl Shared {
                 self.env.spawn("transport caller", caller::accept(shared, incoming));
             }
         }
+    }
+
+    fn connections_max(&self) -> usize {
+        self.config.connections_max.saturating_add(self.peers.len() * CONNECTIONS_PER_MEMBER)
     }
 
     pub(super) async fn expire(&self) {
@@ -176,7 +185,7 @@ impl Shared {
     /// Re-evaluates a caller's membership after a change of the members or the lineage.
     fn judge_again(&self, caller: &Caller) {
         let theirs = Hello { lineage: caller.info.lineage, ..Hello::default() };
-        let member = self.peers.owner_of(&caller.info.fingerprint) == Some(caller.info.node)
+        let member = self.peers.has(caller.info.node, &caller.info.fingerprint)
             && same_lineage(&self.hello(), &theirs);
         match (caller.member(), member) {
             (false, true) => caller.admit(),

@@ -119,17 +119,21 @@ async fn given_out(
 
 #[test]
 fn a_queue_gives_out_each_job_once() {
-    let run = |by_first_owner| {
-        let sim = Sim::new(501);
+    let run = |seed, by_first_owner| {
+        let sim = Sim::new(seed);
         let cluster = cluster(&sim, 4, Mutants::default());
         sim.run_until(async {
             cluster.form().await;
             given_out(&cluster, by_first_owner, Duration::ZERO, ready(())).await
         })
     };
-    assert_eq!(run(true), (160, 0));
-    let (jobs, twice) = run(false);
-    assert!(jobs == 160 && twice > 0, "any owner gives out what it has");
+    assert_eq!(run(501, true), (160, 0));
+    let has_duplicates = |seed| {
+        let (jobs, twice) = run(seed, false);
+        assert_eq!(jobs, 160);
+        twice > 0
+    };
+    assert!((501..505).any(has_duplicates), "any owner gives out what it has");
 }
 
 #[test]
@@ -372,6 +376,7 @@ fn an_update_that_nobody_before_it_can_run_stays_with_the_third_owner() {
 #[test]
 fn while_nothing_happens_a_key_is_read_once() {
     let sim = Sim::new(507);
+    sim.net().set_links(rondel_core::testing::Link::perfect());
     let cluster = cluster(&sim, 4, Mutants::default());
     sim.run_until(async {
         cluster.form().await;

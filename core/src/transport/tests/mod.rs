@@ -1,6 +1,7 @@
 //! Transport tests with two or more nodes, on loopback and in the simulator.
 
 mod hostile;
+mod idle;
 mod requests;
 mod simulated;
 mod trust;

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 const PORT: u16 = 4000;
 
-fn sim_config(number: u32) -> TransportConfig {
+pub(super) fn sim_config(number: u32) -> TransportConfig {
     TransportConfig { bind: SocketAddr::new(ip(number), PORT), ..config() }
 }
 
@@ -17,7 +17,7 @@ fn start(sim: &Sim, number: u32) -> Node {
 }
 
 /// Members that know each other, numbered from 0.
-fn cluster(sim: &Sim, count: u32) -> Vec<Node> {
+pub(super) fn cluster(sim: &Sim, count: u32) -> Vec<Node> {
     let nodes: Vec<Node> = (0..count).map(|number| start(sim, number)).collect();
     let peers: Vec<Peer> = nodes.iter().map(|node| node.at).collect();
     for node in &nodes {

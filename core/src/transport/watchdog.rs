@@ -1,0 +1,226 @@
+//! Detection of lost connections without keep-alives, so that an idle connection costs no packets.
+//!
+//! Connections between members have no QUIC idle timeout. Instead, one task per transport samples the connections that
+//! are in use: those with an unanswered request or unacknowledged data. It pings a peer that has acknowledged nothing
+//! for [`keep_alive`](super::TransportConfig::keep_alive), and closes the connection after
+//! [`idle_timeout`](super::TransportConfig::idle_timeout). Both ends do this, since both hold memory for a request.
+//!
+//! A ping is an empty QUIC datagram, which flow control can't block. Earlier releases accept no datagrams. Their
+//! connections have QUIC's keep-alive and idle timeout, and are not sampled.
+
+use super::{TransportConfig, close, lock};
+use crate::env::Env;
+use bytes::Bytes;
+use quinn::Connection;
+use std::{
+    mem,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+/// Samples per keep-alive interval.
+const SAMPLES_PER_PING: u32 = 3;
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// Whether the peer's release leaves idle connections silent. Any other needs QUIC's keep-alive.
+pub(super) fn allows_silence(connection: &Connection) -> bool {
+    connection.max_datagram_size().is_some()
+}
+
+/// The connections of one transport that are in use.
+pub(super) struct Watchdog {
+    env: Env,
+    keep_alive: Duration,
+    idle_timeout: Duration,
+    in_use: Mutex<Vec<Weak<Progress>>>,
+    added: Notify,
+}
+
+impl Watchdog {
+    pub(super) fn new(env: &Env, config: &TransportConfig) -> Arc<Self> {
+        Arc::new(Self {
+            env: env.clone(),
+            keep_alive: config.keep_alive,
+            idle_timeout: config.idle_timeout,
+            in_use: Mutex::default(),
+            added: Notify::new(),
+        })
+    }
+
+    /// Starts to track an established connection. `has_requests` says whether a request on it is unanswered.
+    pub(super) fn track(
+        self: &Arc<Self>,
+        connection: &Connection,
+        has_requests: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Arc<Progress> {
+        let state = ProgressState {
+            counts: Counts::default(),
+            silent_samples: 0,
+            awaits_ack: false,
+            was_busy: false,
+            acked_at: self.env.now(),
+            gaps: 0,
+        };
+        Arc::new(Progress {
+            watchdog: self.clone(),
+            connection: connection.clone(),
+            has_requests: Box::new(has_requests),
+            has_keep_alive: !allows_silence(connection),
+            is_sampled: AtomicBool::new(false),
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Samples the connections in use, forever.
+    pub(super) async fn run(&self) {
+        loop {
+            while lock(&self.in_use).is_empty() {
+                self.added.notified().await;
+            }
+            self.env.sleep(self.interval()).await;
+            let mut sampled = mem::take(&mut *lock(&self.in_use));
+            sampled.retain(|progress| progress.upgrade().is_some_and(|progress| progress.sample()));
+            lock(&self.in_use).append(&mut sampled);
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        (self.keep_alive / SAMPLES_PER_PING).max(SAMPLE_INTERVAL_MIN)
+    }
+}
+
+/// Whether the peer of one connection acknowledges what this node sends.
+pub(super) struct Progress {
+    watchdog: Arc<Watchdog>,
+    connection: Connection,
+    has_requests: Box<dyn Fn() -> bool + Send + Sync>,
+    /// QUIC itself detects the loss of this connection.
+    has_keep_alive: bool,
+    is_sampled: AtomicBool,
+    state: Mutex<ProgressState>,
+}
+
+struct ProgressState {
+    counts: Counts,
+    /// Consecutive samples without an acknowledgement. Counting samples instead of time excuses a stall of this process.
+    silent_samples: u32,
+    awaits_ack: bool,
+    was_busy: bool,
+    acked_at: Instant,
+    /// How often two acknowledgements were more than the idle timeout apart.
+    gaps: u64,
+}
+
+/// A connection's frame counters.
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    /// Frames sent that the peer must acknowledge, including the probes for lost ones.
+    sent: u64,
+    /// Acknowledgements received.
+    acks: u64,
+}
+
+impl Progress {
+    /// Reports that the connection is in use. Call it after the request has been registered, and before it is sent.
+    pub(super) fn note_use(self: &Arc<Self>) {
+        if self.has_keep_alive || self.is_sampled.load(Ordering::SeqCst) {
+            return;
+        }
+        if self.is_sampled.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let counts = self.counts();
+        {
+            let mut state = lock(&self.state);
+            (state.counts, state.silent_samples, state.was_busy) = (counts, 0, true);
+        }
+        let mut in_use = lock(&self.watchdog.in_use);
+        in_use.push(Arc::downgrade(self));
+        if in_use.len() == 1 {
+            self.watchdog.added.notify_one();
+        }
+    }
+
+    /// Pings the peer. The connection closes if the process that made it no longer answers.
+    pub(super) fn verify(self: &Arc<Self>) {
+        if self.has_keep_alive {
+            return;
+        }
+        let was_waiting = mem::replace(&mut lock(&self.state).awaits_ack, true);
+        self.note_use();
+        if !was_waiting {
+            self.ping();
+        }
+    }
+
+    /// Returns a number that changes after each silence longer than the idle timeout, or `None` during one. It pings a
+    /// silent peer, so regular calls prevent such a silence while the peer is reachable.
+    pub(super) fn unbroken_period(self: &Arc<Self>) -> Option<u64> {
+        if self.has_keep_alive {
+            return Some(0);
+        }
+        let (acked_at, gaps) = {
+            let state = lock(&self.state);
+            (state.acked_at, state.gaps)
+        };
+        let silence = self.watchdog.env.now().saturating_duration_since(acked_at);
+        if silence >= self.watchdog.keep_alive {
+            self.verify();
+        }
+        (silence < self.watchdog.idle_timeout).then_some(gaps)
+    }
+
+    /// Takes one sample, and returns whether to take another.
+    fn sample(&self) -> bool {
+        if self.connection.close_reason().is_some() {
+            return false;
+        }
+        let (counts, now) = (self.counts(), self.watchdog.env.now());
+        let mut state = lock(&self.state);
+        let before = mem::replace(&mut state.counts, counts);
+        let has_sent = counts.sent != before.sent;
+        if counts.acks == before.acks {
+            state.silent_samples += 1;
+            state.awaits_ack |= has_sent;
+        } else {
+            let silence = now.saturating_duration_since(mem::replace(&mut state.acked_at, now));
+            state.gaps += u64::from(silence >= self.watchdog.idle_timeout);
+            (state.silent_samples, state.awaits_ack) = (0, false);
+        }
+        let is_busy = has_sent || state.awaits_ack || (self.has_requests)();
+        // The second idle sample covers a reply that QUIC has taken and not sent yet.
+        if !mem::replace(&mut state.was_busy, is_busy) && !is_busy {
+            self.is_sampled.store(false, Ordering::SeqCst);
+            // A request that came since the check above has found the flag still set.
+            return (self.has_requests)() && !self.is_sampled.swap(true, Ordering::SeqCst);
+        }
+        if state.awaits_ack && self.watchdog.interval() * state.silent_samples >= self.watchdog.idle_timeout {
+            self.connection.close(close::SILENT.into(), b"the peer has stopped acknowledging packets");
+            return false;
+        }
+        // The last acknowledgement came up to one interval before the sample that saw it.
+        if is_busy && state.silent_samples + 1 >= SAMPLES_PER_PING {
+            state.awaits_ack = true;
+            self.ping();
+        }
+        true
+    }
+
+    fn ping(&self) {
+        // This fails only on a closed connection.
+        let _ = self.connection.send_datagram(Bytes::new());
+    }
+
+    fn counts(&self) -> Counts {
+        let stats = self.connection.stats();
+        let sent = stats.frame_tx;
+        Counts {
+            sent: sent.stream + sent.ping + sent.immediate_ack + sent.datagram,
+            acks: stats.frame_rx.acks,
+        }
+    }
+}
