@@ -17,13 +17,16 @@ use super::{
 use crate::env::Rng;
 use rondel_proto::id::NodeId;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 /// Maximum concurrent indirect probes for other members. Further requests are dropped; their senders have other
 /// helpers.
 const RELAYS_MAX: usize = 1024;
+
+/// In a cluster of up to this many members, all connections are made within a few seconds of a start.
+const SMALL_CLUSTER: usize = 10;
 
 /// The failure detector of one node. See the [module](super).
 #[derive(Debug)]
@@ -35,6 +38,10 @@ pub struct Liveness {
     health: LocalHealth,
     /// All members except this node.
     members: BTreeMap<NodeId, Member>,
+    /// The members that are suspected, so that timers need not visit the others.
+    suspects: BTreeSet<NodeId>,
+    /// See [`Liveness::allow_for_handshakes`].
+    handshake_timeout: Duration,
     /// The members still to probe in this round, in reverse order.
     turns: Vec<NodeId>,
     probes: BTreeMap<NodeId, Probe>,
@@ -53,6 +60,8 @@ struct Member {
     belief: Belief,
     /// When the member's last unscheduled probe began.
     extra: Option<Instant>,
+    /// This node has not probed the member yet.
+    is_unprobed: bool,
 }
 
 /// This node's view of a member.
@@ -89,6 +98,8 @@ impl Liveness {
             generation: Generation::default(),
             health: LocalHealth::new(config.health_max),
             members: BTreeMap::new(),
+            suspects: BTreeSet::new(),
+            handshake_timeout: Duration::ZERO,
             turns: Vec::new(),
             probes: BTreeMap::new(),
             relays: BTreeMap::new(),
@@ -104,6 +115,14 @@ impl Liveness {
         }
     }
 
+    /// Gives a member at least `timeout` to answer its first probe, in a cluster of more than ten members.
+    ///
+    /// That probe and its reply each wait for a new connection. When many nodes start together, the handshakes outlast
+    /// a probe, and every false suspicion makes all members connect to the suspect at once.
+    pub fn allow_for_handshakes(&mut self, timeout: Duration) {
+        self.handshake_timeout = timeout;
+    }
+
     /// Sets the members from the committed membership. New members count as alive until they fail to respond. The state
     /// of removed members is dropped without an output.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = NodeId>) {
@@ -112,12 +131,18 @@ impl Liveness {
             let member = known.remove(&node).unwrap_or_else(|| {
                 let at = self.rng.index(self.turns.len() + 1);
                 self.turns.insert(at, node);
-                Member { generation: Generation::default(), belief: Belief::Alive, extra: None }
+                Member {
+                    generation: Generation::default(),
+                    belief: Belief::Alive,
+                    extra: None,
+                    is_unprobed: true,
+                }
             });
             self.members.insert(node, member);
         }
         let members = &self.members;
         self.turns.retain(|node| members.contains_key(node));
+        self.suspects.retain(|node| members.contains_key(node));
         self.probes.retain(|node, _| members.contains_key(node));
         self.relays.retain(|_, relay| members.contains_key(&relay.target));
         self.rumours.retain(|node| node == self.me || members.contains_key(&node));
@@ -169,7 +194,7 @@ impl Liveness {
     pub fn deadline(&self) -> Instant {
         let probes = self.probes.values().map(|probe| probe.deadline);
         let relays = self.relays.values().map(|relay| relay.deadline);
-        let suspects = self.members.iter().filter_map(|(node, member)| self.suspect_deadline(*node, member));
+        let suspects = self.suspects.iter().filter_map(|node| self.suspect_deadline(*node));
         let timers = [self.next_turn, self.next_dead_probe];
         probes.chain(relays).chain(suspects).fold(timers[0].min(timers[1]), Instant::min)
     }
@@ -283,10 +308,8 @@ impl Liveness {
 
     /// Declares suspects dead whose timeout has expired, and keeps probing the others.
     fn attend_suspects(&mut self, now: Instant) {
-        let due = self.members.iter().filter_map(|(node, member)| {
-            let deadline = self.suspect_deadline(*node, member)?;
-            (now >= deadline).then_some(*node)
-        });
+        let is_due = |node: &NodeId| self.suspect_deadline(*node).is_some_and(|deadline| now >= deadline);
+        let due = self.suspects.iter().copied().filter(is_due);
         for node in due.collect::<Vec<_>>() {
             if self.ripe(node, now) {
                 self.declare_dead(node);
@@ -310,12 +333,15 @@ impl Liveness {
     }
 
     fn ripens(&self, member: &Member) -> Option<Instant> {
-        let alive = self.members.values().filter(|member| member.status() == Status::Alive).count();
+        let alive = self.members.values().filter(|member| member.status() == Status::Alive);
+        // More live members than can confirm do not change the timeout.
+        let alive = alive.take(self.config.confirmations).count();
         member.suspicion()?.deadline(self.members.len() + 1, alive, &self.config)
     }
 
     /// Returns when a suspect's timeout expires or its next probe is due, whichever is earlier.
-    fn suspect_deadline(&self, node: NodeId, member: &Member) -> Option<Instant> {
+    fn suspect_deadline(&self, node: NodeId) -> Option<Instant> {
+        let member = self.members.get(&node)?;
         let suspicion = member.suspicion()?;
         let again = match (self.probes.contains_key(&node), member.extra) {
             (true, _) => None,

@@ -2,8 +2,9 @@
 //!
 //! [`Gossip`] is a pure state machine for the three-message exchange of \[Scuttlebutt\]. The initiator sends a
 //! [`Digest`] of the versions that it has. The responder sends an [`Answer`] with what the initiator lacks and a list
-//! of what it wants, which the initiator returns in a [`Delta`]. Two nodes that agree exchange only the digest. One
-//! round per second with a random member ([`Gossip::partners`]) spreads a change to n members in about log n seconds.
+//! of what it wants, which the initiator returns in a [`Delta`]. Two nodes that agree exchange only a [`Summary`] of
+//! the digest. One round per second with a random member ([`Gossip::partners`]) spreads a change to n members in about
+//! log n seconds.
 //!
 //! Only a node itself changes and versions its facts, and a higher boot number wins over any version of a lower one.
 //! What a node knows of another therefore never regresses. Two clones of one node appear as one boot number with two
@@ -18,16 +19,18 @@
 //! and the next one continues from there.
 
 mod facts;
+mod summary;
 #[cfg(test)]
 mod tests;
 
 pub use facts::{Address, Answer, Delta, Digest, Entry, Facts, Load, Stamp};
+pub use summary::{BatchCount, PartialDigest, Summary, SummaryReply};
 
 use crate::env::Rng;
 use rondel_proto::{Wire as _, frame::FRAME_INLINE_BYTES_MAX, id::NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The most members that gossip supports, so that their stamps fit in one digest.
+/// The most members whose stamps fit in one digest on a shared stream. A cluster admits no more.
 pub const MEMBERS_MAX: usize = 1024;
 /// The maximum archived size of one node's facts.
 pub const FACTS_BYTES_MAX: usize = 16 << 10;
@@ -88,6 +91,12 @@ pub struct Gossip {
     listens: bool,
     /// The highest batch count of an earlier run of this node, according to its peers.
     batches_before: u64,
+    /// The batch count of this node's store.
+    batches: u64,
+    /// The batch counts of other stores that this node passes on, the latest news first.
+    relayed: VecDeque<BatchCount>,
+    /// The rounds since [`Gossip::update_own`] has published new facts.
+    rounds_unchanged: usize,
     events: VecDeque<Event>,
 }
 
@@ -114,15 +123,17 @@ impl Gossip {
             cursor: NodeId::default(),
             listens: false,
             batches_before: 0,
+            batches: 0,
+            relayed: VecDeque::new(),
+            rounds_unchanged: 0,
             events: VecDeque::new(),
         })
     }
 
-    /// Sets the members, up to the first [`MEMBERS_MAX`] by id. Facts of other nodes are dropped and then ignored, so
-    /// that removed nodes do not linger in gossip.
+    /// Sets the members. Facts of other nodes are dropped and then ignored, so that removed nodes do not linger in
+    /// gossip.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = NodeId>) {
-        let members: BTreeSet<NodeId> = members.into_iter().filter(|node| *node != self.me).collect();
-        self.members = members.into_iter().take(MEMBERS_MAX - 1).collect();
+        self.members = members.into_iter().filter(|node| *node != self.me).collect();
         let (me, members) = (self.me, &self.members);
         self.known.retain(|node, _| *node == me || members.contains(node));
         self.rivals.retain(|node, _| members.contains(node));
@@ -197,23 +208,27 @@ impl Gossip {
         partners
     }
 
-    /// Begins an exchange.
-    #[must_use]
-    pub fn begin(&self) -> Digest {
-        let told = self.known.iter().filter(|(node, _)| self.tells_of(**node));
-        Digest { stamps: told.map(|(node, known)| (*node, known.stamp)).collect() }
-    }
-
     /// Whether this node has the current facts of the digest's sender.
     #[must_use]
     pub fn is_up_to_date(&self, from: NodeId, digest: &Digest) -> bool {
         let own = digest.stamps.iter().find(|(node, _)| *node == from).map(|(_, stamp)| *stamp);
-        own.is_some() && own == self.known.get(&from).map(|known| known.stamp)
+        self.has_version(from, own)
     }
 
     /// Answers a digest. `clock_ms` is this node's wall clock, in Unix milliseconds.
     pub fn handle_digest(&mut self, digest: &Digest, clock_ms: u64) -> Answer {
-        let theirs: BTreeMap<NodeId, Stamp> = digest.stamps.iter().take(MEMBERS_MAX).copied().collect();
+        self.answer(&digest.stamps, |_| true, clock_ms)
+    }
+
+    /// Answers the initiator's stamps of the nodes that its digest `covers`.
+    fn answer(
+        &mut self,
+        stamps: &[(NodeId, Stamp)],
+        covers: impl Fn(NodeId) -> bool,
+        clock_ms: u64,
+    ) -> Answer {
+        let is_member = |(node, _): &(NodeId, Stamp)| *node == self.me || self.members.contains(node);
+        let theirs: BTreeMap<NodeId, Stamp> = stamps.iter().copied().filter(is_member).collect();
         for (node, stamp) in &theirs {
             self.look_for_clash(*node, *stamp);
         }
@@ -221,15 +236,17 @@ impl Gossip {
             let has = theirs.get(node).copied().unwrap_or_default();
             (known.stamp > has || known.stamp.clashes_with(has)).then_some(*node)
         };
-        let lacking: BTreeSet<NodeId> = self.known.iter().filter_map(lacks).collect();
+        let lacking: BTreeSet<NodeId> =
+            self.known.iter().filter(|(node, _)| covers(**node)).filter_map(lacks).collect();
         let wanted = |(node, stamp): (&NodeId, &Stamp)| {
             (self.is_news(*node, *stamp) && self.members.contains(node)).then_some(*node)
         };
-        let want: Vec<NodeId> = theirs.iter().filter_map(wanted).collect();
+        // The rest are requested in a later exchange.
+        let want: Vec<NodeId> = theirs.iter().filter_map(wanted).take(MEMBERS_MAX).collect();
         let mut room = GOSSIP_BYTES_MAX - want.len() * WANT_BYTES;
         // A peer that knows one of two clashing runs is sent the other.
         let mut delta = Vec::new();
-        for (node, rival) in &self.rivals {
+        for (node, rival) in self.rivals.iter().filter(|(node, _)| covers(**node)) {
             let has = theirs.get(node).copied().unwrap_or_default();
             let lacks = rival.stamp.boot > has.boot || rival.stamp.clashes_with(has);
             if lacks && rival.bytes + ENTRY_BYTES <= room {

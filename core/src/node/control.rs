@@ -11,14 +11,17 @@ use super::{
 };
 use crate::{
     liveness,
-    membership::gossip::Digest,
+    membership::gossip::{Answer, Digest},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     sequence::{Accept, Decided, Prepare, Request},
     vnode::{CONTROL, Listed, service_code},
 };
 use bytes::{Buf, Bytes};
 use rondel_proto::{Message, Msg, Wire, frame::Head, id::NodeId};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The default deadline of a control request.
 const CONTROL_DEADLINE: Duration = Duration::from_secs(2);
@@ -164,9 +167,9 @@ impl Node {
     pub(super) async fn run_gossip(self: Arc<Self>) {
         loop {
             self.health.set_own(self.own_facts(), self.batches());
-            for (partner, digest) in self.health.gossip_partners() {
+            for partner in self.health.gossip_partners() {
                 let node = self.clone();
-                self.shared.env.spawn("gossip", async move { node.gossip_with(partner, digest).await });
+                self.shared.env.spawn("gossip", async move { node.compare_summaries(partner).await });
             }
             self.publish_metrics();
             let meeting = matches!(self.shared.state(), NodeState::Meeting { .. });
@@ -175,23 +178,56 @@ impl Node {
         }
     }
 
+    /// Runs a gossip exchange that ends after one round trip if both nodes have the same facts.
+    async fn compare_summaries(self: &Arc<Self>, partner: NodeId) {
+        let sent = (self.shared.env.now(), self.shared.env.unix_ms());
+        let reply = match self.ask(partner, &self.health.summary()).await {
+            Ok(reply) => reply,
+            Err(failure) if failure.code == FailureCode::Unsupported => {
+                return self.gossip_with(partner, self.health.digest()).await;
+            }
+            Err(_) => return,
+        };
+        self.note_gossip_reply(partner, sent, reply.clock_ms);
+        if let Some(digest) = self.health.on_summary_reply(&self.shared, partner, &reply)
+            && let Ok(answer) = self.ask(partner, &digest).await
+        {
+            self.merge_gossip(partner, answer);
+        }
+        self.pull_if_behind(partner).await;
+    }
+
+    /// Runs a gossip exchange that begins with the whole digest.
     pub(super) async fn gossip_with(self: &Arc<Self>, partner: NodeId, digest: Digest) {
-        let (sent, sent_ms) = (self.shared.env.now(), self.shared.env.unix_ms());
+        let sent = (self.shared.env.now(), self.shared.env.unix_ms());
         let Ok(answer) = self.ask(partner, &digest).await else { return };
+        self.note_gossip_reply(partner, sent, answer.clock_ms);
+        self.merge_gossip(partner, answer);
+        self.pull_if_behind(partner).await;
+    }
+
+    /// Records that a partner is alive, and how far its clock is ahead.
+    fn note_gossip_reply(self: &Arc<Self>, partner: NodeId, (sent, sent_ms): (Instant, u64), clock_ms: u64) {
         if self.shared.env.now() - sent < CLOCK_READ_MAX {
             let then_ms = u64::midpoint(sent_ms, self.shared.env.unix_ms());
-            let ahead_ms = answer.clock_ms.wrapping_sub(then_ms).cast_signed();
+            let ahead_ms = clock_ms.wrapping_sub(then_ms).cast_signed();
             self.reluctance.peer_clock(partner, ahead_ms, self.shared.env.now());
         }
         self.carry_out(self.health.contact(&self.shared, partner));
+    }
+
+    fn merge_gossip(self: &Arc<Self>, partner: NodeId, answer: Answer) {
         let (delta, mut wanted) = self.health.on_answer(&self.shared, answer);
-        // The partner's entries are pulled below.
+        // The partner's entries are pulled at the end of the exchange.
         wanted.behind = wanted.behind.filter(|ahead| *ahead != partner);
         self.carry_out(wanted);
         if let Some(delta) = delta {
             self.tell(partner, &delta);
         }
-        // Gossip reports each update only once, so check every round in order to retry a failed pull.
+    }
+
+    /// Gossip reports each update only once, so every exchange ends with this check, which retries a failed pull.
+    async fn pull_if_behind(self: &Arc<Self>, partner: NodeId) {
         if self.health.is_ahead(&self.shared, partner) {
             self.sequence.pull(self, partner).await;
         }

@@ -4,7 +4,7 @@
 
 use super::{Belief, Liveness};
 use crate::liveness::{
-    Output,
+    Output, Status,
     message::{Claim, Generation, Rumour},
     suspicion::Suspicion,
 };
@@ -66,6 +66,10 @@ impl Liveness {
                 member.generation = rumour.generation;
                 self.rumours.spread(rumour);
                 self.enter(rumour.node, Belief::Suspect(Suspicion::new(rumour.by, now)));
+                // A suspect gets no time for handshakes.
+                if let Some(probe) = self.probes.get_mut(&rumour.node) {
+                    probe.deadline = probe.deadline.min(now + self.health.stretch(self.config.probe_timeout));
+                }
                 self.attend_suspects(now);
             }
         }
@@ -91,6 +95,11 @@ impl Liveness {
         let before = member.status();
         member.belief = belief;
         let status = member.status();
+        if status == Status::Suspect {
+            self.suspects.insert(node);
+        } else {
+            self.suspects.remove(&node);
+        }
         if status != before {
             self.outputs.push_back(Output::Changed { node, status });
         }

@@ -1,6 +1,6 @@
 //! Probing: selects the next member to probe, and handles probe timeouts.
 
-use super::{Belief, Liveness, Member};
+use super::{Belief, Liveness, Member, SMALL_CLUSTER};
 use crate::liveness::{
     Status,
     message::{Claim, Message, PingFor, Rumour},
@@ -36,7 +36,13 @@ impl Liveness {
 
     pub(super) fn probe(&mut self, node: NodeId, now: Instant) {
         let sequence = self.next_sequence();
-        let deadline = now + self.probe_timeout(node);
+        let is_first =
+            self.members.get_mut(&node).is_some_and(|member| std::mem::take(&mut member.is_unprobed));
+        let mut timeout = self.probe_timeout(node);
+        if is_first && self.members.len() >= SMALL_CLUSTER && self.status(node) == Some(Status::Alive) {
+            timeout = timeout.max(self.handshake_timeout);
+        }
+        let deadline = now + timeout;
         self.probes.insert(node, Probe { sequence, stage: Stage::Direct, deadline });
         self.ping(node, sequence);
     }

@@ -28,9 +28,10 @@ pub struct Facts {
     pub root: [u8; 32],
     /// The newest wire and disk format that the node can read.
     pub format: u32,
-    /// The node's load and disk usage.
+    /// The node's load and disk usage. Only earlier releases fill it in, and no release reads it.
     pub load: Load,
-    /// The number of rows for which the node holds hints, by owner.
+    /// The number of rows for which the node holds hints, by owner. The owners are current; in a large cluster the
+    /// numbers lag.
     pub hints: Vec<(NodeId, u64)>,
     /// Whether the node avoids coordination.
     pub reluctant: bool,

@@ -1,5 +1,7 @@
 //! Gossip tests: single exchanges, clashes, size limits, and convergence after any history.
 
+mod summaries;
+
 use super::*;
 use crate::env::Rng;
 use proptest::prelude::*;
