@@ -3,13 +3,19 @@
 //! Owners continuously compare a two-level hash tree, and each pulls the rows that it lacks. In identifiers, a sum is a
 //! hash in that tree and a cell is a leaf.
 //!
-//! One message compares the root hashes of all partitions that two nodes share. Where they differ, the leaves are
-//! compared twice, with a pause that filters out writes in flight. For leaves that differ both times, the node compares
-//! rows and fetches those that it lacks. The peer does the same, so both converge.
+//! One message compares the root hashes of all services in all partitions that two nodes share, and a routine round
+//! visits at most [`PEERS_PER_ROUND_MAX`] peers. Where the hashes differ, the leaves are compared twice,
+//! with a pause that filters out writes in flight. For leaves that differ both times, the node compares rows and
+//! fetches those that it lacks. The peer does the same, so both converge.
+//!
+//! A round uses one topology throughout. After a ring split every `ver` is new, so the peers refuse the rest of it.
 //!
 //! Rows that the first releases wrote have no digests. The node adds them before it compares.
 
-use super::compare::{Part, Source};
+use super::{
+    compare::{Part, Source},
+    roots,
+};
 use crate::{
     dispatch::{Outgoing, Shared},
     handoff::transfer::{Transfer, Why},
@@ -29,6 +35,8 @@ use std::{
     time::Duration,
 };
 
+/// The most peers in a routine round: two a second at the default interval. Later rounds visit the others in turn.
+pub(crate) const PEERS_PER_ROUND_MAX: usize = 20;
 /// Pause between rounds after this node was unreachable, until it has compared with all other owners.
 const AFTER_ABSENCE: Duration = Duration::from_secs(2);
 /// Upper bound of the interval; in effect, never.
@@ -62,20 +70,32 @@ enum Likeness {
 struct Pair {
     with: NodeId,
     service: usize,
-    partition: u16,
+    partition: Partition,
     /// Both owners hold the items whose n_val is greater than this.
     above: u8,
 }
 
 impl Pair {
-    fn key(&self) -> (usize, u16, NodeId) {
+    fn key(&self) -> (usize, Partition, NodeId) {
         (self.service, self.partition, self.with)
     }
 }
 
+/// What a round compares.
+#[derive(Debug, Clone, Copy)]
+enum Scope {
+    /// The peers whose turn it is.
+    Routine,
+    /// All peers, after an outage or on request.
+    All,
+    /// The partition with this index, on request.
+    Partition(u16),
+}
+
 /// Runs anti-entropy rounds for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let mut exchange = Exchange { shared: shared.clone(), idle: BTreeMap::new() };
+    let mut exchange =
+        Exchange { shared: shared.clone(), idle: BTreeMap::new(), last_peer: NodeId::default() };
     let every = shared.anti_entropy.interval.min(EVERY_MAX);
     loop {
         let every = if shared.handoff.missed_writes.to_compare().is_some() {
@@ -86,8 +106,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let _ = shared.env.timeout(every, shared.anti_entropy.comparisons.asked.notified()).await;
         if let Some(topology) = shared.topology() {
             let absence = shared.handoff.missed_writes.to_compare();
-            let only = shared.anti_entropy.comparisons.take_asked();
-            let compared = exchange.round(&topology, only).await;
+            let scope = match shared.anti_entropy.comparisons.take_asked() {
+                Some(Some(index)) => Scope::Partition(index),
+                None if absence.is_none() => Scope::Routine,
+                _ => Scope::All,
+            };
+            let compared = exchange.round(&topology, scope).await;
             if let Some(absence) = absence {
                 shared.handoff.missed_writes.compared(absence, uncompared(&shared, &topology, &compared));
             }
@@ -100,9 +124,9 @@ fn uncompared(shared: &Shared, topology: &Topology, compared: &BTreeSet<Pair>) -
     let is_up = |pair: &Pair| shared.reach(shared.master.services[pair.service].code).up(pair.with);
     let pairs = pairs(topology, &shared.master.mergeable(topology));
     let left = pairs.iter().filter(|pair| !compared.contains(pair) && is_up(pair));
-    let left: BTreeSet<u16> = left.map(|pair| pair.partition).collect();
+    let left: BTreeSet<Partition> = left.map(|pair| pair.partition).collect();
     let here = topology.placement().iter().filter(|(partition, _)| topology.my_slots(*partition) != 0);
-    let here = here.filter(|(partition, slots)| !slots.is_stable() || left.contains(&partition.index()));
+    let here = here.filter(|(partition, slots)| !slots.is_stable() || left.contains(partition));
     here.fold(Arcs::NONE, |mut all, (partition, _)| {
         all.add(Arcs::of(partition));
         all
@@ -113,12 +137,13 @@ struct Exchange {
     shared: Arc<Shared>,
     /// Consecutive rounds in which a pair's hashes differed although no row was missing here.
     idle: BTreeMap<Pair, u32>,
+    /// The last peer of the latest routine round.
+    last_peer: NodeId,
 }
 
 impl Exchange {
-    /// Compares all partitions, or `only` one. Returns the pairs for which this node now has everything that the peer
-    /// had.
-    async fn round(&mut self, topology: &Arc<Topology>, only: Option<u16>) -> BTreeSet<Pair> {
+    /// Runs one round. Returns the pairs for which this node now has everything that the peer had.
+    async fn round(&mut self, topology: &Arc<Topology>, scope: Scope) -> BTreeSet<Pair> {
         let services = match topology.registers() {
             Some(_) => self.shared.master.in_use(topology),
             None => self.shared.master.mergeable(topology),
@@ -126,16 +151,26 @@ impl Exchange {
         let mut pairs = pairs(topology, &services);
         let known: BTreeSet<_> = pairs.iter().map(Pair::key).collect();
         self.shared.anti_entropy.comparisons.expect(&known);
-        pairs.retain(|pair| only.is_none_or(|only| pair.partition == only));
+        pairs.retain(|pair| self.shared.reach(self.shared.master.services[pair.service].code).up(pair.with));
+        match scope {
+            Scope::Routine => {
+                let peers = take_turns(pairs.iter().map(|pair| pair.with).collect(), &mut self.last_peer);
+                pairs.retain(|pair| peers.contains(&pair.with));
+            }
+            Scope::All => {}
+            Scope::Partition(index) => pairs.retain(|pair| pair.partition.index() == index),
+        }
         self.idle.retain(|pair, _| known.contains(&pair.key()));
         let (mut suspects, mut compared) = (Vec::new(), BTreeSet::new());
-        for of_peer in pairs.chunk_by(|a, b| (a.with, a.service) == (b.with, b.service)) {
-            let service = of_peer[0].service;
-            if self.shared.reach(self.shared.master.services[service].code).up(of_peer[0].with) {
-                self.digest(topology, service, of_peer).await;
-                let (same, different) = self.compare_roots(topology, of_peer).await.unwrap_or_default();
-                compared.extend(same);
-                suspects.extend(different);
+        for of_peer in pairs.chunk_by(|a, b| a.with == b.with) {
+            for (pair, likeness) in self.compare_roots(topology, of_peer).await {
+                match likeness {
+                    Likeness::Same => drop(compared.insert(pair)),
+                    Likeness::Different if !self.shared.mutants.has_heal(HealMutant::BlindExchange) => {
+                        suspects.push(pair);
+                    }
+                    Likeness::Different | Likeness::Unknown => {}
+                }
             }
         }
         let mut differing = Vec::new();
@@ -162,7 +197,7 @@ impl Exchange {
                 match self.fetch(topology, &pair, &cells).await {
                     Ok(()) => drop(compared.insert(pair)),
                     Err(failure) => {
-                        let (partition, node) = (pair.partition, pair.with);
+                        let (partition, node) = (pair.partition.index(), pair.with);
                         tracing::debug!(partition, %node, %failure, "anti-entropy cannot fetch missing items; retrying");
                     }
                 }
@@ -171,52 +206,78 @@ impl Exchange {
         compared
     }
 
-    /// Compares root hashes with one peer. Returns the pairs that are equal, and those that differ.
-    async fn compare_roots(
-        &self,
-        topology: &Topology,
-        pairs: &[Pair],
-    ) -> Result<(Vec<Pair>, Vec<Pair>), Failure> {
-        let service = pairs[0].service;
+    /// Compares the root hashes of all services with one peer. Pairs without a result are omitted.
+    async fn compare_roots(&self, topology: &Arc<Topology>, pairs: &[Pair]) -> Vec<(Pair, Likeness)> {
+        let (peer, mut asked, mut requests) = (pairs[0].with, Vec::new(), Vec::new());
+        for of_service in pairs.chunk_by(|a, b| a.service == b.service) {
+            let service = of_service[0].service;
+            // The peer may have gone down since the round began, and a request would wait for the connect timeout.
+            if !self.shared.reach(self.shared.master.services[service].code).up(peer) {
+                continue;
+            }
+            self.digest(topology, service, of_service).await;
+            let (pairs, body) = self.roots_request(topology, of_service);
+            if !pairs.is_empty() {
+                asked.push(pairs);
+                requests.push((service, body));
+            }
+        }
+        if requests.is_empty() {
+            return Vec::new();
+        }
+        let deadline = self.shared.env.now() + DEADLINE;
+        let answers = roots::ask(&self.shared, peer, &requests, deadline).await.unwrap_or_default();
+        let mut results = Vec::new();
+        for ((pairs, (service, body)), answer) in asked.into_iter().zip(requests).zip(answers) {
+            let answer = match answer {
+                Some(answer) => Ok(answer),
+                None => self.ask(peer, service, body).await,
+            };
+            match answer {
+                Ok(answer) => results.extend(self.read_roots(pairs, answer)),
+                // The peer's release has no anti-entropy and relies on hints alone.
+                Err(failure) if failure.code == FailureCode::Unsupported => {
+                    results.extend(pairs.into_iter().map(|pair| (pair, Likeness::Same)));
+                }
+                Err(_) => {}
+            }
+        }
+        results
+    }
+
+    /// Returns the pairs of one service that this node can compare now, and the request for their root hashes.
+    fn roots_request(&self, topology: &Topology, pairs: &[Pair]) -> (Vec<Pair>, Bytes) {
         let (mut asked, mut body) = (Vec::new(), BytesMut::new());
         body.put_u8(ROOTS);
         for pair in pairs {
-            if let Some((partition, root)) =
-                own_root(&self.shared, topology, service, pair.partition, pair.above)
-            {
+            let root = own_root(&self.shared, topology, pair.service, pair.partition.index(), pair.above);
+            if let Some((partition, root)) = root {
                 put_what(&mut body, partition, topology.ver(partition), pair.above);
                 body.put_u64_le(root);
                 asked.push(*pair);
             }
         }
-        if asked.is_empty() {
-            return Ok((Vec::new(), Vec::new()));
-        }
-        let answer = match self.ask(pairs[0].with, service, body.freeze()).await {
-            // The peer's release has no anti-entropy and relies on hints alone.
-            Err(failure) if failure.code == FailureCode::Unsupported => return Ok((asked, Vec::new())),
-            answer => answer?,
-        };
+        (asked, body.freeze())
+    }
+
+    /// Decodes the answer to [`Exchange::roots_request`], and records the pairs that are equal.
+    fn read_roots(&self, asked: Vec<Pair>, answer: Bytes) -> Vec<(Pair, Likeness)> {
         self.shared.metrics.compared_partitions.increment(answer.len() as u64);
         let now = self.shared.env.now();
-        let (mut same, mut different) = (Vec::new(), Vec::new());
-        for (pair, likeness) in asked.into_iter().zip(answer) {
+        let result = |(pair, likeness): (Pair, u8)| {
             if likeness == Likeness::Same as u8 {
                 self.shared.anti_entropy.comparisons.note(pair.key(), now, 0);
-                same.push(pair);
-            } else if likeness == Likeness::Different as u8
-                && !self.shared.mutants.has_heal(HealMutant::BlindExchange)
-            {
-                different.push(pair);
+                return Some((pair, Likeness::Same));
             }
-        }
-        Ok((same, different))
+            (likeness == Likeness::Different as u8).then_some((pair, Likeness::Different))
+        };
+        asked.into_iter().zip(answer).filter_map(result).collect()
     }
 
     /// Returns the leaves of a partition whose hashes differ from the peer's.
     async fn compare_cells(&self, topology: &Topology, pair: &Pair) -> Result<Vec<usize>, Failure> {
         let unknown = || Failure::because(FailureCode::NotReady, "its rows can't be compared now");
-        let sums = own_sums(&self.shared, topology, pair.service, pair.partition, pair.above);
+        let sums = own_sums(&self.shared, topology, pair.service, pair.partition.index(), pair.above);
         let (partition, sums) = sums.ok_or_else(unknown)?;
         let mut body = BytesMut::with_capacity(16 + 8 * sums.len());
         body.put_u8(CELLS);
@@ -242,8 +303,7 @@ impl Exchange {
 
     /// Fetches the rows in these leaves that the peer has and this node lacks.
     async fn fetch(&mut self, topology: &Arc<Topology>, pair: &Pair, cells: &[usize]) -> Result<(), Failure> {
-        let Some(partition) = Partition::at(pair.partition, topology.placement().bits) else { return Ok(()) };
-        let mut rows = 0;
+        let (partition, mut rows) = (pair.partition, 0);
         for range in ranges(cells) {
             rows += self.fetch_range(topology, pair, partition, range).await?;
         }
@@ -290,8 +350,7 @@ impl Exchange {
 
     /// Adds digests to the rows of these partitions that have none.
     async fn digest(&self, topology: &Arc<Topology>, service: usize, pairs: &[Pair]) {
-        for pair in pairs {
-            let Some(partition) = Partition::at(pair.partition, topology.placement().bits) else { continue };
+        for partition in pairs.iter().map(|pair| pair.partition) {
             let of = &self.shared.master.services[service];
             let range = (partition.first(), partition.last());
             match self.store(service).sum(items_table(of.code), range, 0) {
@@ -367,7 +426,15 @@ impl Exchange {
 
 /// Returns the partitions that this node compares with other owners.
 pub(crate) fn partitions(topology: &Topology) -> BTreeSet<u16> {
-    pairs(topology, &[0]).into_iter().map(|pair| pair.partition).collect()
+    pairs(topology, &[0]).into_iter().map(|pair| pair.partition.index()).collect()
+}
+
+/// Returns the peers of a routine round, which continues after `last`, and advances `last`.
+fn take_turns(peers: BTreeSet<NodeId>, last: &mut NodeId) -> Vec<NodeId> {
+    let (visited, due): (Vec<NodeId>, Vec<NodeId>) = peers.iter().partition(|peer| **peer <= *last);
+    let turns: Vec<NodeId> = due.into_iter().chain(visited).take(PEERS_PER_ROUND_MAX).collect();
+    *last = turns.last().copied().unwrap_or(*last);
+    turns
 }
 
 /// Returns the pairs that this node must compare, sorted by peer and service.
@@ -381,7 +448,7 @@ fn pairs(topology: &Topology, services: &[usize]) -> Vec<Pair> {
         others.dedup();
         for other in others {
             let above = own.max(lowest_slot(slots, other).unwrap_or(0));
-            let pair = |service| Pair { with: other.node, service, partition: partition.index(), above };
+            let pair = |service| Pair { with: other.node, service, partition, above };
             pairs.extend(services.iter().copied().map(pair));
         }
     }
@@ -504,6 +571,14 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, service: usize, mut bo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn routine_rounds_visit_all_peers_in_turn() {
+        let (peers, mut last): (BTreeSet<NodeId>, _) = ((1..=50).map(NodeId).collect(), NodeId::default());
+        let rounds: Vec<Vec<NodeId>> = (0..3).map(|_| take_turns(peers.clone(), &mut last)).collect();
+        assert!(rounds.iter().all(|round| round.len() == PEERS_PER_ROUND_MAX));
+        assert_eq!(rounds.concat().into_iter().collect::<BTreeSet<_>>(), peers);
+    }
 
     #[test]
     fn cells_that_follow_each_other_are_one_range() {

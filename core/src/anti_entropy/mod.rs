@@ -5,3 +5,4 @@
 
 pub(crate) mod compare;
 pub(crate) mod exchange;
+pub(crate) mod roots;

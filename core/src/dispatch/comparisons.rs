@@ -1,5 +1,6 @@
 //! Anti-entropy status: the result of the last comparison of each partition, and requests for an immediate one.
 
+use crate::ring::Partition;
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,7 @@ pub(crate) struct Comparison {
 }
 
 /// The subject of a comparison: a service, a partition, and the other owner.
-pub(crate) type Compared = (usize, u16, NodeId);
+pub(crate) type Compared = (usize, Partition, NodeId);
 
 #[derive(Debug, Default)]
 pub(crate) struct Comparisons {
@@ -76,9 +77,9 @@ impl Comparisons {
         self.asked.notify_one();
     }
 
-    /// Clears the pending request. Returns its partition if it was for only one.
-    pub(crate) fn take_asked(&self) -> Option<u16> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).take().flatten()
+    /// Clears and returns the pending request: for one partition, or for all (`Some(None)`).
+    pub(crate) fn take_asked(&self) -> Option<Option<u16>> {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<Compared, Comparison>> {

@@ -3,9 +3,14 @@
 use super::{Cluster, Node};
 use crate::anti_entropy::exchange;
 use rondel_proto::{id::NodeId, message, wire};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-/// A comparison that last succeeded longer ago than this is reported as blocked by the peer.
+/// A comparison that last succeeded longer ago than this is reported as blocked by the peer. The limit is
+/// multiplied by the number of rounds that it takes to visit all peers.
 const LATELY: Duration = Duration::from_secs(60);
 
 /// Asks a member for its anti-entropy status.
@@ -121,10 +126,16 @@ impl Node {
         }
         let at = self.shared.env.now();
         let (mut partitions, mut waits_for) = (BTreeMap::<u16, ReportedPartition>::new(), Vec::new());
-        for ((_, partition, with), comparison) in comparisons.all() {
+        // Results from before a ring split describe other ranges.
+        let (mut all, bits) = (comparisons.all(), self.shared.topology().map(|it| it.placement().bits));
+        all.retain(|(_, partition, _), _| Some(partition.bits()) == bits);
+        let peers: BTreeSet<NodeId> = all.keys().map(|(.., with)| *with).collect();
+        let rounds = u32::try_from(peers.len().div_ceil(exchange::PEERS_PER_ROUND_MAX)).unwrap_or(u32::MAX);
+        for ((_, partition, with), comparison) in all {
+            let partition = partition.index();
             let alike = comparison.alike_at.map(|alike| at.saturating_duration_since(alike));
             let alike_ms = alike.map(|alike| u64::try_from(alike.as_millis()).unwrap_or(u64::MAX));
-            if comparison.differing == 0 && alike.is_none_or(|alike| alike > LATELY) {
+            if comparison.differing == 0 && alike.is_none_or(|alike| alike > LATELY * rounds) {
                 waits_for.push(with);
             }
             let reported = partitions.entry(partition).or_insert(ReportedPartition {
