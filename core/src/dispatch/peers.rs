@@ -82,7 +82,7 @@ impl PeerStatus {
     }
 
     /// Whether the peer has come back and has not reported its hints since.
-    fn is_unheard(&self) -> bool {
+    pub(crate) fn is_unheard(&self) -> bool {
         self.came_back.is_some_and(|back| self.heard.is_none_or(|heard| heard < back))
     }
 

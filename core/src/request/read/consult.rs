@@ -110,10 +110,11 @@ impl Reading {
     fn heard_of(&self, owner: NodeId, known: &[NodeId], is_absent: bool) -> Vec<NodeId> {
         let (peers, now) = (self.shared.peers(), self.shared.env.now());
         let keeps = |peer: &PeerStatus| peer.may_keep_for(owner) && (is_absent || peer.is_just_back(now));
-        let keepers = peers
-            .iter()
-            .filter(|(node, peer)| keeps(peer) || is_absent && self.consulted.0.contains_key(node));
-        keepers.map(|(node, _)| *node).filter(|node| !known.contains(node)).collect()
+        let holders = self.shared.hint_holders();
+        let holders = holders.of(owner).filter(|node| peers.get(node).is_some_and(keeps));
+        let asked = self.consulted.0.keys().copied().filter(|node| is_absent && peers.contains_key(node));
+        let keepers: BTreeSet<NodeId> = holders.chain(asked).filter(|node| !known.contains(node)).collect();
+        keepers.into_iter().collect()
     }
 
     /// Returns the state of the read from a hint holder, and starts that read if needed.

@@ -47,7 +47,8 @@ pub struct NodeStatus {
     pub store: StoreStatus,
     /// The hints that the node holds, by target member.
     pub hints: Vec<HintsFor>,
-    /// The node's connections to the other members.
+    /// The node's connections to the other members. A report that another node relays has at most 16, those with a
+    /// problem first.
     pub connections: Vec<Connection>,
     /// Configured settings that the cluster state overrides, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -4,6 +4,7 @@
 //! Reports are the JSON of the admin API, to which releases only add fields.
 
 use super::{jobs, node::NodeAdmin, s3, search};
+use crate::api::status::{Connection, NodeStatus};
 use futures_util::future::join_all;
 use rondel_core::{
     Cluster, message,
@@ -18,7 +19,7 @@ use rondel_proto::id::NodeId;
 use rondel_search::Search;
 use serde::de::DeserializeOwned;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -27,6 +28,9 @@ use std::{
 const PREPARE_EVERY: Duration = Duration::from_secs(2);
 /// A node that takes longer to answer is shown without its own report.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// The most connections in a report for a peer. All of them would make the status of a cluster grow quadratically.
+const CONNECTIONS_MAX: usize = 16;
 
 /// A node's status and history, serialized for its peers. Clones share the content.
 #[derive(Debug, Clone, Default)]
@@ -161,7 +165,7 @@ impl StatusCache {
     pub(crate) async fn keep(self, node: Arc<NodeAdmin>, cluster: Cluster) {
         loop {
             // Serializing these types can't fail.
-            let status = serde_json::to_string(&node.told(&cluster).node).unwrap_or_default();
+            let status = serde_json::to_string(&for_peers(node.told(&cluster).node)).unwrap_or_default();
             let past = serde_json::to_string(&node.past()).unwrap_or_default();
             self.store(status, past);
             let repeats_sweep = std::mem::take(&mut self.lock().repeats_sweep);
@@ -182,6 +186,20 @@ impl StatusCache {
     }
 }
 
+/// Drops the connections beyond [`CONNECTIONS_MAX`] from a report, and keeps those with a problem first.
+fn for_peers(mut report: NodeStatus) -> NodeStatus {
+    keep_notable(&mut report.connections);
+    report
+}
+
+fn keep_notable(connections: &mut Vec<Connection>) {
+    if connections.len() > CONNECTIONS_MAX {
+        let has_finding = |to: &Connection| to.estranged || to.other_lineage || to.no_transfers_at.is_some();
+        connections.sort_by_key(|to| (!has_finding(to), to.connected));
+        connections.truncate(CONNECTIONS_MAX);
+    }
+}
+
 /// Asks the other members that are up. Those that time out or run an older release are missing from the result.
 pub(super) async fn of_others<T, M>(cluster: &Cluster, ask: M) -> BTreeMap<NodeId, T>
 where
@@ -191,10 +209,9 @@ where
 {
     let (service, me) = (cluster.service::<StatusVnode>(), cluster.node());
     let status = cluster.status();
-    let is_up = |node: &NodeId| {
-        status.members.iter().any(|member| member.node == *node && member.state != MemberState::Down)
-    };
-    let places = places(cluster).into_iter().filter(|(node, _)| *node != me && is_up(node));
+    let up = status.members.iter().filter(|member| member.state != MemberState::Down);
+    let up: BTreeSet<NodeId> = up.map(|member| member.node).collect();
+    let places = places(cluster).into_iter().filter(|(node, _)| *node != me && up.contains(node));
     let answers = join_all(places.map(|(node, place)| word_of(&service, node, place, ask))).await;
     let read = |(node, text): (NodeId, String)| Some((node, serde_json::from_str(&text).ok()?));
     answers.into_iter().flatten().filter_map(read).collect()
@@ -238,6 +255,26 @@ where
 mod tests {
     use super::*;
     use rondel_core::testing::schemas_of;
+
+    #[test]
+    fn a_report_for_peers_keeps_the_connections_with_problems() {
+        let to = |number: usize| Connection {
+            member: number.to_string(),
+            connected: number != 50,
+            rtt_us: None,
+            in_flight: 0,
+            sent_bytes: 0,
+            received_bytes: 0,
+            failures: 0,
+            estranged: false,
+            other_lineage: false,
+            no_transfers_at: (number == 99).then(String::new),
+        };
+        let mut connections = (0..100).map(to).collect();
+        keep_notable(&mut connections);
+        assert_eq!(connections.len(), CONNECTIONS_MAX);
+        assert_eq!([&connections[0].member, &connections[1].member], ["99", "50"]);
+    }
 
     /// Nodes of other releases exchange these messages, so a changed message needs a new id.
     #[test]

@@ -1,0 +1,32 @@
+//! An index of the peers that may hold hints for each owner, so that a read does not visit every peer.
+
+use super::PeerStatus;
+use rondel_proto::id::NodeId;
+use std::collections::BTreeMap;
+
+/// The peers for which [`PeerStatus::may_keep_for`] holds, by owner.
+#[derive(Debug, Default)]
+pub(crate) struct HintHolders {
+    by_owner: BTreeMap<NodeId, Vec<NodeId>>,
+    /// The peers that have come back and not reported their hints since.
+    unheard: Vec<NodeId>,
+}
+
+impl HintHolders {
+    pub(crate) fn new(peers: &BTreeMap<NodeId, PeerStatus>) -> Self {
+        let mut holders = Self::default();
+        for (node, peer) in peers.iter().filter(|(_, peer)| peer.up) {
+            if peer.is_unheard() {
+                holders.unheard.push(*node);
+            } else {
+                peer.keeps_for().for_each(|owner| holders.by_owner.entry(owner).or_default().push(*node));
+            }
+        }
+        holders
+    }
+
+    /// Returns the peers that are up and may hold hints for `owner`.
+    pub(crate) fn of(&self, owner: NodeId) -> impl Iterator<Item = NodeId> {
+        self.by_owner.get(&owner).into_iter().flatten().chain(&self.unheard).copied()
+    }
+}
