@@ -3,6 +3,7 @@
 //! Every second, each node reports its demand to one aggregator node and learns the demand on the others. Nothing is
 //! stored: if the aggregator fails, its successor has the full state a second later.
 
+use crate::shared_usage::{ShareUsage, UsageCache, UsageReply};
 use rondel_core::{
     Cluster, message,
     proto::{Msg, id::NodeId},
@@ -13,7 +14,7 @@ use rondel_core::{
 };
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -70,11 +71,15 @@ impl Demands {
         let tell = Tell { node: self.node, users };
         self.service.one(PLACE, tell).n(1).deadline(ANSWERED_WITHIN).await
     }
+
+    pub(crate) async fn share(&self, request: ShareUsage) -> Result<UsageReply, RequestError> {
+        self.service.one(PLACE, request).n(1).deadline(ANSWERED_WITHIN).await
+    }
 }
 
-/// The aggregator's state: the latest reports, by user and node.
+/// The aggregator's state: the latest reports, by user and node, and the latest usage of the quotas.
 #[derive(Debug, Clone, Default)]
-pub struct Told(Arc<Mutex<BTreeMap<String, ByNode>>>);
+pub struct Told(Arc<Mutex<BTreeMap<String, ByNode>>>, Arc<Mutex<UsageCache>>);
 
 /// Each node's latest report, with its time.
 type ByNode = BTreeMap<NodeId, (u64, Demand)>;
@@ -82,6 +87,12 @@ type ByNode = BTreeMap<NodeId, (u64, Demand)>;
 /// The aggregator's vnode.
 #[derive(Debug)]
 pub struct DemandVnode(Told);
+
+impl DemandVnode {
+    pub(crate) fn usage(&self) -> MutexGuard<'_, UsageCache> {
+        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Stateless for DemandVnode {}
 
@@ -94,7 +105,7 @@ impl Vnode for DemandVnode {
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<Tell>();
+        on.on::<Tell>().on::<ShareUsage>();
     }
 }
 

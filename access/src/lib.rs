@@ -19,6 +19,7 @@ mod password;
 mod permission;
 mod quotas;
 mod review;
+mod shared_usage;
 mod who;
 
 pub use bills::{Asked, Bills, Line, Used};
@@ -33,6 +34,7 @@ pub use month::{Month, NoMonth};
 pub use noted::WouldRefuse;
 pub use permission::{INDEX_TYPE, On, Permission, SCHEMA_TYPE, UnknownPermission};
 pub use quotas::{Limited, Quota, Quotas};
+pub use shared_usage::{QuotaUsage, SharedUsage};
 pub use who::{Denied, Login, LoginError, Who};
 
 use backoff::LoginBackoff;

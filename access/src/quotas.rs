@@ -19,14 +19,14 @@ pub enum Limited {
 }
 
 impl Limited {
-    fn set_name(&self) -> String {
+    pub(crate) fn set_name(&self) -> String {
         match self {
             Self::On(target) => format!("quota/on/{target}"),
             Self::User(name) => format!("quota/user/{name}"),
         }
     }
 
-    fn read(name: &str) -> Option<Self> {
+    pub(crate) fn read(name: &str) -> Option<Self> {
         let name = name.strip_prefix("quota/")?;
         let target = || name.strip_prefix("on/").and_then(Target::read).map(Self::On);
         name.strip_prefix("user/").map(|user| Self::User(user.to_owned())).or_else(target)

@@ -3,6 +3,9 @@
 //! Usage is polled every few seconds for targets with recent writes, and every minute for the others. So a quota can be
 //! exceeded by the writes between two polls. Deletes, and writes that only shrink a value, are always allowed.
 //!
+//! In a cluster of more than [`OWN_POLLS_MEMBERS_MAX`] members, one node polls for all, and the others fetch its results.
+//! These may be twice as old.
+//!
 //! Deleted S3 objects count until their chunks are collected, so a poll that finds a quota full expedites that.
 
 use crate::{
@@ -10,7 +13,7 @@ use crate::{
     rates::{Beyond, Limits, Rates},
     usage::{Measurement, Usage},
 };
-use rondel_access::{Access, Limited, On, Quota, Quotas as All, S3_TYPE, Target, Who};
+use rondel_access::{Access, Limited, On, Quota, QuotaUsage, Quotas as All, S3_TYPE, Target, Who};
 use rondel_core::{env::Env, request::Total};
 use rondel_kv::Bucket;
 use std::{
@@ -26,6 +29,9 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 const SHARE_OF_TIME: u32 = 20;
 /// The polling interval for all targets with a quota, and how long a write counts as recent.
 const ASK_ALL_EVERY: Duration = Duration::from_secs(60);
+
+/// Up to this many members, each polls for itself.
+const OWN_POLLS_MEMBERS_MAX: usize = 8;
 
 /// The quota or rate limit that a request exceeds.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -116,10 +122,13 @@ impl Quotas {
 
     /// Updates the usage of these targets, and returns whether all of it was available.
     async fn poll(&self, usage: &Usage, all: &All, targets: Vec<Limited>) -> bool {
-        let measurements = usage.measure(&targets, self.0.access.as_ref()).await;
-        let (is_complete, now) = (measurements.iter().all(Result::is_ok), self.0.env.now());
-        for (of, measured) in targets.iter().zip(measurements) {
-            let Ok(Measurement { total, s3_buckets }) = measured else { continue };
+        let mut known = match self.fetch_shared(usage, &targets).await {
+            Some(shared) => shared,
+            None => self.measure(usage, &targets).await,
+        };
+        let (is_complete, now) = (targets.iter().all(|of| known.contains_key(of)), self.0.env.now());
+        for of in &targets {
+            let Some(QuotaUsage { total, s3_buckets, .. }) = known.remove(of) else { continue };
             let is_wanted = self.learn(of, total).is_some_and(|known| known.was_written_lately(now));
             let is_full = all.get(of).is_some_and(|quota| room(of, *quota, total).is_err());
             if let Some(store) = usage.s3().filter(|_| is_wanted && is_full) {
@@ -127,6 +136,40 @@ impl Quotas {
             }
         }
         is_complete
+    }
+
+    /// Asks all members, and returns the usage that is available.
+    async fn measure(&self, usage: &Usage, targets: &[Limited]) -> BTreeMap<Limited, QuotaUsage> {
+        let measurements = targets.iter().zip(usage.measure(targets, self.0.access.as_ref()).await);
+        let available = measurements.filter_map(|(of, measured)| {
+            let Measurement { total, s3_buckets } = measured.ok()?;
+            Some((of.clone(), QuotaUsage::new(total, s3_buckets)))
+        });
+        available.collect()
+    }
+
+    /// Fetches the usage that any node has measured, and measures for all nodes if it is this one's turn. Returns `None`
+    /// if this node must poll for itself.
+    async fn fetch_shared(
+        &self,
+        usage: &Usage,
+        targets: &[Limited],
+    ) -> Option<BTreeMap<Limited, QuotaUsage>> {
+        let demands = self.0.access.as_ref().filter(|_| usage.members() > OWN_POLLS_MEMBERS_MAX)?.demands();
+        let now = self.0.env.now();
+        let with_age_max = |of: &Limited| {
+            let is_busy = self.kept().get(of).is_some_and(|known| known.was_written_lately(now));
+            (of.clone(), if is_busy { ASK_EVERY } else { ASK_ALL_EVERY })
+        };
+        let wanted: Vec<_> = targets.iter().map(with_age_max).collect();
+        let mut shared = demands.share_usage(&BTreeMap::new(), &wanted).await.ok()?;
+        if !shared.to_measure.is_empty() {
+            let measured = self.measure(usage, &shared.to_measure).await;
+            // If the results are lost, the aggregator assigns the work again.
+            let _ = demands.share_usage(&measured, &[]).await;
+            shared.known.extend(measured);
+        }
+        Some(shared.known)
     }
 
     /// Returns the targets to poll: those with recent writes, or all. Forgets targets that no longer have a quota.

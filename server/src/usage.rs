@@ -159,6 +159,11 @@ impl Usage {
         Ok(buckets.into_iter().zip(totals).collect())
     }
 
+    /// Returns the number of members, each of which a measurement asks.
+    pub(crate) fn members(&self) -> usize {
+        self.0.cluster().members().borrow().members.len()
+    }
+
     /// Returns the object storage, if S3 is enabled.
     pub(crate) fn s3(&self) -> Option<&Store> {
         self.0.s3().filter(|store| store.is_enabled())
