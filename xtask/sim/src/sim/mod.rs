@@ -14,7 +14,9 @@ mod operator;
 mod pairs;
 mod plan;
 mod recovery;
+mod ring;
 mod run;
+mod scale;
 mod strong;
 mod sweep;
 mod tally;
@@ -76,6 +78,11 @@ pub(crate) struct Options {
     /// Each run checks that registers are linearizable
     #[arg(long, conflicts_with_all = ["pairs", "links", "recovery"])]
     strong: bool,
+    /// Measure each node's traffic in clusters of several sizes, and fail unless it is flat
+    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "recovery", "strong", "mutant", "mutants"])]
+    scale: bool,
+    #[command(flatten)]
+    sizes: scale::Sizes,
     /// Start no new run after this many failures
     #[arg(long, default_value_t = FAILURES_MAX)]
     failures: usize,
@@ -135,6 +142,9 @@ impl Options {
 
 /// Runs one seed, a sweep or the mutants.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    if options.scale {
+        return scale::run(&options.sizes);
+    }
     if options.seed.is_none() {
         // Library panics on corrupt files are caught, and any other panic appears in the run's report.
         panic::set_hook(Box::new(|_| ()));
