@@ -99,12 +99,14 @@ async fn given_out(
     for node in 0..4 {
         let (jobs, given) = (cluster.node(node).await.table::<Jobs>(), given.clone());
         workers.push(async move {
+            let mut empty_queues = 0;
             for at in 0.. {
                 let take = jobs.take(format!("queue {}", at % QUEUES));
                 let take = if by_first_owner { take.by_first_owner() } else { take };
                 let job = take.await.unwrap();
                 given.lock().unwrap().extend(job.map(|job| (at % QUEUES, job)));
-                if job.is_none() && at % QUEUES == QUEUES - 1 {
+                empty_queues = if job.is_none() { empty_queues + 1 } else { 0 };
+                if empty_queues == QUEUES {
                     break;
                 }
                 cluster.control().sleep(pause).await;

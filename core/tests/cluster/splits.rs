@@ -230,7 +230,12 @@ fn hints_from_before_two_splits_reach_an_owner_that_missed_both() {
         }
         cluster.start(2);
         cluster.control().sleep(DETECTED * 2).await;
-        missing_rows(cluster, 2).await
+        let mut undelivered = missing_rows(cluster, 2).await;
+        for node in cluster.nodes() {
+            let rows = cluster.rows(node).await.unwrap();
+            undelivered += rows.iter().filter(|row| matches!(row.kind, RowKind::Hint { .. })).count();
+        }
+        undelivered
     };
     assert_eq!(run(4, None, missing), 0);
     assert!(run(4, Some(SplitMutant::HintsOfFirstChild), missing) > 0);

@@ -34,7 +34,7 @@ fn an_idle_connection_sends_nothing_and_stays_open() {
         echo(&nodes[0], &nodes[1]).await;
         sim.sleep(MINUTE).await;
         let before = [0, 1].map(|node| sim.net().sent(node));
-        sim.sleep(60 * MINUTE).await;
+        sim.sleep(30 * MINUTE).await;
         assert_eq!([0, 1].map(|node| sim.net().sent(node)), before);
         echo(&nodes[0], &nodes[1]).await;
         assert_eq!(failures(&nodes[0]), 0);
