@@ -321,8 +321,8 @@ fn decode_marker(first: Position, value: &[u8]) -> Position {
 
 /// Returns a row's counter in [`Acceptors::unsynced_rows`]. Services use different counters at the same position.
 fn unsynced_index(at: &RowKey) -> usize {
-    let bucket = (at.position.0 >> (u64::BITS - UNSYNCED_BITS)).wrapping_add(at.table.0.into());
-    usize::try_from(bucket % (1 << UNSYNCED_BITS)).unwrap_or_default()
+    let counter = (at.position.0 >> (u64::BITS - UNSYNCED_BITS)).wrapping_add(at.table.0.into());
+    usize::try_from(counter % (1 << UNSYNCED_BITS)).unwrap_or_default()
 }
 
 fn row(table: TableId, position: Position) -> RowKey {
