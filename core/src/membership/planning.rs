@@ -4,7 +4,7 @@
 //! the placement after all committed moves, so moves in progress are neither undone nor repeated.
 
 use crate::{
-    ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, SlotEntry, claim},
+    ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, REPLICAS_MAX, SlotEntry, claim},
     sequence::{
         AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_CHANGES, Member, MemberStatus, Plan,
         PlannedMove, Refusal, Stage, Wish,
@@ -40,10 +40,14 @@ pub(crate) enum PlanError {
 /// after it.
 pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError> {
     let (basis, mut state) = (state.basis(), state.clone());
+    let bits = state.topology.bits;
     state.split_as_staged()?;
     let state = &state;
     let destined = state.destined().ok_or(PlanError::NotFormed)?;
-    let after = placement_after(state, &destined)?;
+    let mut after = placement_after(state, &destined)?;
+    if state.topology.bits != bits {
+        undo_swaps(&destined, &mut after);
+    }
     let mut moves = differences(&destined, &after);
     moves.extend(left_by_the_lost(state, &after, &moves));
     // A partition's moves must be in slot order.
@@ -53,6 +57,21 @@ pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError
         return Err(PlanError::Nothing);
     }
     Ok(Plan { id, basis, moves })
+}
+
+/// Restores the partitions whose owners would only trade slots. That evens out no node's share, and one node would hold
+/// two replicas while the slots move.
+fn undo_swaps(before: &Placement, after: &mut Placement) {
+    let owners = |slots: &PartitionSlots| {
+        let mut owners: Vec<Occupant> = slots.owners(REPLICAS_MAX).collect();
+        owners.sort_unstable();
+        owners
+    };
+    for (before, after) in before.partitions.iter().zip(&mut after.partitions) {
+        if owners(before) == owners(after) {
+            after.clone_from(before);
+        }
+    }
 }
 
 fn placement_after(state: &DecidedState, destined: &Placement) -> Result<Placement, PlanError> {

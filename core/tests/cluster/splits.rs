@@ -274,3 +274,8 @@ fn a_data_directory_from_before_a_split_is_rebuilt() {
         assert_eq!(wrong_totals(cluster, 2, 1).await, 0);
     });
 }
+
+#[test]
+fn a_split_moves_no_slot_if_every_node_has_every_partition() {
+    run(3, None, async |cluster| assert_eq!(cluster.split(256).await.unwrap().moves, 0));
+}
