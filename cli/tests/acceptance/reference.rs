@@ -1,7 +1,7 @@
 //! The reference pages that are written by hand agree with the program.
 
 use crate::harness::{Http, Node};
-use rondel_proto::riak::{Code, RiakError};
+use rondel_proto::riak::{Code, RiakError, ring};
 use std::{
     collections::BTreeSet,
     fs,
@@ -14,20 +14,27 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
     node.serves();
-    let is_served = |code: &Code| {
+    let respond = |number: u8| {
         let mut stream = Http::connect(node.pb()).into_stream();
-        stream.write_all(&[0, 0, 0, 1, code.number()]).unwrap();
+        stream.write_all(&[0, 0, 0, 1, number]).unwrap();
         let mut length = [0; 4];
         stream.read_exact(&mut length).unwrap();
         let mut response = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut response).unwrap();
+        response
+    };
+    let is_served = |code: &Code| {
+        let response = respond(code.number());
         // With security off, a node treats a login as Riak does: as an unknown message.
         *code == Code::RpbAuthReq
             || !String::from_utf8_lossy(&response).contains(&RiakError::not_served(*code).to_string())
     };
     let served = (0..=u8::MAX).filter_map(Code::from_number).filter(is_served);
-    let served: BTreeSet<String> =
+    let mut served: BTreeSet<String> =
         served.map(|code| format!("| {} | `{}`", code.number(), code.name())).collect();
+    // The ring request is not among Riak's codes.
+    assert_eq!(respond(ring::REQUEST_CODE)[0], ring::RESPONSE_CODE);
+    served.insert(format!("| {} | `RondelRingReq`", ring::REQUEST_CODE));
     let page = include_str!("../../../docs/protocol-buffers.md");
     let rows = page.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(char::is_numeric));
     let listed = rows.map(|row| row[..row.find("` |").unwrap() + 1].to_owned());
