@@ -2,7 +2,7 @@
 //!
 //! A link or a restore may copy a type's property set into a cluster of an earlier release, which would write the type's
 //! rows without their placement. So the set looks inactive to such a release, and holds the real state in a field of its
-//! own. If an operator activates the type there, that release drops the field, and the type places by key for good.
+//! own. If an operator activates the type there, that release drops the field, and the type places by key permanently.
 
 use super::{Buckets, CommittedProps, Types, is_active, lossy, type_name};
 use crate::{

@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// The shortest pause between two refreshes, which applies after failures.
 const REFRESH_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause after all seeds have refused the request for good. An upgrade or a grant may change that.
+/// The pause after all seeds have refused the request with a final error. An upgrade or a grant may change that.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// How many members one refresh asks if no seed answers.
 const MEMBERS_ASKED_MAX: usize = 3;

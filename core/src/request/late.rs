@@ -1,9 +1,8 @@
 //! Replica lag tracking: which owners lack acknowledged writes that are still in flight or stored as hints.
 //!
 //! A quorum acknowledges a write before every owner has it. Before a coverage query relies on a single owner, it asks
-//! every member that may coordinate or hold them which owners its writes have not reached.
-//! An owner that no member names has every write that was
-//! acknowledged before the query.
+//! every member that may coordinate or hold such writes which owners they have not reached. An owner that no member
+//! names has every write that was acknowledged before the query.
 
 use super::{
     ask,
