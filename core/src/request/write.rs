@@ -6,21 +6,21 @@
 //! (docs/protocols.md §2). This continues after the reply to the client, until every slot has the write or a hint on
 //! disk, whatever durability the client asked for.
 
+mod background;
+
 use super::{
-    late::HINT_UNKNOWN_MAX,
     loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
     options::RequestError,
 };
 use crate::{
-    dispatch::{Admitted, Late, Outgoing, Reach, Shared, Without, WriteTrace},
+    dispatch::{Admitted, Outgoing, Reach, Shared, Without, WriteTrace},
     mutant::Mutant,
     quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
-    ring::{ActiveList, Seat, Use},
+    ring::{ActiveList, Use},
     store::RowKey,
     topology::Topology,
     vnode::{
-        HintLedger,
         fence::{Fence, newer_ver},
         former,
         hot_keys::Access,
@@ -42,10 +42,6 @@ use tokio::sync::{mpsc, oneshot};
 /// A fallback replaces a replica that is silent for this long, regardless of the hedge budget. A hung node must not
 /// leave a write with one replica too few.
 const PATIENCE: Duration = Duration::from_secs(1);
-
-/// The minimum time for a slot to receive an acknowledged write or a hint. It exceeds `PATIENCE`, however short the
-/// client's deadline was.
-const REST_MIN: Duration = Duration::from_secs(5);
 
 /// The delay of a client's write while the store's backlog is near its limit.
 const SLOW_DOWN: Duration = Duration::from_millis(5);
@@ -194,33 +190,6 @@ struct Replication {
     trace: Option<Arc<WriteTrace>>,
     sender: mpsc::UnboundedSender<Answer>,
     answers: mpsc::UnboundedReceiver<Answer>,
-}
-
-/// An acknowledged write that has not reached all replicas counts as a hint after this long. Otherwise the cluster
-/// could appear settled between the reply and the hint.
-const OWED_AFTER: Duration = Duration::from_millis(50);
-
-/// `OWED_AFTER` for a write that waits for no disk. Replicas may keep it in memory for half a second.
-const LAZILY_OWED_AFTER: Duration = Duration::from_millis(600);
-
-/// The nodes that a write has yet to reach, as recorded in the hint ledger.
-struct Owed {
-    ledger: Arc<HintLedger>,
-    nodes: Vec<NodeId>,
-}
-
-impl Owed {
-    fn are(&mut self, nodes: Vec<NodeId>) {
-        self.ledger.owe(&nodes);
-        self.ledger.owe_no_more(&self.nodes);
-        self.nodes = nodes;
-    }
-}
-
-impl Drop for Owed {
-    fn drop(&mut self) {
-        self.ledger.owe_no_more(&self.nodes);
-    }
 }
 
 /// A write sent to one replica.
@@ -431,92 +400,6 @@ impl Replication {
             Some(Unmet::Durable { need, have }) => RequestError::Timeout { need, have },
             _ => RequestError::Timeout { need: need.max(durable), have: self.tally.achieved().copies() },
         }
-    }
-
-    /// Continues after the reply to the client, until every slot has the item or a hint.
-    fn finish_in_background(self) {
-        if self.body.is_empty() || self.is_over() {
-            return;
-        }
-        let late = Late::new(&self.shared, self.spec.at.position, self.not_there());
-        let env = self.shared.env.clone();
-        env.clone().spawn("write-rest", async move {
-            let late = self.finish(late).await;
-            if !late.is_empty() {
-                env.sleep(HINT_UNKNOWN_MAX).await;
-            }
-        });
-    }
-
-    fn is_over(&self) -> bool {
-        self.overtaken.is_none() && self.sent.iter().all(|sent| sent.answered)
-    }
-
-    /// Finishes replication, and returns the owners that have neither the item nor a hint.
-    async fn finish(mut self, mut late: Late) -> Late {
-        let env = self.shared.env.clone();
-        let mut owed = Owed { ledger: self.shared.handoff.hints.clone(), nodes: Vec::new() };
-        let waited = self.spec.quorum.waits_for_a_disk();
-        let owed_from = env.now() + if waited { OWED_AFTER } else { LAZILY_OWED_AFTER };
-        self.spec.deadline = self.spec.deadline.max(env.now() + REST_MIN);
-        while !self.is_over() {
-            if self.catch_up().await.is_err() && self.overtaken.take().is_some() {
-                // This node could not learn the new owners. Fallbacks accept the write regardless.
-                std::mem::take(&mut self.refused).into_iter().for_each(|index| self.stand_in_for(index));
-            }
-            let is_late = env.now() >= owed_from;
-            if is_late {
-                owed.are(self.outstanding());
-            }
-            let look_again = if is_late { self.spec.deadline } else { owed_from };
-            let wake = self.next_hedge(false).unwrap_or(self.spec.deadline).min(look_again);
-            match env.timeout_at(wake, self.answers.recv()).await {
-                Ok(Some(answer)) => {
-                    self.take(answer);
-                    let not_there = self.not_there();
-                    late.retain(|owner| not_there.contains(&owner));
-                }
-                Ok(None) => break,
-                // This node may have stalled past the deadline. Write hints for the outstanding replicas now.
-                Err(_) if env.now() >= self.spec.deadline => {
-                    if self.outstanding().is_empty() {
-                        break;
-                    }
-                    self.spec.deadline = env.now() + REST_MIN;
-                    self.hedge_late(false);
-                }
-                Err(_) => self.hedge_late(false),
-            }
-        }
-        late
-    }
-
-    /// Returns the owners that have not acknowledged the item, even in memory.
-    fn not_there(&self) -> Vec<NodeId> {
-        let has = |seat: &Seat| {
-            let mut asks = self.tally.asks().map(|(_, ask)| ask);
-            asks.any(|ask| {
-                ask.node == seat.member.node
-                    && ask.owned >> seat.slot & 1 == 1
-                    && matches!(ask.state, AskState::Accepted | AskState::Acked)
-            })
-        };
-        self.list.seats().iter().filter(|seat| !has(seat)).map(|seat| seat.member.node).collect()
-    }
-
-    /// Returns the owners that will lack the write if the pending, unhedged requests never complete: those asked
-    /// directly, and those whose fallback was asked.
-    fn outstanding(&self) -> Vec<NodeId> {
-        let waiting = self.sent.iter().filter(|sent| !sent.answered && !sent.hedged);
-        let asks: Vec<Ask> = waiting.map(|sent| *self.tally.ask(sent.ask)).collect();
-        let stood_for = asks.iter().fold(0, |slots, ask| slots | ask.stand_in);
-        let asked_itself = |node| self.tally.asks().any(|(_, ask)| ask.node == node && ask.owned != 0);
-        let seats = self.list.seats().iter().map(|seat| (seat.slot, seat.member.node));
-        let lack = seats.filter(|(slot, node)| {
-            let waited_for = asks.iter().any(|ask| ask.node == *node && ask.owned >> slot & 1 == 1);
-            waited_for || (stood_for >> slot & 1 == 1 && !asked_itself(*node))
-        });
-        lack.map(|(_, node)| node).collect()
     }
 
     fn take(&mut self, (index, outcome): Answer) {

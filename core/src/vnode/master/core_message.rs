@@ -1,0 +1,74 @@
+//! Messages of core, the same for every service. They carry items as they are stored.
+//!
+//! A message that is not for a vnode has its handler in `node/handlers.rs`.
+
+/// A replica write. The body is N as a u8, then the encoded item. The reply is the row's digest as a u64.
+pub(crate) const ABSORB: u16 = 0xFF00;
+/// The item of a key, or its digest (flag). Reply: 0 | 1 item | 2 digest u64.
+pub(crate) const FETCH: u16 = 0xFF01;
+/// A page of a scan. See `request::scan`.
+pub(crate) const SCAN: u16 = 0xFF02;
+/// A page of an owner's items, for a rebuild. See `handoff::refill::slice`.
+pub(crate) const RANGE: u16 = 0xFF03;
+/// Anti-entropy: the differences between two nodes. See `anti_entropy::compare`.
+pub(crate) const COMPARE: u16 = 0xFF04;
+
+/// A page of a secondary index query. See `request::query`.
+pub(crate) const QUERY: u16 = 0xFF05;
+/// Anti-entropy: whether two owners hold the same items. See `anti_entropy::exchange`.
+pub(crate) const EXCHANGE: u16 = 0xFF06;
+/// Tombstone garbage collection. See `gc::tombstones`.
+pub(crate) const SETTLE: u16 = 0xFF07;
+/// The owners that lack acknowledged writes. See `request::late`.
+pub(crate) const LATE: u16 = 0xFF08;
+
+/// The hints that a member holds. See `request::missed`.
+pub(crate) const KEPT: u16 = 0xFF09;
+/// A batch of items for the receiver's slots. See `handoff::hinted::batch`.
+pub(crate) const HAND_OVER: u16 = 0xFF0A;
+/// Lowers an item's replication factor. See `request::fewer`.
+pub(crate) const LOWER: u16 = 0xFF0B;
+/// Which of the given keys an owner has no row for. See `handoff::load`.
+pub(crate) const ABSENT: u16 = 0xFF0C;
+
+/// Item counts by key prefix. See `request::totals`.
+pub(crate) const TOTALS: u16 = 0xFF20;
+/// As `QUERY`, with a minimum index version.
+pub(crate) const QUERY_SINCE: u16 = 0xFF21;
+/// As `QUERY_SINCE`, but refused by an owner that may have missed writes. See `request::query::within`.
+pub(crate) const QUERY_IF_CURRENT: u16 = 0xFF22;
+
+/// Change notifications for watched keys. See `request::watch`.
+pub(crate) const LISTEN: u16 = 0xFF30;
+
+/// A batch of keys for a stage. See `request::pipe`.
+pub(crate) const PIPE: u16 = 0xFF60;
+/// A question for a responder. See `request::coverage`.
+pub(crate) const COVER: u16 = 0xFF61;
+
+pub(crate) const ALL: [(u16, &str); 19] = [
+    (ABSORB, "absorb"),
+    (FETCH, "fetch"),
+    (SCAN, "scan"),
+    (RANGE, "range"),
+    (COMPARE, "compare"),
+    (QUERY, "query"),
+    (EXCHANGE, "exchange"),
+    (SETTLE, "settle"),
+    (LATE, "late"),
+    (KEPT, "kept"),
+    (HAND_OVER, "hand-over"),
+    (LOWER, "lower"),
+    (ABSENT, "absent"),
+    (TOTALS, "totals"),
+    (QUERY_SINCE, "query-since"),
+    (QUERY_IF_CURRENT, "query-if-current"),
+    (LISTEN, "listen"),
+    (PIPE, "pipe"),
+    (COVER, "cover"),
+];
+
+/// Returns whether a message carries or requests items or digests, and so depends on the schema version.
+pub(crate) fn concerns_items(message: u16) -> bool {
+    matches!(message, ABSORB | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER)
+}
