@@ -56,6 +56,9 @@ pub mod flags {
     pub const FREES_ROOM: u8 = 64;
     /// The sender understands replies that report which writes the receiver may lack.
     pub const HEEDFUL: u8 = 128;
+    /// On a replicated item: the receiver appends to its reply when the item became readable. Shares its bit with
+    /// [`HEEDFUL`], which applies to reads.
+    pub const TIMED: u8 = 128;
 }
 
 /// A request header. Core routes by it without decoding the body.

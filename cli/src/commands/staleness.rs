@@ -107,7 +107,8 @@ fn notes(staleness: &Staleness) -> Vec<String> {
 
 fn write_probe(probe: &ProbeResult, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)?;
-    let mut table = Table::new(["R", "W", "READ AFTER", "READS", "STALE", "OBSERVED", "PREDICTED"]);
+    let mut table =
+        Table::new(["R", "W", "READ AFTER", "REAL DELAY", "READS", "STALE", "OBSERVED", "PREDICTED"]);
     for seen in &probe.observations {
         let observed = (seen.reads > 0).then(|| seen.stale as f64 / seen.reads as f64);
         let [observed, predicted] =
@@ -116,6 +117,7 @@ fn write_probe(probe: &ProbeResult, out: &mut dyn Write) -> io::Result<()> {
             seen.r.to_string(),
             seen.w.to_string(),
             milliseconds(seen.after_us),
+            if seen.reads > 0 { milliseconds(seen.real_after_us) } else { "-".into() },
             seen.reads.to_string(),
             seen.stale.to_string(),
             observed,

@@ -19,6 +19,7 @@ fn staleness_is_predicted_by_type_and_checked_by_a_probe() {
     });
     assert_eq!((&told["n"], told["quorums"].as_array().unwrap().len()), (&2.into(), 4), "{told}");
     for seen in told["probe"]["observations"].as_array().unwrap() {
+        assert!(seen["real_after_us"].as_u64() >= seen["after_us"].as_u64(), "{seen}");
         if seen["r"] == 2 || seen["w"] == 2 {
             assert!(seen["stale"] == 0 && seen["predicted"] == 0.0, "{seen}");
         }

@@ -44,7 +44,7 @@ pub(crate) use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Sta
 pub use state::NodeState;
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Teller, WatchedValue, Watches, What};
-pub(crate) use write_samples::{WriteSamples, WriteTrace};
+pub(crate) use write_samples::{AskClock, WriteSamples, WriteTrace};
 
 use crate::{
     env::{Env, Rng},

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     anti_entropy::{compare, exchange, roots::CompareRoots},
+    dispatch::AskClock,
     gc::tombstones,
     handoff::{hinted::batch, load, refill::slice},
     liveness::{self, Ack, AckFor, Ping, PingFor},
@@ -131,6 +132,10 @@ fn reports(table: &mut ControlTable) {
     table.inline::<AskPast>(|node, _, _| Ok(node.past().encode()));
     table.spawned::<AskStaleness, _>("staleness-serve", |node, _, body| async move {
         Ok(node.replay_writes(&owned(body)?).map_err(RequestError::into_failure)?.encode())
+    });
+    // It stands for a read, so it waits for the scheduler as a read's task does.
+    table.spawned::<AskClock, _>("clock-serve", |node, _, _| async move {
+        Ok(node.shared.master.clock.now_us().encode())
     });
     table.spawned::<ProbeRead, _>("probe-serve", |node, _, body| async move {
         Ok(node.probe_read(owned(body)?).await?.encode())

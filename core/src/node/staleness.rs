@@ -42,7 +42,7 @@ pub(super) struct ProbeRead {
 }
 
 /// The result of [`Cluster::probe_staleness`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Probe {
     /// The results for each R, W and delay, ordered by W, then R, then delay.
@@ -54,19 +54,46 @@ pub struct Probe {
 }
 
 /// The reads of a probe for one R, W and delay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct Observation {
     /// The read quorum.
     pub r: u8,
     /// The write quorum.
     pub w: u8,
-    /// The time between the write's acknowledgement and the read.
+    /// The intended time between the write's acknowledgement and the read.
     pub delay: Duration,
+    /// The mean of the real times, which timers and the scheduler lengthen. Zero without reads.
+    pub real_delay: Duration,
     /// The number of reads.
     pub reads: u64,
     /// The number of reads that missed their write.
     pub stale: u64,
+    /// The share of stale reads that the writes sampled during the probe predict, at each read's real delay. `None`
+    /// without reads or samples.
+    pub predicted: Option<f64>,
+}
+
+/// A probe's trials of one R, W and delay.
+struct Case {
+    r: u8,
+    w: u8,
+    delay: Duration,
+    /// The real delay of each read.
+    delays: Vec<Duration>,
+    stale: u64,
+}
+
+impl Case {
+    fn observation(self, prediction: &Prediction) -> Observation {
+        let Self { r, w, delay, delays, stale } = self;
+        let reads = u32::try_from(delays.len()).unwrap_or(u32::MAX);
+        let real_delay = delays.iter().sum::<Duration>().checked_div(reads).unwrap_or_default();
+        let predicted = prediction.quorum(r, w).filter(|_| reads > 0).map(|quorum| {
+            delays.iter().map(|delay| quorum.stale_after(*delay)).sum::<f64>() / f64::from(reads)
+        });
+        Observation { r, w, delay, real_delay, reads: reads.into(), stale, predicted }
+    }
 }
 
 impl Cluster {
@@ -96,73 +123,86 @@ impl Cluster {
     /// Observes staleness for `duration`: writes new keys, and reads each once through a random owner after one of
     /// [`DELAYS`]. Quorums that overlap are read without delay only.
     ///
-    /// `write` gets the trial's number and W. It must write a key that does not exist yet, with a strict quorum of `n`
-    /// replicas, and return that key. The caller removes the keys, for example by letting them expire.
+    /// `write` gets the trial's number and W. It must write a key that does not exist yet, with a strict quorum of the
+    /// selection's N replicas, and return that key. This node should own the key: the reply of another coordinator adds
+    /// a delay that the probe can't measure. The caller removes the keys, for example by letting them expire.
     ///
     /// # Errors
     /// As [`Cluster::predict_staleness`].
     pub async fn probe_staleness<V: Vnode, F: Future<Output = Result<Bytes, RequestError>>>(
         &self,
-        n: u8,
+        selection: Selection,
         duration: Duration,
         write: impl Fn(usize, u8) -> F,
     ) -> Result<Probe, RequestError> {
+        let n = selection.n;
         self.0.check_replicas(n)?;
-        let cases: Vec<Observation> = pairs(n)
-            .flat_map(|(r, w)| DELAYS.map(|delay| Observation { r, w, delay, reads: 0, stale: 0 }))
+        let mut cases: Vec<Case> = pairs(n)
+            .flat_map(|(r, w)| DELAYS.map(|delay| Case { r, w, delay, delays: Vec::new(), stale: 0 }))
             .filter(|case| case.delay.is_zero() || case.r + case.w <= n)
             .collect();
         let (env, trials) = (self.env(), AtomicUsize::new(0));
         let began = env.now();
+        let elapsed = || env.now().saturating_duration_since(began);
         let worker = || async {
             let mut outcomes = Vec::new();
             loop {
                 let trial = trials.fetch_add(1, Ordering::Relaxed);
-                if trial >= PROBE_TRIALS_MAX || env.now().saturating_duration_since(began) >= duration {
+                if trial >= PROBE_TRIALS_MAX || elapsed() >= duration {
                     return outcomes;
                 }
-                let case = trial % cases.len();
-                let found = match write(trial, cases[case].w).await {
-                    Ok(key) => self.read_through_an_owner::<V>(&key, n, cases[case]).await,
+                // In a fixed order, each case would always meet the load of the same neighbours.
+                let case = self.random_index(cases.len());
+                let read = match write(trial, cases[case].w).await {
+                    Ok(key) => self.read_through_an_owner::<V>(&key, n, &cases[case]).await,
                     Err(error) => Err(error.to_string()),
                 };
-                outcomes.push((case, found));
+                outcomes.push((case, read));
             }
         };
         let outcomes = join_all(std::iter::repeat_with(worker).take(PROBE_WORKERS)).await;
-        let mut probe = Probe { observations: cases, failed: 0, error: None };
-        for (case, found) in outcomes.into_iter().flatten() {
-            match found {
-                Ok(found) => {
-                    probe.observations[case].reads += 1;
-                    probe.observations[case].stale += u64::from(!found);
+        let prediction = self.predict_staleness(selection.within(elapsed())).await?;
+        let (mut failed, mut error) = (0, None);
+        for (case, read) in outcomes.into_iter().flatten() {
+            match read {
+                Ok((delay, found)) => {
+                    cases[case].delays.push(delay);
+                    cases[case].stale += u64::from(!found);
                 }
-                Err(error) => (probe.failed, probe.error) = (probe.failed + 1, Some(error)),
+                Err(why) => (failed, error) = (failed + 1, Some(why)),
             }
         }
-        Ok(probe)
+        let observations = cases.into_iter().map(|case| case.observation(&prediction)).collect();
+        Ok(Probe { observations, failed, error })
     }
 
-    /// Waits for the case's delay, and returns whether a read that a random owner coordinates finds the key.
+    fn random_index(&self, len: usize) -> usize {
+        usize::try_from(self.0.shared.random_below(len.max(1) as u64)).unwrap_or_default()
+    }
+
+    /// Waits for the case's delay, and has a random owner coordinate a read. Returns the real delay, and whether the
+    /// read found the key.
     async fn read_through_an_owner<V: Vnode>(
         &self,
         key: &[u8],
         n: u8,
-        case: Observation,
-    ) -> Result<bool, String> {
+        case: &Case,
+    ) -> Result<(Duration, bool), String> {
+        let acknowledged = self.env().now();
         if !case.delay.is_zero() {
             self.env().sleep(case.delay).await;
         }
         let mut owners = self.serves_key::<V>(key, n);
         owners.retain(|slot| slot.is_owner);
-        let chosen = usize::try_from(self.0.shared.random_below(owners.len().max(1) as u64));
-        let owner = chosen.ok().and_then(|chosen| owners.get(chosen)).ok_or("no owner of the key is up")?;
+        let owner = owners.get(self.random_index(owners.len())).ok_or("no owner of the key is up")?;
         let read = ProbeRead { service: service_code(V::NAME), key: key.to_vec(), n, r: case.r };
+        let delay = self.env().now().saturating_duration_since(acknowledged);
         let found = match owner.node == self.node() {
             true => self.0.probe_read(read).await,
             false => self.0.ask_within(owner.node, &read, PROBE_READ_WITHIN).await,
         };
-        found.map_err(|failure| format!("the read through {} failed: {failure}", owner.name))
+        let found = found.map_err(|failure| format!("the read through {} failed: {failure}", owner.name))?;
+        Ok((delay, found))
     }
 }
 

@@ -286,7 +286,7 @@ impl Replication {
     fn send(&mut self, id: AskId) {
         let Ask { node, owned, stand_in, .. } = *self.tally.ask(id);
         let head = Head {
-            flags: flags_of(&self.spec) | if self.trace.is_some() { flags::ACCEPT } else { 0 },
+            flags: flags_of(&self.spec) | if self.trace.is_some() { flags::ACCEPT | flags::TIMED } else { 0 },
             slots: owned,
             stand_in,
             ver: self.list.ver(),
@@ -407,7 +407,12 @@ impl Replication {
         self.sent[index].answered |= outcome.is_some();
         match outcome {
             None => self.tally.accepted(ask),
-            Some(Ok(_)) => self.tally.acked(ask),
+            Some(Ok(body)) => {
+                self.tally.acked(ask);
+                if let Some(trace) = &self.trace {
+                    trace.counted(&self.shared, index, &body);
+                }
+            }
             // Not a failure: the write goes to the new owners.
             Some(Err(failure)) if newer_ver(&failure).is_some() => {
                 let (ver, node) = (newer_ver(&failure).unwrap_or_default(), self.tally.ask(ask).node);

@@ -1,12 +1,13 @@
 //! Probabilistically bounded staleness \[PBS\]: how likely a read is to miss a recent write, for each R and W.
 //!
 //! The paper's WARS model draws independent delays. This predictor replays sampled real writes instead, which keeps
-//! their correlations and needs no synchronized clocks. For each sample it derives when W would have been met, and
-//! counts the `k` of `N` owners that the coordinator did not know to have the write some time later. A read of R
-//! uniformly chosen owners is then stale with probability `C(k, R) / C(N, R)`.
+//! their correlations and needs no synchronized clocks. For each sample it derives when W would have been met, and for
+//! how long afterwards a read would have missed the write at each owner.
 //!
-//! The prediction is an upper bound, because an owner has a write before its acknowledgement reaches the coordinator.
-//! It excludes failures. See [`Cluster::predict_staleness`](crate::Cluster::predict_staleness).
+//! A read's delay runs from the coordinator's acknowledgement until the read leaves the coordinator's machine. The read
+//! travels to a uniformly chosen owner, which answers itself and asks R − 1 uniformly chosen others.
+//!
+//! The prediction excludes failures. See [`Cluster::predict_staleness`](crate::Cluster::predict_staleness).
 
 mod histogram;
 #[cfg(test)]
@@ -30,13 +31,14 @@ pub struct Selection {
     pub(crate) n: u8,
     durable_max: u8,
     pub(crate) prefix: Vec<u8>,
+    window_ms: u64,
 }
 
 impl Selection {
     /// Selects all sampled writes with replication factor `n`, and predicts for DW = W.
     #[must_use]
     pub fn new(n: u8) -> Self {
-        Self { n, durable_max: n, prefix: Vec::new() }
+        Self { n, durable_max: n, prefix: Vec::new(), window_ms: u64::MAX }
     }
 
     /// Selects only keys that begin with `prefix`. Its first 128 bytes are compared.
@@ -49,6 +51,15 @@ impl Selection {
     #[must_use]
     pub fn with_durable_max(self, durable_max: u8) -> Self {
         Self { durable_max, ..self }
+    }
+
+    /// Selects only the writes that began within `window`, if that is less than [`WINDOW`].
+    pub(crate) fn within(self, window: Duration) -> Self {
+        Self { window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX), ..self }
+    }
+
+    pub(crate) fn window(&self) -> Duration {
+        Duration::from_millis(self.window_ms).min(WINDOW)
     }
 
     /// Returns the DW that the prediction assumes for a W.
@@ -73,6 +84,14 @@ pub struct Prediction {
     pub quorums: Vec<QuorumPrediction>,
     /// The members that are down, did not answer, or run a release that takes no samples.
     pub silent: Vec<NodeId>,
+}
+
+impl Prediction {
+    /// Returns the prediction for one R and W, if there are samples.
+    #[must_use]
+    pub fn quorum(&self, r: u8, w: u8) -> Option<&QuorumPrediction> {
+        self.quorums.iter().find(|quorum| (quorum.r, quorum.w) == (r, w))
+    }
 }
 
 /// The prediction for one pair of R and W. Durations are rounded up, by at most 6 %.
@@ -103,7 +122,7 @@ impl QuorumPrediction {
         self.latency.first_with_tail((1.0 - quantile) * self.latency.total())
     }
 
-    /// Returns the probability that a read misses a write that was acknowledged `delay` earlier.
+    /// Returns the probability that a read misses a write if it is sent `delay` after the acknowledgement.
     #[must_use]
     pub fn stale_after(&self, delay: Duration) -> f64 {
         (self.staleness.tail(delay) / self.latency.total()).min(1.0)
@@ -117,10 +136,33 @@ impl QuorumPrediction {
 }
 
 /// When a coordinator learnt that one owner had a write, measured from the write's start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Arrival {
-    pub(crate) visible: Duration,
+    pub(crate) in_memory: Duration,
     pub(crate) durable: Duration,
+    /// In the order of sending. Empty for the coordinator itself, and for an owner that runs an earlier release.
+    pub(crate) lags: Vec<Lag>,
+}
+
+/// How a read would have fared at one owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lag {
+    /// When the read would have left the coordinator, measured from the write's start.
+    pub(crate) sent: Duration,
+    /// How long after the read's arrival the write became readable. Zero if it was readable already.
+    pub(crate) missed_by: Duration,
+    pub(crate) round_trip: Duration,
+}
+
+impl Arrival {
+    /// Returns for how long after `acknowledged` a read that is sent to this owner misses the write, and the read's
+    /// estimated travel time. Without a measured lag, the owner counts as stale until its acknowledgement has arrived.
+    fn staleness(&self, acknowledged: Duration) -> (Duration, Duration) {
+        let lag = self.lags.iter().rfind(|lag| lag.sent <= acknowledged);
+        let until =
+            lag.map_or(self.in_memory, |lag| lag.sent.saturating_add(lag.missed_by).min(self.in_memory));
+        (until.saturating_sub(acknowledged), lag.map_or(Duration::ZERO, |lag| lag.round_trip / 2))
+    }
 }
 
 /// One sampled write.
@@ -171,19 +213,30 @@ impl Summary {
             times.sort_unstable();
             times
         };
-        let (visible, durable) = (sorted(|arrival| arrival.visible), sorted(|arrival| arrival.durable));
+        let (in_memory, durable) = (sorted(|arrival| arrival.in_memory), sorted(|arrival| arrival.durable));
         // With fewer owning nodes than slots, a quorum needs no more nodes than there are.
-        let owners = arrivals.len();
-        let capped = |count: u8| usize::from(count).min(owners);
-        for ((r, w), staleness) in pairs(selection.n).zip(&mut self.staleness) {
-            let acknowledged = visible[capped(w) - 1].max(durable[capped(selection.durable(w)) - 1]);
-            if r == 1 {
-                self.latencies[usize::from(w) - 1].add(acknowledged, *weight);
-            }
-            let late = visible.iter().rev().take_while(|visible| **visible > acknowledged);
-            for (later, visible) in late.enumerate() {
-                let stale = |lacking| all_lack(lacking, capped(r), owners);
-                staleness.add(*visible - acknowledged, weight * (stale(later + 1) - stale(later)));
+        let capped = |count: u8| usize::from(count).min(arrivals.len());
+        let by_r = self.staleness.chunks_mut(usize::from(selection.n));
+        for ((w, latency), by_r) in (1..=selection.n).zip(&mut self.latencies).zip(by_r) {
+            let acknowledged = in_memory[capped(w) - 1].max(durable[capped(selection.durable(w)) - 1]);
+            latency.add(acknowledged, *weight);
+            let owners: Vec<_> = arrivals.iter().map(|arrival| arrival.staleness(acknowledged)).collect();
+            let weight = weight / owners.len() as f64;
+            for (entry, (stale_for, travel)) in
+                owners.iter().enumerate().filter(|(_, owner)| !owner.0.is_zero())
+            {
+                // The read reaches the other owners one hop later, and is stale only while it is so at its entry.
+                let others = owners.iter().enumerate().filter(|(other, _)| *other != entry);
+                let mut others: Vec<Duration> =
+                    others.map(|(_, other)| other.0.saturating_sub(*travel).min(*stale_for)).collect();
+                others.sort_unstable_by(|a, b| b.cmp(a));
+                for (r, staleness) in (1..=selection.n).zip(&mut *by_r) {
+                    let stale = |lacking| weight * all_lack(lacking, capped(r) - 1, others.len());
+                    staleness.add(*stale_for, stale(0));
+                    for (later, other) in others.iter().enumerate() {
+                        staleness.add(*other, stale(later + 1) - stale(later));
+                    }
+                }
             }
         }
     }

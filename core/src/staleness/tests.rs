@@ -4,10 +4,13 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Returns a sample from each owner's visible and durable time, in milliseconds.
+/// Returns a sample from each owner's in-memory and durable time, in milliseconds.
 fn sample(weight: f64, times: &[(u64, u64)]) -> Sample {
-    let arrivals =
-        times.iter().map(|(visible, durable)| Arrival { visible: ms(*visible), durable: ms(*durable) });
+    let arrivals = times.iter().map(|(in_memory, durable)| Arrival {
+        in_memory: ms(*in_memory),
+        durable: ms(*durable),
+        lags: Vec::new(),
+    });
     Sample { weight, arrivals: arrivals.collect(), is_hinted: false }
 }
 
@@ -31,6 +34,21 @@ fn a_read_is_stale_if_it_asks_only_owners_that_lack_the_write() {
     }
     assert_eq!(quorum(&summary, 1, 1).visibility(0.999), ms(100));
     assert_eq!(quorum(&summary, 1, 1).write_latency(0.5), ms(1));
+}
+
+#[test]
+fn a_measured_lag_replaces_the_arrival_of_the_acknowledgement() {
+    let predict = |missed_by| {
+        let mut sample = sample(1.0, &[(0, 1), (500, 501), (500, 501)]);
+        let lag = Lag { sent: ms(1), missed_by: ms(missed_by), round_trip: ms(12) };
+        sample.arrivals[1..].iter_mut().for_each(|arrival| arrival.lags.push(lag));
+        let summary = Summary::of(&Selection::new(3), &[sample]);
+        [1, 2].map(|r| thirds(&quorum(&summary, r, 1)))
+    };
+    assert_eq!(predict(0), [[0.0; 4]; 2]);
+    // With R=2 the second owner is read 6 ms later.
+    assert_eq!(predict(5), [[2.0, 2.0, 0.0, 0.0], [0.0; 4]]);
+    assert_eq!(predict(15), [[2.0, 2.0, 2.0, 0.0], [1.0, 1.0, 0.0, 0.0]]);
 }
 
 #[test]

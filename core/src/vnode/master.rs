@@ -19,6 +19,7 @@ use super::{
     lane::Lane,
     mailbox::Mailbox,
     service::{ErasedService, items_table},
+    stamp::StampClock,
     state::Digest,
     work::register::{self, RegisterOp},
 };
@@ -54,6 +55,7 @@ pub(crate) struct VnodeMaster {
     threads: Vec<TaskHandle>,
     pub(crate) demand: Demand,
     pub(crate) traffic: TrafficCounter,
+    pub(crate) clock: StampClock,
     context: Arc<LaneContext>,
 }
 
@@ -92,6 +94,7 @@ impl VnodeMaster {
             threads,
             demand: Demand::default(),
             traffic: TrafficCounter::default(),
+            clock: StampClock::new(&context.env),
             context,
         }
     }
@@ -207,6 +210,8 @@ impl VnodeMaster {
         if self.services[service].holds_registers() {
             return self.register_request(topology, service, RowRequest { head, key, body, deadline, reply });
         }
+        let is_timed = head.message == core_message::ABSORB && head.flags & flags::TIMED != 0;
+        let reply = if is_timed { self.clock.stamp(reply) } else { reply };
         let (op, n) = match head.message {
             core_message::ABSORB => {
                 if body.is_empty() {

@@ -37,6 +37,7 @@ mod parked;
 pub(crate) mod service;
 mod settled;
 pub(crate) mod side;
+pub(crate) mod stamp;
 mod state;
 mod uptime;
 pub(crate) mod wake;

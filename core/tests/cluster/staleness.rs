@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rondel_core::{
     Cluster,
+    env::Rng,
+    node::Probe,
     request::{Need, RequestError},
     staleness::{Prediction, QuorumPrediction, Selection},
     table::Keyed,
@@ -15,11 +17,15 @@ use rondel_core::{
 };
 use std::time::Duration;
 
-const TRIALS: usize = 300;
+const TRIALS: usize = 120;
 /// The pause between two trials. At this rate every write is sampled.
-const PAUSE: Duration = Duration::from_millis(40);
-/// The delays, in milliseconds, after which trials are read.
-const DELAYS_MS: [u64; 12] = [0, 1, 2, 4, 7, 10, 15, 20, 30, 45, 65, 100];
+const PAUSE: Duration = Duration::from_millis(60);
+/// The one-way latency of every link in a trial.
+const LATENCY: Duration = Duration::from_millis(3);
+/// The delays, in microseconds, after which trials are read. At these values the predictor's histogram does not round.
+const DELAYS_US: [u64; 6] = [0, 1_000, 3_163, 10_000, 17_783, 31_623];
+/// The pairs of R and W that do not overlap.
+const PARTIAL: [(u8, u8); 3] = [(1, 1), (2, 1), (1, 2)];
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -41,130 +47,136 @@ async fn start(sim: &Sim) -> (TestCluster, Vec<Cluster>) {
 }
 
 fn quorum(prediction: &Prediction, r: u8, w: u8) -> &QuorumPrediction {
-    prediction.quorums.iter().find(|quorum| (quorum.r(), quorum.w()) == (r, w)).unwrap()
+    prediction.quorum(r, w).unwrap()
 }
 
-/// Returns four standard deviations of a share that was observed in this many trials.
-fn sampling_error(probability: f64, trials: f64) -> f64 {
-    4.0 * (probability * (1.0 - probability) / trials).sqrt()
+/// Returns the standard deviation of a share that was observed in this many trials.
+fn deviation(probability: f64, trials: f64) -> f64 {
+    (probability * (1.0 - probability) / trials).sqrt()
 }
 
-/// Writes a key, and returns for each delay the share of the owners at which a read with R=1 misses it.
-async fn trial(sim: &Sim, nodes: &[Cluster], number: usize, w: u8) -> Vec<f64> {
-    let key = format!("w{w}-{number}");
-    let counts = nodes[number % 3].table::<Count>();
-    counts.update(&key, Add { amount: 1 }).strict().need(Need::Count(w)).await.unwrap();
-    let (acknowledged, mut stale) = (sim.elapsed(), Vec::new());
-    for delay in DELAYS_MS {
-        // A write that all owners have stays visible.
-        if stale.last() == Some(&0.0) {
-            stale.push(0.0);
-            continue;
-        }
-        sim.sleep((acknowledged + ms(delay)).saturating_sub(sim.elapsed())).await;
-        let reads = nodes.iter().map(|node| node.table::<Count>().get(&key, Total).need(Need::Count(1)));
-        let totals = join_all(reads.map(IntoFuture::into_future)).await;
-        stale.push(totals.into_iter().filter(|total| *total.as_ref().unwrap() == 0).count() as f64 / 3.0);
-    }
-    stale
+/// Sends a read from node `from` to each owner after `delay`, and returns the share that miss the key.
+async fn stale_share(sim: &Sim, nodes: &[Cluster], from: usize, key: &str, r: u8, delay: Duration) -> f64 {
+    let reads = nodes.iter().enumerate().map(async |(index, node)| {
+        sim.sleep(if index == from { delay } else { delay + LATENCY }).await;
+        node.table::<Count>().get(key, Total).need(Need::Count(r)).await.unwrap()
+    });
+    join_all(reads).await.into_iter().filter(|total| *total == 0).count() as f64 / 3.0
 }
 
-/// Compares observation with prediction, while `link` gives the delays from a trial's coordinator to the first and the
-/// second other owner. Replies take 0.5 ms.
-fn observation_agrees_with_prediction(seed: u64, link: impl Fn(usize, u32) -> Link) {
-    let sim = Sim::new(seed);
+/// Compares observation with prediction. `stalls` gives for each trial how long the two owners other than the
+/// coordinator take to apply its write.
+fn observation_agrees_with_prediction(seed: u64, mut stalls: impl FnMut(usize) -> [Duration; 2]) {
+    let (sim, delays) = (Sim::new(seed), DELAYS_US.map(Duration::from_micros));
     sim.run_until(async {
         let (_cluster, nodes) = start(&sim).await;
-        let mut observed = [[0.0; DELAYS_MS.len()]; 2];
-        for (number, w) in (0..TRIALS).flat_map(|number| [(number, 1), (number, 2)]) {
-            let from = u32::try_from(number % 3).unwrap();
-            sim.net().reset_links();
-            (0..2).for_each(|other| sim.net().set_link(from, (from + other + 1) % 3, link(number, other)));
-            let stale = trial(&sim, &nodes, number, w).await;
-            let sums = observed[usize::from(w) - 1].iter_mut();
-            sums.zip(stale).for_each(|(sum, stale)| *sum += stale / TRIALS as f64);
-            sim.sleep(PAUSE).await;
+        sim.net().set_links(constant(LATENCY));
+        let cases = PARTIAL.iter().flat_map(|(r, w)| delays.map(|delay| (*r, *w, delay, 0.0)));
+        let mut observed: Vec<(u8, u8, Duration, f64)> = cases.collect();
+        for number in 0..TRIALS {
+            let (from, stalls) = (number % 3, stalls(number));
+            for w in [1, 2] {
+                for (other, stall) in (from + 1..).zip(stalls) {
+                    sim.hold_threads(u32::try_from(other % 3).unwrap(), stall);
+                }
+                let (key, counts) = (format!("w{w}-{number}"), nodes[from].table::<Count>());
+                counts.update(&key, Add { amount: 1 }).strict().need(Need::Count(w)).await.unwrap();
+                let reads = observed.iter_mut().filter(|case| case.1 == w).map(async |(r, _, delay, sum)| {
+                    *sum += stale_share(&sim, &nodes, from, &key, *r, *delay).await / TRIALS as f64;
+                });
+                join_all(reads).await;
+                sim.sleep(PAUSE).await;
+            }
         }
         let prediction = nodes[0].predict_staleness(Selection::new(3)).await.unwrap();
         assert_eq!((prediction.samples, prediction.hinted_share), (2 * TRIALS as u64, 0.0));
-        assert!(observed[0][0] > 0.1, "the delays must cause stale reads: {observed:?}");
-        for (w, observed) in (1..).zip(observed) {
-            let predicted = quorum(&prediction, 1, w);
-            for (delay, observed) in DELAYS_MS.map(ms).into_iter().zip(observed) {
-                // The prediction is an upper bound. It may be late by 20 % plus a round trip without queueing.
-                let [most, least] = [delay, delay * 6 / 5 + ms(1)].map(|delay| predicted.stale_after(delay));
-                let error = |of| sampling_error(of, TRIALS as f64) + 1e-9;
-                assert!(observed <= most + error(most), "W={w}, {delay:?}: {observed} above {most}");
-                assert!(observed >= least - error(least), "W={w}, {delay:?}: {observed} below {least}");
-            }
-            // 300 trials can show a 95 % t-visibility, but not one of 99.9 %.
-            let visible = observed.iter().position(|stale| *stale <= 0.05).unwrap();
-            let (after, by) = (ms(DELAYS_MS[visible.saturating_sub(1)]), ms(DELAYS_MS[visible]));
-            let predicted = predicted.visibility(0.95);
+        assert!(observed[0].3 > 0.1, "the stalls must cause stale reads: {observed:?}");
+        for (r, w, delay, observed) in observed.iter().copied() {
+            let predicted = quorum(&prediction, r, w).stale_after(delay);
+            // Both figures come from the same writes, so two standard deviations are ample.
+            let error = 2.0 * deviation(predicted.max(observed), TRIALS as f64) + 1e-9;
             assert!(
-                (after * 4 / 5..=by * 6 / 5 + ms(1)).contains(&predicted),
-                "W={w}: {predicted:?}, {observed:?}"
+                (observed - predicted).abs() <= error,
+                "R={r} W={w}, {delay:?}: {observed}, not {predicted}"
             );
+        }
+        // So few trials can show a 90 % t-visibility, but not one of 99.9 %.
+        for (r, w, delay, observed) in observed {
+            let (visibility, error) =
+                (quorum(&prediction, r, w).visibility(0.9), deviation(0.1, TRIALS as f64));
+            let agrees = if delay < visibility { observed > 0.1 - error } else { observed < 0.1 + error };
+            assert!(agrees, "R={r} W={w}: {observed} stale after {delay:?}, visible after {visibility:?}");
         }
     });
 }
 
 #[test]
 fn observed_staleness_agrees_with_the_prediction_under_constant_delays() {
-    observation_agrees_with_prediction(1, |_, other| constant(ms([6, 18][other as usize])));
+    observation_agrees_with_prediction(1, |_| [ms(12), ms(32)]);
 }
 
 #[test]
 fn observed_staleness_agrees_with_the_prediction_under_heavy_tailed_delays() {
-    // Independent Pareto delays of shape 1, from 2 ms and cut off at 80 ms.
-    let rng = std::cell::RefCell::new(rondel_core::env::Rng::from_seed(2));
-    observation_agrees_with_prediction(2, |_, _| {
-        constant(Duration::from_micros(2_000_000 / (25 + rng.borrow_mut().below(975))))
+    // Independent Pareto delays of shape 1, from 3 ms and cut off at 75 ms.
+    let mut rng = Rng::from_seed(2);
+    observation_agrees_with_prediction(2, |_| {
+        [(); 2].map(|()| Duration::from_micros(3_000_000 / (40 + rng.below(960))))
     });
 }
 
 #[test]
 fn observed_staleness_agrees_with_the_prediction_under_correlated_delays() {
     // Both owners are slow at once, in bursts. With independent delays, a write with W=2 would often leave one behind.
-    observation_agrees_with_prediction(3, |number, _| {
-        constant(ms(if number / 10 % 3 == 0 { 40 } else { 3 }))
-    });
+    observation_agrees_with_prediction(3, |number| [ms(if number / 10 % 3 == 0 { 30 } else { 2 }); 2]);
+}
+
+/// Runs a probe on `node`, and calls `before_write` in each trial.
+async fn probe(node: &Cluster, name: &str, duration: Duration, before_write: impl Fn()) -> Probe {
+    let counts = node.table::<Count>();
+    let write = |trial: usize, w| {
+        before_write();
+        let key = Bytes::from(format!("{name}-{trial}"));
+        let update = counts.update(&key, Add { amount: 1 }).strict().need(Need::Count(w));
+        async move { update.await.map(|_| key) }
+    };
+    let probe = node.probe_staleness::<Keyed<Count>, _>(Selection::new(3), duration, write).await.unwrap();
+    assert_eq!((probe.failed, probe.observations.len()), (0, 18), "{:?}", probe.error);
+    probe
 }
 
 #[test]
-fn a_probe_sees_stale_reads_only_where_they_are_predicted() {
+fn a_probe_agrees_with_the_writes_of_its_own_period() {
     let sim = Sim::new(4);
     sim.run_until(async {
         let (_cluster, nodes) = start(&sim).await;
-        // Node 1 coordinates the writes, so that the reads that node 0 forwards avoid the slow link.
-        sim.net().set_link(1, 2, constant(ms(30)));
-        let counts = nodes[1].table::<Count>();
-        let write = |trial: usize, w| {
-            let key = Bytes::from(format!("probe-{trial}"));
-            let update = counts.update(&key, Add { amount: 1 }).strict().need(Need::Count(w));
-            async move { update.await.map(|_| key) }
-        };
-        let probe =
-            nodes[0].probe_staleness::<Keyed<Count>, _>(3, Duration::from_secs(4), write).await.unwrap();
+        // Acknowledgements return far more slowly than writes and reads travel.
+        [1, 2].iter().for_each(|node| sim.net().set_link(*node, 0, constant(ms(20))));
+        let stalled =
+            probe(&nodes[0], "stalled", Duration::from_secs(6), || sim.hold_threads(2, ms(40))).await;
         let prediction = nodes[0].predict_staleness(Selection::new(3)).await.unwrap();
-        assert_eq!((probe.failed, probe.observations.len()), (0, 18), "{:?}", probe.error);
-        for seen in &probe.observations {
-            let (predicted, reads) =
-                (quorum(&prediction, seen.r, seen.w).stale_after(seen.delay), seen.reads as f64);
-            assert!(
-                seen.stale as f64 / reads <= predicted + sampling_error(predicted, reads),
-                "{seen:?}: {predicted}"
-            );
-            let is_behind = seen.r == 1 && seen.w < 3 && seen.delay < ms(30);
-            assert!(seen.stale > 0 || !is_behind, "node 2 lacks the write: {seen:?}");
+        for seen in &stalled.observations {
+            let (predicted, reads) = (seen.predicted.unwrap(), seen.reads as f64);
+            let observed = seen.stale as f64 / reads;
+            let error =
+                [reads, prediction.samples as f64].map(|trials| deviation(predicted.max(observed), trials));
+            assert!((observed - predicted).abs() <= 3.0 * error[0].hypot(error[1]), "{seen:?}");
+            assert!(seen.real_delay >= seen.delay, "{seen:?}");
         }
-        let trials: u64 = probe.observations.iter().map(|seen| seen.reads).sum();
-        assert!(prediction.samples < 100 && trials > 500, "{} of {trials}", prediction.samples);
+        assert!(stalled.observations[0].stale > 0, "node 2 lacks the write");
+        let trials: u64 = stalled.observations.iter().map(|seen| seen.reads).sum();
+        assert!(prediction.samples < 100 && trials > 400, "{} of {trials}", prediction.samples);
         assert!(
             (0.5..2.0).contains(&(prediction.writes / trials as f64)),
             "{} of {trials}",
             prediction.writes
         );
+
+        // A slow link delays a read as much as the write before it.
+        sim.sleep(Duration::from_secs(5)).await;
+        [1, 2].iter().for_each(|node| sim.net().set_link(0, *node, constant(ms(10))));
+        for seen in probe(&nodes[0], "distant", Duration::from_secs(2), || ()).await.observations {
+            assert_eq!((seen.stale, seen.predicted), (0, Some(0.0)), "{seen:?}");
+        }
 
         let other = nodes[0].predict_staleness(Selection::new(3).with_prefix("other")).await.unwrap();
         assert_eq!((other.samples, other.quorums.len()), (0, 0));

@@ -104,12 +104,15 @@ pub struct Observed {
     pub r: u8,
     /// The write quorum.
     pub w: u8,
-    /// The time between the write's acknowledgement and the read.
+    /// The intended time between the write's acknowledgement and the read.
     pub after_us: u64,
+    /// The mean of the real times; zero without reads.
+    pub real_after_us: u64,
     /// The number of reads.
     pub reads: u64,
     /// The number of reads that missed their write.
     pub stale: u64,
-    /// The predicted probability of a stale read; none without samples.
+    /// The share of stale reads that the writes sampled during the probe predict, at the reads' real delays; none
+    /// without reads or samples.
     pub predicted: Option<f64>,
 }

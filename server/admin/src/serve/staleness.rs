@@ -44,6 +44,8 @@ pub(super) const SAMPLED: [&str; 2] = [<KvVnode as Vnode>::NAME, <rondel_dt::DtV
 const PROBE_BUCKET: &str = "rondel-staleness-probe";
 /// How long a probe's keys live, in milliseconds.
 const PROBE_TTL_MS: u64 = 60_000;
+/// How many names a trial tries for a key that this node owns.
+const PROBE_NAMES_MAX: usize = 128;
 /// The timeout of a probe's write.
 const PROBE_WRITE_WITHIN: Duration = Duration::from_secs(2);
 
@@ -104,12 +106,14 @@ async fn probe(
     let Probe { observations, failed, error, .. } = subject.probe(Duration::from_secs(seconds)).await?;
     // Predict afterwards, so that even an idle cluster has samples.
     let staleness = subject.predict().await?;
-    let observations = observations.into_iter().map(|seen| {
-        let after_us = micros(seen.delay);
-        let quorum = staleness.quorums.iter().find(|quorum| (quorum.r, quorum.w) == (seen.r, seen.w));
-        let point = quorum.and_then(|quorum| quorum.stale.iter().find(|point| point.after_us == after_us));
-        let predicted = point.map(|point| point.probability);
-        Observed { r: seen.r, w: seen.w, after_us, reads: seen.reads, stale: seen.stale, predicted }
+    let observations = observations.into_iter().map(|seen| Observed {
+        r: seen.r,
+        w: seen.w,
+        after_us: micros(seen.delay),
+        real_after_us: micros(seen.real_delay),
+        reads: seen.reads,
+        stale: seen.stale,
+        predicted: seen.predicted,
     });
     let probe = Some(ProbeResult { observations: observations.collect(), failed, error });
     Ok(Json(Staleness { probe, ..staleness }))
@@ -176,8 +180,16 @@ impl<'a> Subject<'a> {
         let bucket = bucket.map_err(|error| wrong_type(error.to_string()))?;
         let (env, objects, n) = (self.cluster.env(), self.cluster.service::<KvVnode>(), self.props.n_val);
         let run = env.random_u64();
+        let is_owned = |row: &Bytes| {
+            let slots = self.cluster.serves_key::<KvVnode>(row, n);
+            slots.iter().any(|slot| slot.is_owner && slot.node == self.cluster.node())
+        };
         let write = |trial: usize, w: u8| {
-            let row = self.buckets.row(&bucket, format!("{run:016x}-{trial}").as_bytes());
+            let row = |name| self.buckets.row(&bucket, format!("{run:016x}-{trial}-{name}").as_bytes());
+            let row = (0..PROBE_NAMES_MAX)
+                .map_while(|name| row(name).ok())
+                .find(is_owned)
+                .map_or_else(|| row(0), Ok);
             let (objects, durable) = (objects.clone(), self.selection.durable(w));
             async move {
                 let row = row.map_err(|error| RequestError::Refused(error.to_string()))?;
@@ -191,7 +203,10 @@ impl<'a> Subject<'a> {
                 }
             }
         };
-        self.cluster.probe_staleness::<KvVnode, _>(n, duration, write).await.map_err(unavailable)
+        self.cluster
+            .probe_staleness::<KvVnode, _>(self.selection.clone(), duration, write)
+            .await
+            .map_err(unavailable)
     }
 }
 
