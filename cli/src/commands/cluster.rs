@@ -200,7 +200,7 @@ pub(crate) struct Fallbacks {
 struct FallbackCount(Option<u8>);
 
 fn fallback_count(text: &str) -> Result<FallbackCount, &'static str> {
-    let count = (text != "all").then(|| text.parse()).transpose();
+    let count = (!text.eq_ignore_ascii_case("all")).then(|| text.parse()).transpose();
     count.map(FallbackCount).map_err(|_| "give a number from 1 to 32, or `all`")
 }
 

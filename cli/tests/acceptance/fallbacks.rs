@@ -19,5 +19,7 @@ fn a_bound_on_fallbacks_is_staged_planned_committed_and_shown() {
         (shown.contains("at most 6 fallbacks") && !shown.contains("draining") && !shown.contains("staged:"))
             .then_some(())
     });
-    assert!(dev.members(&["fallbacks", "all"]).out.contains("staged: every member is a fallback"));
+    for all in ["all", "ALL", "All"] {
+        assert!(dev.members(&["fallbacks", all]).out.contains("staged: every member is a fallback"), "{all}");
+    }
 }
