@@ -265,6 +265,8 @@ pub enum RingMutant {
     AcceptUnlisted,
     /// A draining node proposes its release while it still holds hints or copies.
     ReleaseWhileHolding,
+    /// A node keeps the hints of a quarantined item if the partition lists it.
+    ListedKeepsQuarantinedHints,
 }
 
 /// A mutation of the rules by which requests and background work follow a ring split (docs/protocols.md §4).
@@ -278,6 +280,8 @@ pub enum SplitMutant {
     LaneByPartition,
     /// The hints of a partition that was split count only for its first child.
     HintsOfFirstChild,
+    /// An acceptor counts its unsynced rows only by partition.
+    UnsyncedByPartition,
 }
 
 /// A mutation of overload protection.

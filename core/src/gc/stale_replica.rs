@@ -15,7 +15,7 @@ use crate::{
         refill::slice::{self, Copy, SliceRange},
         transfer,
     },
-    mutant::HealMutant,
+    mutant::{HealMutant, RingMutant},
     reply::{Failure, FailureCode, ReplyTo},
     ring::{Occupant, Partition},
     store::{
@@ -142,7 +142,9 @@ async fn sift_slice(
         if is_known && shared.mutants.has_heal(HealMutant::KeepBesideNewer) {
             continue;
         }
-        if !is_replaced && !topology.is_listed(partition) {
+        let keeps_hints =
+            shared.mutants.has_ring(RingMutant::ListedKeepsQuarantinedHints) && topology.is_listed(partition);
+        if !is_replaced && !keeps_hints {
             remove_hints(shared, &topology, service, &at).await?;
         }
         let (reply, answer) = ReplyTo::channel();
@@ -153,8 +155,8 @@ async fn sift_slice(
     Ok((aside, next))
 }
 
-/// Removes the hints of an item that is about to be quarantined. They could never be delivered, and would keep this node
-/// draining. If an operator restores the item, it goes to all its owners.
+/// Removes the hints of an item that is about to be quarantined. They could never be delivered, so they would stay
+/// counted, and keep a draining node from its release. If an operator restores the item, it goes to all its owners.
 async fn remove_hints(
     shared: &Shared,
     topology: &Topology,
@@ -229,7 +231,7 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
                     let partition = topology.partition(at.position);
                     let part = Part { service, partition, slot: 0 };
                     let copy = Copy { position: at.position, key: at.key.clone(), n, item };
-                    match topology.is_listed(partition) {
+                    match topology.is_mine(partition, copy.n) {
                         true => {
                             let own_slots = topology.my_slots(partition);
                             transfer::absorb(shared, &topology, part, own_slots, copy, 0).await?;
@@ -248,7 +250,8 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
     Ok(count)
 }
 
-/// Merges a replica into the rows of all its owners. A node that the partition does not list can't store it.
+/// Merges a replica into the rows of all its owners. A node that is no owner has no hint that would deliver it, and
+/// can't store it at all if the partition does not list the node.
 async fn give_to_owners(
     shared: &Arc<Shared>,
     topology: &Topology,

@@ -1,11 +1,12 @@
 //! Anti-entropy and tombstone garbage collection: replicas converge without reads, and tombstones are then removed.
 
-use crate::harness::{Nodes, alone_texts, bucket, get, put, read, texts, with_config};
+use crate::harness::{Nodes, alone_texts, bucket, get, put, read, texts, with_all, with_config};
 use rondel_core::vnode::Vnode as _;
 use rondel_core::{
+    mutant::{Mutants, RingMutant},
     node::NodeConfig,
     store::row::Body,
-    testing::{RowKind, StoredRow},
+    testing::{RowKind, Shape, StoredRow},
 };
 use rondel_kv::{Content, DeleteOptions, Fetched, KvVnode, PutOptions};
 use std::time::Duration;
@@ -205,6 +206,50 @@ fn what_was_set_aside_can_be_forgotten() {
         assert_eq!(set_aside(&nodes).await, [0, 0, 0]);
         nodes.node(0).await.restore_set_aside().await;
         assert_nothing_is_back(&nodes).await;
+    });
+}
+
+#[test]
+fn a_quarantined_item_leaves_no_hint_and_is_restored_to_all_owners() {
+    quarantine_a_hinted_item(Mutants::only_ring(RingMutant::ListedKeepsQuarantinedHints), 1);
+    quarantine_a_hinted_item(Mutants::default(), 0);
+}
+
+/// Restores a fallback's disk from when it held a hint for a key that has since been deleted and collected.
+fn quarantine_a_hinted_item(mutants: Mutants, hints_left: usize) {
+    with_all(308, Shape::of(4), mutants, reaping, |nodes| async move {
+        let (owners, fallback) = (nodes.owners_of(position()), nodes.outsiders_of(position())[0]);
+        let hints = async || {
+            let rows = nodes.rows(fallback).await.unwrap();
+            rows.iter().filter(|row| matches!(row.kind, RowKind::Hint { .. })).count()
+        };
+        nodes.kill(owners[2]);
+        put(&nodes.client(owners[0]).await, "a", None).await.unwrap();
+        nodes.control().sleep(Duration::from_secs(5)).await;
+        assert_eq!(hints().await, 1);
+        let image = nodes.control().disk(fallback).snapshot();
+        nodes.start(owners[2]);
+        nodes.come_to_rest().await;
+        delete(&nodes, owners[0]).await;
+        nodes.control().sleep(REAPED * 2).await;
+        assert_eq!(items(&nodes, owners[0]).await.len(), 0);
+
+        nodes.kill(fallback);
+        nodes.control().disk(fallback).restore(&image);
+        nodes.start(fallback);
+        nodes.client(fallback).await;
+        nodes.control().sleep(COMPARED).await;
+        assert_eq!(set_aside(&nodes).await, [0, 0, 0, 1]);
+        assert_eq!(hints().await, hints_left);
+        if hints_left > 0 {
+            return;
+        }
+        nodes.come_to_rest().await;
+
+        nodes.node(0).await.restore_set_aside().await;
+        for owner in owners {
+            assert_eq!(items(&nodes, owner).await.len(), 1, "node {owner}");
+        }
     });
 }
 
