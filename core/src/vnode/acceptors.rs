@@ -6,7 +6,7 @@
 use super::service::{ErasedService, acceptors_table};
 use crate::{
     caspaxos::{Acceptor, Bounds, Quorums},
-    mutant::{Mutants, RegisterMutant},
+    mutant::{Mutants, RegisterMutant, SplitMutant},
     ring::{Bits, Partition},
     store::{Gap, RangeQuery, RowKey, Store, StoreError, TableId, Write, until_durable},
     topology::Topology,
@@ -168,7 +168,11 @@ impl Acceptors {
 
     /// Whether the row, and the bounds of its partition's `acceptor`, are certainly durable.
     pub(super) fn is_synced(&self, acceptor: &PartitionAcceptor, at: &RowKey) -> bool {
-        (acceptor.unsynced.load(SeqCst) == 0 && self.unsynced_rows[unsynced_index(at)].load(SeqCst) == 0)
+        let is_row_synced = || {
+            self.unsynced_rows[unsynced_index(at)].load(SeqCst) == 0
+                || self.mutants.has_split(SplitMutant::UnsyncedByPartition)
+        };
+        (acceptor.unsynced.load(SeqCst) == 0 && is_row_synced())
             || self.mutants.has_register(RegisterMutant::AnswerFromMemory)
     }
 

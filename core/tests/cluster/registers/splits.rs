@@ -2,6 +2,7 @@
 
 use super::*;
 use futures_util::future::join_all;
+use rondel_core::{mutant::SplitMutant, testing::CrashMode};
 use std::cell::Cell;
 
 #[test]
@@ -44,4 +45,34 @@ fn tokens_stay_above_a_tombstone_that_was_collected_before_a_split() {
         cluster.split(256).await.unwrap();
         assert!(set(cluster, 0, 6).await > token);
     });
+}
+
+#[test]
+fn a_value_accepted_before_a_split_is_not_read_before_it_is_on_disk() {
+    let is_correct = async |cluster: &TestCluster| {
+        let ([a, b, _], control) = (owners(cluster), cluster.control());
+        let set_slowness =
+            |factor| cluster.nodes().into_iter().for_each(|node| control.disk(node).set_slowness(factor));
+        let hurried = async |node| numbers(cluster, node).await.timeout(Duration::from_millis(100));
+        set(cluster, a, 1).await;
+        set_slowness(1_000_000.0);
+        // The first write keeps the stores busy, so that the second stays in memory.
+        for key in ["other", KEY] {
+            hurried(a).await.set(key, &number(2)).await.unwrap_err();
+        }
+        // Only the operations that have begun stay slow, so the voters can commit the split.
+        set_slowness(1.0);
+        cluster.split(256).await.unwrap();
+        wait(cluster, Duration::from_secs(2)).await;
+        let read = hurried(b).await.get(KEY).await;
+        for node in cluster.nodes() {
+            cluster.crash(node, CrashMode::LoseAll);
+            cluster.start(node);
+        }
+        wait(cluster, DETECTED).await;
+        assert_eq!(get(cluster, b).await, Ok(Some(1)), "the power failure undoes the second write");
+        !read.is_ok_and(|found| found.is_some_and(|found| found.value.value == 2))
+    };
+    assert!(run_with(3, Mutants::default(), is_correct));
+    assert!(!run_with(3, Mutants::only_split(SplitMutant::UnsyncedByPartition), is_correct));
 }
