@@ -208,6 +208,31 @@ impl Usage {
         let totals = self.0.totals(&prefixes).await?;
         Ok(buckets.into_iter().zip(totals).filter(|(_, total)| total.items > 0).collect())
     }
+
+    /// Returns the buckets of a type that hold more items or more bytes than `limit`, with their totals. It lists the
+    /// buckets only if the whole type exceeds the limit, and measures them batch by batch.
+    ///
+    /// # Errors
+    /// [`UsageError`].
+    pub async fn of_buckets_above(
+        &self,
+        kind: &[u8],
+        limit: Total,
+    ) -> Result<Vec<(Bucket, Total)>, UsageError> {
+        let exceeds = |total: &Total| total.items > limit.items || total.bytes > limit.bytes;
+        let mut large = Vec::new();
+        if !self.0.totals(&[rondel_buckets::type_prefix(kind)]).await?.iter().any(exceeds) {
+            return Ok(large);
+        }
+        let mut names = self.0.list_buckets(kind, ListOptions { timeout: Some(LISTED_WITHIN) });
+        while let Some(some) = names.next().await {
+            let typed = some?.into_iter().filter_map(|name| Bucket::typed(kind.to_vec(), name).ok());
+            let buckets: Vec<Bucket> = typed.collect();
+            let totals = self.0.totals(&buckets.iter().map(Bucket::prefix).collect::<Vec<_>>()).await?;
+            large.extend(buckets.into_iter().zip(totals).filter(|(_, total)| exceeds(total)));
+        }
+        Ok(large)
+    }
 }
 
 fn s3_unavailable(error: &rondel_s3::Error) -> RequestError {

@@ -92,6 +92,7 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
         && let Ok(whole) = admin_client::decode::<Status>(&answer, host, PATH_OF_ALL)
     {
         base.cluster.set_aside_items = whole.cluster.set_aside_items;
+        base.cluster.large_groups = whole.cluster.large_groups;
         whole.others.into_iter().for_each(|node| base.add_report(node));
     }
     base.unanswered = problems.iter().map(message).collect();

@@ -5,6 +5,7 @@
 mod backup;
 mod consistent;
 mod notes;
+mod quotas;
 mod registry;
 
 use bytes::{Buf, BytesMut};

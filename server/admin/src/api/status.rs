@@ -183,6 +183,24 @@ pub struct ClusterStatus {
     /// decision.
     #[serde(default)]
     pub set_aside_items: u64,
+    /// The bucket types that have oversized buckets. Only `GET /v1/status?of=all` looks for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub large_groups: Vec<LargeGroups>,
+}
+
+/// The buckets of a type with `placement=bucket` that exceed the advised 100,000 keys or 1 GiB.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LargeGroups {
+    /// The name of the type.
+    #[serde(rename = "type")]
+    pub bucket_type: String,
+    /// The number of such buckets.
+    pub buckets: u64,
+    /// The most keys that one of them holds.
+    pub objects_max: u64,
+    /// The most bytes that one of them holds.
+    pub bytes_max: u64,
 }
 
 /// A member, as the answering node sees it.

@@ -6,6 +6,7 @@ mod cluster;
 mod load;
 mod member;
 mod node;
+mod placement;
 mod registers;
 mod s3;
 mod scripts;
@@ -104,6 +105,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(registers::findings(status));
     found.extend(speaking.iter().filter_map(|node| scripts::finding(node)));
     found.extend(load::findings(status, &speaking));
+    found.extend(status.cluster.large_groups.iter().map(placement::finding));
     found.extend(search::findings(&speaking));
     found.extend(s3::findings(&speaking));
     found.sort_by_key(|finding| finding.severity);
@@ -354,6 +356,7 @@ mod tests {
             include_str!("load.rs"),
             include_str!("member.rs"),
             include_str!("node.rs"),
+            include_str!("placement.rs"),
             include_str!("registers.rs"),
             include_str!("s3.rs"),
             include_str!("scripts.rs"),

@@ -12,6 +12,7 @@ mod forks;
 mod hints;
 mod hot_keys;
 mod jobs;
+mod large_groups;
 mod links;
 mod listener;
 pub(crate) mod local_socket;

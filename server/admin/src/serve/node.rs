@@ -4,6 +4,7 @@ use super::{
     admin::AdminService,
     cluster::Names,
     hints::Rates,
+    large_groups::GroupSearch,
     registers, s3, search,
     settings::{self, ExplicitSetting},
     status_rpc::{self, AskPast, AskStatus},
@@ -70,6 +71,7 @@ pub(crate) struct NodeAdmin {
     rates: Rates,
     watch: Watch,
     aside: Mutex<Option<(Instant, u64)>>,
+    group_search: GroupSearch,
     /// The members for which a hints gauge has been published.
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
@@ -107,6 +109,7 @@ impl NodeAdmin {
             rates: Rates::default(),
             watch: Watch::default(),
             aside: Mutex::default(),
+            group_search: GroupSearch::default(),
             hinted: Mutex::default(),
             recorder,
             metrics,
@@ -298,12 +301,17 @@ impl AdminService for NodeAdmin {
         told.cluster.staged =
             (cluster.staged().await.len() + cluster.staged_ring_changes().await.len()) as u64;
         if of_all {
-            let (others, items) = tokio::join!(
+            let large_groups = async {
+                Some(self.group_search.latest(cluster.env(), self.client()?, self.registry()?).await)
+            };
+            let (others, items, large_groups) = tokio::join!(
                 status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}),
-                self.items_set_aside(cluster)
+                self.items_set_aside(cluster),
+                large_groups
             );
             others.into_values().for_each(|node| told.add_report(node));
             told.cluster.set_aside_items = items;
+            told.cluster.large_groups = large_groups.unwrap_or_default();
             told.evaluate_rules();
         }
         Ok(told)
@@ -429,6 +437,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             trouble: None,
             staged: 0,
             set_aside_items: 0,
+            large_groups: Vec::new(),
         },
         members: members(&status.members),
         others: Vec::new(),
