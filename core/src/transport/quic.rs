@@ -162,6 +162,10 @@ fn common(config: &TransportConfig) -> quinn::TransportConfig {
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
         .datagram_receive_buffer_size(Some(PING_BUFFER_BYTES));
+    if config.bind.ip().is_loopback() {
+        // A loopback interface carries larger datagrams, and the search would cost more CPU time than the handshake.
+        transport.initial_mtu(mtu_max(config));
+    }
     transport
 }
 

@@ -9,7 +9,8 @@ use crate::{env::Env, membership::fingerprint};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::TransportErrorCode;
 use rustls::{
-    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, NamedGroup,
+    SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{CryptoProvider, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
@@ -34,6 +35,11 @@ pub(super) fn wrong_certificate() -> TransportErrorCode {
 /// This node's TLS credentials.
 pub(super) struct Tls {
     provider: Arc<CryptoProvider>,
+    /// The provider of outbound connections, which offers only X25519 for key exchange.
+    ///
+    /// A rustls server chooses P-384 whenever the client offers it. That costs several times as much as the rest of a
+    /// handshake, and delays the failure detector's probes when many nodes connect at once.
+    dialling: Arc<CryptoProvider>,
     clock: Arc<Clock>,
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
@@ -41,8 +47,12 @@ pub(super) struct Tls {
 
 impl Tls {
     pub(super) fn new(env: Env, certificate_der: &[u8], key_pkcs8_der: &[u8]) -> Self {
+        let provider = env.crypto_provider();
+        let mut dialling = provider.clone();
+        dialling.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
         Self {
-            provider: Arc::new(env.crypto_provider()),
+            provider: Arc::new(provider),
+            dialling: Arc::new(dialling),
             clock: Arc::new(Clock(env)),
             certificate: certificate_der.to_vec().into(),
             key: PrivatePkcs8KeyDer::from(key_pkcs8_der.to_vec()).into(),
@@ -77,7 +87,7 @@ impl Tls {
     /// As [`Tls::server`].
     pub(super) fn client(&self, expected: Fingerprint) -> Result<Arc<QuicClientConfig>, Error> {
         let mut config =
-            rustls::ClientConfig::builder_with_details(self.provider.clone(), self.clock.clone())
+            rustls::ClientConfig::builder_with_details(self.dialling.clone(), self.clock.clone())
                 .with_protocol_versions(&[&rustls::version::TLS13])?
                 .dangerous()
                 .with_custom_certificate_verifier(self.verifier(Some(expected)))
@@ -227,6 +237,15 @@ mod tests {
         tls.client(two.fingerprint()).unwrap();
         assert!(Tls::new(env.clone(), one.der(), two.key_pkcs8()).server().is_err());
         assert!(Tls::new(env, b"no certificate", two.key_pkcs8()).server().is_err());
+    }
+
+    #[tokio::test]
+    async fn a_node_offers_only_x25519_and_accepts_what_earlier_releases_offer() {
+        let own = certificate(1);
+        let tls = Tls::new(Env::production(), own.der(), own.key_pkcs8());
+        let groups = |of: &CryptoProvider| of.kx_groups.iter().map(|group| group.name()).collect::<Vec<_>>();
+        assert_eq!(groups(&tls.dialling), [NamedGroup::X25519]);
+        assert_eq!(groups(&tls.provider), groups(&rondel_env::tls_crypto()));
     }
 
     #[test]
