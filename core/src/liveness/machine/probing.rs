@@ -36,15 +36,19 @@ impl Liveness {
 
     pub(super) fn probe(&mut self, node: NodeId, now: Instant) {
         let sequence = self.next_sequence();
-        let is_first =
-            self.members.get_mut(&node).is_some_and(|member| std::mem::take(&mut member.is_unprobed));
-        let mut timeout = self.probe_timeout(node);
-        if is_first && self.members.len() >= SMALL_CLUSTER && self.status(node) == Some(Status::Alive) {
-            timeout = timeout.max(self.handshake_timeout);
+        let deadline = now + self.probe_timeout(node).max(self.handshake_allowance(node));
+        if let Some(member) = self.members.get_mut(&node) {
+            member.is_unprobed = false;
         }
-        let deadline = now + timeout;
         self.probes.insert(node, Probe { sequence, stage: Stage::Direct, deadline });
         self.ping(node, sequence);
+    }
+
+    /// Returns how long the next probe of a member may wait for connections. See [`Liveness::allow_for_handshakes`].
+    fn handshake_allowance(&self, node: NodeId) -> Duration {
+        let is_new = |member: &Member| member.is_unprobed && member.status() == Status::Alive;
+        let applies = self.members.len() >= SMALL_CLUSTER && self.members.get(&node).is_some_and(is_new);
+        if applies { self.handshake_timeout } else { Duration::ZERO }
     }
 
     /// Starts the indirect stage of a probe: asks the helpers, and pings the member again.
@@ -125,9 +129,11 @@ impl Liveness {
         if let Some(Member { belief: Belief::Suspect(suspicion), .. }) = self.members.get_mut(&node) {
             suspicion.see();
         }
-        // A helper that sent no reply at all has in effect failed a direct probe.
+        // A helper that sent no reply at all has in effect failed a direct probe, unless it may still be connecting.
         for helper in probe.mute() {
-            if self.status(helper) == Some(Status::Alive) && self.probe_out_of_turn(helper, now) {
+            let has_failed = self.handshake_allowance(helper).is_zero();
+            if self.status(helper) == Some(Status::Alive) && self.probe_out_of_turn(helper, now) && has_failed
+            {
                 self.ask_helpers(helper, now);
             }
         }

@@ -33,6 +33,26 @@ fn nobody_is_ever_suspected_in_a_quiet_network() {
     }
 }
 
+/// Returns the members that a node of 32 suspects within `period`, if no member ever answers.
+fn suspects_among_silent_members(period: Duration) -> usize {
+    let start = epoch();
+    let mut liveness = Liveness::new(A, Config::default(), Rng::from_seed(1), start);
+    liveness.allow_for_handshakes(2 * SECOND);
+    liveness.set_members((1..=32).map(NodeId));
+    // Its probe skips the allowance, and ends with three helpers that have not replied.
+    liveness.report_unreachable(B, start);
+    while liveness.deadline() <= start + period {
+        liveness.tick(liveness.deadline());
+    }
+    liveness.statuses().filter(|(_, status)| *status != Status::Alive).count()
+}
+
+#[test]
+fn a_helper_that_may_still_be_connecting_is_not_suspected_for_its_silence() {
+    assert_eq!(suspects_among_silent_members(1900 * MS), 1);
+    assert!(suspects_among_silent_members(10 * SECOND) > 3);
+}
+
 #[test]
 fn a_killed_node_is_dead_to_all_within_the_bound() {
     for size in [2, 3, 5, 16, 64] {
