@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 
 /// The polling interval for targets with recent writes.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// Polling takes at most 1/`SHARE_OF_TIME` of the time.
+/// While polls are slow, they take at most 1/`SHARE_OF_TIME` of the time.
 const SHARE_OF_TIME: u32 = 20;
 /// The polling interval for all targets with a quota, and how long a write counts as recent.
 const ASK_ALL_EVERY: Duration = Duration::from_secs(60);
@@ -97,7 +97,7 @@ impl Quotas {
         }
         let (watched, env) = (Arc::downgrade(&self.0), self.0.env.clone());
         self.0.env.spawn("quotas", async move {
-            let mut ask_all_at = env.now();
+            let (mut ask_all_at, mut took_before) = (env.now(), Duration::ZERO);
             while let Some(quotas) = watched.upgrade().map(Self) {
                 let began = env.now();
                 let is_for_all = began >= ask_all_at;
@@ -115,7 +115,9 @@ impl Quotas {
                 }
                 drop(quotas);
                 let took = env.now().saturating_duration_since(began);
-                env.sleep(ASK_EVERY.max(took * SHARE_OF_TIME)).await;
+                // One slow poll has probably waited for a member that failed, which is no reason to poll less.
+                let usual = took.min(std::mem::replace(&mut took_before, took));
+                env.sleep(ASK_EVERY.max(usual * SHARE_OF_TIME)).await;
             }
         });
     }

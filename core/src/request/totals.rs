@@ -78,7 +78,10 @@ impl<V: Vnode> Service<V> {
         let (shared, service) = (&self.shared, self.index);
         let asked = Asked(beginnings.iter().map(|(prefix, _)| prefix.clone()).collect()).encode();
         let until = shared.env.now() + ANSWER_MAX;
-        let answers = join_all(topology.members.keys().map(async |node| {
+        // A request to a member that is down would wait for the connect timeout.
+        let peers = shared.peers();
+        let live = topology.members.keys().filter(|node| peers.get(node).is_none_or(|peer| peer.up));
+        let answers = join_all(live.map(async |node| {
             let answer = match *node == shared.me {
                 true => serve(shared, service, asked.clone()).await,
                 false => ask(shared, service, *node, core_message::TOTALS, asked.clone(), until).await,
