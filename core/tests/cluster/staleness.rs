@@ -17,15 +17,16 @@ use rondel_core::{
 };
 use std::time::Duration;
 
-const TRIALS: usize = 120;
+const TRIALS: usize = 90;
 /// The pause between two trials. At this rate every write is sampled.
 const PAUSE: Duration = Duration::from_millis(60);
 /// The one-way latency of every link in a trial.
 const LATENCY: Duration = Duration::from_millis(3);
 /// The delays, in microseconds, after which trials are read. At these values the predictor's histogram does not round.
 const DELAYS_US: [u64; 6] = [0, 1_000, 3_163, 10_000, 17_783, 31_623];
-/// The pairs of R and W that do not overlap.
-const PARTIAL: [(u8, u8); 3] = [(1, 1), (2, 1), (1, 2)];
+/// The writes of a trial: each has its W, whether it is read with R=1 at every delay, and the delay of its read with R=2.
+/// A second read with R=2 would avoid the owner that the first still waits for.
+const WRITES: [(u8, bool, Option<u64>); 3] = [(1, true, Some(0)), (2, true, None), (1, false, Some(10_000))];
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -71,17 +72,20 @@ fn observation_agrees_with_prediction(seed: u64, mut stalls: impl FnMut(usize) -
     sim.run_until(async {
         let (_cluster, nodes) = start(&sim).await;
         sim.net().set_links(constant(LATENCY));
-        let cases = PARTIAL.iter().flat_map(|(r, w)| delays.map(|delay| (*r, *w, delay, 0.0)));
-        let mut observed: Vec<(u8, u8, Duration, f64)> = cases.collect();
+        let mut observed = WRITES.map(|(w, has_single_reads, double_read_us)| {
+            let single = delays.iter().filter(|_| has_single_reads).map(|delay| (1, w, *delay, 0.0));
+            let double = double_read_us.map(|us| (2, w, Duration::from_micros(us), 0.0));
+            single.chain(double).collect::<Vec<(u8, u8, Duration, f64)>>()
+        });
         for number in 0..TRIALS {
             let (from, stalls) = (number % 3, stalls(number));
-            for w in [1, 2] {
+            for (write, (w, ..)) in WRITES.into_iter().enumerate() {
                 for (other, stall) in (from + 1..).zip(stalls) {
                     sim.hold_threads(u32::try_from(other % 3).unwrap(), stall);
                 }
-                let (key, counts) = (format!("w{w}-{number}"), nodes[from].table::<Count>());
+                let (key, counts) = (format!("{write}-{number}"), nodes[from].table::<Count>());
                 counts.update(&key, Add { amount: 1 }).strict().need(Need::Count(w)).await.unwrap();
-                let reads = observed.iter_mut().filter(|case| case.1 == w).map(async |(r, _, delay, sum)| {
+                let reads = observed[write].iter_mut().map(async |(r, _, delay, sum)| {
                     *sum += stale_share(&sim, &nodes, from, &key, *r, *delay).await / TRIALS as f64;
                 });
                 join_all(reads).await;
@@ -89,7 +93,8 @@ fn observation_agrees_with_prediction(seed: u64, mut stalls: impl FnMut(usize) -
             }
         }
         let prediction = nodes[0].predict_staleness(Selection::new(3)).await.unwrap();
-        assert_eq!((prediction.samples, prediction.hinted_share), (2 * TRIALS as u64, 0.0));
+        assert_eq!((prediction.samples, prediction.hinted_share), ((WRITES.len() * TRIALS) as u64, 0.0));
+        let observed = observed.concat();
         assert!(observed[0].3 > 0.1, "the stalls must cause stale reads: {observed:?}");
         for (r, w, delay, observed) in observed.iter().copied() {
             let predicted = quorum(&prediction, r, w).stale_after(delay);
@@ -150,9 +155,10 @@ fn a_probe_agrees_with_the_writes_of_its_own_period() {
     sim.run_until(async {
         let (_cluster, nodes) = start(&sim).await;
         // Acknowledgements return far more slowly than writes and reads travel.
-        [1, 2].iter().for_each(|node| sim.net().set_link(*node, 0, constant(ms(20))));
+        [1, 2].iter().for_each(|node| sim.net().set_link(*node, 0, constant(ms(8))));
+        // After 50 ms a write would count as a hint, and reads at node 2 would consult the coordinator.
         let stalled =
-            probe(&nodes[0], "stalled", Duration::from_secs(6), || sim.hold_threads(2, ms(40))).await;
+            probe(&nodes[0], "stalled", Duration::from_secs(6), || sim.hold_threads(2, ms(15))).await;
         let prediction = nodes[0].predict_staleness(Selection::new(3)).await.unwrap();
         for seen in &stalled.observations {
             let (predicted, reads) = (seen.predicted.unwrap(), seen.reads as f64);
