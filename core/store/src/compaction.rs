@@ -1,9 +1,11 @@
-//! Compaction: rewrites a mostly empty data file into a smaller one.
+//! Compaction: rewrites a data file into a smaller one with full pages. [`policy`] decides when.
 //!
 //! redb reuses the pages of removed rows but seldom releases them. Compaction copies rows in key order, one slice at a
 //! time, between flushes. A flush updates the old file as usual, and also the range already copied to the new file.
 //! When the copy is complete, the new file is synced and renamed over the old one. Until then nothing depends on it,
 //! and the next open deletes whatever a crash left of it.
+
+pub(super) mod policy;
 
 use super::{
     OpenError, StoreError,
@@ -38,12 +40,6 @@ pub(super) enum CompactionError {
     /// Reading or writing failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-}
-
-/// Returns whether the file has at least `file_bytes_min` bytes and is certainly more than half empty.
-pub(super) fn is_sparse(file: &Tables, file_bytes_min: u64) -> bool {
-    let sparse = |live: u64| file.file_bytes() > 2 * PAGES_PER_BYTE_MAX * live;
-    file.file_bytes() >= file_bytes_min && file.live_bytes().is_some_and(sparse)
 }
 
 impl Compaction {

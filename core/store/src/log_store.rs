@@ -80,6 +80,8 @@ struct Log {
     collector: Collector,
     /// Whether a flush was requested before the memtable is full.
     flush_asked: AtomicBool,
+    /// The store is idle, for compaction, while it has accepted fewer bytes of writes than this since it was opened.
+    idle_until_bytes: AtomicU64,
     /// Held during garbage collection of a segment.
     collecting: tokio::sync::Mutex<()>,
     gaps: Gaps,
@@ -172,6 +174,7 @@ impl LogStore {
             folding: tokio::sync::Mutex::default(),
             collector: Collector::new(files.live_values()),
             flush_asked: AtomicBool::new(false),
+            idle_until_bytes: AtomicU64::new(0),
             collecting: tokio::sync::Mutex::default(),
             aside: Mutex::new(files.aside().to_vec()),
             gaps,

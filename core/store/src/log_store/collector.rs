@@ -11,6 +11,7 @@
 use super::{Log, Taking, flush::FREE_MAX_WHEN_FULL};
 use crate::{
     Lsn, StoreError,
+    compaction::policy::Load,
     log::{mutant::Mutant, segment::LiveValues, values::Content},
     space::bytes_of_rows,
 };
@@ -44,6 +45,9 @@ const TRIES_MAX: u32 = 3;
 /// memory and log space.
 const REST_BYTES_MAX: u64 = 1 << 20;
 const REST_AFTER: Duration = Duration::from_secs(30);
+/// A store compacts its grown data files after it has been idle for this long. That leaves time for the flush, which
+/// would undo a compaction, and for the next part of a bulk load.
+const COMPACT_AFTER: Duration = Duration::from_secs(120);
 /// An idle store skips the flush if its memtables hold at most `1 / REST_SHARE` of their limit.
 const REST_SHARE: u64 = 128;
 /// Free log files that an idle store keeps: just the next one it will need.
@@ -183,12 +187,24 @@ impl Log {
                 if !std::mem::replace(&mut rest.is_tidy, true) {
                     self.serving.view.tidy_up();
                 }
+                let until = rest.taken_bytes + REST_BYTES_MAX + 1;
+                if now.saturating_duration_since(rest.since) >= COMPACT_AFTER
+                    && self.idle_until_bytes.swap(until, Relaxed) != until
+                {
+                    self.flush.notify_one();
+                }
                 return self.remove_surplus(FREE_MAX_AT_REST).await;
             }
             self.flush_asked.store(true, Relaxed);
             self.flush.notify_one();
         }
         Ok(())
+    }
+
+    /// Returns whether the store has been idle for `COMPACT_AFTER`, and still is.
+    pub(super) fn load(&self) -> Load {
+        let is_idle = self.serving.space.taken_bytes() < self.idle_until_bytes.load(Relaxed);
+        if is_idle { Load::Idle } else { Load::Busy }
     }
 
     /// Picks the segment with the lowest live share, if there is too much garbage or at most `1 / needed` of it is

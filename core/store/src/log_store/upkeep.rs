@@ -4,7 +4,10 @@
 use super::Log;
 use crate::{
     StoreError,
-    compaction::{Compaction, CompactionError, is_sparse},
+    compaction::{
+        Compaction, CompactionError,
+        policy::{FileSize, Policy},
+    },
     files::StoreFiles,
     log::{Mutant, io_error},
     memtable::Folded,
@@ -24,29 +27,15 @@ pub(super) struct Upkeep {
     compaction: Option<Compaction>,
     /// The next file to recount.
     counting: Option<usize>,
-    /// The outcome of each file's last compaction.
-    last: Vec<Last>,
-}
-
-/// A compacted file is not compacted again until it has grown or its live data has shrunk.
-#[derive(Debug, Clone, Copy)]
-struct Last {
-    file_bytes_min: u64,
-    live_bytes: u64,
-}
-
-impl Last {
-    fn allows(self, file: &Tables, file_bytes_min: u64) -> bool {
-        let has_fewer_rows = file.live_bytes().is_some_and(|live| live < self.live_bytes / 2);
-        is_sparse(file, if has_fewer_rows { file_bytes_min } else { self.file_bytes_min })
-    }
+    /// The compaction policy of each file.
+    policies: Vec<Policy>,
 }
 
 impl Upkeep {
     /// Abandons maintenance of a lost file, and returns the state for the caller to drop. Any partial compaction output
     /// is deleted before the next compaction starts.
     pub(super) fn forget(&mut self, number: usize) -> impl Send + use<> {
-        self.last.clear();
+        self.policies.clear();
         (self.filling.take(), self.compaction.take_if(|compaction| compaction.number == number))
     }
 }
@@ -126,8 +115,9 @@ impl Log {
 
     /// Performs one step of a compaction.
     async fn compact(&self, files: &mut Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
-        let never = Last { file_bytes_min: self.serving.config.log.compact_file_bytes_min, live_bytes: 0 };
-        upkeep.last.resize(files.all().len(), never);
+        upkeep
+            .policies
+            .resize(files.all().len(), Policy::new(self.serving.config.log.compact_file_bytes_min));
         let Some(mut compaction) = upkeep.compaction.take() else { return self.begin(files, upkeep).await };
         let number = compaction.number;
         let (rows_max, bytes_max) = (files.part_rows(), self.serving.config.log.flush_slice_bytes);
@@ -149,9 +139,14 @@ impl Log {
 
     /// Starts compacting the first eligible file. Returns whether a compaction started.
     async fn begin(&self, files: &Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
-        let bytes_min = self.serving.config.log.compact_file_bytes_min;
-        let worth = |number: &usize| upkeep.last[*number].allows(&files.all()[*number], bytes_min);
-        let Some(number) = (0..files.all().len()).find(worth) else { return Ok(false) };
+        let load = self.load();
+        let is_due = |(policy, file): (&mut Policy, &Arc<Tables>)| {
+            let size = |live_bytes| FileSize { file_bytes: file.file_bytes(), live_bytes };
+            file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load))
+        };
+        let Some(number) = upkeep.policies.iter_mut().zip(files.all()).position(is_due) else {
+            return Ok(false);
+        };
         let (disk, of) = (self.serving.env.disk(), Arc::clone(files));
         let reserve = self.serving.config.disk_reserve_bytes;
         match self.serving.block(move || Ok(Compaction::begin(&*disk, &of, number, reserve))).await? {
@@ -184,10 +179,8 @@ impl Log {
             Ok(files)
         };
         *files = Arc::new(self.serving.block(exchange).await?);
-        upkeep.last[number] = Last {
-            file_bytes_min: (2 * after).max(self.serving.config.log.compact_file_bytes_min),
-            live_bytes: files.all()[number].live_bytes().unwrap_or(0),
-        };
+        let live_bytes = files.all()[number].live_bytes().unwrap_or(0);
+        upkeep.policies[number].note_compacted(FileSize { file_bytes: after, live_bytes });
         let counts = &self.serving.counts;
         counts.compactions.fetch_add(1, Relaxed);
         counts.compacted_bytes.fetch_add(before.saturating_sub(after), Relaxed);
@@ -225,7 +218,10 @@ impl Log {
         error: &CompactionError,
     ) -> Result<(), StoreError> {
         tracing::warn!(number, %error, "cannot compact a data file; the next start tries again");
-        upkeep.last[number] = Last { file_bytes_min: u64::MAX, live_bytes: 0 };
+        // The policies are reset when another file is lost, which can happen during a compaction.
+        if let Some(policy) = upkeep.policies.get_mut(number) {
+            policy.disable();
+        }
         self.remove_unfinished(files, number, || ()).await
     }
 

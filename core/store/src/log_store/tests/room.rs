@@ -136,6 +136,43 @@ fn a_file_that_was_compacted_is_compacted_again_once_fewer_rows_are_left() {
 }
 
 #[test]
+fn a_bulk_load_is_compacted_once_and_only_after_the_store_has_become_idle() {
+    const ROWS: u64 = 12_000;
+    let sim = Sim::new(19);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        // Values stay in the log, and each flush changes nearly every page of the data file.
+        let mut config =
+            StoreConfig { cache_bytes: 0, backlog_bytes_max: 512 << 10, ..StoreConfig::default() };
+        (config.filter_bytes, config.log.store_files, config.log.segment_bytes) = (16 << 10, 1, 1 << 20);
+        config.log.compact_file_bytes_min = 1100 << 10;
+        let open = || LogStore::open(&env, Path::new("/data"), config.clone());
+        let store = open().await.unwrap();
+        for first in (0..ROWS).step_by(100) {
+            settle(&store, store.apply((first..first + 100).map(sound).collect()).unwrap()).await;
+            sim.sleep(Duration::from_millis(100)).await;
+        }
+        sim.sleep(Duration::from_secs(90)).await;
+        let loaded = store.stats();
+        assert_eq!(loaded.compactions, 0, "the next flush would have undone it");
+        sim.sleep(Duration::from_secs(600)).await;
+        let idle = store.stats();
+        assert_eq!(idle.compactions, 1);
+        assert!(idle.file_bytes * 2 <= loaded.file_bytes, "{loaded:?}, {idle:?}");
+
+        // The log no longer replays these rows, so after a restart they can only come from the new file.
+        store.close().await.unwrap();
+        drop(store);
+        let store = open().await.unwrap();
+        let rows = store.read((0..ROWS).map(|number| sound(number).at).collect()).await.unwrap();
+        assert!(rows.into_iter().eq((0..ROWS).map(|number| sound(number).value)));
+        sim.sleep(Duration::from_secs(600)).await;
+        assert_eq!(store.stats().compactions, 0, "a restart causes no compaction");
+        store.close().await.unwrap();
+    });
+}
+
+#[test]
 fn a_compaction_that_closing_cuts_off_leaves_nothing_behind() {
     let sim = Sim::new(16);
     let env = sim.node_env(0);
