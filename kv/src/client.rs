@@ -1,11 +1,14 @@
 //! The key-value client, used by protocol front ends and embedding applications.
 
-use crate::{consistent::ConsistentObject, hooks::Hooks, pattern::PatternPool, vnode::KvVnode};
+use crate::{
+    consistent::ConsistentObject, hooks::Hooks, pattern::PatternPool, prefetch::Prefetch, vnode::KvVnode,
+};
 use rondel_buckets::{Bucket, Buckets, Located, NameError, Props, PropsChange};
 use rondel_core::{
     Cluster,
     env::Env,
     node::ServedSlot,
+    pipe::StageHandle,
     register::Registers,
     request::{DEADLINE_DEFAULT, ITEM_BYTES_MAX, RequestError, Service, Total},
 };
@@ -56,6 +59,7 @@ pub struct Client {
     pub(crate) config: Arc<Config>,
     pub(crate) buckets: Buckets,
     pub(crate) patterns: PatternPool,
+    pub(crate) prefetch: Arc<StageHandle<KvVnode, Prefetch>>,
 }
 
 impl Client {
@@ -92,6 +96,7 @@ impl Client {
             env: cluster.env().clone(),
             buckets: Buckets::new(cluster, config.default_type.clone(), check),
             patterns: PatternPool::new(cluster.env()),
+            prefetch: Arc::new(cluster.service::<KvVnode>().stage()),
             config,
         }
     }

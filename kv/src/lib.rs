@@ -45,6 +45,7 @@ mod integer;
 mod list;
 mod object;
 mod pattern;
+mod prefetch;
 mod properties;
 mod put;
 mod restore;
@@ -64,6 +65,7 @@ pub use hooks::{HookedWrite, Hooks, SCRIPT_PREFIX, ScriptHooks};
 pub use index::{BUCKET_INDEX, Indexed, KEY_INDEX, Match, Matches, QueryOptions, Terms};
 pub use list::ListOptions;
 pub use object::{Object, Sibling, view};
+pub use prefetch::Prefetched;
 pub use put::{PutOptions, Stored};
 pub use restore::Restored;
 pub use rondel_buckets::{

@@ -198,6 +198,13 @@ impl Quotas {
         self.with_quotas(|quotas| self.pace(quotas, who))
     }
 
+    /// Whether a client's user has a limit on its request rate or its bandwidth.
+    pub(crate) fn is_rate_limited(&self, who: &Who) -> bool {
+        let Some(quotas) = self.0.access.as_ref().map(Access::quotas) else { return false };
+        let quota = quotas.get(&Limited::User(who.user().unwrap_or(GUEST).to_owned()));
+        quota.is_some_and(|quota| quota.requests.is_some() || quota.bandwidth.is_some())
+    }
+
     /// Fails if a quota that covers this bucket or bucket type is full.
     pub(crate) fn check_room(&self, on: On<'_>) -> Result<(), QuotaError> {
         self.with_quotas(|quotas| self.has_room(quotas, on))

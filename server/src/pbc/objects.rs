@@ -1,22 +1,25 @@
 //! Bucket folds: streams the objects of a bucket in key order. Reference: riak_kv_pb_csbucket.erl.
 //!
-//! Keys come from the key index, page by page. Each object is read like a single get, so acknowledged writes are
-//! included. Read-ahead is limited by a memory budget, and pauses while the client does not read. Sizes are known only
+//! Keys come from the key index, page by page. Small objects are prefetched in batches where that is possible, and
+//! each other object is read by a get. Either way, acknowledged writes are included.
+//!
+//! The read-ahead of gets is limited by a memory budget, and pauses while the client does not read. Sizes are known only
 //! after the read, so the first large objects among small ones may exceed the budget. A client can resume after any
 //! key, on any node.
 
 use super::{contents::contents, index::refuse_coverage};
 use crate::{
     meter::Metered as _,
-    operations::{Error, Fetch, FoundValue, Get, KeysFrom, Server, Who},
+    operations::{Error, Fetch, FoundValue, Get, KeysFrom, Prefetch, Server, Who},
     riak::{RawReadQuorums, bucket, timeout},
 };
 use bytes::Bytes;
 use futures_util::{
-    Stream, StreamExt, TryStreamExt,
+    FutureExt as _, Stream, StreamExt, TryStreamExt,
+    future::ready,
     stream::{self, BoxStream},
 };
-use rondel_kv::{Bucket, DEFAULT_TYPE, QueryOptions};
+use rondel_kv::{Bucket, DEFAULT_TYPE, Fetched, Prefetched, QueryOptions};
 use rondel_proto::riak::{RiakError, messages::*};
 use std::sync::{
     Arc,
@@ -32,6 +35,8 @@ const AHEAD_KIB: u32 = 16 << 10;
 const PART_MAX: usize = 256;
 /// The least reservation for an object.
 const OBJECT_KIB_MIN: u32 = 128;
+/// The fewest keys for which a prefetch pays. It begins with a question to every member.
+const PREFETCH_KEYS_MIN: usize = 256;
 
 /// Streams the objects. The last part has `done`, and a continuation if more objects may follow the limit.
 pub(super) fn objects(
@@ -42,17 +47,22 @@ pub(super) fn objects(
     let left = request.max_results.and_then(|most| usize::try_from(most).ok());
     match Reader::new(server, who, &request) {
         Ok(reader) => {
-            let keys = reader.clone().keys(&request);
-            let read = move |key: Result<(Bytes, bool), RiakError>| {
-                let reader = reader.clone();
-                async move {
-                    match key? {
-                        (key, true) => reader.counter(key).await,
-                        (key, false) => reader.read(key).await,
-                    }
+            let entries = reader.clone().entries(&request);
+            let read = move |entry: Result<Entry, RiakError>| match entry {
+                Ok(Entry::Prefetched(key, fetched)) => {
+                    ready(Ok(Some((index_object(key, fetched), None)))).left_future()
                 }
+                Ok(Entry::Unread(key)) => {
+                    let reader = reader.clone();
+                    async move { reader.read(key).await }.boxed().right_future()
+                }
+                Ok(Entry::Counter(key)) => {
+                    let reader = reader.clone();
+                    async move { reader.counter(key).await }.boxed().right_future()
+                }
+                Err(error) => ready(Err(error)).left_future(),
             };
-            let found = keys.map(read).buffered(AHEAD_MAX).try_filter_map(async |object| Ok(object));
+            let found = entries.map(read).buffered(AHEAD_MAX).try_filter_map(async |object| Ok(object));
             let pages = ObjectPages { found: found.boxed(), left, last: None };
             stream::try_unfold(Some(pages), async |pages| match pages {
                 Some(pages) => pages.next().await.map(Some),
@@ -62,6 +72,16 @@ pub(super) fn objects(
         }
         Err(error) => stream::iter([Err(error.into())]).right_stream(),
     }
+}
+
+/// An entry of the key index.
+enum Entry {
+    /// A key with its live object.
+    Prefetched(Bytes, Fetched),
+    /// A key whose object or counter has yet to be read.
+    Unread(Bytes),
+    /// The second entry of a key that holds both an object and a counter.
+    Counter(Bytes),
 }
 
 /// An object with its memory reservation.
@@ -106,6 +126,8 @@ struct Reader {
     only_keys: bool,
     /// Whether to include keys that hold only a legacy counter, without content.
     also_counters: bool,
+    /// Whether the client wants all objects, and has not asked for a quorum of its own.
+    may_prefetch: bool,
     room: Arc<Semaphore>,
     /// The estimated size of the next object.
     next_kib: Arc<AtomicU32>,
@@ -125,18 +147,20 @@ impl Reader {
             },
             only_keys: request.only_keys == Some(true),
             also_counters: request.only_keys == Some(false),
+            may_prefetch: request.only_keys != Some(true)
+                && request.r.is_none()
+                && request.max_results.is_none(),
             room: Arc::new(Semaphore::new(AHEAD_KIB as usize)),
             // Read few objects at once until their size is known.
             next_kib: Arc::new(AtomicU32::new(AHEAD_KIB / 4)),
         })
     }
 
-    /// Streams the requested keys. A key with both an object and a counter appears twice, the second time for the
-    /// counter.
-    fn keys(
+    /// Streams the entries of the requested keys.
+    fn entries(
         self,
         request: &RpbCSBucketReq,
-    ) -> impl Stream<Item = Result<(Bytes, bool), RiakError>> + Send + use<> {
+    ) -> impl Stream<Item = Result<Entry, RiakError>> + Send + use<> {
         let first = match (&request.continuation, request.start_incl()) {
             (Some(last), _) => behind(last),
             (None, true) => request.start_key.clone(),
@@ -144,24 +168,57 @@ impl Reader {
         };
         let end =
             request.end_key.as_ref().map(|end| if request.end_incl() { behind(end) } else { end.clone() });
+        let reader = self.clone();
         let pages = stream::try_unfold(Some(None), move |continuation| {
-            let (this, first) = (self.clone(), first.clone());
+            let (this, first, end) = (reader.clone(), first.clone(), end.clone());
             async move {
-                match continuation {
-                    Some(continuation) => this.page(first, continuation).await.map(Some),
-                    None => Ok(None),
-                }
+                let Some(continuation) = continuation else { return Ok(None) };
+                let (mut keys, next) = this.page(first, continuation).await?;
+                let wanted = keys.partition_point(|key| end.as_ref().is_none_or(|end| key < end));
+                let next = next.filter(|_| wanted == keys.len());
+                keys.truncate(wanted);
+                Ok::<_, RiakError>(Some((keys, next)))
             }
         });
-        let pages = pages.map_ok(|keys| stream::iter(keys).map(Ok));
-        let is_wanted = move |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
-        let keys = pages.try_flatten().try_take_while(move |key| std::future::ready(Ok(is_wanted(key))));
+        let batches = pages.and_then(move |keys| self.clone().prefetch(keys)).try_flatten();
         let mut last = Bytes::new();
-        keys.map_ok(move |key| {
+        batches.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten().map_ok(move |(key, prefetched)| {
             let is_again = key == last;
             last.clone_from(&key);
-            (key, is_again)
+            match prefetched {
+                _ if is_again => Entry::Counter(key),
+                Some(fetched) => Entry::Prefetched(key, fetched),
+                None => Entry::Unread(key),
+            }
         })
+    }
+
+    /// Streams a page of keys in batches, with the objects that were prefetched. Each of those is metered like a get.
+    async fn prefetch(
+        self,
+        keys: Vec<Bytes>,
+    ) -> Result<BoxStream<'static, Result<Vec<Prefetched>, RiakError>>, RiakError> {
+        // A rate limit must refuse a read before it has cost anything.
+        if !self.may_prefetch
+            || keys.len() < PREFETCH_KEYS_MIN
+            || self.server.guard().quotas().is_rate_limited(&self.who)
+        {
+            return Ok(stream::iter([Ok(keys.into_iter().map(|key| (key, None)).collect())]).boxed());
+        }
+        let (batches, mut meter) = self.server.ask(&self.who, Prefetch { bucket: self.bucket, keys }).await?;
+        let metered = batches.map(move |batch| {
+            meter.check_permit().map_err(Error::from)?;
+            // The second entry of a key stands for its counter, which has a read of its own.
+            for entries in batch.chunk_by(|one, other| one.0 == other.0) {
+                if let [(_, Some(fetched)), ..] = entries {
+                    meter.asked.requests += 1;
+                    meter.gives(value_bytes(fetched));
+                }
+            }
+            meter.settle();
+            Ok(batch)
+        });
+        Ok(metered.boxed())
     }
 
     /// Returns a page of keys, from a start key or a continuation, with the continuation for the next page.
@@ -189,13 +246,11 @@ impl Reader {
         let (found, meter) = self.server.ask(&self.who, asked).await?;
         let object = found.and_then(FoundValue::object).filter(|object| !object.is_deleted());
         let Some(fetched) = object else { return self.counter(key).await };
-        let bytes: usize = fetched.siblings.iter().map(|sibling| sibling.content.value.len()).sum();
+        let bytes = value_bytes(&fetched);
         let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).clamp(OBJECT_KIB_MIN, AHEAD_KIB);
         // The estimate grows at once, and shrinks gradually.
         self.next_kib.store(kib.max(expected / 2), Ordering::Relaxed);
-        let vclock = Some(fetched.context.to_bytes());
-        let object = RpbGetResp { content: contents(fetched.metered(meter)), vclock, unchanged: None };
-        Ok(Some((RpbIndexObject { key, object }, Some(held))))
+        Ok(Some((index_object(key, fetched.metered(meter)), Some(held))))
     }
 
     /// Returns the entry for a key that holds a counter, if those are wanted. A keys-only request skips the read.
@@ -211,6 +266,15 @@ impl Reader {
         let ((_, counter), _) = self.server.ask(&self.who, asked).await?;
         Ok(counter.map(|_| (object, None)))
     }
+}
+
+fn index_object(key: Bytes, fetched: Fetched) -> RpbIndexObject {
+    let vclock = Some(fetched.context.to_bytes());
+    RpbIndexObject { key, object: RpbGetResp { content: contents(fetched), vclock, unchanged: None } }
+}
+
+fn value_bytes(fetched: &Fetched) -> usize {
+    fetched.siblings.iter().map(|sibling| sibling.content.value.len()).sum()
 }
 
 /// Returns the smallest key after this one.
