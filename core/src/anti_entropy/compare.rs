@@ -7,7 +7,10 @@
 use crate::{
     caspaxos::Item,
     dispatch::{Outgoing, Shared},
-    handoff::refill::slice::{Copy, put_copy, put_place, take_copy, take_place},
+    handoff::{
+        pacing::SliceSize,
+        refill::slice::{Copy, put_copy, put_place, take_copy, take_place},
+    },
     mutant::MoveMutant,
     reply::{Failure, FailureCode, Outcome},
     ring::{Occupant, Partition, REPLICAS_MAX},
@@ -40,6 +43,8 @@ pub(crate) const BYTES_MAX: usize = 1 << 20;
 pub(crate) const ROWS_PER_TURN: usize = 32;
 /// Timeout for one slice. The first slice also waits for the responder's writes in flight.
 const DEADLINE: Duration = Duration::from_secs(20);
+/// How long a responder pauses for clients at most while it checks one list of digests. Well below [`DEADLINE`].
+const PAUSES_WITHIN: Duration = Duration::from_secs(2);
 
 /// A cursor between two rows.
 pub(crate) type RowPlace = (Position, Bytes);
@@ -66,6 +71,13 @@ pub(crate) struct Part {
     pub(crate) slot: u8,
 }
 
+impl Part {
+    /// Whether the slot is on its way to another owner.
+    fn is_moving(&self, topology: &Topology) -> bool {
+        topology.slots(self.partition).slots.get(usize::from(self.slot)).is_some_and(|it| !it.is_stable())
+    }
+}
+
 /// The result of comparing one slice.
 pub(crate) struct Difference {
     pub(crate) copies: Vec<Copy>,
@@ -87,7 +99,8 @@ pub(crate) async fn missing_here(
     part: Part,
     (after, last): (Option<&RowPlace>, Position),
 ) -> Result<Difference, Failure> {
-    let (digests, upto) = own_rows(shared, part, after, last).await?;
+    let size = slice_size(shared, part.is_moving(topology));
+    let (digests, upto) = own_rows(shared, part, after, last, size).await?;
     let body = ask(
         shared,
         topology,
@@ -150,14 +163,20 @@ async fn ask(
     shared.ask_bulk(of.node, part.service, outgoing).await
 }
 
+/// Ownership handoff adapts its slices to the client load. Anti-entropy does not, since it waits before each slice.
+fn slice_size(shared: &Shared, is_moving: bool) -> SliceSize {
+    if is_moving { SliceSize::for_load(shared) } else { SliceSize::LARGE }
+}
+
 /// Returns the digests of this node's next rows, and the cursor at which they end if more follow.
 async fn own_rows(
     shared: &Shared,
     part: Part,
     after: Option<&RowPlace>,
     last: Position,
+    size: SliceSize,
 ) -> Result<(Vec<Digest>, Option<RowPlace>), Failure> {
-    let (rows, end) = rows(shared, part, after.cloned(), last).await?;
+    let (rows, end) = rows(shared, part, after.cloned(), last, size).await?;
     let digests = digests_of(shared, part, &rows).await;
     let behind = || last.0.checked_add(1).map(|next| (Position(next), Bytes::new()));
     let upto = match end {
@@ -172,6 +191,7 @@ async fn rows(
     part: Part,
     after: Option<RowPlace>,
     last: Position,
+    SliceSize { rows_max, bytes_max }: SliceSize,
 ) -> Result<(Vec<(RowKey, Bytes)>, bool), Failure> {
     let service = &shared.master.services[part.service];
     let query = RangeQuery {
@@ -179,8 +199,8 @@ async fn rows(
         first: part.partition.first(),
         last,
         after,
-        rows_max: ROWS_MAX,
-        bytes_max: BYTES_MAX,
+        rows_max,
+        bytes_max,
     };
     let slice = shared.store(service.storage).range(query).await;
     let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
@@ -237,7 +257,15 @@ pub(crate) async fn serve(
         may_vote(shared, partition, head)?;
     }
     let answer = match kind {
-        ROWS => rows_beyond(shared, part, head.slots != 0, (after, upto), digests).await?,
+        ROWS => {
+            let is_moving = part.is_moving(topology);
+            let size = slice_size(shared, is_moving);
+            let rows = rows_beyond(shared, part, head.slots != 0, (after, upto), digests, size).await?;
+            if is_moving {
+                shared.handoff.pacing.note_sent(rows.len(), shared.env.now());
+            }
+            rows
+        }
         MISSING => missing(shared, part, (after, upto), &digests).await?,
         _ => return Err(bad()),
     };
@@ -272,6 +300,7 @@ async fn rows_beyond(
     as_owner: bool,
     (after, upto): (Option<RowPlace>, Option<RowPlace>),
     digests: Vec<Digest>,
+    size: SliceSize,
 ) -> Outcome {
     let service = &shared.master.services[part.service];
     if after.is_none() && !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
@@ -281,7 +310,7 @@ async fn rows_beyond(
     let overlaps = |gap: &Gap| gap.first <= part.partition.last() && part.partition.first() <= gap.last;
     let lacks = || as_owner && shared.store(service.storage).gaps().iter().any(overlaps);
     let last = upto.as_ref().map_or(part.partition.last(), |(position, _)| *position);
-    let (rows, mut end) = rows(shared, part, after, last).await?;
+    let (rows, mut end) = rows(shared, part, after, last, size).await?;
     if lacks() {
         return Err(Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows"));
     }
@@ -291,7 +320,10 @@ async fn rows_beyond(
         // Rows after `upto` were not read.
         (reached, end) = (Some(upto.clone()), false);
     }
-    let (mut copies, mut damaged) = (BytesMut::with_capacity(4_096), Vec::new());
+    // A requester without rows gets them all.
+    let all_bytes = || rows.iter().map(|(at, bytes)| at.key.len() + bytes.len()).sum();
+    let capacity = if known.is_empty() { all_bytes() } else { 4_096 };
+    let (mut copies, mut damaged) = (BytesMut::with_capacity(capacity), Vec::new());
     for (number, (at, bytes)) in rows.into_iter().enumerate() {
         if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
             tokio::task::yield_now().await;
@@ -303,8 +335,9 @@ async fn rows_beyond(
         }
         match service.row(&at, &bytes, false) {
             Ok(Row { n_val, body: Body::Item(item), .. }) if n_val > part.slot => {
-                let digest = (service.digest)(&at.key, &item);
-                if !digest.is_ok_and(|digest| known.contains(&digest.0)) {
+                let is_known = !known.is_empty()
+                    && (service.digest)(&at.key, &item).is_ok_and(|digest| known.contains(&digest.0));
+                if !is_known {
                     put_copy(&mut copies, &at, n_val, &exported(shared, service, item));
                 }
             }
@@ -339,17 +372,23 @@ async fn missing(
     digests: &[Digest],
 ) -> Outcome {
     let mut held: FxHashSet<u64> = FxHashSet::default();
+    let pauses_until = shared.env.now() + PAUSES_WITHIN;
     loop {
+        let begun = shared.env.now();
         let last = upto.as_ref().map_or(part.partition.last(), |(position, _)| *position);
-        let (rows, end) = rows(shared, part, after.take(), last).await?;
-        let beyond = |at: &RowKey| {
-            upto.as_ref().is_some_and(|(position, key)| (at.position, &at.key) > (*position, key))
+        let (rows, end) = rows(shared, part, after.take(), last, SliceSize::for_load(shared)).await?;
+        let reaches_upto = |at: &RowKey| {
+            upto.as_ref().is_some_and(|(position, key)| (at.position, &at.key) >= (*position, key))
         };
-        let past = rows.last().is_some_and(|(at, _)| beyond(at));
+        let past = rows.last().is_some_and(|(at, _)| reaches_upto(at));
         held.extend(digests_of(shared, part, &rows).await.into_iter().map(|digest| digest.0));
         after = rows.last().map(|(at, _)| (at.position, at.key.clone()));
         if end || past {
             break;
+        }
+        // A requester that has given up all its slots sees no client load, and sends large lists without a pause.
+        if shared.env.now() < pauses_until {
+            shared.leave_room(begun).await;
         }
     }
     shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     env::Pace,
+    handoff::pacing::Pacing,
     mutant::{HealMutant, Mutants},
     sequence::Step,
     topology::Topology,
@@ -143,6 +144,8 @@ pub(crate) struct HandoffState {
     pub(crate) missed_writes: Arc<Missed>,
     /// Progress of the slots that are being handed to this node.
     pub(crate) incoming_slots: Arrivals,
+    /// Priorities between clients, ownership handoff and stray replica cleanup.
+    pub(crate) pacing: Pacing,
     /// Rate limit on background transfers. Anti-entropy, garbage collection, migration and replication share it.
     pub(crate) transfer_limit: Pace,
     /// Rate limit on fetching rows that the local store has lost.
@@ -163,6 +166,7 @@ impl HandoffState {
             hints_due: Notify::new(),
             missed_writes,
             incoming_slots: Arrivals::default(),
+            pacing: Pacing::default(),
             transfer_limit,
             refill_limit,
             has_hints_on_peers: AtomicBool::new(false),

@@ -89,23 +89,27 @@ pub(crate) async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
     }
 }
 
-/// Delivers all deliverable hints and removes stray replicas. Returns whether hints are left.
+/// Delivers all deliverable hints and removes stray replicas. Returns whether hints or postponed scans are left.
 pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool {
     let walked = async {
         batch::deliver_all(shared).await?;
+        let mut is_complete = true;
         for service in shared.master.in_use(topology) {
-            HintWalk { shared: shared.clone(), topology: topology.clone(), service }.strays().await?;
+            let walk = HintWalk { shared: shared.clone(), topology: topology.clone(), service };
+            is_complete &= walk.strays().await?;
         }
-        Ok::<_, StoreError>(())
+        Ok::<_, StoreError>(is_complete)
     };
-    if let Err(error) = walked.await {
-        // A node that is out of service has already reported the cause.
-        if shared.withdrawn().is_none() {
-            tracing::warn!(%error, "the hints can't be read");
+    match walked.await {
+        Ok(is_complete) => !is_complete || !shared.handoff.hints.is_empty(),
+        Err(error) => {
+            // A node that is out of service has already reported the cause.
+            if shared.withdrawn().is_none() {
+                tracing::warn!(%error, "the hints can't be read");
+            }
+            true
         }
-        return true;
     }
-    !shared.handoff.hints.is_empty()
 }
 
 struct HintWalk {

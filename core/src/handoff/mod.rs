@@ -5,12 +5,13 @@
 //! * [`refill`]: rebuild of rows that the local store has lost, from the other owners.
 //!
 //! Ownership handoff, rebuild and [anti-entropy](crate::anti_entropy) all pull rows through [`transfer`], or
-//! through [`registers`] for the services that hold those.
+//! through [`registers`] for the services that hold those. [`pacing`] keeps ownership handoff out of the way of clients.
 
 pub(crate) mod hinted;
 pub(crate) mod load;
 mod order;
 pub(crate) mod ownership;
+pub(crate) mod pacing;
 pub(crate) mod refill;
 pub(crate) mod registers;
 pub(crate) mod transfer;

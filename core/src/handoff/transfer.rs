@@ -13,6 +13,7 @@ use crate::{
     dispatch::{Outgoing, Shared},
     mutant::MoveMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
+    ring::Phase,
     store::{Admission, Store},
     topology::Topology,
     vnode::master::{absorb_body, core_message},
@@ -31,7 +32,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{SemaphorePermit, mpsc};
 
 /// Items merged concurrently when each merge waits for the disk.
 const ABSORBED_AT_ONCE: usize = 32;
@@ -111,10 +112,23 @@ impl Transfer<'_> {
                 self.leave_room(begun).await;
                 return Ok(rows);
             };
+            let worked = env.now() - begun;
+            let _turn = self.turn().await;
+            begun = env.now() - worked;
             ((), slice) = try_join(absorbed, self.ask(Some(place))).await?;
             self.leave_room(begun).await;
             begun = env.now();
         }
+    }
+
+    /// While clients are active, waits until no other slot is being fetched. A slot that has lost its replica does not
+    /// wait.
+    async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        let entry = self.topology.slots(self.part.partition).slots.get(usize::from(self.part.slot));
+        let waits = matches!(self.why, Why::Move { .. })
+            && entry.is_some_and(|entry| entry.phase != Phase::Fill)
+            && self.shared.master.demand.is_high(self.shared.env.now());
+        if waits { self.shared.handoff.pacing.turn().await } else { None }
     }
 
     fn breaks(&self, mutant: MoveMutant) -> bool {

@@ -10,11 +10,14 @@
 //! * Such a partition is also scanned once after its slots have changed owners, because a lower slot may have been
 //!   moving here, however briefly. The `ver` of the last scan is stored beside the marks. The loss of a data file,
 //!   which may have held marks and hints, triggers a scan too.
+//!
+//! Scans are postponed while this node streams slots out: see [`pacing`].
 
 use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk};
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Reach,
+    handoff::pacing::{self, SliceSize},
     mutant::Mutant,
     reply::ReplyTo,
     ring::{Occupant, Partition, SlotEntry},
@@ -32,14 +35,15 @@ use rustc_hash::FxHashSet;
 use std::{collections::BTreeMap, future::ready};
 
 impl HintWalk {
-    /// Finds stray replicas, and deletes those that all their owners hold.
-    pub(super) async fn strays(&self) -> Result<(), StoreError> {
+    /// Finds stray replicas, and deletes those that all their owners hold. Returns `false` if scans were postponed.
+    pub(super) async fn strays(&self) -> Result<bool, StoreError> {
+        let mut is_complete = true;
         let partitions: Vec<Partition> = self.topology.placement().iter().map(|(at, _)| at).collect();
         let is_foreign = |partition: &Partition| self.topology.my_slots(*partition) == 0;
         for run in
             partitions.chunk_by(|a, b| is_foreign(a) == is_foreign(b)).filter(|run| is_foreign(&run[0]))
         {
-            self.strays_in(run[0].first(), run[run.len() - 1].last()).await?;
+            is_complete &= self.strays_in(run[0].first(), run[run.len() - 1].last()).await?;
         }
         let mut seen = BTreeMap::new();
         let mut marks = self.rows_of(strays_table(self.code()), Position(0), Position(u64::MAX));
@@ -53,19 +57,26 @@ impl HintWalk {
                 .await?;
         }
         for partition in partitions {
+            if pacing::cleanup_waits(&self.shared) {
+                return Ok(false);
+            }
             self.strays_among_own(partition, seen.get(&partition.first())).await?;
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     /// Scans the partitions with rows in a range in which this node owns no slot. An empty range costs one read.
-    async fn strays_in(&self, first: Position, last: Position) -> Result<(), StoreError> {
+    /// Returns `false` if a scan was postponed.
+    async fn strays_in(&self, first: Position, last: Position) -> Result<bool, StoreError> {
         let mut next = Some(first);
         while let Some(first) = next.filter(|first| *first <= last) {
+            if pacing::cleanup_waits(&self.shared) {
+                return Ok(false);
+            }
             let mut rows = self.rows_of(items_table(self.code()), first, last);
             rows.by(1, compare::BYTES_MAX);
             let found = loop {
-                let Some(slice) = rows.next().await? else { return Ok(()) };
+                let Some(slice) = rows.next().await? else { return Ok(true) };
                 if let Some((at, _)) = slice.first() {
                     break self.topology.partition(at.position);
                 }
@@ -73,16 +84,18 @@ impl HintWalk {
             self.strays_alone(found).await?;
             next = found.end();
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Scans a partition in which this node owns no slot. After ownership handoff there are many rows and the owners
     /// have most of them, so they are compared in batches.
     async fn strays_alone(&self, partition: Partition) -> Result<(), StoreError> {
         let mut rows = self.rows_of(items_table(self.code()), partition.first(), partition.last());
-        rows.by(compare::ROWS_MAX, compare::BYTES_MAX);
         let (mut after, mut begun) = (None, self.shared.env.now());
-        while let Some(slice) = rows.next().await? {
+        loop {
+            let SliceSize { rows_max, bytes_max } = SliceSize::for_load(&self.shared);
+            rows.by(rows_max, bytes_max);
+            let Some(slice) = rows.next().await? else { return Ok(()) };
             let upto = slice.last().map(|(at, _)| (at.position, at.key.clone()));
             let (mut copies, mut unreadable) = (Vec::with_capacity(slice.len()), Vec::new());
             for (number, (at, bytes)) in slice.into_iter().enumerate() {
@@ -115,7 +128,6 @@ impl HintWalk {
             self.shared.leave_room(begun).await;
             begun = self.shared.env.now();
         }
-        Ok(())
     }
 
     /// Scans a partition for strays if its slots have changed since it was last `seen`, and none of them is moving.
