@@ -15,8 +15,10 @@ use std::{
     time::Duration,
 };
 
-/// Polling interval while watching transfers.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval between progress reports, and the longest between two polls.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// The shortest interval between two polls. Each poll asks every member, so the interval grows with the wait.
+const POLL_EVERY_MIN: Duration = Duration::from_millis(100);
 
 /// What to show.
 #[derive(Args, Debug)]
@@ -53,13 +55,19 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
                 return Ok(());
             }
         }
+        let began = rt::now();
+        let mut report_at = began;
         loop {
             let transfers: Transfers = cluster::get(&options.hosts, "/v1/transfers").await?;
-            output.report(&transfers)?;
             if !options.wait || (transfers.running.is_empty() && transfers.waiting.is_empty()) {
-                return Ok(());
+                return Ok(output.report(&transfers)?);
             }
-            rt::sleep(LOOK_EVERY).await;
+            let now = rt::now();
+            if now >= report_at {
+                output.report(&transfers)?;
+                report_at = now + REPORT_EVERY;
+            }
+            rt::sleep(((now - began) / 20).clamp(POLL_EVERY_MIN, REPORT_EVERY)).await;
         }
     })
 }
