@@ -2,6 +2,7 @@
 
 use crate::{
     error::{ConnectionError, Error},
+    line::Expected,
     refusal,
     routing::{Route, Router},
     runtime,
@@ -47,12 +48,17 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     pub(crate) fn new(servers: &Arc<Servers>, persistence: Persistence) -> Self {
+        Self::starting_at(servers, persistence, servers.choose())
+    }
+
+    /// Starts with the seed that has this index.
+    pub(crate) fn starting_at(servers: &Arc<Servers>, persistence: Persistence, seed: usize) -> Self {
         Self {
             servers: servers.clone(),
             persistence,
             owners: VecDeque::new(),
             router: None,
-            current: servers.choose(),
+            current: seed,
             number: 1,
             only_unsent: false,
             is_write: false,
@@ -82,8 +88,13 @@ impl Attempts {
         &self.servers.hosts()[self.current]
     }
 
+    /// Returns the address of the server that has this attempt.
+    pub(crate) fn address(&self) -> &str {
+        self.owners.front().map_or(&*self.host().address, Route::address)
+    }
+
     /// Makes this attempt on a shared connection, and returns the payload of the response.
-    pub(crate) async fn ask(&self, frame: Bytes, want: Code) -> Result<Bytes, ConnectionError> {
+    pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
         match self.owners.front() {
             Some(owner) => owner.ask(frame, want).await,
             None => self.host().ask(frame, want).await,

@@ -76,22 +76,7 @@ impl Bucket {
         value: impl Into<Value>,
         context: &Context,
     ) -> Result<Context, Error> {
-        let value = value.into();
-        let request = RpbPutReq {
-            bucket: self.name.clone(),
-            key: Some(Bytes::copy_from_slice(key.as_ref())),
-            r#type: self.kind.clone(),
-            vclock: context.0.clone(),
-            ttl_s: value.ttl.map(|ttl| ttl.as_secs()),
-            content: value.into_content(),
-            w: self.quorums.w.map(QuorumArg::to_wire),
-            pw: self.quorums.pw.map(QuorumArg::to_wire),
-            dw: self.quorums.dw.map(QuorumArg::to_wire),
-            return_head: Some(true),
-            timeout: Some(self.client.timeout_ms()),
-            request_id: Some(self.client.new_request_id()),
-            ..RpbPutReq::default()
-        };
+        let request = self.write(key.as_ref(), value.into(), context);
         let answer: RpbPutResp = self.client.call(&request).await?;
         Ok(Context(answer.vclock))
     }
@@ -244,7 +229,25 @@ impl Bucket {
         Matches { client: self.client.clone(), next: Some(request) }
     }
 
-    fn read(&self, key: &[u8]) -> RpbGetReq {
+    pub(crate) fn write(&self, key: &[u8], value: Value, context: &Context) -> RpbPutReq {
+        RpbPutReq {
+            bucket: self.name.clone(),
+            key: Some(Bytes::copy_from_slice(key)),
+            r#type: self.kind.clone(),
+            vclock: context.0.clone(),
+            ttl_s: value.ttl.map(|ttl| ttl.as_secs()),
+            content: value.into_content(),
+            w: self.quorums.w.map(QuorumArg::to_wire),
+            pw: self.quorums.pw.map(QuorumArg::to_wire),
+            dw: self.quorums.dw.map(QuorumArg::to_wire),
+            return_head: Some(true),
+            timeout: Some(self.client.timeout_ms()),
+            request_id: Some(self.client.new_request_id()),
+            ..RpbPutReq::default()
+        }
+    }
+
+    pub(crate) fn read(&self, key: &[u8]) -> RpbGetReq {
         RpbGetReq {
             bucket: self.name.clone(),
             key: Bytes::copy_from_slice(key),

@@ -42,10 +42,10 @@ impl Default for Options {
 /// A client of a cluster. Clones share its connections, and any number of tasks may use it at once.
 #[derive(Debug, Clone)]
 pub struct Client {
-    servers: Arc<Servers>,
+    pub(crate) servers: Arc<Servers>,
     /// `None` if all requests go to the seeds.
     router: Option<Arc<Router>>,
-    options: Options,
+    pub(crate) options: Options,
 }
 
 impl Client {
@@ -174,16 +174,13 @@ impl Client {
         want: Code,
         read: impl Fn(Bytes) -> Result<A, ConnectionError>,
     ) -> Result<A, Error> {
-        let mut attempts = attempts.of_message(Q::CODE);
-        if let Some((router, key)) = self.router.as_ref().zip(request.routing_key()) {
-            attempts = attempts.via_owners(router, &key);
-        }
+        let mut attempts = self.routed(attempts, request);
         let mut frame = BytesMut::new();
         let encoded = pbc::put(&mut frame, request);
         let frame = frame.freeze();
         loop {
             let answer = match encoded {
-                Ok(()) => attempts.ask(frame.clone(), want).await,
+                Ok(()) => attempts.ask(frame.clone(), want.into()).await,
                 Err(error) => Err(ConnectionError::TooLong(error)),
             };
             match answer.and_then(&read) {
@@ -217,6 +214,15 @@ impl Client {
                 Ok(answer) => return Ok(answer),
                 Err(error) => attempts.failed(error).await?,
             }
+        }
+    }
+
+    /// Prepares the attempts of `request`, which go to the owners of its key first if the client knows them.
+    pub(crate) fn routed<Q: Coded>(&self, attempts: Attempts, request: &Q) -> Attempts {
+        let attempts = attempts.of_message(Q::CODE);
+        match self.router.as_ref().zip(request.routing_key()) {
+            Some((router, key)) => attempts.via_owners(router, &key),
+            None => attempts,
         }
     }
 

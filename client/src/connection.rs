@@ -266,7 +266,7 @@ pub(crate) fn understand(frame: Frame, want: Code) -> Result<Bytes, ConnectionEr
 }
 
 /// Decodes the payload of an error response.
-fn server_error(payload: Bytes) -> Result<ConnectionError, pbc::DecodeError> {
+pub(crate) fn server_error(payload: Bytes) -> Result<ConnectionError, pbc::DecodeError> {
     let refusal: RpbErrorResp = pbc::decode(payload)?;
     Ok(ConnectionError::Server(String::from_utf8_lossy(&refusal.errmsg).into_owned()))
 }

@@ -110,6 +110,26 @@ impl ConnectionError {
             _ => true,
         }
     }
+
+    /// Returns a copy for each item of a failed batch. An I/O error keeps its kind and its text.
+    pub(crate) fn duplicate(&self) -> Self {
+        let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
+        match self {
+            Self::Server(text) => Self::Server(text.clone()),
+            Self::Connect { address, source } => {
+                Self::Connect { address: address.clone(), source: copy(source) }
+            }
+            Self::Unsent => Self::Unsent,
+            Self::Io(error) => Self::Io(copy(error)),
+            Self::Closed => Self::Closed,
+            Self::Elapsed(elapsed) => Self::Elapsed(*elapsed),
+            Self::Frame(error) => Self::Frame(*error),
+            Self::Decode(error) => Self::Decode(error.clone()),
+            Self::Unexpected { got, want } => Self::Unexpected { got: *got, want: *want },
+            Self::TooLong(error) => Self::TooLong(*error),
+            Self::OutOfStep => Self::OutOfStep,
+        }
+    }
 }
 
 /// The failure of a request after all attempts.

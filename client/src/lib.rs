@@ -35,6 +35,8 @@
 //! In buckets whose type is `consistent`, every write is a compare-and-set: see [`Bucket::put`], [`Bucket::fetch_update`]
 //! and [`Context::token`].
 //!
+//! [`Bucket::get_many`] and [`Bucket::put_many`] send many keys in one message.
+//!
 //! For full-text search, see [`SearchIndex`].
 //!
 //! To authenticate to a cluster with security enabled, use [`Client::with_login`].
@@ -44,6 +46,7 @@
 //! [`Client::call`] sends any other message of the API.
 
 mod attempts;
+mod batch;
 mod bucket;
 mod client;
 mod connection;

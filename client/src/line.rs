@@ -2,13 +2,14 @@
 //! and the server responds in order.
 
 use crate::{
-    connection::{READ_BYTES, next_frame, understand},
+    batch::invalid,
+    connection::{READ_BYTES, next_frame, server_error, understand},
     error::ConnectionError,
     runtime,
     socket::{ReadHalf, Socket, WriteHalf},
 };
 use bytes::{Bytes, BytesMut};
-use rondel_proto::riak::Code;
+use rondel_proto::riak::{Code, batch, pbc::Frame};
 use std::{
     sync::{
         Arc,
@@ -29,13 +30,38 @@ const TOGETHER_BYTES: usize = 64 << 10;
 
 type Answer = Result<Bytes, ConnectionError>;
 
+/// The response that a request expects.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Expected {
+    Riak(Code),
+    Batch,
+}
+
+impl From<Code> for Expected {
+    fn from(code: Code) -> Self {
+        Self::Riak(code)
+    }
+}
+
+impl Expected {
+    /// Returns the payload of the expected response, or the server's error.
+    fn payload_of(self, frame: Frame) -> Answer {
+        match (self, frame.code) {
+            (Self::Riak(want), _) => understand(frame, want),
+            (Self::Batch, batch::RESPONSE_CODE) => Ok(frame.payload),
+            (Self::Batch, code) if code == Code::RpbErrorResp.number() => Err(server_error(frame.payload)?),
+            (Self::Batch, code) => Err(invalid(format!("received message {code}, expected a batch"))),
+        }
+    }
+}
+
 struct QueuedRequest {
     frame: Bytes,
-    want: Code,
+    want: Expected,
     answer: oneshot::Sender<Answer>,
 }
 
-type ExpectedResponse = (Code, oneshot::Sender<Answer>);
+type ExpectedResponse = (Expected, oneshot::Sender<Answer>);
 
 #[derive(Debug)]
 pub(crate) struct Line {
@@ -66,7 +92,7 @@ impl Line {
     }
 
     /// Sends a request, and returns the payload of its response.
-    pub(crate) async fn ask(&self, frame: Bytes, want: Code, limit: Duration) -> Answer {
+    pub(crate) async fn ask(&self, frame: Bytes, want: Expected, limit: Duration) -> Answer {
         let _load = Load::on(&self.load);
         let (answer, answered) = oneshot::channel();
         let pending = QueuedRequest { frame, want, answer };
@@ -153,7 +179,7 @@ async fn read_all(mut stream: ReadHalf, mut due: mpsc::UnboundedReceiver<Expecte
         };
         let Some((want, answer)) = next else { return };
         let payload = match next_frame(&mut stream, &mut received).await {
-            Ok(frame) => understand(frame, want),
+            Ok(frame) => want.payload_of(frame),
             Err(error) => Err(error),
         };
         let goes_on = matches!(payload, Ok(_) | Err(ConnectionError::Server(_)));

@@ -63,6 +63,7 @@ const FINAL: &[(&str, &str)] = &[
     ("an update has exactly one operation", OTHER_CLIENT),
     ("no field of a map has the type", OTHER_CLIENT),
     ("the update of `", OTHER_CLIENT),
+    ("invalid batch: ", OTHER_CLIENT),
     ("request_id is not 16 bytes", OTHER_CLIENT),
     ("not a causal context", "give the context exactly as `get` shows it, with --format json or --context"),
     ("Security is enabled, please", LOGIN),

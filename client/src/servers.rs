@@ -1,8 +1,13 @@
 //! Server selection and the per-server connection pools.
 
-use crate::{connection::Connection, error::ConnectionError, line::Line, routing::Dialer, runtime};
+use crate::{
+    connection::Connection,
+    error::ConnectionError,
+    line::{Expected, Line},
+    routing::Dialer,
+    runtime,
+};
 use bytes::Bytes;
-use rondel_proto::riak::Code;
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -72,7 +77,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Host {
     /// Sends a request on a shared connection, and returns the payload of its response.
-    pub(crate) async fn ask(&self, frame: Bytes, want: Code) -> Result<Bytes, ConnectionError> {
+    pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
         let line = match self.line() {
             Some(line) => line,
             None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,

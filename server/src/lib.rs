@@ -8,6 +8,7 @@
 pub mod accept;
 pub mod audit;
 pub mod backup;
+mod batch;
 mod connection_limit;
 mod data_types;
 pub mod gateway;

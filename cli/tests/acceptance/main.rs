@@ -9,6 +9,7 @@ mod alerts;
 mod backup;
 mod backup_s3;
 mod bad_start;
+mod batches;
 mod cluster;
 mod command_line;
 mod consistent_commands;

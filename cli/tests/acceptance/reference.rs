@@ -1,7 +1,7 @@
 //! The reference pages that are written by hand agree with the program.
 
 use crate::harness::{Http, Node};
-use rondel_proto::riak::{Code, RiakError, ring};
+use rondel_proto::riak::{Code, RiakError, batch, ring};
 use std::{
     collections::BTreeSet,
     fs,
@@ -32,9 +32,11 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     let served = (0..=u8::MAX).filter_map(Code::from_number).filter(is_served);
     let mut served: BTreeSet<String> =
         served.map(|code| format!("| {} | `{}`", code.number(), code.name())).collect();
-    // The ring request is not among Riak's codes.
+    // The ring and batch requests are not among Riak's codes.
     assert_eq!(respond(ring::REQUEST_CODE)[0], ring::RESPONSE_CODE);
     served.insert(format!("| {} | `RondelRingReq`", ring::REQUEST_CODE));
+    assert_eq!(respond(batch::REQUEST_CODE)[0], batch::RESPONSE_CODE);
+    served.insert(format!("| {} | `RondelBatchReq`", batch::REQUEST_CODE));
     let page = include_str!("../../../docs/protocol-buffers.md");
     let rows = page.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(char::is_numeric));
     let listed = rows.map(|row| row[..row.find("` |").unwrap() + 1].to_owned());

@@ -6,10 +6,15 @@
 
 use super::invalid;
 use crate::{
-    connection::Connection, error::ConnectionError, line::Line, runtime, servers::lock, socket::Login,
+    connection::Connection,
+    error::ConnectionError,
+    line::{Expected, Line},
+    runtime,
+    servers::lock,
+    socket::Login,
 };
 use bytes::Bytes;
-use rondel_proto::riak::{Code, ring::RondelRingReq};
+use rondel_proto::riak::ring::RondelRingReq;
 use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -63,7 +68,7 @@ impl Route {
     }
 
     /// Sends a request on the least busy connection, and returns the payload of its response.
-    pub(crate) async fn ask(&self, frame: Bytes, want: Code) -> Result<Bytes, ConnectionError> {
+    pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
         let line = self.0.line().ok_or(ConnectionError::Unsent)?;
         line.ask(frame, want, self.0.dialer.timeout).await
     }

@@ -3,6 +3,7 @@
 use super::chunks::frames_of;
 use crate::riak::{
     Code, Coded,
+    batch::{self, RondelBatchReq, RondelBatchResp},
     messages::{
         DtFetchReq, DtFetchResp, DtUpdateReq, DtUpdateResp, RpbAuthReq, RpbDelReq, RpbErrorResp,
         RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbIndexReq, RpbIndexResp, RpbListKeysReq,
@@ -20,6 +21,9 @@ const BYTES_MAX: usize = 1 << 20;
 /// If a decoder violates a property.
 pub fn pbc(bytes: &[u8]) {
     for frame in frames_of(bytes, |buffer| take_frame(buffer, BYTES_MAX)) {
+        if matches!(frame.code, batch::REQUEST_CODE | batch::RESPONSE_CODE) {
+            batch_reads_back(&frame.payload);
+        }
         DECODERS
             .iter()
             .filter(|(code, _)| *code == frame.code)
@@ -47,6 +51,21 @@ fn reads_back<M: Coded + PartialEq + std::fmt::Debug>(payload: &Bytes) {
     assert_eq!(pbc::decode::<M>(frame.payload), Ok(message), "what was read can be written and read again");
 }
 
+/// Checks that a batch message is either rejected, or is within the limit and round-trips.
+fn batch_reads_back(payload: &Bytes) {
+    let mut out = BytesMut::new();
+    if let Ok(request) = RondelBatchReq::read(payload.clone()) {
+        assert!(request.gets.len() + request.puts.len() <= batch::ITEMS_MAX);
+        request.put(&mut out);
+        assert_eq!(RondelBatchReq::read(out.split().freeze().slice(5..)), Ok(request));
+    }
+    if let Ok(response) = RondelBatchResp::read(payload.clone()) {
+        assert!(response.results.len() <= batch::ITEMS_MAX);
+        response.put(&mut out);
+        assert_eq!(RondelBatchResp::read(out.freeze().slice(5..)), Ok(response));
+    }
+}
+
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let get = RpbGetReq { bucket: "bucket".into(), key: "key".into(), r: Some(2), ..RpbGetReq::default() };
     let list = RpbListKeysReq { bucket: "bucket".into(), ..RpbListKeysReq::default() };
@@ -58,9 +77,11 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     };
     let mut put = RpbPutReq { bucket: "bucket".into(), key: Some("key".into()), ..RpbPutReq::default() };
     put.content.value = vec![7; 100].into();
+    let mut batch = BytesMut::new();
+    RondelBatchReq { gets: vec![framed(&get).freeze().slice(5..); 2], puts: Vec::new() }.put(&mut batch);
     let mut seeds = vec![Vec::new()];
     let mut all = BytesMut::from(&[3][..]);
-    for one in [framed(&get), framed(&list), framed(&fetch), framed(&put)] {
+    for one in [framed(&get), framed(&list), framed(&fetch), framed(&put), batch] {
         all.extend_from_slice(&one);
         seeds.push([&[9], &one[..]].concat());
     }

@@ -7,11 +7,13 @@
 //! * [`http`]: the paths and links of the HTTP interface;
 //! * [`quorum`]: how many replicas a request asks for;
 //! * [`ring`]: Rondel's own messages for ring-aware clients;
+//! * [`batch`]: Rondel's own messages for batches of gets and puts;
 //! * [`error`]: the error messages that clients parse;
 //! * [`vclock`]: version vectors that come from a Riak cluster.
 //!
 //! Reference: basho/riak_pb 7a5e535, riak_api 1ccf721.
 
+pub mod batch;
 pub mod code;
 pub mod error;
 pub mod http;

@@ -6,6 +6,7 @@
 //! Reference: riak_kv_web.erl and the modules that it names.
 
 mod asked;
+mod batch;
 mod body;
 mod browsers;
 mod conditions;

@@ -55,6 +55,18 @@ impl Refusal {
         self
     }
 
+    pub(super) fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// The text of the body or, if that is empty, the name of the status.
+    pub(super) fn reason(&self) -> &str {
+        match self.text.trim_end() {
+            "" => self.status.canonical_reason().unwrap_or_default(),
+            text => text,
+        }
+    }
+
     /// Marks the body as JSON.
     pub(super) fn in_json(self) -> Self {
         self.with(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))

@@ -4,6 +4,7 @@
 use super::{
     Http,
     asked::ParsedRequest,
+    batch::{self, BatchResource},
     body::Upload,
     browsers, data_types, index, lists,
     login::{self, ConnectionIdentity},
@@ -30,16 +31,23 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let resource = Resource::of(head.uri.path());
     let operation = Operation::of(resource.as_ref(), &head.method);
     let of_search = if resource.is_none() { SearchResource::of(head.uri.path()) } else { None };
+    let of_batch = if resource.is_none() { BatchResource::of(head.uri.path()) } else { None };
     let who = login::who(&http.guard, met, &head.headers).await;
-    let response = match (resource, of_search, who.and_then(|who| ParsedRequest::new(http, who, head))) {
-        (None, None, _) => {
-            Err(Refusal::new(StatusCode::NOT_FOUND, "there is no such resource; GET / lists them\n"))
-        }
-        (_, _, Err(refusal)) => Err(refusal),
-        (Some(resource), _, Ok(asked)) => serve(&asked, resource, &mut body).await,
-        // Boxed, so that a search does not enlarge the future of every request.
-        (None, Some(resource), Ok(asked)) => Box::pin(search::serve(&asked, resource, &mut body)).await,
-    };
+    let response =
+        match (resource, of_search, of_batch, who.and_then(|who| ParsedRequest::new(http, who, head))) {
+            (None, None, None, _) => {
+                Err(Refusal::new(StatusCode::NOT_FOUND, "there is no such resource; GET / lists them\n"))
+            }
+            (_, _, _, Err(refusal)) => Err(refusal),
+            (Some(resource), _, _, Ok(asked)) => serve(&asked, resource, &mut body).await,
+            // Boxed, so that a search or a batch does not enlarge the future of every request.
+            (None, Some(resource), _, Ok(asked)) => {
+                Box::pin(search::serve(&asked, resource, &mut body)).await
+            }
+            (None, None, Some(resource), Ok(asked)) => {
+                Box::pin(batch::serve(&asked, resource, &mut body)).await
+            }
+        };
     let response = response.unwrap_or_else(Refusal::into_response);
     body.finish(http).await;
     http.metrics.answered(operation, response.status(), http.env.now().saturating_duration_since(began));

@@ -24,6 +24,15 @@ pub(super) fn check(code: Code, payload: &[u8]) -> Result<(), RiakError> {
         }
         _ => Shape::Flat,
     };
+    check_shape(shape, payload)
+}
+
+/// As [`check`], for a batch. Its items share one limit.
+pub(super) fn check_batch(payload: &[u8]) -> Result<(), RiakError> {
+    check_shape(Shape::Batch, payload)
+}
+
+fn check_shape(shape: Shape, payload: &[u8]) -> Result<(), RiakError> {
     match walk(shape, payload, DEPTH_MAX, &mut { ITEMS_MAX }) {
         Ok(()) | Err(Stop::Malformed) => Ok(()),
         Err(Stop::TooManyFields) => Err(RiakError::Other(format!(
@@ -40,6 +49,8 @@ pub(super) fn check(code: Code, payload: &[u8]) -> Result<(), RiakError> {
 enum Shape {
     /// A message without nested messages.
     Flat,
+    /// `RondelBatchReq`.
+    Batch,
     /// `RpbPutReq`.
     Put,
     /// `RpbContent`.
@@ -55,6 +66,8 @@ impl Shape {
     /// The shape of the field with this number, or `None` if the field is no message.
     fn of_field(self, number: u64) -> Option<Self> {
         match (self, number) {
+            (Self::Batch, 1) => Some(Self::Flat),
+            (Self::Batch, 2) => Some(Self::Put),
             (Self::Put, 4) => Some(Self::Content),
             (Self::Update, 5) => Some(Self::DtOp),
             (Self::DtOp, 3) | (Self::MapUpdate, 6) => Some(Self::MapOp),
@@ -88,8 +101,12 @@ fn walk(shape: Shape, mut bytes: &[u8], levels_left: usize, fields_left: &mut us
             2 => {
                 let length = take_varint(&mut bytes)?;
                 let field = take(&mut bytes, length)?;
-                if let Some(shape) = shape.of_field(key >> 3).filter(|_| groups_open == 0) {
-                    walk(shape, field, levels_left, fields_left)?;
+                if let Some(inner) = shape.of_field(key >> 3).filter(|_| groups_open == 0) {
+                    match walk(inner, field, levels_left, fields_left) {
+                        // The items of a batch are decoded separately, so those after a malformed one still count.
+                        Err(Stop::Malformed) if matches!(shape, Shape::Batch) => {}
+                        walked => walked?,
+                    }
                 }
             }
             3 => groups_open += 1,

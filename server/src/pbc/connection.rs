@@ -5,7 +5,7 @@
 //! input is drained so that the client receives the error. Each response is sent as soon as it is complete. Pipelined
 //! requests wait in the socket and in a buffer of at most one frame.
 
-use super::{BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
+use super::{BATCH_CODE, BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
 use crate::{
     connection_limit::SEE_OFF_MAX,
     timeouts::{self, TimeoutStream},
@@ -191,7 +191,10 @@ impl<'a, S: PbService> Connection<'a, S> {
             self.received = BytesMut::from(&self.received[..]);
         }
         // Clients log in only when they connect, so a pool would keep this connection and fail on it for ever.
-        if !ok && self.shared.guard.security() == Security::Closed && self.shared.guard.is_revoked(&self.who)
+        // A batch succeeds even if all its items are denied.
+        if (!ok || code == BATCH_CODE)
+            && self.shared.guard.security() == Security::Closed
+            && self.shared.guard.is_revoked(&self.who)
         {
             see_off(&self.shared.env, &mut self.line, SEE_OFF_MAX).await;
             return Err(End::Revoked);
@@ -277,6 +280,10 @@ impl<'a, S: PbService> Connection<'a, S> {
             let request =
                 RondelRingReq::read(payload).map_err(|error| RiakError::Other(error.to_string()))?;
             Box::pin(service.ring(who, request)).await?.put(&mut self.out);
+            return Ok(());
+        }
+        if frame.code == BATCH_CODE {
+            Box::pin(super::batch::answer(self.shared, who, payload)).await?.put(&mut self.out);
             return Ok(());
         }
         let code = Code::from_number(frame.code).ok_or(RiakError::UnknownCode(frame.code))?;

@@ -12,6 +12,7 @@ use super::{
     words::{of_list, of_props},
 };
 use crate::{
+    batch::ResponseBudget,
     data_types,
     guard::Guard,
     meter::Metered as _,
@@ -27,6 +28,7 @@ use rondel_core::{Cluster, node::ServedSlot, proto::id::RequestId};
 use rondel_kv::{Client, Condition, PutOptions};
 use rondel_proto::riak::{
     RiakError,
+    batch::{RondelBatchReq, RondelBatchResp},
     messages::*,
     ring::{RondelRingReq, RondelRingResp},
 };
@@ -45,6 +47,102 @@ impl KvService {
             server: Server::new(cluster, client, guard),
             node: Bytes::copy_from_slice(cluster.name().as_bytes()),
         }
+    }
+
+    /// Reads an object. Returns `None` if it does not fit into the `budget` of a batch.
+    pub(super) async fn get_within(
+        &self,
+        who: &Who,
+        request: RpbGetReq,
+        budget: Option<&ResponseBudget>,
+    ) -> Result<Option<RpbGetResp>, RiakError> {
+        let asked = Get {
+            bucket: bucket(request.r#type, request.bucket).map_err(Error::from)?,
+            key: request.key,
+            reads: RawReadQuorums {
+                r: request.r,
+                pr: request.pr,
+                node_confirms: request.node_confirms,
+                n_val: request.n_val,
+                basic_quorum: request.basic_quorum,
+                notfound_ok: request.notfound_ok,
+                sloppy_quorum: request.sloppy_quorum,
+                timeout: timeout(request.timeout),
+            },
+            head: request.head == Some(true),
+        };
+        let (found, meter) = self.server.ask(who, asked).await?;
+        let fetched = match found {
+            None => return Ok(Some(RpbGetResp::default())),
+            Some(FoundValue::DataType(fetched)) => return Ok(Some(data_types::head(&fetched))),
+            Some(FoundValue::Object(fetched)) => fetched,
+        };
+        let vclock = fetched.context.to_bytes();
+        // Checked before `if_modified`: a client that has the tombstone's vclock must still get "not found".
+        if fetched.is_deleted() {
+            let vclock = (request.deletedvclock == Some(true)).then_some(vclock);
+            return Ok(Some(RpbGetResp { vclock, ..RpbGetResp::default() }));
+        }
+        if request.if_modified.is_some_and(|known| known == vclock) {
+            return Ok(Some(RpbGetResp { unchanged: Some(true), ..RpbGetResp::default() }));
+        }
+        if budget.is_some_and(|budget| !budget.admit(&fetched)) {
+            meter.forget();
+            return Ok(None);
+        }
+        Ok(Some(RpbGetResp {
+            content: contents(fetched.metered(meter)),
+            vclock: Some(vclock),
+            unchanged: None,
+        }))
+    }
+
+    /// Writes an object. The response omits contents that do not fit into the `budget` of a batch.
+    pub(super) async fn put_within(
+        &self,
+        who: &Who,
+        request: RpbPutReq,
+        budget: Option<&ResponseBudget>,
+    ) -> Result<RpbPutResp, RiakError> {
+        if request.asis == Some(true) {
+            // It would let a client write a causal history that the store has not issued.
+            return Err(RiakError::Other("asis is not supported by this server".to_owned()));
+        }
+        let (head, generated) = (request.return_head == Some(true), request.key.is_none());
+        let asked = Put {
+            bucket: bucket(request.r#type, request.bucket).map_err(Error::from)?,
+            key: request.key,
+            writes: RawWriteQuorums {
+                w: request.w,
+                pw: request.pw,
+                dw: request.dw,
+                node_confirms: request.node_confirms,
+                n_val: request.n_val,
+                sloppy_quorum: request.sloppy_quorum,
+                timeout: timeout(request.timeout),
+            },
+            options: PutOptions {
+                context: context(request.vclock.as_deref())?,
+                condition: condition(request.if_none_match, request.if_not_modified),
+                return_body: head || request.return_body == Some(true),
+                ttl: request.ttl_s.map(Duration::from_secs),
+                request_id: request.request_id.map(request_id).transpose()?,
+                ..PutOptions::default()
+            },
+            content: content_of(request.content),
+        };
+        let (stored, meter) = self.server.ask(who, asked).await?;
+        let mut response = RpbPutResp { key: generated.then_some(stored.key), ..RpbPutResp::default() };
+        if let Some(mut fetched) = stored.object {
+            if head {
+                fetched.siblings.iter_mut().for_each(|sibling| sibling.content.value = Vec::new());
+            }
+            response.vclock = Some(fetched.context.to_bytes());
+            if budget.is_none_or(|budget| budget.admit(&fetched)) {
+                response.content = contents(fetched.metered(meter));
+            }
+        }
+        Ok(response)
     }
 
     /// Reads a CRDT, or a legacy counter of Riak 1.4.
@@ -100,77 +198,19 @@ impl PbService for KvService {
     }
 
     async fn get(&self, who: &Who, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
-        let asked = Get {
-            bucket: bucket(request.r#type, request.bucket).map_err(Error::from)?,
-            key: request.key,
-            reads: RawReadQuorums {
-                r: request.r,
-                pr: request.pr,
-                node_confirms: request.node_confirms,
-                n_val: request.n_val,
-                basic_quorum: request.basic_quorum,
-                notfound_ok: request.notfound_ok,
-                sloppy_quorum: request.sloppy_quorum,
-                timeout: timeout(request.timeout),
-            },
-            head: request.head == Some(true),
-        };
-        let (found, meter) = self.server.ask(who, asked).await?;
-        let fetched = match found {
-            None => return Ok(RpbGetResp::default()),
-            Some(FoundValue::DataType(fetched)) => return Ok(data_types::head(&fetched)),
-            Some(FoundValue::Object(fetched)) => fetched,
-        };
-        let vclock = fetched.context.to_bytes();
-        // Checked before `if_modified`: a client that has the tombstone's vclock must still get "not found".
-        if fetched.is_deleted() {
-            let vclock = (request.deletedvclock == Some(true)).then_some(vclock);
-            return Ok(RpbGetResp { vclock, ..RpbGetResp::default() });
-        }
-        if request.if_modified.is_some_and(|known| known == vclock) {
-            return Ok(RpbGetResp { unchanged: Some(true), ..RpbGetResp::default() });
-        }
-        Ok(RpbGetResp { content: contents(fetched.metered(meter)), vclock: Some(vclock), unchanged: None })
+        self.get_within(who, request, None).await?.ok_or(RiakError::TooLarge)
     }
 
-    async fn put(&self, who: &Who, request: RpbPutReq) -> Result<RpbPutResp, RiakError> {
-        if request.asis == Some(true) {
-            // It would let a client write a causal history that the store has not issued.
-            return Err(RiakError::Other("asis is not supported by this server".to_owned()));
-        }
-        let (head, generated) = (request.return_head == Some(true), request.key.is_none());
-        let asked = Put {
-            bucket: bucket(request.r#type, request.bucket).map_err(Error::from)?,
-            key: request.key,
-            writes: RawWriteQuorums {
-                w: request.w,
-                pw: request.pw,
-                dw: request.dw,
-                node_confirms: request.node_confirms,
-                n_val: request.n_val,
-                sloppy_quorum: request.sloppy_quorum,
-                timeout: timeout(request.timeout),
-            },
-            options: PutOptions {
-                context: context(request.vclock.as_deref())?,
-                condition: condition(request.if_none_match, request.if_not_modified),
-                return_body: head || request.return_body == Some(true),
-                ttl: request.ttl_s.map(Duration::from_secs),
-                request_id: request.request_id.map(request_id).transpose()?,
-                ..PutOptions::default()
-            },
-            content: content_of(request.content),
-        };
-        let (stored, meter) = self.server.ask(who, asked).await?;
-        let mut response = RpbPutResp { key: generated.then_some(stored.key), ..RpbPutResp::default() };
-        if let Some(mut fetched) = stored.object {
-            if head {
-                fetched.siblings.iter_mut().for_each(|sibling| sibling.content.value.clear());
-            }
-            response.vclock = Some(fetched.context.to_bytes());
-            response.content = contents(fetched.metered(meter));
-        }
-        Ok(response)
+    fn put(
+        &self,
+        who: &Who,
+        request: RpbPutReq,
+    ) -> impl Future<Output = Result<RpbPutResp, RiakError>> + Send {
+        self.put_within(who, request, None)
+    }
+
+    async fn batch(&self, who: &Who, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {
+        Ok(super::batch::run(self, who, request).await)
     }
 
     async fn delete(&self, who: &Who, request: RpbDelReq) -> Result<(), RiakError> {

@@ -6,6 +6,7 @@
 //!
 //! Reference: riak_api_pb_listener.erl, riak_api_pb_server.erl.
 
+mod batch;
 mod bounds;
 mod connection;
 mod contents;
@@ -33,6 +34,7 @@ use futures_util::Stream;
 use rondel_core::env::{Env, Listener};
 use rondel_proto::riak::{
     Code, RiakError,
+    batch::{REQUEST_CODE as BATCH_CODE, RondelBatchReq, RondelBatchResp},
     messages::*,
     pbc,
     ring::{self, RondelRingReq, RondelRingResp},
@@ -248,6 +250,16 @@ pub trait PbService: Send + Sync + 'static {
     ) -> impl Future<Output = Result<RondelRingResp, RiakError>> + Send {
         let _ = (who, request);
         ready(Err(RiakError::UnknownCode(ring::REQUEST_CODE)))
+    }
+
+    /// Runs a batch of gets or puts. The default refuses the request, and clients then send single requests.
+    fn batch(
+        &self,
+        who: &Who,
+        request: RondelBatchReq,
+    ) -> impl Future<Output = Result<RondelBatchResp, RiakError>> + Send {
+        let _ = (who, request);
+        ready(Err(RiakError::UnknownCode(BATCH_CODE)))
     }
 }
 

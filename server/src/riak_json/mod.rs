@@ -3,6 +3,7 @@
 //! Reference: riak_kv_crdt_json.erl. Difference from Riak: a value that is not UTF-8 is encoded as `{"base64":"…"}`,
 //! and such a field name as `/w==_register_base64`.
 
+pub(crate) mod batch;
 mod change;
 mod pairs;
 

@@ -3,7 +3,9 @@
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 
 mod backup;
+mod batch;
 mod consistent;
+mod folds;
 mod notes;
 mod quotas;
 mod registry;

@@ -1,12 +1,13 @@
 //! `rondel kv import`: a concurrent, resumable bulk load from a file, which tolerates node failures.
 //!
-//! A thread parses the file ([`reading`]), and workers write the records concurrently, preserving the order of each
+//! A thread parses the file ([`reading`]), and workers write the records in batches ([`writer`]), preserving the order of each
 //! key's records. A failed write is retried at the next server. A retry reads the key first, because the write may have
 //! succeeded, and a server without deduplication would store two equal siblings.
 //!
 //! Importing a file twice is therefore safe. An interrupted import resumes at the first unfinished record
 //! ([`RecordProgress`]), even if some later ones were written.
 
+mod batches;
 mod destination;
 mod errors;
 mod mismatches;
@@ -14,6 +15,7 @@ mod reading;
 mod report;
 mod taken;
 mod write;
+mod writer;
 
 use super::{Connection, gave_up, stall::report_stalls};
 use crate::{
@@ -29,11 +31,11 @@ use futures_util::future::join_all;
 use mismatches::{Mismatch, Mismatches};
 use reading::QueuedRecord;
 use report::{Failures, ImportReport};
-use rondel_client::{Client, Error};
+use rondel_client::Error;
 use rondel_import::{Encoding, FieldNames, Item, Row};
 use rondel_proto::riak::{
     QuorumArg,
-    messages::{RpbContent, RpbGetResp, RpbPutReq},
+    messages::{RpbContent, RpbPutReq},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -45,11 +47,12 @@ use std::{
 use taken::RecordProgress;
 use tokio::sync::{Mutex, Notify, mpsc};
 use write::Outcome;
+use writer::{CONNECTIONS_MAX, Writer};
 
 /// Grace period for writes in flight after an interrupt.
 const FINISHED_WITHIN: Duration = Duration::from_secs(10);
 /// The number of lock stripes. Records whose keys hash to the same stripe are written in order.
-const PLACES: usize = 4096;
+const PLACES: usize = 32_768;
 /// An `expires_at_ms` below this lies before 1974, and was most likely given in seconds.
 const PLAUSIBLE_MS_MIN: u64 = 100_000_000_000;
 
@@ -77,8 +80,8 @@ pub(crate) struct Options {
     /// Time to live of every record, overriding its expires_at_ms: seconds, or a duration such as 12h or 30d
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     ttl: Option<u64>,
-    /// Number of concurrent writes, each on its own connection
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    /// Number of records in flight, which are sent in batches
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
     /// Maximum attempts per record, across all servers
     #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -119,7 +122,9 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         true => gave_up(error),
         false => gave_up(error).context("no server can be reached"),
     })?;
-    let client = options.connection.busy_client(options.attempts, options.concurrency.into())?;
+    let connections = usize::from(options.concurrency).min(CONNECTIONS_MAX);
+    let writer =
+        Writer::new(&options.connection.busy_client(options.attempts, connections)?, options.attempts);
     let mut ends = rt::Ends::listen()?;
     let (file, bytes) = reading::open(&options.file)?;
     let import = Import {
@@ -143,7 +148,13 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         bytes: Cell::new(0),
     };
     let began = rt::now();
-    let workers = join_all((0..options.concurrency).map(|_| import.work(&client)));
+    let workers = async {
+        tokio::select! {
+            biased;
+            never = writer.send_batches() => match never {},
+            _ = join_all((0..options.concurrency).map(|_| import.work(&writer))) => {}
+        }
+    };
     let mut work =
         pin!(report_stalls(workers, || import.taken.borrow().progress(), |notice| import.note(notice)));
     let is_interrupted = tokio::select! {
@@ -192,7 +203,7 @@ struct Import<'a> {
 
 impl Import<'_> {
     /// A worker: imports records until the file ends or the import is stopped.
-    async fn work(&self, client: &Client) {
+    async fn work(&self, writer: &Writer) {
         while self.stopped.borrow().is_none() {
             let next = self.rows.lock().await.recv().await;
             let held = match next {
@@ -209,7 +220,7 @@ impl Import<'_> {
             if let Some(columns) = &held.row.ignored_columns {
                 self.ignore_columns(columns);
             }
-            let is_done = self.one(client, held.number, &held.row).await;
+            let is_done = self.one(writer, held.number, &held.row).await;
             self.taken.borrow_mut().end(held.number, is_done);
             if is_done {
                 self.progress
@@ -220,7 +231,7 @@ impl Import<'_> {
     }
 
     /// Imports one record. Returns false if a resumed import must try it again.
-    async fn one(&self, client: &Client, number: u64, Row { line, item, .. }: &Row) -> bool {
+    async fn one(&self, writer: &Writer, number: u64, Row { line, item, .. }: &Row) -> bool {
         let item = match item {
             Ok(item) => item,
             Err(error) => {
@@ -241,7 +252,7 @@ impl Import<'_> {
         if self.mismatches.borrow_mut().supersede(&key) {
             self.superseded.update(|count| count + 1);
         }
-        match self.import(client, bucket, item).await {
+        match self.import(writer, bucket, item).await {
             Ok(Outcome::KeyExists) => self.existing.update(|count| count + 1),
             Ok(Outcome::Stored(values)) => {
                 self.imported.set(self.imported.get() + 1);
@@ -339,17 +350,14 @@ impl Import<'_> {
     }
 
     /// Writes or verifies one record.
-    async fn import(&self, client: &Client, bucket: Bytes, item: &Item) -> Result<Outcome, ImportFailure> {
-        let put = RpbPutReq { request_id: Some(client.new_request_id()), ..self.put(bucket, item) };
+    async fn import(&self, writer: &Writer, bucket: Bytes, item: &Item) -> Result<Outcome, ImportFailure> {
+        let put = self.put(bucket, item);
         let (r, replace) = (self.options.r.map(QuorumArg::to_wire), self.options.replace);
         let done = if self.options.verify {
-            let read = write::read_of(&put, r);
-            let found = client.call::<RpbGetResp>(&read).await;
+            let found = writer.read(write::read_of(&put, r)).await;
             found.map(|found| write::compare(&put, &found.content).map(Outcome::Stored))
         } else {
-            let written = client
-                .converse(async |connection, attempt| write::write(connection, &put, attempt, replace).await);
-            written.await.map(Ok)
+            writer.write(put, replace).await.map(Ok)
         };
         match done {
             Ok(done) => done.map_err(ImportFailure::Differs),

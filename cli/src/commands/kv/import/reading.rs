@@ -19,7 +19,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Records that wait for a worker.
-const WAITING_MAX: usize = 256;
+const WAITING_MAX: usize = 1024;
 /// The size limit of a record. Tests use a lower one, so that they reach it quickly.
 pub(super) const RECORD_BYTES_MAX: u64 = if cfg!(test) { 4 << 20 } else { ReadOptions::RECORD_BYTES_MAX };
 /// Memory limit for the text of queued and in-flight records: twice the largest record.

@@ -16,7 +16,8 @@ pub(super) enum Outcome {
     KeyExists,
 }
 
-/// Writes a record, and collapses a duplicate left by an earlier attempt or import.
+/// Continues a record after its write in a batch, and collapses a duplicate left by an earlier attempt or import.
+/// `attempt` is 1 if that write has succeeded and nothing has failed since.
 pub(super) async fn write(
     connection: &mut Connection,
     put: &RpbPutReq,
@@ -41,12 +42,6 @@ async fn overwrite(connection: &mut Connection, put: &RpbPutReq) -> Result<Outco
 }
 
 async fn add(connection: &mut Connection, put: &RpbPutReq, attempt: u32) -> Result<Outcome, ConnectionError> {
-    if attempt == 1 {
-        let heads = connection.put(put).await?.content;
-        if heads.len() < 2 {
-            return Ok(Outcome::Stored(heads.len()));
-        }
-    }
     let found = match connection.get(&read_of(put, None)).await {
         // The replica that has the earlier write may be down for long. At worst, it brings an equal sibling back.
         Err(ConnectionError::Server(_)) if attempt >= READ_ATTEMPTS_MAX => {

@@ -1,0 +1,130 @@
+//! Scheduling of the items of a batch, for both client interfaces.
+//!
+//! All items run concurrently in the caller's task, each as an ordinary operation. So permissions, quotas, rate limits
+//! and fair queuing apply to each key. An outcome of `Ok(None)` means "ask again": the item has had no effect.
+
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use rondel_kv::Fetched;
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+/// The most bytes of objects in a response, unless it has only one.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// The reads in flight before the size of any object is known.
+const READS_AT_FIRST: usize = 8;
+/// The most reads in flight. It bounds the memory if large objects follow small ones.
+const READS_MAX: usize = 64;
+/// The bytes that a sibling, or an entry of its metadata, takes in a response besides its content.
+const ENTRY_BYTES: usize = 64;
+
+/// The outcome of an item; `Ok(None)` if the client must send it again.
+pub(crate) type Outcome<T, E> = Result<Option<T>, E>;
+
+/// The size limit of one response. Only one task uses it; the atomics make that task `Send`.
+#[derive(Default)]
+pub(crate) struct ResponseBudget {
+    used: AtomicUsize,
+    /// The largest object so far, whether or not it has fit.
+    largest: AtomicUsize,
+}
+
+impl ResponseBudget {
+    /// Reserves room for an object, and returns whether it fits. The first always does, so that every batch makes
+    /// progress.
+    pub(crate) fn admit(&self, object: &Fetched) -> bool {
+        let contents = object.siblings.iter().map(|sibling| &sibling.content);
+        let bytes: usize = contents
+            .map(|content| {
+                let entries = 1 + content.user_metadata.len() + content.indexes.len() + content.links.len();
+                content.bytes() + entries * ENTRY_BYTES
+            })
+            .sum();
+        self.largest.fetch_max(bytes, Relaxed);
+        let used = self.used.load(Relaxed);
+        let fits = used == 0 || used + bytes <= RESPONSE_BYTES_MAX;
+        if fits {
+            self.used.store(used + bytes, Relaxed);
+        }
+        fits
+    }
+
+    /// How many more objects fit if each is as large as the largest so far.
+    fn objects_left(&self) -> usize {
+        RESPONSE_BYTES_MAX.saturating_sub(self.used.load(Relaxed)) / self.largest.load(Relaxed).max(1)
+    }
+}
+
+/// Runs reads that share `budget`, and returns their outcomes in order. Reads whose objects are unlikely to fit are not
+/// started.
+pub(crate) async fn read_all<I, T, E, F: Future<Output = Outcome<T, E>>>(
+    items: Vec<I>,
+    budget: &ResponseBudget,
+    read: impl Fn(I) -> F,
+) -> Vec<Outcome<T, E>> {
+    let mut outcomes: Vec<_> = items.iter().map(|_| Ok(None)).collect();
+    let mut waiting = items.into_iter().enumerate();
+    let mut running = FuturesUnordered::new();
+    let mut window = READS_AT_FIRST;
+    loop {
+        while running.len() < window
+            && let Some((index, item)) = waiting.next()
+        {
+            running.push(numbered(index, read(item)));
+        }
+        let Some((index, outcome)) = running.next().await else { return outcomes };
+        outcomes[index] = outcome;
+        window = (window + READS_AT_FIRST).min(READS_MAX).min(budget.objects_left());
+    }
+}
+
+async fn numbered<F: Future>(index: usize, future: F) -> (usize, F::Output) {
+    (index, future.await)
+}
+
+/// Runs writes, and returns their outcomes in order. Items with equal keys run one after the other. Once one of them
+/// has failed, the rest do not run, so that the client can retry them in order.
+pub(crate) async fn write_all<K: Ord, I, T, E, F: Future<Output = Result<T, E>>>(
+    items: Vec<(Option<K>, I)>,
+    write: impl Fn(I) -> F,
+) -> Vec<Outcome<T, E>> {
+    let mut outcomes: Vec<_> = items.iter().map(|_| Ok(None)).collect();
+    let mut chains = Vec::new();
+    for chain in chains_by_key(items) {
+        chains.push(write_in_order(chain, &write));
+    }
+    for (index, outcome) in join_all(chains).await.into_iter().flatten() {
+        outcomes[index] = outcome.map(Some);
+    }
+    outcomes
+}
+
+/// Groups the items by key, each with its index. An item without a key is a group of its own.
+fn chains_by_key<K: Ord, I>(items: Vec<(Option<K>, I)>) -> Vec<Vec<(usize, I)>> {
+    let (mut chains, mut chain_of) = (Vec::<Vec<_>>::new(), BTreeMap::new());
+    for (index, (key, item)) in items.into_iter().enumerate() {
+        let chain = key.map_or(chains.len(), |key| *chain_of.entry(key).or_insert(chains.len()));
+        match chains.get_mut(chain) {
+            Some(chain) => chain.push((index, item)),
+            None => chains.push(vec![(index, item)]),
+        }
+    }
+    chains
+}
+
+async fn write_in_order<I, T, E, F: Future<Output = Result<T, E>>>(
+    chain: Vec<(usize, I)>,
+    write: &impl Fn(I) -> F,
+) -> Vec<(usize, Result<T, E>)> {
+    let mut outcomes = Vec::with_capacity(chain.len());
+    for (index, item) in chain {
+        let outcome = write(item).await;
+        let has_failed = outcome.is_err();
+        outcomes.push((index, outcome));
+        if has_failed {
+            break;
+        }
+    }
+    outcomes
+}

@@ -1,0 +1,209 @@
+//! Batches over HTTP: `POST …/buckets/B/batch/get` and `…/batch/put`. Each item is an ordinary operation, and its
+//! result has the status that a single request would get. Not in Riak.
+
+use super::{
+    asked::{ParsedRequest, answer, bucket},
+    body::{Share, Upload, held},
+    metrics::Operation,
+    refusal::Refusal,
+    route::check_method,
+};
+use crate::{
+    batch::{Outcome, ResponseBudget, read_all, write_all},
+    meter::Metered as _,
+    operations::{FoundValue, Get, Put},
+    riak,
+    riak_json::{
+        base64,
+        batch::{self as json, BatchError, PutItem},
+    },
+};
+use axum::{http::StatusCode, response::Response};
+use bytes::Bytes;
+use rondel_kv::{Content, Fetched, PutOptions};
+use rondel_proto::riak::{
+    RiakError,
+    batch::REQUEST_BYTES_MAX,
+    http::{BucketPath, Form, decoded},
+};
+use serde_json::{Map, Value};
+use std::time::Instant;
+
+/// A batch resource. It is no variant of [`Resource`](rondel_proto::riak::http::Resource), since that enum is released
+/// and can't grow.
+pub(super) struct BatchResource {
+    path: BucketPath,
+    is_put: bool,
+}
+
+/// The status of an item that has run, and the object that it has read.
+type ItemOutcome = Outcome<(StatusCode, Option<Fetched>), Refusal>;
+
+impl BatchResource {
+    /// Parses a path without its query string, skipping empty segments.
+    pub(super) fn of(path: &str) -> Option<Self> {
+        let pieces: Vec<&str> = path.split('/').filter(|piece| !piece.is_empty()).collect();
+        let (form, kind, rest) = match &pieces[..] {
+            ["types", kind, rest @ ..] => (Form::Typed, Some(decoded(kind)), rest),
+            rest => (Form::Plain, None, rest),
+        };
+        let ["buckets", name, "batch", verb @ ("get" | "put")] = *rest else { return None };
+        Some(Self { path: BucketPath { form, kind, name: decoded(name) }, is_put: verb == "put" })
+    }
+}
+
+/// Runs a batch.
+pub(super) async fn serve(
+    asked: &ParsedRequest<'_>,
+    resource: BatchResource,
+    body: &mut Upload,
+) -> Result<Response, Refusal> {
+    check_method(asked, "POST")?;
+    if !asked.sends_json() {
+        let text = "a batch needs Content-Type: application/json\n";
+        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+    }
+    match resource.is_put {
+        true => put_all(asked, &resource.path, body).await,
+        false => get_all(asked, &resource.path, body).await,
+    }
+}
+
+async fn get_all(
+    asked: &ParsedRequest<'_>,
+    path: &BucketPath,
+    body: &mut Upload,
+) -> Result<Response, Refusal> {
+    let began = asked.http.env.now();
+    let template = Get { bucket: bucket(path)?, key: Bytes::new(), reads: asked.query.reads()?, head: false };
+    asked.check(&template)?;
+    let received = body.receive_up_to(asked.http, REQUEST_BYTES_MAX).await?;
+    let keys = json::keys(&received.bytes).map_err(invalid)?;
+    let budget = &ResponseBudget::default();
+    let read = |key| get(asked, Get { key, ..template.clone() }, budget);
+    let outcomes = read_all(keys.clone(), budget, read).await;
+    let results = results(asked, Operation::Get, began, &keys, outcomes);
+    let share = asked.http.budget.try_take(results.len()).ok_or(RiakError::Overload)?;
+    Ok(respond(results, share))
+}
+
+async fn get(asked: &ParsedRequest<'_>, get: Get, budget: &ResponseBudget) -> ItemOutcome {
+    let (found, meter) = asked.ask(get).await?;
+    Ok(match found.and_then(FoundValue::object) {
+        None => Some((StatusCode::NOT_FOUND, None)),
+        Some(object) if object.is_deleted() => Some((StatusCode::NOT_FOUND, Some(object))),
+        Some(object) if budget.admit(&object) => {
+            let status =
+                if object.siblings.len() > 1 { StatusCode::MULTIPLE_CHOICES } else { StatusCode::OK };
+            Some((status, Some(object.metered(meter))))
+        }
+        Some(_) => {
+            meter.forget();
+            None
+        }
+    })
+}
+
+async fn put_all(
+    asked: &ParsedRequest<'_>,
+    path: &BucketPath,
+    body: &mut Upload,
+) -> Result<Response, Refusal> {
+    let began = asked.http.env.now();
+    refuse_unsupported(asked)?;
+    let template = Put {
+        bucket: bucket(path)?,
+        key: None,
+        content: Content::default(),
+        writes: asked.query.writes()?,
+        options: PutOptions { ttl: asked.query.ttl()?, ..PutOptions::default() },
+    };
+    asked.check(&template)?;
+    let received = body.receive_up_to(asked.http, REQUEST_BYTES_MAX).await?;
+    let items = json::items(&received.bytes).map_err(invalid)?;
+    let keys: Vec<_> = items.iter().map(|item| item.key.clone()).collect();
+    let items = items.into_iter().map(|item| (Some(item.key.clone()), item)).collect();
+    let outcomes = write_all(items, |item| put(asked, &template, item)).await;
+    Ok(respond(results(asked, Operation::Put, began, &keys, outcomes), received.share))
+}
+
+/// Refuses options of a single put that a batch would ignore. An ignored condition could overwrite a value.
+fn refuse_unsupported(asked: &ParsedRequest<'_>) -> Result<(), Refusal> {
+    let headers =
+        ["if-match", "if-none-match", "if-unmodified-since", "x-riak-if-not-modified", "x-riak-vclock"];
+    let header = headers.into_iter().find(|name| asked.headers.contains_key(*name));
+    match header.or_else(|| ["returnbody", "asis"].into_iter().find(|name| asked.query.is_true(name))) {
+        Some(name) => Err(Refusal::bad_request(format!("{name} is not supported in a batch\n"))),
+        None => Ok(()),
+    }
+}
+
+async fn put(
+    asked: &ParsedRequest<'_>,
+    template: &Put,
+    item: PutItem,
+) -> Result<(StatusCode, Option<Fetched>), Refusal> {
+    let context = riak::context(item.vclock.as_deref())?;
+    let put = Put {
+        bucket: template.bucket.clone(),
+        key: Some(item.key),
+        content: item.content,
+        writes: template.writes,
+        options: PutOptions { context, request_id: item.request_id, ..template.options.clone() },
+    };
+    asked.ask(put).await?;
+    Ok((StatusCode::NO_CONTENT, None))
+}
+
+/// Encodes the outcomes. Each item counts in the metrics as a request that took as long as the batch.
+fn results(
+    asked: &ParsedRequest<'_>,
+    operation: Operation,
+    began: Instant,
+    keys: &[Bytes],
+    outcomes: Vec<ItemOutcome>,
+) -> Vec<u8> {
+    let took = asked.http.env.now().saturating_duration_since(began);
+    let results = keys.iter().zip(outcomes).map(|(key, outcome)| {
+        if let Some(status) = status(&outcome) {
+            asked.http.metrics.answered(operation, status, took);
+        }
+        result(key, &outcome).to_string()
+    });
+    format!(r#"{{"results":[{}]}}"#, results.collect::<Vec<_>>().join(",")).into_bytes()
+}
+
+fn status(outcome: &ItemOutcome) -> Option<StatusCode> {
+    match outcome {
+        Ok(answer) => answer.as_ref().map(|(status, _)| *status),
+        Err(refusal) => Some(refusal.status()),
+    }
+}
+
+fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
+    let mut fields = Map::new();
+    let mut set = |name: &str, value: Value| fields.insert(name.to_owned(), value);
+    set("key", json::text(key));
+    match status(outcome) {
+        Some(status) => set("status", status.as_u16().into()),
+        None => set("ask_again", true.into()),
+    };
+    if let Err(refusal) = outcome {
+        set("error", refusal.reason().into());
+    }
+    if let Ok(Some((_, Some(object)))) = outcome {
+        set("vclock", base64(&object.context.to_bytes()));
+        if !object.is_deleted() {
+            set("values", object.siblings.iter().map(|sibling| json::content(&sibling.content)).collect());
+        }
+    }
+    Value::Object(fields)
+}
+
+fn respond(results: Vec<u8>, share: Share) -> Response {
+    answer("application/json", held(results, share))
+}
+
+fn invalid(error: BatchError) -> Refusal {
+    Refusal::bad_request(format!("{error}\n"))
+}

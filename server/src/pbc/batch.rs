@@ -1,0 +1,74 @@
+//! Batches of gets and puts over Protocol Buffers. Each item runs through the handler of a single request.
+
+use super::{KvService, PbService, Shared, bounds};
+use crate::{
+    batch::{ResponseBudget, read_all, write_all},
+    operations::Who,
+    riak::default_type,
+};
+use bytes::Bytes;
+use rondel_proto::riak::{
+    Code, Coded, RiakError,
+    batch::{RondelBatchReq, RondelBatchResp, RondelBatchResult},
+    messages::{RpbPutReq, RpbPutResp},
+    pbc,
+};
+
+/// Decodes and runs a batch. Each item counts in the metrics as a request that took as long as the batch.
+pub(super) async fn answer<S: PbService>(
+    shared: &Shared<S>,
+    who: &Who,
+    payload: Bytes,
+) -> Result<RondelBatchResp, RiakError> {
+    let began = shared.env.now();
+    let request =
+        RondelBatchReq::read(payload.clone()).map_err(|error| RiakError::Other(error.to_string()))?;
+    bounds::check_batch(&payload)?;
+    let code = if request.gets.is_empty() { Code::RpbPutReq } else { Code::RpbGetReq };
+    let response = shared.service.batch(who, request).await?;
+    let took = shared.env.now().saturating_duration_since(began);
+    for result in response.results.iter().filter(|result| !result.ask_again) {
+        shared.metrics.answered(code.number(), result.error.is_none(), took);
+    }
+    Ok(response)
+}
+
+/// Runs the items of a batch.
+pub(super) async fn run(service: &KvService, who: &Who, request: RondelBatchReq) -> RondelBatchResp {
+    let budget = &ResponseBudget::default();
+    let get = |item: Bytes| async move { service.get_within(who, decode(item)?, Some(budget)).await };
+    let gets = read_all(request.gets, budget, get).await;
+    let puts = request.puts.into_iter().map(keyed).collect();
+    let puts = write_all(puts, |item| put(service, who, item, budget)).await;
+    let mut response = RondelBatchResp::default();
+    response.results.extend(gets.into_iter().map(RondelBatchResult::new));
+    response.results.extend(puts.into_iter().map(RondelBatchResult::new));
+    response
+}
+
+/// Decodes a put, and returns it with its bucket type, bucket and key.
+fn keyed(item: Bytes) -> (Option<[Bytes; 3]>, Result<RpbPutReq, RiakError>) {
+    let put = decode::<RpbPutReq>(item);
+    let key = put.as_ref().ok().and_then(|put| {
+        Some([put.r#type.clone().unwrap_or_else(default_type), put.bucket.clone(), put.key.clone()?])
+    });
+    (key, put)
+}
+
+async fn put(
+    service: &KvService,
+    who: &Who,
+    request: Result<RpbPutReq, RiakError>,
+    budget: &ResponseBudget,
+) -> Result<RpbPutResp, RiakError> {
+    let request = request?;
+    if request.return_body == Some(true) {
+        // The values might not fit into the response, and a write that has taken effect can't be deferred.
+        return Err(RiakError::Other("return_body in a batch is not supported by this server".to_owned()));
+    }
+    service.put_within(who, request, Some(budget)).await
+}
+
+fn decode<M: Coded>(item: Bytes) -> Result<M, RiakError> {
+    pbc::decode(item).map_err(|error| RiakError::Other(format!("invalid batch: {error}")))
+}
