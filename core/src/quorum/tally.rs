@@ -318,7 +318,7 @@ impl Tally {
     }
 
     fn fillers(&self, counts: impl Fn(&Ask) -> bool) -> Vec<Filler> {
-        fillers(&self.seats, &self.asks, counts)
+        (0..self.seats.len()).map(|at| filler(&self.seats, at, &self.asks, &counts)).collect()
     }
 
     fn count(&self, counts: impl Fn(&Ask) -> bool) -> Achieved {
@@ -350,38 +350,38 @@ fn asks_of(list: &ActiveList) -> Vec<Ask> {
     list.entries().iter().map(ask).collect()
 }
 
-/// Returns the nodes that cover each seat if exactly the selected requests succeed.
-fn fillers(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Vec<Filler> {
-    let mut fillers = vec![Filler::default(); seats.len()];
+/// Returns the nodes that cover seat number `at` if exactly the selected requests succeed.
+fn filler(seats: &[Seat], at: usize, asks: &[Ask], counts: &impl Fn(&Ask) -> bool) -> Filler {
+    let mut filler = Filler::default();
     for ask in asks.iter().filter(|ask| counts(ask)) {
-        let node = asks.iter().position(|other| other.node == ask.node).expect("it is one of them");
-        for (at, seat) in seats.iter().enumerate() {
-            let in_person = ask.member == Some(seat.member);
-            fillers[at].in_person |= in_person;
-            if in_person || ask.stands_for >> at & 1 == 1 {
-                fillers[at].all |= 1 << node;
-            }
+        let in_person = ask.member == Some(seats[at].member);
+        if in_person || ask.stands_for >> at & 1 == 1 {
+            filler.in_person |= in_person;
+            filler.all |=
+                1 << asks.iter().position(|other| other.node == ask.node).expect("it is one of them");
         }
     }
-    fillers
+    filler
 }
 
-/// Returns what the selected requests achieve if they succeed.
+/// Returns what the selected requests achieve if they succeed. A request calls this many times, so it allocates only
+/// while a slot is moving.
 fn count(seats: &[Seat], asks: &[Ask], counts: impl Fn(&Ask) -> bool) -> Achieved {
-    let fillers = fillers(seats, asks, counts);
     let (mut achieved, mut nodes, mut sides) = (Achieved::default(), 0, Vec::new());
     let mut first = 0;
     for slot in seats.chunk_by(|left, right| left.slot == right.slot) {
-        let filled = &fillers[first..first + slot.len()];
+        let owner = filler(seats, first, asks, &counts);
+        // A slot has a second seat while it moves.
+        let next = (slot.len() > 1).then(|| filler(seats, first + 1, asks, &counts));
         first += slot.len();
-        if filled.iter().any(|seat| seat.all == 0) {
+        if owner.all == 0 || next.is_some_and(|next| next.all == 0) {
             continue;
         }
         achieved.slots += 1;
-        achieved.owners += u8::from(filled.iter().all(|seat| seat.in_person));
-        match filled {
-            [owner, next] => sides.push((owner.all, next.all)),
-            _ => nodes |= filled[0].all,
+        achieved.owners += u8::from(owner.in_person && next.is_none_or(|next| next.in_person));
+        match next {
+            Some(next) => sides.push((owner.all, next.all)),
+            None => nodes |= owner.all,
         }
     }
     achieved.nodes = u8::try_from(fewest(nodes, &sides)).expect("at most 128 asks");

@@ -252,6 +252,11 @@ impl Reading {
                 ReadVerdict::Unmet(unmet) => return Err(self.unmet(unmet)),
                 ReadVerdict::Found(_) | ReadVerdict::NotFound | ReadVerdict::Waiting => {}
             }
+            // The local replica usually answers at once, and that answer needs no timer.
+            if let Ok(answer) = self.answers.try_recv() {
+                self.take(answer);
+                continue;
+            }
             let wake = self.next_hedge().unwrap_or_else(|| env.now() + LOOK_EVERY).min(self.spec.deadline);
             match env.timeout_at(wake, self.answers.recv()).await {
                 Ok(Some(answer)) => self.take(answer),
