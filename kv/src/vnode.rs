@@ -102,6 +102,7 @@ impl State for KvVnode {
 
 impl Vnode for KvVnode {
     const NAME: &'static str = SERVICE;
+    const SHORT_HANDLERS: bool = true;
     type Config = VnodeConfig;
 
     fn open(config: &VnodeConfig, _: Partition) -> Result<Self, BoxError> {

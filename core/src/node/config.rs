@@ -33,7 +33,7 @@ pub struct NodeConfig {
     pub origin: Origin,
     /// The initial property sets of a cluster that this node bootstraps: see [`NodeConfig::found_with`].
     pub founding_properties: Vec<PropertySet>,
-    /// The number of lanes, the worker threads that run the vnodes. At least 1.
+    /// The number of lanes, the threads or tasks that run the vnodes of a service. At least 1.
     #[doc(alias = "worker threads")]
     pub lanes: usize,
     /// The storage engine's configuration.

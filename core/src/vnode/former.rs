@@ -48,6 +48,7 @@ impl ErasedService {
             former: None,
             written: None,
             storage: today.storage,
+            has_short_handlers: today.has_short_handlers,
             by_first_owner: today.by_first_owner,
             registers: None,
             position: today.position,

@@ -32,6 +32,10 @@ pub trait Vnode: State + Sized {
     const NAME: &'static str;
     /// Where the service stores its rows.
     const STORAGE: Storage = Storage::Durable;
+    /// Whether every handler, merge and index function takes only microseconds per kilobyte of its message and item.
+    /// Core then runs the vnodes on the threads that serve requests, which saves context switches. A slow handler would
+    /// delay all requests of its thread there, and the failure detector too.
+    const SHORT_HANDLERS: bool = false;
     /// The configuration passed to every vnode of the service.
     type Config: Clone + Send + Sync + 'static;
 

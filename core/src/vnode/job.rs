@@ -92,6 +92,15 @@ impl Op {
         }
     }
 
+    /// Returns the size of the message or item that the operation carries.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Message { body, .. } | Self::Coordinate { body, .. } => body.len(),
+            Self::Absorb { item, .. } => item.len(),
+            _ => 0,
+        }
+    }
+
     /// Whether the operation may run on a register's row. Those that merge or replace items may not.
     pub(super) fn suits_registers(&self) -> bool {
         matches!(

@@ -1,4 +1,4 @@
-//! Worker threads (lanes). Each owns many vnodes and drains its mailbox in batches. In simulation they are tasks.
+//! Lanes. Each owns many vnodes and drains its mailbox in batches, on a thread or as a task ([`LaneHost`]).
 //!
 //! A batch is written atomically, and its replies are sent once it is durable, while the lane continues with the next.
 //! Requests can also get an early acknowledgement once the batch is in memory. A lane never blocks on the disk: a job
@@ -17,6 +17,7 @@ use super::{
     handle::Storage,
     job::{Job, Op},
     key_rows::{KeyRows, Reply, Target, When},
+    lane_host::LaneHost,
     parked::Fetched,
     service::ErasedVnode,
     settled::LatelySettled,
@@ -51,6 +52,7 @@ pub(crate) struct Lane {
     pub(super) window: DedupCache,
     pub(super) settled: LatelySettled,
     tidy: BoxFuture,
+    host: LaneHost,
     courtesy: Courtesy,
     /// The topology when the current jobs were dequeued, or their rows were loaded.
     topology: Option<Arc<Topology>>,
@@ -67,7 +69,7 @@ enum Event {
 }
 
 impl Lane {
-    pub(crate) fn new(context: Arc<LaneContext>, jobs: mpsc::Receiver<Job>) -> Self {
+    pub(super) fn new(context: Arc<LaneContext>, jobs: mpsc::Receiver<Job>, host: LaneHost) -> Self {
         let [durable, memory] = [&context.durable, &context.memory].map(|store| Side::new(store, &context));
         let tidy = context.env.sleep(TIDY_EVERY);
         Self {
@@ -79,6 +81,7 @@ impl Lane {
             window: DedupCache::default(),
             settled: LatelySettled::default(),
             tidy,
+            host,
             courtesy: Courtesy::default(),
             topology: None,
             ghosts: FxHashMap::default(),
@@ -91,7 +94,7 @@ impl Lane {
         loop {
             match self.next(&mut batch).await {
                 Event::Jobs => {
-                    self.gather(&mut batch);
+                    self.gather(&mut batch).await;
                     self.follow_topology();
                     self.context.env.stand_still().await;
                     self.context.metrics.batch_jobs.record(batch.len() as f64);
@@ -159,11 +162,9 @@ impl Lane {
     }
 
     /// Yields once so that producers can add jobs to this batch, which saves later wakeups.
-    fn gather(&mut self, batch: &mut Vec<Job>) {
-        if batch.len() == BATCH_JOBS_MAX {
-            return;
-        }
-        self.courtesy.give_way(&self.context.env, || self.jobs.len());
+    async fn gather(&mut self, batch: &mut Vec<Job>) {
+        let (is_full, jobs) = (batch.len() == BATCH_JOBS_MAX, &self.jobs);
+        self.host.give_way(&self.context.env, &mut self.courtesy, is_full, || jobs.len()).await;
         while batch.len() < BATCH_JOBS_MAX
             && let Ok(job) = self.jobs.try_recv()
         {
@@ -196,7 +197,10 @@ impl Lane {
             return;
         }
         match side.rows_of(&job, fetched) {
-            Some((rows, trusted)) => self.run_job(job, rows, trusted),
+            Some((rows, trusted)) => {
+                let bytes = job.op.bytes() + rows[0].as_ref().map_or(0, Bytes::len);
+                self.host.run(bytes, || self.run_job(job, rows, trusted));
+            }
             None => side.park(job),
         }
     }

@@ -17,6 +17,7 @@ use super::{
     hot_keys::{Access, TrafficCounter},
     job::{Job, Op},
     lane::Lane,
+    lane_host::LaneHost,
     mailbox::Mailbox,
     service::{ErasedService, items_table},
     stamp::StampClock,
@@ -48,7 +49,9 @@ pub(crate) struct VnodeMaster {
     pub(crate) services: Arc<Vec<ErasedService>>,
     by_code: FxHashMap<u32, usize>,
     by_wire: FxHashMap<u32, usize>,
+    /// The lanes on threads, then as many lanes in tasks if any service has short handlers.
     lanes: Vec<Mailbox>,
+    lanes_per_service: usize,
     /// The ring size that assigns keys to lanes: the first that this process has seen. A split must not move a key to
     /// another lane, or two threads could update its row at once.
     lane_bits: OnceLock<Bits>,
@@ -78,11 +81,15 @@ impl VnodeMaster {
         let by_code = numbered(|service| service.code, |service| !service.is_former());
         let by_wire = numbered(|service| service.wire, |_| true);
         let context = Arc::new(context);
-        let (lanes, threads) = (0..lanes.max(1))
-            .map(|index| {
+        let (lanes_per_service, has_tasks) =
+            (lanes.max(1), context.services.iter().any(|service| service.has_short_handlers));
+        let (lanes, threads) = std::iter::once(LaneHost::Thread)
+            .chain(has_tasks.then_some(LaneHost::Task))
+            .flat_map(|host| (0..lanes_per_service).map(move |index| (host, index)))
+            .map(|(host, index)| {
                 let (mailbox, receiver) = Mailbox::new(context.metrics.clone(), context.mutants);
-                let lane = Lane::new(context.clone(), receiver);
-                (mailbox, context.env.spawn_thread(format!("rondel-lane-{index}"), lane.run()))
+                let lane = Lane::new(context.clone(), receiver, host);
+                (mailbox, host.spawn(&context.env, index, lane.run()))
             })
             .unzip();
         Self {
@@ -90,6 +97,7 @@ impl VnodeMaster {
             by_code,
             by_wire,
             lanes,
+            lanes_per_service,
             lane_bits: OnceLock::new(),
             threads,
             demand: Demand::default(),
@@ -163,8 +171,9 @@ impl VnodeMaster {
     pub(crate) fn submit(&self, job: Job) {
         let home = self.services[job.service].home;
         let partition = Partition::of(job.at.position, self.lane_bits(job.partition));
-        let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes.len();
-        self.lanes[lane].post(job);
+        let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes_per_service;
+        let first = if self.services[home].has_short_handlers { self.lanes_per_service } else { 0 };
+        self.lanes[first + lane].post(job);
     }
 
     fn lane_bits(&self, seen: Partition) -> Bits {
@@ -353,7 +362,7 @@ impl VnodeMaster {
     /// Completes once all jobs admitted earlier for `partition` are durable or refused.
     pub(crate) async fn pass(&self, partition: Partition, deadline: Instant) -> Result<(), Failure> {
         // A partition of an earlier ring may span several lanes.
-        let parts = || partition.overlapping(self.lane_bits(partition)).take(self.lanes.len());
+        let parts = || partition.overlapping(self.lane_bits(partition)).take(self.lanes_per_service);
         let passed: Vec<_> = (0..self.services.len())
             .filter(|service| !self.services[*service].is_former())
             .flat_map(|service| parts().map(move |part| (service, part)))

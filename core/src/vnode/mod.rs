@@ -4,7 +4,7 @@
 //! handles messages ([`Handle`]). Core provides placement, routing, quorums, hinted handoff, repair and durability. The
 //! table layer ([`mod@crate::table`]) needs even less code.
 //!
-//! The vnode master routes each request to the lane, a worker thread, that runs its vnode.
+//! The vnode master routes each request to the lane, a thread or task, that runs its vnode.
 
 pub(crate) mod acceptors;
 pub(crate) mod audience;
@@ -27,6 +27,7 @@ pub(crate) mod hot_keys;
 pub(crate) mod job;
 mod key_rows;
 pub(crate) mod lane;
+mod lane_host;
 mod lately;
 pub(crate) mod layouts;
 mod ledger;

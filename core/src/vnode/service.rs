@@ -111,6 +111,8 @@ pub(crate) struct ErasedService {
     /// The index of the instance whose schema version all rows had at startup, or `None` if they had several.
     pub(crate) written: Option<usize>,
     pub(crate) storage: Storage,
+    /// See [`Vnode::SHORT_HANDLERS`].
+    pub(super) has_short_handlers: bool,
     /// Whether the first owner that is up coordinates updates by default.
     pub(crate) by_first_owner: bool,
     /// The operations of a service of registers, by message id. Its rows change only through Paxos, and are never merged.
@@ -168,6 +170,7 @@ impl ErasedService {
             former: None,
             written: None,
             storage,
+            has_short_handlers: V::SHORT_HANDLERS,
             by_first_owner: false,
             registers: None,
             position: V::position,

@@ -56,7 +56,7 @@ pub const KEYS: &[Key] = &[
         name: "node.lanes",
         kind: Kind::Count { min: 1, max: 256 },
         default: "",
-        about: "Number of worker threads that run vnodes. Defaults to one per CPU core, at most 8.",
+        about: "Number of lanes, the threads or tasks that run the vnodes of a service. Defaults to one per CPU core, at most 8.",
     },
     Key {
         name: "node.workers",
