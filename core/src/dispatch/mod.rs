@@ -16,6 +16,7 @@ mod job_threads;
 mod late;
 mod live;
 mod migrated;
+mod pacing;
 mod peers;
 mod reached;
 mod registers;

@@ -5,11 +5,11 @@
 use super::{
     Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, Indexed, LateWrites, Live,
     MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples,
+    pacing::Pacing,
     score::{HedgeBudget, Score},
 };
 use crate::{
     env::Pace,
-    handoff::pacing::Pacing,
     mutant::{HealMutant, Mutants},
     sequence::Step,
     topology::Topology,
