@@ -10,6 +10,7 @@ mod etcd;
 pub mod owned_keys;
 mod redis;
 pub mod riak;
+mod zipf;
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -18,9 +19,13 @@ use std::{
     collections::BTreeMap,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
+use zipf::Zipf;
 
 /// Values are windows into a random buffer that is this much longer than a value, so consecutive values differ.
 const NOISE_BYTES: usize = 64 << 10;
+/// The places of gets and puts in a pair of results.
+const GETS: usize = 0;
+const PUTS: usize = 1;
 
 /// A store's client protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +49,10 @@ pub struct Load {
     pub keys: u64,
     /// How long a value is.
     pub value_bytes: usize,
-    /// Whether values are read or written.
-    pub reads: bool,
+    /// The share of gets, 0 to 1. The other requests are puts.
+    pub read_share: f64,
+    /// Whether keys follow YCSB's Zipfian distribution instead of a uniform one.
+    pub is_zipfian: bool,
     /// Whether every key is written first.
     pub preload: bool,
     /// How long the load runs before it is measured.
@@ -67,16 +74,16 @@ pub struct Answers {
     pub errors: BTreeMap<String, u64>,
 }
 
-/// Runs the load.
+/// Runs the load, and returns the results of its gets and of its puts.
 ///
 /// # Errors
 /// A node refuses a connection, or a write of the preload fails.
-pub fn run(load: &Load) -> LocalBoxFuture<'_, anyhow::Result<Answers>> {
+pub fn run(load: &Load) -> LocalBoxFuture<'_, anyhow::Result<[Answers; 2]>> {
     // Boxing makes this optimised crate compile the future, instead of the caller that polls it.
     drive_all(load).boxed_local()
 }
 
-async fn drive_all(load: &Load) -> anyhow::Result<Answers> {
+async fn drive_all(load: &Load) -> anyhow::Result<[Answers; 2]> {
     let mut noise = vec![0; load.value_bytes + NOISE_BYTES];
     fastrand::Rng::with_seed(load.seed).fill(&mut noise);
     let noise = Bytes::from(noise);
@@ -87,19 +94,22 @@ async fn drive_all(load: &Load) -> anyhow::Result<Answers> {
     if load.preload {
         try_join_all(drivers.iter_mut().map(Driver::fill)).await?;
     }
+    let zipf = load.is_zipfian.then(|| Zipf::new(load.keys));
     let from = Instant::now() + load.warmup;
     let measured_from = SystemTime::now().duration_since(UNIX_EPOCH)? + load.warmup;
     let measured_from_unix_ms = u64::try_from(measured_from.as_millis())?;
-    try_join_all(drivers.iter_mut().map(|driver| driver.drive(from))).await?;
-    let mut answers = Answers { measured_from_unix_ms, ..Answers::default() };
-    for driver in drivers {
-        answers.latencies.extend(driver.latencies);
-        for (text, count) in driver.errors {
-            *answers.errors.entry(text).or_default() += count;
+    try_join_all(drivers.iter_mut().map(|driver| driver.drive(from, zipf.as_ref()))).await?;
+    Ok([GETS, PUTS].map(|kind| {
+        let mut all = Answers { measured_from_unix_ms, ..Answers::default() };
+        for Answers { latencies, errors, .. } in drivers.iter().map(|driver| &driver.answers[kind]) {
+            all.latencies.extend(latencies);
+            for (text, count) in errors {
+                *all.errors.entry(text.clone()).or_default() += count;
+            }
         }
-    }
-    answers.latencies.sort_unstable();
-    Ok(answers)
+        all.latencies.sort_unstable();
+        all
+    }))
 }
 
 /// Checks that a node is ready by writing a value.
@@ -118,15 +128,14 @@ struct Driver<'a> {
     host: &'a str,
     link: Link,
     random: fastrand::Rng,
-    latencies: Vec<Duration>,
-    errors: BTreeMap<String, u64>,
+    answers: [Answers; 2],
 }
 
 impl<'a> Driver<'a> {
     async fn connect(load: &'a Load, noise: &'a Bytes, index: u32, host: &'a str) -> anyhow::Result<Self> {
         let link = Link::connect(load.protocol, host).await?;
         let random = fastrand::Rng::with_seed((load.seed << 32) + u64::from(index));
-        Ok(Self { load, noise, index, host, link, random, latencies: Vec::new(), errors: BTreeMap::new() })
+        Ok(Self { load, noise, index, host, link, random, answers: Default::default() })
     }
 
     /// Writes this connection's part of the keys.
@@ -137,19 +146,24 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    async fn drive(&mut self, from: Instant) -> anyhow::Result<()> {
+    async fn drive(&mut self, from: Instant, zipf: Option<&Zipf>) -> anyhow::Result<()> {
         let end = from + self.load.measured;
         loop {
             let begun = Instant::now();
             if begun >= end {
                 return Ok(());
             }
-            let key = self.random.u64(..self.load.keys);
-            match self.ask(key, self.load.reads).await {
-                Ok(()) if begun >= from => self.latencies.push(begun.elapsed()),
+            let key = match zipf {
+                Some(zipf) => zipf.key_at(self.random.f64()),
+                None => self.random.u64(..self.load.keys),
+            };
+            let reads = self.random.f64() < self.load.read_share;
+            let kind = if reads { GETS } else { PUTS };
+            match self.ask(key, reads).await {
+                Ok(()) if begun >= from => self.answers[kind].latencies.push(begun.elapsed()),
                 Ok(()) => {}
                 Err(error) => {
-                    *self.errors.entry(format!("{error:#}")).or_default() += 1;
+                    *self.answers[kind].errors.entry(format!("{error:#}")).or_default() += 1;
                     self.link = Link::connect(self.load.protocol, self.host).await?;
                 }
             }

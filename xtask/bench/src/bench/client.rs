@@ -39,6 +39,8 @@ impl Load {
 pub(crate) enum DataKind {
     /// Values of [`VALUE_BYTES`].
     Values,
+    /// As `Values`, with a Zipfian choice of keys (exponent 0.99) instead of a uniform one.
+    ZipfianValues,
     /// No preloaded values: each put creates a key.
     Nothing,
     Counters,
@@ -53,6 +55,9 @@ impl DataKind {
     fn arguments(self) -> Vec<String> {
         match self {
             Self::Values | Self::Nothing => vec![format!("--value-size={VALUE_BYTES}")],
+            Self::ZipfianValues => {
+                vec![format!("--value-size={VALUE_BYTES}"), "--distribution=zipf".to_owned()]
+            }
             Self::Counters => vec!["--datatype=counter".to_owned(), "--bucket-type=counters".to_owned()],
             Self::Sets(elements) => vec![
                 "--datatype=set".to_owned(),

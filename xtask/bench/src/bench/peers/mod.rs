@@ -1,9 +1,11 @@
 //! `cargo xtask bench peers`: the cost of gets and puts on three nodes of Rondel, Redis and etcd.
 //!
 //! Each round runs the same loads on all stores in turn, so that a drift in the machine's speed affects all alike. A
-//! run rewrites the table in `docs/benchmarks.md`.
+//! run of all loads rewrites the table in `docs/benchmarks.md`, and the plot that it links.
 
+mod plot;
 pub(super) mod report;
+mod rows;
 pub(super) mod servers;
 mod table;
 
@@ -19,7 +21,9 @@ use super::{
 };
 use anyhow::Context;
 use clap::Args;
+use plot::Plot;
 use report::report;
+use rows::{ROWS, Row};
 use servers::{Peer, Servers, with_servers};
 use std::{
     collections::BTreeMap,
@@ -31,6 +35,8 @@ use xtask::{cargo::root, ends::Ends};
 use xtask_load::Protocol;
 
 pub(crate) const SECTION: &str = "peer benchmark";
+/// The name of the plot's file, which lies beside the document.
+const PLOT: &str = "peers.svg";
 const KEYS: u64 = 10_000;
 /// The key space for new keys, large enough that few are drawn twice.
 const NEW_KEYS: u64 = 1_000_000_000;
@@ -45,6 +51,9 @@ pub(crate) struct Options {
     /// Seconds of each load
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
+    /// Only the load of this name, or those whose names contain it; may be repeated; nothing is written to the documents
+    #[arg(long, value_name = "TEXT")]
+    only: Vec<String>,
     /// Measure this binary of Rondel instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -56,23 +65,6 @@ pub(crate) struct Options {
     base_port: u16,
 }
 
-/// A load of one kind of request.
-#[derive(Debug, Clone, Copy, PartialEq)]
-struct Row {
-    name: &'static str,
-    connections: u32,
-    reads: bool,
-    of: DataKind,
-}
-
-/// The loads in execution order. The last one grows the stores.
-const ROWS: [Row; 4] = [
-    Row { name: "get", connections: CONNECTIONS, reads: true, of: DataKind::Values },
-    Row { name: "get, 16 connections", connections: 16, reads: true, of: DataKind::Values },
-    Row { name: "overwrite", connections: CONNECTIONS, reads: false, of: DataKind::Values },
-    Row { name: "new key", connections: CONNECTIONS, reads: false, of: DataKind::Nothing },
-];
-
 /// A store under test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Store {
@@ -82,15 +74,20 @@ enum Store {
 
 impl Store {
     /// What a successful response guarantees.
-    fn guarantee(&self, row: &Row) -> &'static str {
-        match (self, row.reads) {
-            (Self::Rondel { .. }, true) => "read from two nodes",
-            (Self::Rondel { .. }, false) => "synced on two nodes",
-            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), true) => "read from the primary",
-            (Self::Peer(Peer { protocol: Protocol::Redis, .. }), false) => "synced on the primary",
-            (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), true) => "linearizable",
-            (Self::Peer(Peer { protocol: Protocol::Etcd, .. }), false) => "synced on a majority",
-        }
+    fn guarantee(&self, row: &Row) -> String {
+        let (of_get, of_put) = match self {
+            Self::Rondel { .. } => ("read from two nodes", "synced on two nodes"),
+            Self::Peer(Peer { protocol: Protocol::Redis, .. }) => {
+                ("read from the primary", "synced on the primary")
+            }
+            Self::Peer(Peer { protocol: Protocol::Etcd, .. }) => ("linearizable", "synced on a majority"),
+        };
+        let parts = [(row.read_share > 0.0).then_some(of_get), (row.read_share < 1.0).then_some(of_put)];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" / ")
+    }
+
+    fn is_etcd(&self) -> bool {
+        matches!(self, Self::Peer(Peer { protocol: Protocol::Etcd, .. }))
     }
 }
 
@@ -105,6 +102,7 @@ impl fmt::Display for Store {
 
 /// Measures, prints the table, and writes it to the documents.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    let rows = rows::chosen(&options.only)?;
     let peers = [Protocol::Redis, Protocol::Etcd].map(Peer::find);
     let peers = peers.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     let before = options.before.as_deref().map(|before| anyhow::Ok((before, found(before)?))).transpose()?;
@@ -122,15 +120,24 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         if options.program.is_none() { format!(", commit {}", machine::commit()?) } else { String::new() };
     let (command, date) = (options.command(), machine::today());
     let head = format!("`{command}` on {date}{commit}.\n{}.", machine::describe(&parent)?);
-    let bench = Bench { options, client: &program, parent: &parent };
+    let bench = Bench { options, rows: &rows, client: &program, parent: &parent };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let measured = runtime.block_on(bench.all(&stores))?;
     let Options { runs, seconds, .. } = *options;
     let table = Table { runs, seconds, stores: &stores, measured: &measured };
-    let text = format!("{head}\n{table}");
+    let mut text = format!("{head}\n{table}");
     println!("\n{text}");
-    replace_section(&root()?.join(DOCUMENT), SECTION, &text)?;
-    println!("written to {DOCUMENT}");
+    let document = root()?.join(DOCUMENT);
+    if let Some(plot) = Plot::of(&stores, &measured) {
+        let path = if options.only.is_empty() { document.with_file_name(PLOT) } else { parent.join(PLOT) };
+        fs::write(&path, plot.to_string()).with_context(|| format!("cannot write {}", path.display()))?;
+        println!("the plot is in {}", path.display());
+        text += &format!("\n![p99 latency against throughput under YCSB A, for each store]({PLOT})\n");
+    }
+    if options.only.is_empty() {
+        replace_section(&document, SECTION, &text)?;
+        println!("written to {DOCUMENT}");
+    }
     Ok(())
 }
 
@@ -138,6 +145,7 @@ impl Options {
     /// The command that repeats this run, without directories.
     fn command(&self) -> String {
         let mut command = format!("cargo xtask bench peers --runs {} --seconds {}", self.runs, self.seconds);
+        command.extend(self.only.iter().map(|text| format!(" --only {text:?}")));
         for (option, file) in [("program", &self.program), ("before", &self.before)] {
             command.extend(file.iter().map(|file| format!(" --{option} {}", name(file))));
         }
@@ -151,6 +159,8 @@ fn name(file: &Path) -> String {
 
 struct Bench<'a> {
     options: &'a Options,
+    /// The loads to run, by their numbers in [`ROWS`].
+    rows: &'a [usize],
     /// The binary that generates the load for every Rondel binary under test.
     client: &'a Path,
     parent: &'a Path,
@@ -169,15 +179,15 @@ impl Bench<'_> {
                 page_cache.fill()?;
                 println!("{run} {store}");
                 let rows = self.one(store, run, &mut ends).await.with_context(|| store.to_string())?;
-                for (row, figures) in rows.into_iter().enumerate() {
-                    measured.entry((row, number)).or_default().push(figures);
+                for (row, figures) in self.rows.iter().zip(rows) {
+                    measured.entry((*row, number)).or_default().push(figures);
                 }
             }
         }
         Ok(measured)
     }
 
-    /// Starts a store and runs every load on it.
+    /// Starts a store and runs the chosen loads on it.
     async fn one(&self, store: &Store, run: u32, ends: &mut Ends) -> anyhow::Result<Vec<Figures>> {
         match store {
             Store::Rondel { program, .. } => {
@@ -189,14 +199,15 @@ impl Bench<'_> {
                     settings: Vec::new(),
                 };
                 let work = async |cluster| {
-                    self.rows(run, async |load| measure(self.client, &cluster, load).await).await
+                    self.rows(run, async |load, _| measure(self.client, &cluster, load).await).await
                 };
                 with_cluster(&plan, ends, work).await
             }
             Store::Peer(Peer { protocol, .. }) => {
                 let work = async |Servers { pids, hosts }| {
-                    let ask = async |load| {
-                        observe(&pids, std::process::id(), report(*protocol, &hosts, load)).await
+                    // Only Rondel needs a preload before every load with puts, for their causal contexts.
+                    let ask = async |load, is_fill| {
+                        observe(&pids, std::process::id(), report(*protocol, &hosts, load, is_fill)).await
                     };
                     self.rows(run, ask).await
                 };
@@ -205,29 +216,30 @@ impl Bench<'_> {
         }
     }
 
+    /// Fills a store, and runs the loads. `measure` is also told whether its load is the one that fills the store.
     async fn rows(
         &self,
         run: u32,
-        measure: impl AsyncFn(Load) -> anyhow::Result<Figures>,
+        measure: impl AsyncFn(Load, bool) -> anyhow::Result<Figures>,
     ) -> anyhow::Result<Vec<Figures>> {
         let load = |row: &Row| Load {
-            read_share: if row.reads { 1.0 } else { 0.0 },
+            read_share: row.read_share,
             rate: None,
-            warmup: WARMUP,
+            warmup: WARMUP.min(self.options.seconds.div_ceil(2)),
             seconds: self.options.seconds,
             keys: if row.of == DataKind::Nothing { NEW_KEYS } else { KEYS },
             seed: run.into(),
             connections: row.connections,
             of: row.of,
         };
-        // Fills the store: gets come first.
-        let fill = Load { read_share: 0.0, seconds: 1, ..load(&ROWS[0]) };
-        measure(fill).await.context("the keys can't be written")?;
+        let fill =
+            Load { read_share: 0.0, warmup: 0, seconds: 1, connections: CONNECTIONS, ..load(&ROWS[0]) };
+        measure(fill, true).await.context("the keys can't be written")?;
         let mut measured = Vec::new();
-        for row in &ROWS {
-            let figures = measure(load(row)).await.with_context(|| row.name)?;
+        for row in self.rows.iter().map(|row| &ROWS[*row]) {
+            let figures = measure(load(row), false).await.with_context(|| row.name)?;
             let [ops, cpu] = [figures.ops_per_s, figures.nodes_cpu_us].map(three_digits);
-            println!("  {:<19} {ops:>7} ops/s, {cpu:>6} µs/op", row.name);
+            println!("  {:<23} {ops:>7} ops/s, {cpu:>6} µs/op", row.name);
             measured.push(figures);
         }
         Ok(measured)

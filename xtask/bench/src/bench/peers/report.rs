@@ -1,28 +1,38 @@
 //! Reports another store's results in the format of `rondel bench`.
 
-use crate::bench::client::{Latency, Load, LoadSummary, Report, RequestStats, VALUE_BYTES};
+use crate::bench::client::{DataKind, Latency, Load, LoadSummary, Report, RequestStats, VALUE_BYTES};
 use std::{collections::BTreeMap, time::Duration};
 use xtask_load::{Answers, Protocol};
 
-/// Runs the load on nodes of another store.
+/// Runs the load on nodes of another store. With `preload`, it writes every key first.
 ///
 /// # Errors
 /// As [`xtask_load::run`].
-pub(super) async fn report(protocol: Protocol, hosts: &[String], load: Load) -> anyhow::Result<Report> {
-    let reads = load.read_share > 0.0;
+pub(super) async fn report(
+    protocol: Protocol,
+    hosts: &[String],
+    load: Load,
+    preload: bool,
+) -> anyhow::Result<Report> {
     let asked = xtask_load::Load {
         protocol,
         hosts: hosts.to_vec(),
         connections: load.connections,
         keys: load.keys,
         value_bytes: VALUE_BYTES as usize,
-        reads,
-        preload: load.preloads(),
+        read_share: load.read_share,
+        is_zipfian: load.of == DataKind::ZipfianValues,
+        preload,
         warmup: Duration::from_secs(load.warmup.into()),
         measured: Duration::from_secs(load.seconds.into()),
         seed: load.seed,
     };
-    Ok(of(xtask_load::run(&asked).await?, reads, load.seconds))
+    Ok(of_mix(xtask_load::run(&asked).await?, load.seconds))
+}
+
+fn of_mix([gets, puts]: [Answers; 2], seconds: u32) -> Report {
+    let (gets, puts) = (of(gets, true, seconds), of(puts, false, seconds));
+    Report { ops_per_s: gets.ops_per_s + puts.ops_per_s, puts: puts.puts, ..gets }
 }
 
 /// Summarizes the answers of a load that was measured for `seconds`.
@@ -55,6 +65,9 @@ mod tests {
         assert_eq!((gets.ops_per_s, gets.gets.ops, gets.puts.ops), (100.0, 200, 0));
         assert_eq!(gets.gets.latency_ms, Some(Latency { p50: 100.0, p99: 198.0, p99_9: 200.0 }));
         assert_eq!(gets.window(), (Duration::from_secs(7), Duration::from_secs(9)));
+        let few = Answers { latencies: vec![Duration::from_secs(1); 10], ..answers.clone() };
+        let mix = of_mix([answers.clone(), few], 2);
+        assert_eq!((mix.ops_per_s, mix.gets.ops, mix.puts.ops), (105.0, 200, 10));
         assert_eq!(of(answers, false, 2).puts.ops, 200);
         assert_eq!(of(Answers::default(), true, 2).gets.latency_ms, None);
     }

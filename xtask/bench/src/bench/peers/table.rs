@@ -2,7 +2,7 @@
 
 use super::{KEYS, ROWS, Runs, Store};
 use crate::bench::{
-    client::{CONNECTIONS, VALUE_BYTES},
+    client::{CONNECTIONS, Latency, VALUE_BYTES},
     measure::Figures,
     spread::{Spread, three_digits},
     testbed::NODES,
@@ -17,8 +17,8 @@ pub(super) struct Table<'a> {
 }
 
 const HEADINGS: &str = "
-| load | store | guarantee | ops/s | nodes' CPU, µs/op | client's CPU, µs/op | p50, ms | p99, ms |
-|---|---|---|---:|---:|---:|---:|---:|
+| load | store | guarantee | ops/s | nodes' CPU, µs/op | of etcd's | client's CPU, µs/op | p50, ms | p99, ms |
+|---|---|---|---:|---:|---:|---:|---:|---:|
 ";
 
 impl fmt::Display for Table<'_> {
@@ -31,21 +31,14 @@ impl fmt::Display for Table<'_> {
         if let Some(others) = Spread::of(others) {
             write!(out, " Other processes used {others} % of the CPUs.")?;
         }
-        write!(out, "\n{HEADINGS}")?;
-        for ((row, store), figures) in measured {
+        write!(out, "\nYCSB loads have Zipfian keys (0.99), the others uniform ones. ")?;
+        write!(out, "A mix shows the latency of gets / puts.\n{HEADINGS}")?;
+        let etcd = stores.iter().position(Store::is_etcd);
+        for ((row, store), runs) in measured {
+            let of_etcd = etcd.and_then(|etcd| measured.get(&(*row, etcd)));
             let (row, store) = (&ROWS[*row], &stores[*store]);
-            write!(out, "| {} | {store} | {} |", row.name, store.guarantee(row))?;
-            let latency = |figures: &Figures| figures.latency_ms.first().copied();
-            for cell in [
-                Spread::of(figures.iter().map(|run| run.ops_per_s)),
-                Spread::of(figures.iter().map(|run| run.nodes_cpu_us)),
-                Spread::of(figures.iter().map(|run| run.client_cpu_us)),
-                Spread::of(figures.iter().filter_map(latency).map(|latency| latency.p50)),
-                Spread::of(figures.iter().filter_map(latency).map(|latency| latency.p99)),
-            ] {
-                write!(out, " {} |", cell.map_or_else(|| "–".to_owned(), |cell| cell.to_string()))?;
-            }
-            out.write_str("\n")?;
+            let cells = cells(runs, of_etcd.map_or(&[], Vec::as_slice)).join(" | ");
+            writeln!(out, "| {} | {store} | {} | {cells} |", row.name, store.guarantee(row))?;
         }
         for ((row, store), figures) in measured {
             for (text, count) in figures.iter().flat_map(|run| &run.faults) {
@@ -60,10 +53,42 @@ impl fmt::Display for Table<'_> {
     }
 }
 
+/// Formats the figures of one load on one store. `of_etcd` are etcd's runs of the same load.
+fn cells(runs: &[Figures], of_etcd: &[Figures]) -> [String; 6] {
+    let show = |spread: Option<Spread>| spread.map_or_else(|| "–".to_owned(), |spread| spread.to_string());
+    let of = |figure: fn(&Figures) -> f64| show(Spread::of(runs.iter().map(figure)));
+    let kinds = runs.iter().map(|run| run.latency_ms.len()).max().unwrap_or_default();
+    let latency = |figure: fn(&Latency) -> f64| {
+        let of_kind =
+            |kind: usize| Spread::of(runs.iter().filter_map(|run| run.latency_ms.get(kind).map(figure)));
+        (0..kinds).map(of_kind).map(show).collect::<Vec<_>>().join(" / ")
+    };
+    // Each run is compared with etcd's of the same round, which cancels a drift in the machine's speed.
+    let ratios = runs.iter().zip(of_etcd).map(|(run, etcd)| run.nodes_cpu_us / etcd.nodes_cpu_us);
+    [
+        of(|run| run.ops_per_s),
+        of(|run| run.nodes_cpu_us),
+        Spread::of(ratios).map_or_else(|| "–".to_owned(), |ratio| three_digits(ratio.median)),
+        of(|run| run.client_cpu_us),
+        latency(|latency| latency.p50),
+        latency(|latency| latency.p99),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::client::Latency;
+
+    #[test]
+    fn cpu_is_relative_to_that_of_etcd_in_the_same_round_and_a_mix_has_two_latencies() {
+        let latency_ms = [1.0, 5.0].map(|p50| Latency { p50, p99: 9.0, p99_9: 9.0 }).to_vec();
+        let run =
+            |nodes_cpu_us| Figures { nodes_cpu_us, latency_ms: latency_ms.clone(), ..Figures::default() };
+        let runs = [10.0, 20.0, 90.0].map(run);
+        let [_, _, ratio, _, p50, _] = cells(&runs, &[40.0, 200.0, 100.0].map(run));
+        assert_eq!([ratio, p50], ["0.25", "1.00 (1.00–1.00) / 5.00 (5.00–5.00)"]);
+        assert_eq!(cells(&runs, &[])[2], "–");
+    }
 
     #[test]
     fn the_stores_of_a_load_stand_together_with_what_they_promise() {
@@ -77,7 +102,7 @@ mod tests {
         let mut faulty = run(70.0);
         faulty.faults.insert("timeout".to_owned(), 5);
         let measured = Runs::from([
-            ((2, 0), vec![run(10.0), run(20.0), run(60.0)]),
+            ((3, 0), vec![run(10.0), run(20.0), run(60.0)]),
             ((0, 1), vec![faulty]),
             ((0, 0), vec![run(5.0)]),
         ]);
