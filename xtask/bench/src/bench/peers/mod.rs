@@ -40,6 +40,8 @@ const PLOT: &str = "peers.svg";
 const KEYS: u64 = 10_000;
 /// The key space for new keys, large enough that few are drawn twice.
 const NEW_KEYS: u64 = 1_000_000_000;
+/// A run whose loads are no longer than this leaves the page cache alone: filling it would take as long as the loads.
+const SHORT_RUN_SECONDS: u32 = 2;
 
 /// What to measure.
 #[derive(Args, Debug, Clone)]
@@ -48,7 +50,7 @@ pub(crate) struct Options {
     /// How often each store is measured
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
-    /// Seconds of each load
+    /// Seconds of each load; with 1 or 2, free memory is not filled with page cache first
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
     /// Only the load of this name, or those whose names contain it; may be repeated; nothing is written to the documents
@@ -176,7 +178,9 @@ impl Bench<'_> {
         let mut measured = Runs::new();
         for run in 1..=self.options.runs {
             for (number, store) in stores.iter().enumerate() {
-                page_cache.fill()?;
+                if self.options.seconds > SHORT_RUN_SECONDS {
+                    page_cache.fill()?;
+                }
                 println!("{run} {store}");
                 let rows = self.one(store, run, &mut ends).await.with_context(|| store.to_string())?;
                 for (row, figures) in self.rows.iter().zip(rows) {
