@@ -1,5 +1,7 @@
 //! Memtables: sorted in-memory rows that are visible but not yet flushed to the data files.
 
+mod key_map;
+
 use super::{
     Lsn,
     files::{file_of, first_key_of_file},
@@ -8,7 +10,8 @@ use super::{
     totals::Totals,
 };
 use bytes::Bytes;
-use std::{cmp::Ordering, collections::BTreeMap, ops::Bound};
+use key_map::KeyMap;
+use std::{cmp::Ordering, ops::Bound};
 
 /// Memory per entry beyond its key and value.
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
@@ -74,7 +77,7 @@ pub(super) type Folded = Memtable<Option<Stored>>;
 /// The newest version of each row written by a run of consecutive batches, sorted by key.
 #[derive(Debug)]
 pub(super) struct Memtable<E> {
-    rows: BTreeMap<Bytes, E>,
+    rows: KeyMap<E>,
     /// The LSN of the newest batch.
     pub(super) last: Lsn,
     /// How many batches it holds.
@@ -90,7 +93,7 @@ pub(super) struct Memtable<E> {
 impl<E> Default for Memtable<E> {
     fn default() -> Self {
         Self {
-            rows: BTreeMap::new(),
+            rows: KeyMap::default(),
             last: Lsn(0),
             batches: 0,
             bytes: 0,
@@ -125,7 +128,7 @@ impl<E: Entry> Memtable<E> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &E)> {
-        self.rows.iter()
+        self.rows.range(Bound::Unbounded, Bound::Unbounded)
     }
 
     /// Returns the rows after `after` that belong to data file `number` of `files`, in order.
@@ -135,8 +138,7 @@ impl<E: Entry> Memtable<E> {
         files: usize,
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = (&Bytes, &E)> {
-        let mut rows =
-            self.rows.range::<[u8], _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let mut rows = self.rows.range(after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         // A file's rows are contiguous within each table, so seek past the rest.
         std::iter::from_fn(move || {
             loop {
@@ -148,7 +150,7 @@ impl<E: Entry> Memtable<E> {
                     Ordering::Greater => table.checked_add(1)?,
                 };
                 let first = first_key_of_file(table, number, files);
-                rows = self.rows.range::<[u8], _>((Bound::Included(first.as_slice()), Bound::Unbounded));
+                rows = self.rows.range(Bound::Included(first.as_slice()), Bound::Unbounded);
             }
         })
     }
@@ -167,7 +169,7 @@ impl<E: Entry> Memtable<E> {
         lower: Bound<&[u8]>,
         upper: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&Bytes, &E)> {
-        self.rows.range::<[u8], _>((lower, upper))
+        self.rows.range(lower, upper)
     }
 }
 
