@@ -192,7 +192,10 @@ impl Side {
                 Peek::Known(value) => value,
                 Peek::Unknown => {
                     trusted &= *at != job.at;
-                    fetched?.get(at)?.clone()
+                    match fetched.and_then(|fetched| fetched.get(at)) {
+                        Some(loaded) => loaded.clone(),
+                        None => Some(self.store.read_now(at)?),
+                    }
                 }
             };
             let place = &mut rows[usize::from(*at != job.at)];

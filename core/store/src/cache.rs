@@ -36,18 +36,19 @@ pub(super) struct RowCache {
     shards: [RwLock<Shard>; SHARDS],
     /// The options of each shard.
     options: Options,
+    bytes_max: u64,
 }
 
 impl RowCache {
     pub(super) fn new(bytes_max: u64) -> Self {
-        let bytes_max = bytes_max.div_ceil(SHARDS as u64);
-        let items = usize::try_from(bytes_max / TYPICAL_ROW_BYTES).unwrap_or(usize::MAX).max(32);
+        let shard_bytes = bytes_max.div_ceil(SHARDS as u64);
+        let items = usize::try_from(shard_bytes / TYPICAL_ROW_BYTES).unwrap_or(usize::MAX).max(32);
         let options = OptionsBuilder::new()
-            .weight_capacity(bytes_max)
+            .weight_capacity(shard_bytes)
             .estimated_items_capacity(items)
             .build()
             .expect("every required option is set");
-        Self { shards: std::array::from_fn(|_| RwLock::new(shard(&options))), options }
+        Self { shards: std::array::from_fn(|_| RwLock::new(shard(&options))), options, bytes_max }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
@@ -89,6 +90,11 @@ impl RowCache {
     pub(super) fn bytes(&self) -> u64 {
         let weight = |each: &RwLock<Shard>| each.read().unwrap_or_else(PoisonError::into_inner).weight();
         self.shards.iter().map(weight).sum()
+    }
+
+    /// Returns whether the cache is over three quarters full, which suggests that the store's rows do not fit.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.bytes() > self.bytes_max / 4 * 3
     }
 
     fn shard_of(&self, key: &[u8]) -> &RwLock<Shard> {

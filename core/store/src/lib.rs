@@ -24,6 +24,7 @@ mod memory;
 mod memtable;
 mod merge;
 mod meters;
+mod pointer_cache;
 mod readers;
 mod reading;
 mod redb_file;
@@ -294,7 +295,7 @@ impl Backend {
 pub struct StoreConfig {
     /// The storage backend.
     pub backend: Backend,
-    /// Size of the row cache, in bytes. Default 64 MiB.
+    /// Size of the row cache, in bytes, and of the value pointer cache of a log store whose rows outgrow it. Default 64 MiB.
     pub cache_bytes: u64,
     /// Size of the data files' page cache, in bytes. Default 64 MiB.
     pub page_cache_bytes: usize,
@@ -506,6 +507,13 @@ pub trait Store: Send + Sync + 'static {
 
     /// Looks up a row in memory. Never blocks.
     fn peek(&self, at: &RowKey) -> Peek;
+
+    /// Reads a row whose value pointer is in memory and whose value is in the operating system's page cache. Never waits
+    /// for the disk. `None` says nothing about the row.
+    fn read_now(&self, at: &RowKey) -> Option<Bytes> {
+        let _ = at;
+        None
+    }
 
     /// Looks up a row on the calling thread, which often succeeds from the operating system's page cache. Returns
     /// `None` if the row must go through the reader pool.

@@ -433,6 +433,10 @@ impl Store for LogStore {
         self.log.serving.view.peek(at)
     }
 
+    fn read_now(&self, at: &RowKey) -> Option<Bytes> {
+        self.log.serving.view.read_now(at)
+    }
+
     fn look(&self, at: &RowKey) -> Option<Option<Bytes>> {
         self.log.serving.look(at)
     }

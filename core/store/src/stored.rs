@@ -96,6 +96,13 @@ impl Stored {
         }
     }
 
+    pub(super) fn place(&self) -> Option<Place> {
+        match self {
+            Self::Here(_) => None,
+            Self::There(place, _) => Some(*place),
+        }
+    }
+
     /// Returns the size of the inline value, or 0 for a value pointer.
     pub(super) fn bytes(&self) -> u64 {
         match self {

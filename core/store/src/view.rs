@@ -21,8 +21,9 @@ use super::{
     log::{change_bytes, values::Values},
     memtable::{Change, Entry, Folded, Fresh, Memtable, Whole},
     merge::{self, Captured},
+    pointer_cache::PointerCache,
     scrub::{self, Scrubbed},
-    stored::{InFile, Place, Stored},
+    stored::{InFile, Place, Stored, is_of_rows},
     sums::{CellSums, Sums},
     totals::{ByClass, Counts},
 };
@@ -46,6 +47,8 @@ const TOUCHED_GROUPS: usize = 1 << 16;
 const CAPTURED_ROWS_MAX: usize = 1024;
 /// Rows looked up before yielding the CPU.
 const ROWS_PER_TURN: usize = 16;
+/// Pointers cached before yielding the CPU.
+const POINTERS_PER_TURN: usize = 256;
 /// Rows folded per step. Bounds how long the lock is held.
 const FOLDED_ROWS: usize = 64;
 
@@ -53,6 +56,8 @@ const FOLDED_ROWS: usize = 64;
 pub(super) struct View {
     state: RwLock<ViewState>,
     cache: RowCache,
+    /// Value pointers of the data files. They are current for every key that no memtable has.
+    pointers: PointerCache,
     /// The value log, or `None` in a store without a log.
     values: Option<Values>,
     /// Memtable sizes, readable without the lock.
@@ -129,6 +134,7 @@ impl View {
         Self {
             state: RwLock::new(state),
             cache: RowCache::new(cache_bytes),
+            pointers: PointerCache::new(cache_bytes),
             values,
             active_bytes: AtomicU64::new(0),
             frozen_bytes: AtomicU64::new(0),
@@ -264,7 +270,8 @@ impl View {
                 break;
             }
             for (key, Whole { value, .. }) in &some {
-                self.cache.replace(key, value.as_ref());
+                // Index entries and hints are read by scans, which bypass the cache.
+                self.cache.replace(key, value.as_ref().filter(|_| is_of_rows(key)));
             }
             let folded: Vec<_> =
                 some.into_iter().map(|(key, whole)| (key.clone(), stored(key, whole))).collect();
@@ -314,15 +321,26 @@ impl View {
 
     /// Retires the oldest flushed memtable, whose rows are now in `tables`.
     pub(super) fn retire_folded(&self, moved: &Arc<Folded>, tables: Snapshots) {
+        // Update the pointers while the memtable still hides them from readers.
+        let is_needed = self.cache.is_nearly_full();
+        for (number, (key, stored)) in moved.iter().filter(|(key, _)| is_of_rows(key)).enumerate() {
+            if number % POINTERS_PER_TURN == POINTERS_PER_TURN - 1 {
+                give_way();
+            }
+            self.pointers.replace(key, stored.as_ref().and_then(Stored::place), || is_needed);
+        }
         self.replace_tables(tables, |state| {
             state.moving.retain(|other| !Arc::ptr_eq(other, moved));
             self.moving_bytes.fetch_sub(moved.bytes, Relaxed);
         });
     }
 
-    /// Releases memory that the cache does not need.
+    /// Releases memory that the caches do not need.
     pub(super) fn tidy_up(&self) {
         self.cache.tidy_up();
+        if !self.cache.is_nearly_full() {
+            self.pointers.clear();
+        }
     }
 
     /// Closes cached handles of log files, so that deleted ones release their space.
@@ -335,6 +353,11 @@ impl View {
     /// Installs a new snapshot of the data files, without retiring a memtable.
     pub(super) fn exchange_tables(&self, tables: Snapshots) {
         self.replace_tables(tables, |_| {});
+    }
+
+    /// Installs a snapshot that lacks the rows of a lost data file.
+    pub(super) fn lose_tables(&self, tables: Snapshots) {
+        self.replace_tables(tables, |_| self.pointers.clear());
     }
 
     /// Installs `tables`, atomically with `leave`, which retires the memtables that they cover.
@@ -404,8 +427,8 @@ impl View {
     }
 
     pub(super) fn peek(&self, at: &RowKey) -> Peek {
-        // The order matters: a row enters the cache before it is folded (unless removed), and the Bloom filter before
-        // it leaves the memtables.
+        // The order matters: a row replaces or evicts its cached version before it is folded, and enters the Bloom filter
+        // before it leaves the memtables.
         let known = key::with_encoded(at, |key| {
             let fresh = self.read_state().fresh(key).map(|whole| whole.value.clone());
             fresh.or_else(|| self.cached(key)).or_else(|| {

@@ -80,7 +80,7 @@ impl Log {
         let replace = move || {
             drop(begun);
             let files = of.lose(&*disk, number, &error)?;
-            view.exchange_tables(files.snapshots()?);
+            view.lose_tables(files.snapshots()?);
             Ok(files)
         };
         let before = std::mem::replace(files, Arc::new(self.serving.block(replace).await?));

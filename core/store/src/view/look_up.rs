@@ -1,4 +1,4 @@
-//! Point lookups through the memtables, row cache, data files and value log.
+//! Point lookups through the memtables, caches, data files and value log.
 
 use super::{InMemory, UNREADABLE, View};
 use crate::{
@@ -10,10 +10,12 @@ use crate::{
     stored::{InFile, Place},
 };
 use bytes::Bytes;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 /// One in this many inline lookups fills the cache.
 const LOOKS_TO_CACHE: u64 = 8;
+/// The longest record that [`View::read_now`] copies and verifies on its caller's thread.
+const READ_NOW_BYTES_MAX: u32 = 64 << 10;
 
 impl View {
     /// Reads the current rows, from disk if necessary. Blocks.
@@ -39,19 +41,48 @@ impl View {
         Ok(Some(row))
     }
 
+    /// Reads the current row if that needs neither a data file nor the disk.
+    pub(crate) fn read_now(&self, at: &RowKey) -> Option<Bytes> {
+        self.by_pointer(at).map(|(_, row)| row)
+    }
+
+    /// Returns a verified row through a pointer in memory, and the LSN as of which it was read.
+    fn by_pointer(&self, at: &RowKey) -> Option<(Lsn, Bytes)> {
+        key::with_encoded(at, |key| {
+            let (place, since) = {
+                let state = self.read_state();
+                let place = match state.memtables(key) {
+                    Some(InMemory::Row(_)) => None,
+                    Some(InMemory::Elsewhere(place)) => Some(place),
+                    None => self.pointers.get(key),
+                };
+                let is_open = state.tables.is_some();
+                (place.filter(|place| is_open && place.bytes <= READ_NOW_BYTES_MAX)?, state.last)
+            };
+            let row = self.values.as_ref()?.read_now(key, place).ok()??;
+            Row::is_sound(at, &row).then_some((since, row))
+        })
+    }
+
     /// Reads the current row if its value is in the page cache. May block on a page of keys, but never on the value
     /// log.
     pub(crate) fn look(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
-        let (key, values) = (key::encode(at), self.values.as_ref().ok_or(NotNow)?);
-        let Some((since, row)) = self.stored_row(&key, |place| values.read_now(&key, place))? else {
-            return Ok(None);
+        let (since, row) = match self.by_pointer(at) {
+            Some(found) => found,
+            None => {
+                let (key, values) = (key::encode(at), self.values.as_ref().ok_or(NotNow)?);
+                match self.stored_row(&key, |place| values.read_now(&key, place))? {
+                    None => return Ok(None),
+                    Some((_, row)) if at.table.holds_rows() && !Row::is_sound(at, &row) => {
+                        return Err(NotNow);
+                    }
+                    Some(found) => found,
+                }
+            }
         };
-        if at.table.holds_rows() && !Row::is_sound(at, &row) {
-            return Err(NotNow);
-        }
         // Sampling caches hot rows quickly, while cold rows evict little.
         if self.looks.fetch_add(1, Relaxed).is_multiple_of(LOOKS_TO_CACHE) {
-            self.fill(key, &Some(row.clone()), since);
+            self.fill(key::encode(at), &Some(row.clone()), since);
         }
         Ok(Some(row))
     }
@@ -82,7 +113,10 @@ impl View {
                     };
                     match InFile::decode(key, &stored) {
                         InFile::Here(value) => return Ok(Some((since, stored.slice_ref(value)))),
-                        InFile::There(place, _) => place,
+                        InFile::There(place, _) => {
+                            self.cache_pointer(key, place, &tables);
+                            place
+                        }
                     }
                 }
             };
@@ -93,6 +127,16 @@ impl View {
                 return Ok(Some((since, UNREADABLE)));
             }
             before = Some(place);
+        }
+    }
+
+    /// Caches a pointer that was read from `tables`, if it is still current.
+    fn cache_pointer(&self, key: &[u8], place: Place, tables: &Arc<Snapshots>) {
+        // A newer version is in a memtable or a newer snapshot. The lock keeps both out until the pointer is cached.
+        let state = self.read_state();
+        if state.tables.as_ref().is_some_and(|now| Arc::ptr_eq(now, tables)) && state.memtables(key).is_none()
+        {
+            self.pointers.replace(key, Some(place), || self.cache.is_nearly_full());
         }
     }
 

@@ -200,7 +200,7 @@ pub const KEYS: &[Key] = &[
         name: "store.cache_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
         default: "64MiB",
-        about: "Size of the row cache.",
+        about: "Size of the row cache. Once the rows outgrow it, a cache of value pointers takes as much again.",
     },
     Key {
         name: "store.page_cache_bytes",

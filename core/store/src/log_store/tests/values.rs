@@ -68,6 +68,33 @@ fn garbage_is_cleared_away_while_the_same_rows_are_written() {
 }
 
 #[test]
+fn reads_through_cached_pointers_return_the_last_write_across_flushes_and_collection() {
+    let sim = Sim::new(26);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        let config = StoreConfig { cache_bytes: 32 << 10, ..tight(2) };
+        let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
+        let (mut rng, mut model, mut hits) = (sim.rng("rows"), BTreeMap::new(), 0);
+        for round in 0..5_000 {
+            let number = rng.below(1_000);
+            let value = sound_with(number, round).value.filter(|_| !rng.chance(0.1));
+            model.insert(number, value.clone());
+            settle(&store, store.apply(vec![Write { value, ..numbered(number, None) }]).unwrap()).await;
+            let wanted = rng.below(1_000);
+            let (at, expected) = (numbered(wanted, None).at, model.get(&wanted).cloned().flatten());
+            if let Some(row) = store.read_now(&at) {
+                assert_eq!(Some(row), expected, "row {wanted} in round {round}");
+                hits += 1;
+            }
+            assert_eq!(store.read(vec![at]).await.unwrap(), [expected]);
+        }
+        // The simulated page cache misses half of the reads, and the memtables hold under a third of the rows.
+        assert!(hits > 1_200, "{hits}");
+        assert!(store.stats().collected_segments > 0);
+    });
+}
+
+#[test]
 fn a_collector_that_does_not_look_again_brings_old_rows_back() {
     assert!((0..20).any(|seed| churn(seed, Some(Mutant::BlindCollector)).is_err()));
 }
