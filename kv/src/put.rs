@@ -127,7 +127,9 @@ impl Client {
         }
         let request_id = asked.request_id.unwrap_or_else(|| nameless(self.service.new_request_id()));
         let deadline = self.deadline(asked.timeout);
-        self.try_condition(bucket, &key, &asked, request_id).await?;
+        if asked.condition != Condition::Always {
+            Box::pin(self.try_condition(bucket, &key, &asked, request_id)).await?;
+        }
         let options = Options {
             request_id: Some(request_id),
             retry_elsewhere: true,
@@ -155,7 +157,8 @@ impl Client {
             Err(RequestError::Repeated) if !asked.return_body => None,
             Err(RequestError::Repeated) => {
                 let timeout = Some(self.left(deadline));
-                let read = self.get(bucket, &key, GetOptions { timeout, ..GetOptions::default() }).await;
+                let read =
+                    Box::pin(self.get(bucket, &key, GetOptions { timeout, ..GetOptions::default() })).await;
                 // The put succeeded, so a failed read must not report that nothing was written.
                 read.map_err(|_| PutError::Request(RequestError::Repeated))?
             }
@@ -218,9 +221,6 @@ impl Client {
         asked: &PutOptions,
         request_id: RequestId,
     ) -> Result<(), PutError> {
-        if asked.condition == Condition::Always {
-            return Ok(());
-        }
         let get =
             GetOptions { head: true, timeout: asked.timeout, strict: asked.strict, ..GetOptions::default() };
         let read = self.read(bucket, key, &get).await.map_err(read_failed)?;

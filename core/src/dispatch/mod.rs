@@ -11,6 +11,7 @@ mod fallback_writes;
 mod following;
 mod gc_progress;
 mod hint_holders;
+mod inbox;
 mod indexed;
 mod job_threads;
 mod late;
@@ -33,6 +34,7 @@ pub(crate) use current::{Current, Mark};
 pub(crate) use expired::{ExpiredItems, ExpiredTotals};
 pub(crate) use fallback_writes::{FallbackWrites, Without};
 pub(crate) use gc_progress::{Counts, GcProgress};
+pub(crate) use inbox::Inbox;
 pub(crate) use indexed::Indexed;
 pub use job_threads::{JobLost, JobThreads};
 pub(crate) use late::{Arc256, Late, LateWrites, arc_of};
@@ -355,7 +357,7 @@ impl Shared {
         let sent = self.env.now();
         let head = Head { deadline_us: micros_until(message.deadline, sent), ..message.head };
         let (key, body) = (message.key.clone(), message.body.clone());
-        self.peers.scores.entry(to).or_default().sent();
+        self.peers.scores.entry(to).or_default().sent(sent);
         let (shared, is_write) = (self.clone(), message.head.message == core_message::ABSORB);
         let reply = ReplyTo::new(move |outcome: Outcome| {
             // A lazy write waits for other writes to be flushed, so its latency says nothing about the peer.

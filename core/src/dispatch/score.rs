@@ -4,7 +4,7 @@
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// Minimum hedge delay. Below it, hedging would only double the load.
@@ -13,6 +13,10 @@ const HEDGE_DELAY_MIN: Duration = Duration::from_millis(5);
 const HEDGE_DELAY_FIRST: Duration = Duration::from_millis(50);
 /// Maximum hedge delay.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Requests that are sent within this time of the first form a burst, which usually leaves in one datagram.
+const BURST_WITHIN: Duration = Duration::from_micros(500);
+/// The most requests in a burst. It bounds the reads that a peer receives before its silence counts against it.
+const BURST_MAX: u32 = 32;
 
 /// One peer's response time statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -21,13 +25,17 @@ pub(crate) struct Score {
     deviation_us: f32,
     answers: u32,
     in_flight: u32,
+    /// When the latest burst began, and its number of requests.
+    burst: Option<(Instant, u32)>,
     /// Count and mean latency of writes alone, which every owner receives regardless of its speed.
     writes: u32,
     write_us: f32,
 }
 
 impl Score {
-    pub(crate) fn sent(&mut self) {
+    pub(crate) fn sent(&mut self, now: Instant) {
+        let (began, requests) = self.open_burst(now).unwrap_or((now, 0));
+        self.burst = Some((began, requests + 1));
         self.in_flight = self.in_flight.saturating_add(1);
     }
 
@@ -59,10 +67,18 @@ impl Score {
     }
 
     /// Returns the mean response time, weighted by the requests in flight. Lower is better.
-    pub(crate) fn cost(&self) -> u64 {
+    ///
+    /// The requests of an open burst do not count. Otherwise the reads of one moment would alternate between peers, and
+    /// need a datagram for each.
+    pub(crate) fn cost(&self, now: Instant) -> u64 {
+        let waiting = self.in_flight.saturating_sub(self.open_burst(now).map_or(0, |(_, requests)| requests));
         let mean = Duration::try_from_secs_f32(self.mean_us / 1e6).unwrap_or(HEDGE_DELAY_MAX);
-        let cost = mean.as_nanos().saturating_mul(u128::from(self.in_flight) + 1);
+        let cost = mean.as_nanos().saturating_mul(u128::from(waiting) + 1);
         u64::try_from(cost).unwrap_or(u64::MAX)
+    }
+
+    fn open_burst(&self, now: Instant) -> Option<(Instant, u32)> {
+        self.burst.filter(|(began, requests)| now < *began + BURST_WITHIN && *requests < BURST_MAX)
     }
 
     /// Returns about the peer's p99 latency: the mean plus four deviations.
@@ -134,11 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_wait_make_a_peer_dearer() {
+    fn requests_in_flight_raise_the_cost_once_their_burst_is_old_or_full() {
         let mut score = Score::default();
         score.answered(Some(Duration::from_millis(1)));
-        let idle = score.cost();
-        score.sent();
-        assert!(score.cost() > idle);
+        let now = crate::testing::Sim::new(0).now();
+        let idle = score.cost(now);
+        score.sent(now);
+        assert_eq!((score.cost(now), score.cost(now + BURST_WITHIN)), (idle, 2 * idle));
+        (1..BURST_MAX).for_each(|_| score.sent(now));
+        assert_eq!(score.cost(now), u64::from(BURST_MAX + 1) * idle);
     }
 }

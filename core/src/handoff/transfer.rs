@@ -10,9 +10,9 @@ use super::{
 };
 use crate::{
     anti_entropy::compare::{self, Difference, Part, RowPlace, Source},
-    dispatch::{Outgoing, Shared},
+    dispatch::{Inbox, Outgoing, Shared},
     mutant::MoveMutant,
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
+    reply::{Failure, Outcome, ReplyTo},
     ring::Phase,
     store::{Admission, Store},
     topology::Topology,
@@ -32,7 +32,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::sync::SemaphorePermit;
 
 /// Items merged concurrently when each merge waits for the disk.
 const ABSORBED_AT_ONCE: usize = 32;
@@ -252,12 +252,12 @@ pub(crate) async fn absorb(
     };
     let deadline = shared.env.now() + ABSORB_DEADLINE;
     let outgoing = Outgoing { head, key, body: absorb_body(n, &item, None), deadline };
-    let (sender, mut answer) = mpsc::unbounded_channel();
-    let early = sender.clone();
-    let mut reply = ReplyTo::new(move |outcome: Outcome| drop(sender.send(outcome.map(drop))));
+    let answers = Inbox::default();
+    let (early, last) = (answers.clone(), answers.clone());
+    let mut reply = ReplyTo::new(move |outcome: Outcome| last.push(outcome.map(drop)));
     if why & flags::LAZY != 0 {
-        reply = reply.or_accepted(Some(Box::new(move || drop(early.send(Ok(()))))));
+        reply = reply.or_accepted(Some(Box::new(move || early.push(Ok(())))));
     }
     shared.send_bulk(shared.me, part.service, outgoing, reply);
-    answer.recv().await.unwrap_or_else(|| Err(Failure::new(FailureCode::Dropped)))
+    answers.next().await
 }

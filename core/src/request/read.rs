@@ -3,8 +3,11 @@
 //!
 //! An owner's response reports which writes it may lack ([`consult`]). A fallback can't prove that a key is absent, so
 //! the read waits for an owner until it responds or is marked down.
+//!
+//! A read from healthy owners begins on the [`fast`] path, and needs the rules here only if they do not agree in time.
 
 mod consult;
+mod fast;
 mod repair;
 
 use super::{
@@ -12,7 +15,7 @@ use super::{
     options::RequestError,
 };
 use crate::{
-    dispatch::{Outgoing, Reach, Shared},
+    dispatch::{Inbox, Outgoing, Reach, Shared},
     mutant::Mutant,
     quorum::{Absence, Achieved, Answer, Ask, AskId, Quorum, ReadRule, ReadTally, ReadVerdict, Unmet},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
@@ -23,12 +26,13 @@ use crate::{
 };
 use bytes::{Buf, Bytes};
 use consult::{Consulted, Trust};
+use fast::FastRead;
+use repair::Repair;
 use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, Ver},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
-use tokio::sync::mpsc;
 
 const OWNER_LOST: Unmet = Unmet::Owners { need: 1, have: 0 };
 
@@ -40,6 +44,23 @@ pub(crate) struct ReadSpec {
     pub(crate) quorum: Quorum,
     pub(crate) rule: ReadRule,
     pub(crate) deadline: Instant,
+}
+
+impl ReadSpec {
+    /// Returns the request for the owner of `slots`.
+    fn fetch(&self, shared: &Shared, ver: Ver, slots: u16, flags: u8) -> Outgoing {
+        let (flags, position) = (flags | flags::HEEDFUL, self.at.position);
+        let head = Head { flags, slots, ver, position, ..shared.head(self.service, core_message::FETCH) };
+        Outgoing { head, key: self.at.key.clone(), body: Bytes::new(), deadline: self.deadline }
+    }
+}
+
+/// Whether a node is catching up, whether it is slow, and its cost. Reads prefer lower ranks.
+type OwnerRank = (bool, bool, u64);
+
+fn rank_of(shared: &Shared, reach: &Reach, node: NodeId, now: Instant) -> OwnerRank {
+    let cost = if node == shared.me { 0 } else { shared.score(node).cost(now) + 1 };
+    (reach.behind(node) || reach.lacking(node), reach.demoted(node), cost)
 }
 
 /// The undecoded result of a read.
@@ -72,7 +93,7 @@ pub(crate) async fn read(
     topology: &Arc<Topology>,
     spec: ReadSpec,
 ) -> Result<RawFound, RequestError> {
-    read_then(shared, topology, spec, Reading::repair_in_background).await
+    read_then(shared, topology, spec, true).await
 }
 
 /// Reads an item that may have fewer replicas than `spec` says. Read repair would copy it to slots that later writes and
@@ -82,18 +103,39 @@ pub(crate) async fn read_without_repair(
     topology: &Arc<Topology>,
     spec: ReadSpec,
 ) -> Result<RawFound, RequestError> {
-    read_then(shared, topology, spec, drop).await
+    read_then(shared, topology, spec, false).await
 }
 
 async fn read_then(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
     mut spec: ReadSpec,
-    finish: fn(Reading),
+    may_repair: bool,
 ) -> Result<RawFound, RequestError> {
-    let mut topology = topology.clone();
-    spec.service = former::in_use(&shared.master.services, &topology, spec.service);
-    let mut reading = Reading::new(shared, &topology, spec)?;
+    spec.service = former::in_use(&shared.master.services, topology, spec.service);
+    let repair = if may_repair { Repair::draw(shared) } else { Repair::Never };
+    let reach = shared.reach(shared.master.services[spec.service].code);
+    let fast =
+        if repair == Repair::AllOwners { None } else { FastRead::begin(shared, topology, &spec, &reach) };
+    if let Some(fast) = &fast
+        && let Some(found) = fast.agreement(shared, &spec).await
+    {
+        return Ok(found);
+    }
+    // Boxed, so that it does not enlarge the future of every read.
+    Box::pin(read_with_tally(shared, topology.clone(), (spec, reach, fast), repair)).await
+}
+
+async fn read_with_tally(
+    shared: &Arc<Shared>,
+    mut topology: Arc<Topology>,
+    (spec, reach, fast): (ReadSpec, Reach, Option<FastRead>),
+    repair: Repair,
+) -> Result<RawFound, RequestError> {
+    let mut reading = Reading::with_reach(shared, &topology, spec, reach)?;
+    if let Some(fast) = fast {
+        fast.hand_over(&mut reading);
+    }
     let (mut found, mut lost_until) = (reading.run().await, None);
     while let Err(RequestError::Unmet { .. }) = found {
         if let Some((ver, ahead)) = reading.overtaken {
@@ -121,7 +163,7 @@ async fn read_then(
         reading = Reading { merged, known, ..again };
         found = reading.run().await;
     }
-    finish(reading);
+    reading.repair_in_background(repair);
     found
 }
 
@@ -139,8 +181,7 @@ struct Reading {
     consulted: Consulted,
     /// A newer partition version than that of `list`, and the node that reported it.
     overtaken: Option<(Ver, NodeId)>,
-    sender: mpsc::UnboundedSender<Incoming>,
-    answers: mpsc::UnboundedReceiver<Incoming>,
+    answers: Inbox<Incoming>,
 }
 
 struct ReplicaRequest {
@@ -197,6 +238,15 @@ enum Incoming {
 impl Reading {
     fn new(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: ReadSpec) -> Result<Self, RequestError> {
         let reach = shared.reach(shared.master.services[spec.service].code);
+        Self::with_reach(shared, topology, spec, reach)
+    }
+
+    fn with_reach(
+        shared: &Arc<Shared>,
+        topology: &Topology,
+        spec: ReadSpec,
+        reach: Reach,
+    ) -> Result<Self, RequestError> {
         let partition = topology.partition(spec.at.position);
         let preferences = topology.preference_list(partition);
         let n = usize::from(spec.quorum.n);
@@ -208,7 +258,6 @@ impl Reading {
         };
         let tally = ReadTally::new(spec.quorum, spec.rule, &list)
             .map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
-        let (sender, answers) = mpsc::unbounded_channel();
         Ok(Self {
             shared: shared.clone(),
             reach,
@@ -221,8 +270,7 @@ impl Reading {
             failures: Vec::new(),
             consulted: Consulted::default(),
             overtaken: None,
-            sender,
-            answers,
+            answers: Inbox::default(),
         })
     }
 
@@ -253,14 +301,13 @@ impl Reading {
                 ReadVerdict::Found(_) | ReadVerdict::NotFound | ReadVerdict::Waiting => {}
             }
             // The local replica usually answers at once, and that answer needs no timer.
-            if let Ok(answer) = self.answers.try_recv() {
+            if let Some(answer) = self.answers.pop() {
                 self.take(answer);
                 continue;
             }
             let wake = self.next_hedge().unwrap_or_else(|| env.now() + LOOK_EVERY).min(self.spec.deadline);
-            match env.timeout_at(wake, self.answers.recv()).await {
-                Ok(Some(answer)) => self.take(answer),
-                Ok(None) => unreachable!("this struct keeps a sender"),
+            match env.timeout_at(wake, self.answers.next()).await {
+                Ok(answer) => self.take(answer),
                 Err(_) if env.now() >= self.spec.deadline => {
                     let (need, have) = (self.spec.quorum.need, self.tally.tally().achieved().copies());
                     return Err(RequestError::Timeout { need, have });
@@ -355,12 +402,8 @@ impl Reading {
         }
     }
 
-    fn rank<'a>(shared: &'a Shared, reach: &'a Reach) -> impl Fn(&Ask) -> (bool, bool, bool, u64) + 'a {
-        move |ask| {
-            let node = ask.node;
-            let cost = if node == shared.me { 0 } else { shared.score(node).cost() + 1 };
-            (ask.owned == 0, reach.behind(node) || reach.lacking(node), reach.demoted(node), cost)
-        }
+    fn rank<'a>(shared: &'a Shared, reach: &'a Reach) -> impl Fn(&Ask) -> (bool, OwnerRank) + 'a {
+        move |ask| (ask.owned == 0, rank_of(shared, reach, ask.node, shared.env.now()))
     }
 
     fn ask(&mut self, ask: AskId) {
@@ -374,23 +417,14 @@ impl Reading {
 
     fn fetch(&self, index: usize, item: bool) {
         let ReplicaRequest { node, owned, .. } = self.asked[index];
-        let sender = self.sender.clone();
-        let reply = ReplyTo::new(move |outcome| drop(sender.send(Incoming::Answer(index, outcome))));
+        let answers = self.answers.clone();
+        let reply = ReplyTo::new(move |outcome| answers.push(Incoming::Answer(index, outcome)));
         self.send_fetch(node, owned, if item { 0 } else { flags::DIGEST }, reply);
     }
 
     /// Fetches from `node` as the owner of `slots`. With no slots, the node returns whatever it holds.
     fn send_fetch(&self, node: NodeId, slots: u16, flags: u8, reply: ReplyTo) {
-        let flags = flags | flags::HEEDFUL;
-        let head = Head {
-            flags,
-            slots,
-            ver: self.list.ver(),
-            position: self.spec.at.position,
-            ..self.shared.head(self.spec.service, core_message::FETCH)
-        };
-        let key = self.spec.at.key.clone();
-        let message = Outgoing { head, key, body: Bytes::new(), deadline: self.spec.deadline };
+        let message = self.spec.fetch(&self.shared, self.list.ver(), slots, flags);
         self.shared.send(node, self.spec.service, message, reply);
     }
 

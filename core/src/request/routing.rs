@@ -63,7 +63,7 @@ async fn ask_each(
         let outcome = if node == shared.me {
             run_here(shared, topology, spec.clone(), message, body.clone()).await
         } else {
-            ask(shared, topology, node, &spec, message, &body, retry_elsewhere).await
+            Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere)).await
         };
         let error = match outcome {
             // This coordinator wrote nothing, but a lost one may have.
@@ -102,7 +102,7 @@ async fn run_here(
         // The catch-up read also writes, so check admission first.
         let admitted = shared.admits_writes(spec.service, spec.frees_room);
         admitted.map_err(|code| RequestError::of(Failure::new(code)))?;
-        first::catch_up(shared, topology, &spec).await;
+        Box::pin(first::catch_up(shared, topology, &spec)).await;
     }
     write::coordinate(shared, topology, spec, message, body).await
 }

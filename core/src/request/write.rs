@@ -13,7 +13,7 @@ use super::{
     options::RequestError,
 };
 use crate::{
-    dispatch::{Admitted, Outgoing, Reach, Shared, Without, WriteTrace},
+    dispatch::{Admitted, Inbox, Outgoing, Reach, Shared, Without, WriteTrace},
     mutant::Mutant,
     quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
@@ -37,7 +37,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// A fallback replaces a replica that is silent for this long, regardless of the hedge budget. A hung node must not
 /// leave a write with one replica too few.
@@ -101,7 +101,7 @@ pub(crate) async fn coordinate(
             Ran::Written(written) => return Ok(written),
             Ran::Overtaken(ver) => {
                 let partition = topology.partition(spec.at.position);
-                let newer = shared.newer(partition, ver, shared.me, spec.deadline).await;
+                let newer = Box::pin(shared.newer(partition, ver, shared.me, spec.deadline)).await;
                 let late = RequestError::Timeout { need: spec.quorum.need, have: 0 };
                 topology = newer.ok_or(late)?;
                 spec.service = former::in_use(&shared.master.services, &topology, spec.service);
@@ -117,7 +117,8 @@ async fn run(
     message: u16,
     body: Bytes,
 ) -> Result<Ran, RequestError> {
-    let mut replication = Replication::new(shared, topology, spec)?;
+    // Boxed, like the rare steps of a write, because every future that holds it is copied several times.
+    let mut replication = Box::new(Replication::new(shared, topology, spec)?);
     let (early, executed) = oneshot::channel();
     let OwnPart { owned, stand_in, reply } = replication.take_own_part();
     let spec = &replication.spec;
@@ -188,8 +189,7 @@ struct Replication {
     without: Without,
     /// Set if the write is sampled for staleness prediction.
     trace: Option<Arc<WriteTrace>>,
-    sender: mpsc::UnboundedSender<Answer>,
-    answers: mpsc::UnboundedReceiver<Answer>,
+    answers: Inbox<Answer>,
 }
 
 /// A write sent to one replica.
@@ -213,7 +213,6 @@ impl Replication {
         let without = Without::new(shared, absent(&list, &reach));
         let tally = Tally::with_mutants(spec.quorum, &list, shared.mutants)
             .map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
-        let (sender, answers) = mpsc::unbounded_channel();
         // The disk acknowledges a lazy write late, so its times say nothing about other quorums.
         let trace = spec.quorum.waits_for_a_disk().then(|| {
             let service = shared.master.services[spec.service].home;
@@ -234,8 +233,7 @@ impl Replication {
             refused: Vec::new(),
             without,
             trace: trace.flatten(),
-            sender,
-            answers,
+            answers: Inbox::default(),
         })
     }
 
@@ -253,12 +251,11 @@ impl Replication {
         let index = self.sent.len();
         self.sent.push(Sent { ask, at: self.shared.env.now(), answered: false, hedged: false });
         let accepted = self.spec.quorum.counts_memory().then(|| {
-            let sender = self.sender.clone();
-            Box::new(move || drop(sender.send((index, None)))) as Accepted
+            let answers = self.answers.clone();
+            Box::new(move || answers.push((index, None))) as Accepted
         });
-        let sender = self.sender.clone();
-        let reply =
-            ReplyTo::new(move |outcome| drop(sender.send((index, Some(outcome))))).or_accepted(accepted);
+        let answers = self.answers.clone();
+        let reply = ReplyTo::new(move |outcome| answers.push((index, Some(outcome)))).or_accepted(accepted);
         match &self.trace {
             Some(trace) => trace.observe(self.tally.ask(ask), reply),
             None => reply,
@@ -314,14 +311,18 @@ impl Replication {
                 }
                 Verdict::Impossible(_) | Verdict::Waiting => {}
             }
-            let wake =
-                self.next_hedge(true).unwrap_or_else(|| env.now() + LOOK_EVERY).min(self.spec.deadline);
-            match env.timeout_at(wake, self.answers.recv()).await {
-                Ok(Some(answer)) => {
+            let answer = match self.answers.pop() {
+                Some(answer) => Ok(answer),
+                None => {
+                    let wake = self.next_hedge(true).unwrap_or_else(|| env.now() + LOOK_EVERY);
+                    env.timeout_at(wake.min(self.spec.deadline), self.answers.next()).await
+                }
+            };
+            match answer {
+                Ok(answer) => {
                     self.take(answer);
                     self.catch_up().await?;
                 }
-                Ok(None) => unreachable!("this struct keeps a sender"),
                 Err(_) if env.now() >= self.spec.deadline => return Err(self.out_of_time()),
                 Err(_) => {
                     self.hedge_late(true);
@@ -358,7 +359,7 @@ impl Replication {
     /// Switches to the newer topology that a replica has reported. Existing acknowledgements still count.
     async fn catch_up(&mut self) -> Result<(), RequestError> {
         let Some((ver, ahead)) = self.overtaken else { return Ok(()) };
-        let newer = self.shared.newer(self.list.partition(), ver, ahead, self.spec.deadline).await;
+        let newer = Box::pin(self.shared.newer(self.list.partition(), ver, ahead, self.spec.deadline)).await;
         self.topology = newer.ok_or_else(|| self.out_of_time())?;
         self.follow_layout();
         self.overtaken = None;

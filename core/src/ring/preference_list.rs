@@ -247,7 +247,8 @@ impl PreferenceList {
     pub fn strict(&self, n: usize, use_: Use, up: impl Fn(NodeId) -> bool) -> ActiveList {
         let (seats, n) = self.seats(n, use_);
         let mut list = ActiveList { partition: self.partition, ver: self.ver, n, seats, entries: Vec::new() };
-        for seat in list.seats.clone() {
+        for at in 0..list.seats.len() {
+            let seat = list.seats[at];
             if up(seat.member.node) {
                 list.serve(seat.member.node).owned |= 1 << seat.slot;
             }

@@ -160,10 +160,12 @@ pub(super) async fn write_lane<T>(
     traffic: &Traffic,
     mut encode: impl FnMut(&T, Instant, &mut Outgoing),
 ) -> Result<(), WriteError> {
-    let mut batch = Vec::new();
+    let (mut batch, mut item_bytes) = (Vec::new(), 0);
     while lane.drain(&mut batch).await {
         let mut now = env.now();
         let mut out = Outgoing::default();
+        // The previous batch predicts the size. A buffer that grows would be copied several times.
+        out.gathered.reserve((batch.len() * item_bytes).min(WRITE_BYTES));
         for item in &batch {
             encode(item, now, &mut out);
             if out.len() >= WRITE_BYTES {
@@ -171,6 +173,7 @@ pub(super) async fn write_lane<T>(
                 now = env.now();
             }
         }
+        item_bytes = out.gathered.len().div_ceil(batch.len());
         out.write(stream, traffic).await?;
         batch.clear();
     }

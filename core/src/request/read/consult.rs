@@ -140,9 +140,8 @@ impl Reading {
             Some(Some(Err(_))) => ConsultStatus::Failed,
             None if self.reach.up(keeper) => {
                 self.consulted.0.insert(keeper, None);
-                let sender = self.sender.clone();
-                let reply =
-                    ReplyTo::new(move |outcome| drop(sender.send(Incoming::Consulted(keeper, outcome))));
+                let answers = self.answers.clone();
+                let reply = ReplyTo::new(move |outcome| answers.push(Incoming::Consulted(keeper, outcome)));
                 self.send_fetch(keeper, 0, 0, reply);
                 ConsultStatus::NotYet
             }

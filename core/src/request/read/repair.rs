@@ -5,7 +5,7 @@
 
 use super::{Incoming, Reading, ReplicaRequest, ReplicaResponse, ReplicaState};
 use crate::{
-    dispatch::Outgoing,
+    dispatch::{Outgoing, Shared},
     reply::{Outcome, ReplyTo},
     ring::Serving,
     vnode::master::{absorb_body, core_message},
@@ -21,14 +21,30 @@ const COMPLETE_ONE_IN: u64 = 32;
 /// How long read repair may take after the reply to the client.
 const REPAIR_WAIT: Duration = Duration::from_secs(5);
 
+/// Which owners a read repairs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repair {
+    Never,
+    /// All, if the replicas of the quorum disagree.
+    OnDisagreement,
+    /// All, in any case.
+    AllOwners,
+}
+
+impl Repair {
+    pub(super) fn draw(shared: &Shared) -> Self {
+        if shared.random_below(COMPLETE_ONE_IN) == 0 { Self::AllOwners } else { Self::OnDisagreement }
+    }
+}
+
 impl Reading {
     /// Sends the merged item to stale owners, in a background task.
-    pub(super) fn repair_in_background(mut self) {
-        let complete = self.shared.random_below(COMPLETE_ONE_IN) == 0;
+    pub(super) fn repair_in_background(mut self, repair: Repair) {
+        let complete = repair == Repair::AllOwners;
         let waiting = self.asked.iter().any(|asked| asked.state == ReplicaState::Waiting);
         let disagree = self.stale_owners().next().is_some();
         let anything_to_do = complete || disagree || (waiting && self.merged.is_some());
-        if !anything_to_do {
+        if repair == Repair::Never || !anything_to_do {
             return;
         }
         let env = self.shared.env.clone();
@@ -38,10 +54,10 @@ impl Reading {
             }
             let until = env.now() + REPAIR_WAIT;
             while self.asked.iter().any(ReplicaRequest::is_due) {
-                match env.timeout_at(until, self.answers.recv()).await {
-                    Ok(Some(Incoming::Answer(index, outcome))) => self.take_late(index, outcome),
-                    Ok(Some(Incoming::Consulted(..))) => {}
-                    Ok(None) | Err(_) => break,
+                match env.timeout_at(until, self.answers.next()).await {
+                    Ok(Incoming::Answer(index, outcome)) => self.take_late(index, outcome),
+                    Ok(Incoming::Consulted(..)) => {}
+                    Err(_) => break,
                 }
                 if let Some(wanted) = self.unknown_holder() {
                     self.ask_item(wanted);

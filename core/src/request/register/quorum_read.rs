@@ -24,8 +24,9 @@ pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Tar
         (target.quorums(topology), shared.reach(shared.master.services[target.service].code));
     let mut owners = quorums.witnesses();
     owners.retain(|(node, _)| reach.up(*node));
+    let now = shared.env.now();
     owners.sort_by_key(|(node, _)| {
-        (reach.lacking(*node), *node != shared.me, reach.demoted(*node), shared.score(*node).cost())
+        (reach.lacking(*node), *node != shared.me, reach.demoted(*node), shared.score(*node).cost(now))
     });
     let is_majority =
         |count: &usize| quorums.can_witness(|node| owners[..*count].iter().any(|(it, _)| *it == node));

@@ -45,7 +45,11 @@ impl Drop for Owed {
 
 impl Replication {
     /// Continues after the reply to the client, until every slot has the item or a hint.
-    pub(super) fn finish_in_background(self) {
+    pub(super) fn finish_in_background(mut self: Box<Self>) {
+        // The last response often arrives together with the one that completes the quorum, and then needs no task.
+        while let Some(answer) = self.answers.pop() {
+            self.take(answer);
+        }
         if self.body.is_empty() || self.is_over() {
             return;
         }
@@ -64,7 +68,7 @@ impl Replication {
     }
 
     /// Finishes replication, and returns the owners that have neither the item nor a hint.
-    async fn finish(mut self, mut late: Late) -> Late {
+    async fn finish(mut self: Box<Self>, mut late: Late) -> Late {
         let env = self.shared.env.clone();
         let mut owed = Owed { ledger: self.shared.handoff.hints.clone(), nodes: Vec::new() };
         let waited = self.spec.quorum.waits_for_a_disk();
@@ -81,13 +85,12 @@ impl Replication {
             }
             let look_again = if is_late { self.spec.deadline } else { owed_from };
             let wake = self.next_hedge(false).unwrap_or(self.spec.deadline).min(look_again);
-            match env.timeout_at(wake, self.answers.recv()).await {
-                Ok(Some(answer)) => {
+            match env.timeout_at(wake, self.answers.next()).await {
+                Ok(answer) => {
                     self.take(answer);
                     let not_there = self.not_there();
                     late.retain(|owner| not_there.contains(&owner));
                 }
-                Ok(None) => break,
                 // This node may have stalled past the deadline. Write hints for the outstanding replicas now.
                 Err(_) if env.now() >= self.spec.deadline => {
                     if self.outstanding().is_empty() {
