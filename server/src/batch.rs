@@ -3,7 +3,7 @@
 //! All items run concurrently in the caller's task, each as an ordinary operation. So permissions, quotas, rate limits
 //! and fair queuing apply to each key. An outcome of `Ok(None)` means "ask again": the item has had no effect.
 
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rondel_kv::Fetched;
 use std::{
     collections::BTreeMap,
@@ -90,12 +90,15 @@ pub(crate) async fn write_all<K: Ord, I, T, E, F: Future<Output = Result<T, E>>>
     write: impl Fn(I) -> F,
 ) -> Vec<Outcome<T, E>> {
     let mut outcomes: Vec<_> = items.iter().map(|_| Ok(None)).collect();
-    let mut chains = Vec::new();
+    // A `Vec` of these large futures would take megabytes of fresh memory for each batch.
+    let mut running = FuturesUnordered::new();
     for chain in chains_by_key(items) {
-        chains.push(write_in_order(chain, &write));
+        running.push(write_in_order(chain, &write));
     }
-    for (index, outcome) in join_all(chains).await.into_iter().flatten() {
-        outcomes[index] = outcome.map(Some);
+    while let Some(chain) = running.next().await {
+        for (index, outcome) in chain {
+            outcomes[index] = outcome.map(Some);
+        }
     }
     outcomes
 }

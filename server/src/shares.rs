@@ -20,6 +20,10 @@ use tokio::sync::oneshot;
 
 /// The most requests in flight while the node is overloaded. Some of them wait for other nodes.
 const UNDER_WAY_MAX: usize = 32;
+/// The limit while there is only one client. It fits a batch, whose writes then share datagrams and syncs.
+const UNDER_WAY_ALONE_MAX: usize = 256;
+/// A client counts as the only one this many ticks after the last request of another: at least ten seconds.
+const ALONE_AFTER: usize = 2_000;
 /// A request counts as in flight for this many ticks. An older one is waiting for a failing disk or node, and would
 /// only block others.
 const COUNTS_FOR: usize = 4;
@@ -67,6 +71,10 @@ struct RequestQueues {
     requests: FxHashMap<Asker, VecDeque<oneshot::Sender<Turn>>>,
     /// The round-robin order. Each client with queued requests appears once.
     turns: VecDeque<Asker>,
+    /// The client of the latest request under overload.
+    latest: Option<Asker>,
+    /// The tick from which `latest` counts as the only client.
+    alone_from: usize,
 }
 
 /// A request in flight, with the index of its tick's count.
@@ -118,18 +126,22 @@ impl Shares {
             return self.begin();
         }
         let turn = {
-            let mut waiting = self.lock();
-            if waiting.turns.is_empty() && self.has_room() {
+            let (asker, mut waiting) = (Asker::of(who), self.lock());
+            if waiting.latest.as_ref() != Some(&asker) && waiting.latest.replace(asker.clone()).is_some() {
+                waiting.alone_from = self.0.looks.load(Ordering::Relaxed).saturating_add(ALONE_AFTER);
+            }
+            if waiting.turns.is_empty() && self.has_room(&waiting) {
                 return self.begin();
             }
-            waiting.push(Asker::of(who))
+            waiting.push(asker)
         };
         // The sender of a queued request is never dropped.
         turn.await.unwrap_or_else(|_| self.begin())
     }
 
-    fn has_room(&self) -> bool {
-        self.under_way() < UNDER_WAY_MAX
+    fn has_room(&self, waiting: &RequestQueues) -> bool {
+        let is_alone = self.0.looks.load(Ordering::Relaxed) >= waiting.alone_from;
+        self.under_way() < if is_alone { UNDER_WAY_ALONE_MAX } else { UNDER_WAY_MAX }
     }
 
     fn under_way(&self) -> usize {
@@ -149,7 +161,7 @@ impl Shares {
         let mut waiting = self.lock();
         let has_waited = !waiting.turns.is_empty();
         let mut given_up = Vec::new();
-        while self.has_room()
+        while self.has_room(&waiting)
             && let Some(request) = waiting.pop()
         {
             if !request.is_closed() {
@@ -209,6 +221,7 @@ mod tests {
         let shares = Shares::new(&sim.node_env(0));
         shares.0.is_busy.store(true, Ordering::Relaxed);
         let (greedy, modest) = (guest(1), guest(2));
+        drop(shares.turn(&modest).now_or_never());
         let mut waiting: Vec<BoxFuture<'_, Turn>> = Vec::new();
         let mut under_way = Vec::new();
         for _ in 0..1000 {
@@ -229,6 +242,21 @@ mod tests {
         drop((waiting, under_way));
         assert!(shares.turn(&modest).now_or_never().is_some());
         assert_eq!(shares.under_way(), 0);
+    }
+
+    #[test]
+    fn a_client_gets_the_higher_limit_only_while_no_other_is_active() {
+        let sim = Sim::new(1);
+        let shares = Shares::new(&sim.node_env(0));
+        shares.0.is_busy.store(true, Ordering::Relaxed);
+        let admitted = |who: Who| {
+            let turns: Vec<Turn> = (0..1000).map_while(|_| shares.turn(&who).now_or_never()).collect();
+            turns.len()
+        };
+        assert_eq!(admitted(guest(1)), UNDER_WAY_ALONE_MAX);
+        assert_eq!((admitted(guest(2)), admitted(guest(1))), (UNDER_WAY_MAX, UNDER_WAY_MAX));
+        shares.0.looks.fetch_add(ALONE_AFTER, Ordering::Relaxed);
+        assert_eq!(admitted(guest(1)), UNDER_WAY_ALONE_MAX);
     }
 
     #[test]
