@@ -20,7 +20,7 @@ use xtask::{cargo::root, ends::Ends};
 pub(crate) const SECTION: &str = "moves benchmark";
 const NODES: u16 = 3;
 /// Target: p99.9 during a change, relative to the steady state.
-const TIMES_STEADY_AT_MOST: f64 = 3.0;
+const TIMES_STEADY_AT_MOST: f64 = 2.0;
 /// Target: the time limit for the fourth node to join, in seconds.
 const JOIN_AT_MOST: f64 = 10.0;
 const STEADY: &str = "nothing changes";
