@@ -339,7 +339,8 @@ fn until_refused(node: &Node) -> (u32, Ended) {
     eventually("a disk that is full", || {
         number += 1;
         let ended = put(node, &format!("large {number}"), &large);
-        let for_now = ["overloaded", "the deadline passed", "no answer from the server"]
+        // The write that meets the full disk waits for room. Its timeout ends on the server or in the client first.
+        let for_now = ["overloaded", ": timeout", "no answer from the server"]
             .iter()
             .any(|told| ended.err.contains(told));
         (ended.code != Some(0) && !for_now).then_some((number, ended))
