@@ -37,8 +37,8 @@ use crate::{
     ring::Occupant,
     sequence::{DecidedFile, DecidedState, PropertySet, Record, Replica},
     store::{
-        Backend, LogStore, MemoryStore, OpenError, RedbStore, Store, StoreConfig, StoreError, Write,
-        until_durable,
+        Backend, LogStore, MemoryStore, OpenError, RedbStore, Store, StoreConfig, StoreError, StoreOptions,
+        Write, until_durable,
     },
     table::{Entry, Keyed, lives},
     transport::{self, Identity, Transport, TransportConfig},
@@ -69,6 +69,7 @@ pub struct Builder {
     /// The services that also support the previous schema version, instantiated for that version.
     formers: Vec<ErasedService>,
     upgrade_after: Duration,
+    store_options: StoreOptions,
     phase: watch::Sender<StartPhase>,
 }
 
@@ -142,6 +143,7 @@ impl Cluster {
             services: Vec::new(),
             formers: Vec::new(),
             upgrade_after: UPGRADE_AFTER,
+            store_options: StoreOptions::default(),
             phase: watch::Sender::default(),
         }
     }
@@ -197,6 +199,13 @@ impl Builder {
         self
     }
 
+    /// Sets the options of the log-structured store, such as compression.
+    #[must_use]
+    pub fn store_options(mut self, options: StoreOptions) -> Self {
+        self.store_options = options;
+        self
+    }
+
     /// Sets the recorder for the node's metrics. By default they are discarded.
     #[must_use]
     pub fn recorder(mut self, recorder: SharedRecorder) -> Self {
@@ -218,7 +227,7 @@ impl Builder {
     /// # Panics
     /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
     pub async fn start(self) -> Result<Cluster, StartError> {
-        let Self { env, mut config, recorder, services, formers, upgrade_after, phase } = self;
+        let Self { env, mut config, recorder, services, formers, upgrade_after, store_options, phase } = self;
         if services.is_empty() {
             tracing::warn!("this node has no service, so the other members consider it down");
         }
@@ -238,7 +247,7 @@ impl Builder {
             background: pace.clone(),
             ..store_config(&config)
         };
-        let durable = open_store(&env, &config, &data, set_up).await?;
+        let durable = open_store(&env, &config, &data, set_up, store_options).await?;
         tie_store(&env, &data, &durable).await?;
         let uptime = Arc::new(uptime::open(&env, &durable, config.reap_after).await?);
         let lead = rollback::lead_of(&*durable).await?;
@@ -366,6 +375,7 @@ async fn open_store(
     config: &NodeConfig,
     data: &DataDir,
     settings: StoreConfig,
+    options: StoreOptions,
 ) -> Result<Arc<dyn Store>, StartError> {
     let backend = config.store.backend;
     let path = config.data_dir.join(backend.name_in_directory());
@@ -383,7 +393,7 @@ async fn open_store(
     match backend {
         Backend::Redb => Ok(Arc::new(RedbStore::open(env, &path, settings).await?)),
         Backend::Log => {
-            let store = LogStore::open(env, &path, settings).await?;
+            let store = LogStore::open_with(env, &path, settings, options).await?;
             let batches = store.recovery().batches;
             tracing::info!(batches, "opened the store and replayed its write-ahead log");
             Ok(Arc::new(store))

@@ -153,7 +153,8 @@ pub enum FaultKind {
         /// The number of bits to flip.
         bits: u32,
     },
-    /// Items in a node's data files become corrupt.
+    /// Items in a node's data files become corrupt. It finds them by their bytes, so it needs stores with
+    /// [`Compression::Off`](crate::store::Compression::Off).
     RotItems {
         /// The node.
         node: u32,

@@ -1,4 +1,5 @@
-//! Compaction: rewrites a data file into a smaller one with full pages. [`policy`] decides when.
+//! Compaction: rewrites a data file into a smaller one with full pages. [`policy`] decides when. It also converts
+//! the file to the store's layout.
 //!
 //! redb reuses the pages of removed rows but seldom releases them. Compaction copies rows in key order, one slice at a
 //! time, between flushes. A flush updates the old file as usual, and also the range already copied to the new file.
@@ -43,7 +44,7 @@ pub(super) enum CompactionError {
 }
 
 impl Compaction {
-    /// Creates the new file, or returns `None` if it would not fit outside the disk reserve. Blocks.
+    /// Creates the new file, or returns `None` if the disk lacks the space. Blocks.
     pub(super) fn begin(
         disk: &dyn Disk,
         files: &StoreFiles,
@@ -52,8 +53,11 @@ impl Compaction {
     ) -> Result<Option<Self>, CompactionError> {
         let old = Arc::clone(&files.all()[number]);
         // redb grows a file by doubling it.
-        let pages = 2 * PAGES_PER_BYTE_MAX * old.live_bytes().unwrap_or(0);
-        if files.free_bytes(disk)? < pages.saturating_add(reserve_bytes) {
+        let pages = old.live_bytes().map_or(old.file_bytes(), |live| 2 * PAGES_PER_BYTE_MAX * live);
+        let free = files.free_bytes(disk)?;
+        // On a full disk, deletes free space only through compaction, so a nearly empty file may use the reserve.
+        let frees_full_disk = free < reserve_bytes && pages <= old.file_bytes() / 4;
+        if free < pages.saturating_add(if frees_full_disk { reserve_bytes / 4 } else { reserve_bytes }) {
             return Ok(None);
         }
         files.remove_unfinished(disk, number)?;

@@ -12,7 +12,7 @@ use super::{
     key::position_bits,
     redb_file::Writing,
     sums::Sums,
-    tables::{self, FileSetup, KeptTotals, Rows, Snapshot, Tables, Value},
+    tables::{self, FileSetup, KeptTotals, Layout, Rows, Snapshot, Tables, Value},
     totals::ByClass,
 };
 use bytes::Bytes;
@@ -54,7 +54,7 @@ impl StoreFiles {
         let part_rows = (page_cache_bytes / 4 / PAGE_BYTES).max(PART_ROWS_MIN);
         let directory = directory.to_owned();
         let (families, writing) = (config.families.clone(), Writing::default());
-        let setup = FileSetup { page_cache_bytes, filter_bytes, families, writing };
+        let setup = FileSetup { page_cache_bytes, filter_bytes, families, writing, layout: Layout::Plain };
         Self { files: Vec::new(), directory, setup, part_rows, set_aside: Vec::new() }
     }
 
@@ -155,6 +155,11 @@ impl StoreFiles {
     /// Returns the replaced corrupt files that are still in the directory.
     pub(super) fn aside(&self) -> &[PathBuf] {
         &self.set_aside
+    }
+
+    /// Returns the layout of new files. A store that is being converted still has files of the other layout.
+    pub(super) fn layout(&self) -> Layout {
+        self.setup.layout
     }
 
     pub(super) fn all(&self) -> &[Arc<Tables>] {

@@ -12,23 +12,26 @@
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreConfig, StoreError,
-    StoreStats, TableId, Write,
+    Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreConfig,
+    StoreError, StoreOptions, StoreStats, TableId, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     log::{
         Recovery,
+        locations::Locations,
         mutant::Mutant,
         recovery::{Recovered, io_error, recover},
         segment::Segments,
         values::Values,
-        writer::{Batch, Run, Writer, Written},
+        writer::{Batch, Writer, Written},
     },
     memtable::Change,
+    pointer_cache::PointerCache,
     scrub,
     serving::Serving,
     space::bytes_of,
     sums::{CellSums, SumChange},
+    tables::Layout,
     totals::{ByClass, Counts},
     view::Taking,
 };
@@ -38,7 +41,6 @@ use queue::Queue;
 use rondel_env::{BoxFuture, Courtesy, Env, TaskHandle, is_shortage};
 use rondel_proto::id::Position;
 use std::{
-    collections::VecDeque,
     fmt,
     path::{Path, PathBuf},
     sync::{
@@ -65,8 +67,8 @@ struct Log {
     serving: Arc<Serving>,
     segments: Arc<Mutex<Segments>>,
     queue: Mutex<Queue>,
-    /// The log locations of rows that are not yet folded, oldest first.
-    runs: Mutex<VecDeque<Run>>,
+    /// The log locations of rows that are not yet folded.
+    locations: Arc<Mutex<Locations>>,
     /// Size of the last group commit, in bytes.
     group_bytes: AtomicU64,
     /// Accumulated pacing delays that were each too short to sleep.
@@ -129,10 +131,23 @@ impl LogStore {
     /// # Errors
     /// [`OpenError`]. A failed open loses no further data and can be retried.
     pub async fn open(env: &Env, directory: &Path, config: StoreConfig) -> Result<Self, OpenError> {
+        Self::open_with(env, directory, config, StoreOptions::default()).await
+    }
+
+    /// Like [`LogStore::open`], with further options.
+    ///
+    /// # Errors
+    /// As for [`LogStore::open`].
+    pub async fn open_with(
+        env: &Env,
+        directory: &Path,
+        config: StoreConfig,
+        options: StoreOptions,
+    ) -> Result<Self, OpenError> {
         let began = env.now();
         let (disk, at, with, new_log) = (env.disk(), directory.to_owned(), config.clone(), env.random_u128());
         let opened = env.block(move || {
-            let mut files = StoreFiles::open(&*disk, &at, &with)?;
+            let mut files = StoreFiles::open(&*disk, &at, &with, options.compression)?;
             loop {
                 let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log)
                     .and_then(|recovered| Ok((files.snapshots()?, Gaps::new(files.gaps()?), recovered)));
@@ -155,18 +170,20 @@ impl LogStore {
         let wakes = [&write, &fold, &flush, &collect, &prepare].map(Arc::clone).to_vec();
         let segments = Arc::new(Mutex::new(segments));
         let values = Values::new(env.disk(), Arc::clone(&segments), log, config.log.clone());
-        let tables = (snapshots, files.writing().clone(), Some(values));
+        let pointers = PointerCache::new(options.pointer_cache_bytes(config.cache_bytes));
+        let tables = (snapshots, files.writing().clone(), Some((values, pointers)));
         let mends = files.all().len() > 1;
         let serving = Serving::new(env, &directory.join("log"), config.clone(), tables, wakes, mends).await;
         serving.counts.file_bytes.store(files.bytes(), Relaxed);
         serving.counts.filter_bytes.store(files.filter_bytes(), Relaxed);
         let left = (!rows.is_empty()).then(|| serving.view.take_back(rows));
-        let writer = Writer::new(env.clone(), Arc::clone(&segments), config.log, tail, last);
+        let compresses = files.layout() == Layout::Blocks && options.compression != Compression::Off;
+        let writer = Writer::new(env.clone(), Arc::clone(&segments), config.log, tail, last, compresses);
         let log = Arc::new(Log {
             serving,
             segments,
             queue: Mutex::default(),
-            runs: Mutex::default(),
+            locations: Arc::default(),
             group_bytes: AtomicU64::new(0),
             pause_owed_us: AtomicU64::new(0),
             waits: AtomicBool::new(false),
@@ -285,7 +302,8 @@ impl Log {
 
     fn note_written(&self, batches: u64, written: &Written) {
         let counts = &self.serving.counts;
-        self.runs().push_back(written.run);
+        let (segment, at) = written.start;
+        self.locations.lock().unwrap_or_else(PoisonError::into_inner).push(segment, at, &written.lengths);
         counts.commits.fetch_add(1, Relaxed);
         counts.batches.fetch_add(batches, Relaxed);
         counts.written_bytes.fetch_add(written.bytes, Relaxed);
@@ -300,8 +318,8 @@ impl Log {
         }
     }
 
-    fn batch(&self, lsn: Lsn, queued: u64, changes: &[Change]) -> Batch {
-        Batch { number: self.base + lsn.0, queued, changes: changes.to_vec() }
+    fn batch(&self, lsn: Lsn, changes: &[Change]) -> Batch {
+        Batch { number: self.base + lsn.0, changes: changes.to_vec() }
     }
 
     /// Requests an immediate commit of all queued batches, including lazy ones.
@@ -313,10 +331,6 @@ impl Log {
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn runs(&self) -> MutexGuard<'_, VecDeque<Run>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn segments(&self) -> MutexGuard<'_, Segments> {
@@ -360,8 +374,8 @@ impl LogStore {
         queue: impl FnOnce(&mut Queue, Batch) -> bool,
     ) -> Result<Lsn, StoreError> {
         let (log, bytes, mut look) = (&self.log, bytes_of(&batch), false);
-        let lsn = log.serving.view.apply(batch, counts, |lsn, queued, changes| {
-            look = queue(&mut log.queue(), log.batch(lsn, queued, changes));
+        let lsn = log.serving.view.apply(batch, counts, |lsn, changes| {
+            look = queue(&mut log.queue(), log.batch(lsn, changes));
         })?;
         log.serving.space.took(bytes);
         if look {

@@ -36,7 +36,7 @@ pub(super) trait Entry {
 pub(super) struct Whole {
     /// `None` is a removed row.
     pub(super) value: Option<Bytes>,
-    /// Total bytes of log records queued before this one since the store was opened.
+    /// The number of log records queued before this one since the store was opened.
     pub(super) queued: u64,
 }
 
@@ -213,7 +213,7 @@ mod tests {
         table.put(key.clone(), here(b"a longer value"));
         table.put(key.clone(), here(b"v"));
         assert_eq!(table.bytes, 4 + ENTRY_OVERHEAD_BYTES);
-        let place = Place { segment: 1, offset: 2, bytes: 3 };
+        let place = Place { segment: 1, offset: 2, bytes: 3, saved: 0 };
         table.put(key.clone(), Some(Stored::There(place, Share::Nothing)));
         table.put(key, None);
         assert_eq!(table.bytes, 3 + ENTRY_OVERHEAD_BYTES);

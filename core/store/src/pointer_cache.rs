@@ -34,7 +34,7 @@ impl PointerCache {
         Self { shards: Default::default(), sets_per_shard }
     }
 
-    /// Returns the pointer of `key`, or rarely that of another key.
+    /// Returns the pointer of `key`, or rarely that of another key. It lacks [`Place::saved`], which reads do not need.
     pub(super) fn get(&self, key: &[u8]) -> Option<Place> {
         let (shard, set, tag) = self.locate(key);
         unpack(shard.get(set)?.iter().find(|entry| tag_of(entry) == tag)?)
@@ -77,7 +77,7 @@ fn tag_of(entry: &Entry) -> u64 {
     u64::from(u16::from_le_bytes([entry[0], entry[1]])) % (1 << TAG_BITS)
 }
 
-fn pack(tag: u64, Place { segment, offset, bytes }: Place) -> Option<Entry> {
+fn pack(tag: u64, Place { segment, offset, bytes, .. }: Place) -> Option<Entry> {
     let fields = [tag, bytes.into(), offset.into(), segment % (1 << 32), segment >> 32];
     let packed = fields.into_iter().zip(FIELD_BITS).try_rfold(0_u128, |packed, (field, bits)| {
         (field >> bits == 0).then_some(packed << bits | u128::from(field))
@@ -92,14 +92,20 @@ fn unpack(entry: &Entry) -> Option<Place> {
         packed >>= bits;
         u32::try_from(field).ok()
     });
-    Some(Place { segment: u64::from(high?) << 32 | u64::from(low?), offset: offset?, bytes: bytes? })
+    Some(Place {
+        segment: u64::from(high?) << 32 | u64::from(low?),
+        offset: offset?,
+        bytes: bytes?,
+        saved: 0,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LARGEST: Place = Place { segment: 0xFFFF_00FF_FFFF, offset: (1 << 26) - 1, bytes: 0xFFFF };
+    const LARGEST: Place =
+        Place { segment: 0xFFFF_00FF_FFFF, offset: (1 << 26) - 1, bytes: 0xFFFF, saved: 0 };
 
     #[test]
     fn a_removal_or_a_pointer_that_does_not_fit_evicts_the_earlier_one() {
@@ -138,7 +144,7 @@ mod tests {
                 assert_eq!(Some(own), newest[number]);
                 hits += 1;
             }
-            newest[number] = rng.chance(0.8).then_some(Place { segment, offset, bytes: 1 });
+            newest[number] = rng.chance(0.8).then_some(Place { segment, offset, bytes: 1, saved: 0 });
             cache.replace(&key, newest[number], || true);
         }
         assert!(hits > 4_000, "{hits}");

@@ -13,7 +13,7 @@ use super::{
     serving::Serving,
     space::bytes_of,
     sums::{CellSums, SumChange},
-    tables::{FileSetup, Tables, make_directory},
+    tables::{FileSetup, Layout, Tables, make_directory},
     totals::{ByClass, Counts},
     view::Taking,
 };
@@ -49,6 +49,7 @@ impl RedbStore {
             filter_bytes: 0,
             families: config.families.clone(),
             writing: writing.clone(),
+            layout: Layout::Plain,
         };
         let opened = env.block(move || {
             // A killed process may have renamed the file without syncing the directory.
@@ -125,7 +126,7 @@ impl Store for RedbStore {
 
     fn apply_counted(&self, batch: Vec<Write>, counts: Counts<'_>, _: bool) -> Result<Lsn, StoreError> {
         let bytes = bytes_of(&batch);
-        let lsn = self.serving.view.apply(batch, counts, |_, _, _| {})?;
+        let lsn = self.serving.view.apply(batch, counts, |_, _| {})?;
         self.serving.space.took(bytes);
         self.wake.notify_one();
         Ok(lsn)

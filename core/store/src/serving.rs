@@ -4,6 +4,7 @@ use super::{
     OpenError, Progress, RangeQuery, RowKey, Slice, StoreConfig, StoreError, StoreStats, TableId,
     files::Snapshots,
     log::values::Values,
+    pointer_cache::PointerCache,
     readers::Readers,
     redb_file::Writing,
     scrub::{Findings, ScrubPlace, Scrubbed},
@@ -85,7 +86,7 @@ impl Serving {
         env: &Env,
         path: &Path,
         config: StoreConfig,
-        (snapshots, writing, values): (Snapshots, Writing, Option<Values>),
+        (snapshots, writing, values): (Snapshots, Writing, Option<(Values, PointerCache)>),
         wakes: Vec<Arc<Notify>>,
         mends: bool,
     ) -> Arc<Self> {

@@ -21,6 +21,8 @@ const PLACE_BYTES: usize = 18;
 /// item.
 const PLACE_AND_DIGEST: u8 = 2;
 const PLACE_AND_DIGEST_BYTES: usize = PLACE_BYTES + 9;
+/// Marks the length field of a compressed record: its lower half is the length, and its upper half the bytes saved.
+const COMPRESSED: u32 = 1 << 31;
 
 /// A value pointer: the location of the log record that holds a row's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +33,32 @@ pub(super) struct Place {
     pub(super) offset: u32,
     /// The record's length, including header and key.
     pub(super) bytes: u32,
+    /// The bytes that compression saved. Quotas count rows at their full size.
+    pub(super) saved: u16,
+}
+
+impl Place {
+    /// Returns the pointer to a record that would take `plain_bytes` without compression, or `None` if it can't be
+    /// encoded.
+    pub(super) fn new(segment: u64, offset: u64, bytes: u64, plain_bytes: u64) -> Option<Self> {
+        let saved = u16::try_from(plain_bytes.checked_sub(bytes)?).ok()?;
+        let place = Self { segment, offset: offset.try_into().ok()?, bytes: bytes.try_into().ok()?, saved };
+        (bytes > 0 && split_length(place.length()) == (place.bytes, saved)).then_some(place)
+    }
+
+    /// Returns the length field of the encoded pointer.
+    fn length(self) -> u32 {
+        if self.saved == 0 { self.bytes } else { COMPRESSED | u32::from(self.saved) << 16 | self.bytes }
+    }
+}
+
+/// Splits the length field of a pointer into the record's length and the bytes saved.
+fn split_length(length: u32) -> (u32, u16) {
+    if length & COMPRESSED == 0 {
+        (length, 0)
+    } else {
+        (length & 0xFFFF, ((length ^ COMPRESSED) >> 16) as u16)
+    }
 }
 
 /// The stored form of an existing row.
@@ -78,7 +106,7 @@ impl Stored {
                 (out[0], out[1]) = (ESCAPE, PLACE_AND_DIGEST);
                 out[2..10].copy_from_slice(&place.segment.to_le_bytes());
                 out[10..14].copy_from_slice(&place.offset.to_le_bytes());
-                out[14..PLACE_BYTES].copy_from_slice(&place.bytes.to_le_bytes());
+                out[14..PLACE_BYTES].copy_from_slice(&place.length().to_le_bytes());
                 match *share {
                     Share::Undigested => {
                         let mut short = *out.first_chunk().expect("it is the longer one");
@@ -158,12 +186,10 @@ impl<'a> InFile<'a> {
 fn decode_place(bytes: &[u8]) -> Option<(Place, Share)> {
     let (segment, rest) = bytes.split_first_chunk()?;
     let (offset, rest) = rest.split_first_chunk()?;
-    let (bytes, rest) = rest.split_first_chunk()?;
-    let place = Place {
-        segment: u64::from_le_bytes(*segment),
-        offset: u32::from_le_bytes(*offset),
-        bytes: u32::from_le_bytes(*bytes),
-    };
+    let (length, rest) = rest.split_first_chunk()?;
+    let (bytes, saved) = split_length(u32::from_le_bytes(*length));
+    let place =
+        Place { segment: u64::from_le_bytes(*segment), offset: u32::from_le_bytes(*offset), bytes, saved };
     let share = match *rest {
         [] => Share::Undigested,
         [0, ..] => Share::Nothing,
@@ -184,7 +210,7 @@ mod tests {
 
     const OF_ROWS: &[u8] = &[0, 0, 0, 16, 1];
     const OF_OTHERS: &[u8] = &[0, 0, 0, 17, 1];
-    const PLACE_OF_ONE: Place = Place { segment: (3 << 32) | 5, offset: 0x0102_0304, bytes: 77 };
+    const PLACE_OF_ONE: Place = Place { segment: (3 << 32) | 5, offset: 0x0102_0304, bytes: 77, saved: 0 };
 
     #[test]
     fn bytes_on_disk_are_what_they_have_always_been() {
@@ -201,6 +227,15 @@ mod tests {
             assert_eq!(InFile::decode(OF_ROWS, bytes.as_ref()), InFile::There(PLACE_OF_ONE, share));
         }
         assert_eq!(encode_value(OF_ROWS, &[0, 9]).as_ref(), [0, 0, 0, 9]);
+    }
+
+    #[test]
+    fn a_pointer_to_a_compressed_record_has_both_lengths() {
+        let place = Place::new(1, 2, 0x0103, 0x0103 + 0x0204).unwrap();
+        let there = Stored::There(place, Share::Undigested);
+        assert_eq!(there.encode(OF_ROWS).as_ref()[14..], [3, 1, 4, 0x82]);
+        assert_eq!(InFile::decode(OF_ROWS, there.encode(OF_ROWS).as_ref()).copy(), there);
+        assert_eq!(Place::new(1, 2, 1 << 31, 1 << 31), None);
     }
 
     #[test]

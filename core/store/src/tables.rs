@@ -2,11 +2,14 @@
 //!
 //! A commit is durable, and lets the file open immediately after a crash (redb's quick repair). A partial commit
 //! ([`Tables::begin_part`]) is not: it becomes durable atomically with the next full commit. redb does not verify what
-//! it reads, so rows have their own checksums. Corruption errors and panics from redb become [`StoreError::Damaged`].
+//! it reads, so rows and blocks have checksums. Corruption errors and panics from redb become [`StoreError::Damaged`].
 
+mod block;
 mod closing;
 mod counting;
+mod layout;
 mod live_values;
+mod snapshot;
 mod totals;
 
 use super::{
@@ -21,12 +24,15 @@ use super::{
 use bytes::Bytes;
 use closing::Closing;
 use counting::share_of;
+pub(super) use layout::Layout;
+use layout::ROWS_MARK;
 use live_values::LiveValues;
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _,
-    ReadableTableMetadata as _, TableDefinition,
+    Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
+    TableDefinition,
 };
 use rondel_env::{Disk, File, give_way};
+pub(super) use snapshot::{Rows, Snapshot, Value, get, has};
 use std::{
     collections::BTreeMap,
     io::{
@@ -44,13 +50,14 @@ use std::{
 pub(super) use totals::KeptTotals;
 use totals::{Counted, TOTALS_MARK};
 
-const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
 const META: TableDefinition<'static, &str, u128> = TableDefinition::new("meta");
 /// Rows written before yielding the CPU; some tens of microseconds of work.
 const ROWS_PER_TURN: usize = 16;
 /// The metadata entry for the file format version. Unknown versions are refused.
 const FORMAT_KEY: &str = "format";
 const FORMAT: u128 = 4;
+/// The format of a store whose data files may have blocks, and whose log may have compressed records.
+const COMPRESSED_FORMAT: u128 = 5;
 /// Earlier formats: 1 has all values inline, 2 has BLAKE3 row checksums, and 3 lacks digests and leaf hashes. This
 /// release reads them unchanged, and computes the leaf hashes.
 const EARLIER_FORMATS: [u128; 3] = [1, 2, 3];
@@ -68,15 +75,18 @@ pub(super) struct FileSetup {
     pub(super) families: Families,
     /// The shared counter of bytes written.
     pub(super) writing: Writing,
+    /// The layout of new files.
+    pub(super) layout: Layout,
 }
 
 /// An open data file.
 pub(super) struct Tables {
     database: Closing<Database>,
+    layout: Layout,
     /// `None` during offline inspection.
     file: Option<RedbFile>,
     filter: Option<Arc<KeptFilter>>,
-    /// Approximate bytes of keys and values. If unknown, the scan that rebuilds the Bloom filter counts them.
+    /// Approximate bytes of B-tree entries. If unknown, the scan that rebuilds the Bloom filter counts them.
     live_bytes: Arc<AtomicI64>,
     /// Whether `live_bytes` has been counted.
     is_counted: AtomicBool,
@@ -88,16 +98,13 @@ pub(super) struct Tables {
     flaw: Arc<Flaw>,
 }
 
-/// The rows as of one commit. Holding it keeps that commit's pages from reuse.
-pub(super) type Snapshot = ReadOnlyTable<&'static [u8], &'static [u8]>;
-
 impl Tables {
     /// Opens the file, or makes it. Blocks.
     pub(super) fn open(disk: &dyn Disk, path: &Path, setup: &FileSetup) -> Result<Self, OpenError> {
         if let Some(found) = Self::open_existing(disk, path, setup)? {
             return Ok(found);
         }
-        Self::make(disk, path, &[], &setup.writing)?;
+        Self::make(disk, path, &[], setup)?;
         let made = Self::open_existing(disk, path, setup)?;
         made.ok_or_else(|| OpenError::Io { path: path.to_owned(), source: io::ErrorKind::NotFound.into() })
     }
@@ -114,11 +121,11 @@ impl Tables {
         };
         let open = || Self::open_file(file, setup.page_cache_bytes, &setup.writing);
         let opened = guarded(open).and_then(|mut tables| {
-            tables.check_layout()?;
+            tables.check_format()?;
             *tables.live_values() = guarded(|| LiveValues::load(&tables.database))?;
             *lock(&tables.sums) = guarded(|| KeptSums::load(&tables.database))?;
             tables.families = setup.families.clone();
-            let is_empty = guarded(|| Ok(tables.snapshot_table()?.is_empty()?))?;
+            let is_empty = guarded(|| Ok(tables.snapshot_table()?.table.is_empty()?))?;
             tables.knows_totals.store(guarded(|| tables.has_totals(is_empty))?, Relaxed);
             match setup.filter_bytes {
                 0 => Ok(tables),
@@ -133,11 +140,11 @@ impl Tables {
         disk: &dyn Disk,
         path: &Path,
         marks: &[(&str, u128)],
-        writing: &Writing,
+        setup: &FileSetup,
     ) -> Result<(), OpenError> {
         let failed = |source| OpenError::Io { path: path.to_owned(), source };
         let new = make(disk, path).map_err(failed)?;
-        guarded(|| Self::format(&new, marks, writing)).map_err(|error| OpenError::from_store(path, error))?;
+        guarded(|| Self::format(&new, marks, setup)).map_err(|error| OpenError::from_store(path, error))?;
         publish(disk, path).map_err(failed)
     }
 
@@ -148,7 +155,7 @@ impl Tables {
             if redb::StorageBackend::len(&file)? == 0 {
                 return Err(redb::Error::Corrupted("it is empty".to_owned()));
             }
-            let tables = Self::of(redb::Builder::new().create_with_backend(file)?, None);
+            let tables = Self::of(redb::Builder::new().create_with_backend(file)?, None)?;
             *tables.live_values() = LiveValues::load(&tables.database)?;
             Ok(tables)
         })
@@ -159,11 +166,12 @@ impl Tables {
         guarded(|| Ok(self.database.check_integrity()?))
     }
 
-    fn format(file: &Arc<dyn File>, marks: &[(&str, u128)], writing: &Writing) -> Result<(), redb::Error> {
-        let tables = Self::with_cache(Arc::clone(file), 0, writing)?;
+    fn format(file: &Arc<dyn File>, marks: &[(&str, u128)], setup: &FileSetup) -> Result<(), redb::Error> {
+        let tables = Self::with_cache(Arc::clone(file), 0, &setup.writing)?;
         let transaction = tables.transaction()?;
-        transaction.open_table(ROWS)?;
-        for (name, mark) in marks.iter().chain(&[(FORMAT_KEY, FORMAT)]) {
+        transaction.open_table(setup.layout.table())?;
+        let format = if setup.layout == Layout::Blocks { COMPRESSED_FORMAT } else { FORMAT };
+        for (name, mark) in marks.iter().chain(&[(FORMAT_KEY, format)]) {
             transaction.open_table(META)?.insert(name, mark)?;
         }
         transaction.commit()?;
@@ -185,9 +193,9 @@ impl Tables {
 
     /// Checks and upgrades the format version. An unknown version is not corruption, so it must not cause the file to
     /// be replaced.
-    fn check_layout(&self) -> Result<(), StoreError> {
+    fn check_format(&self) -> Result<(), StoreError> {
         match self.mark(FORMAT_KEY)? {
-            Some(FORMAT) => Ok(()),
+            Some(FORMAT | COMPRESSED_FORMAT) => Ok(()),
             Some(known) if EARLIER_FORMATS.contains(&known) => {
                 // Upgrade the version before writing anything that earlier builds can't read.
                 let transaction = self.begin()?;
@@ -196,10 +204,29 @@ impl Tables {
                 transaction.commit()
             }
             Some(other) => Err(unreadable(format!(
-                "its layout is {other}, and this release knows {FORMAT} only: run the release that wrote it"
+                "its layout is {other}, and this release knows up to {COMPRESSED_FORMAT}: run the release that wrote it"
             ))),
             None => Err(StoreError::Damaged("it is not a Rondel store".to_owned())),
         }
+    }
+
+    /// Returns whether the file's format version allows compression.
+    pub(super) fn allows_compression(&self) -> Result<bool, StoreError> {
+        Ok(self.mark(FORMAT_KEY)? == Some(COMPRESSED_FORMAT))
+    }
+
+    /// Raises the format version, so that releases without compression refuse the file. Blocks.
+    pub(super) fn allow_compression(&self) -> Result<(), StoreError> {
+        if self.allows_compression()? {
+            return Ok(());
+        }
+        let transaction = self.begin()?;
+        transaction.mark(FORMAT_KEY, COMPRESSED_FORMAT)?;
+        transaction.commit()
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        self.layout
     }
 
     fn with_cache(
@@ -210,16 +237,17 @@ impl Tables {
         let mut builder = redb::Builder::new();
         let file = RedbFile::new(file, writing.clone());
         let database = builder.set_cache_size(page_cache_bytes).create_with_backend(file.clone())?;
-        Ok(Self::of(database, Some(file)))
+        Self::of(database, Some(file))
     }
 
-    fn of(database: Database, file: Option<RedbFile>) -> Self {
+    fn of(database: Database, file: Option<RedbFile>) -> Result<Self, redb::Error> {
         let database = Closing::new(database);
         let is_counted = AtomicBool::new(false);
         let (live_bytes, live_values, sums) = (Arc::default(), Arc::default(), Arc::default());
         let flaw = file.as_ref().map(RedbFile::flaw).unwrap_or_default();
         let (families, knows_totals) = (Families::default(), Arc::default());
-        Self {
+        Ok(Self {
+            layout: Layout::of(&database)?,
             database,
             file,
             filter: None,
@@ -230,7 +258,7 @@ impl Tables {
             families,
             knows_totals,
             flaw,
-        }
+        })
     }
 
     fn live_values(&self) -> MutexGuard<'_, LiveValues> {
@@ -247,7 +275,7 @@ impl Tables {
     fn with_filter(mut self, bytes: usize) -> Result<Self, redb::Error> {
         let applied = self.meta(APPLIED_MARK)?.and_then(|applied| u64::try_from(applied).ok()).unwrap_or(0);
         let mark = self.meta(KeptFilter::MARK)?;
-        let is_empty = self.database.begin_read()?.open_table(ROWS)?.is_empty()?;
+        let is_empty = self.snapshot_table()?.table.is_empty()?;
         let live = self.meta(LIVE_MARK)?.filter(|live| live >> 64 == u128::from(applied));
         // An empty file has zero live bytes. Otherwise, a missing count comes from the filter rebuild.
         let counted = live.map(|live| i64::try_from(live & u128::from(u64::MAX)).unwrap_or(0));
@@ -280,6 +308,7 @@ impl Tables {
         let redb = Closing::new(redb);
         Transaction {
             redb,
+            layout: self.layout,
             filter: self.filter.clone(),
             live_bytes: Arc::clone(&self.live_bytes),
             live_values: Arc::clone(&self.live_values),
@@ -360,7 +389,7 @@ impl Tables {
             let Some((key, value)) = self.noted(rows.next())? else { return Ok(None) };
             filter.add(&key);
             if !self.is_counted.load(Relaxed) {
-                self.live_bytes.fetch_add(row_bytes(&key, value.len()), Relaxed);
+                self.live_bytes.fetch_add(value.entry_bytes(&key), Relaxed);
             }
             last = Some(key);
         }
@@ -383,12 +412,18 @@ impl Tables {
     /// Starts a rebuild of the Bloom filter if it is dense with removed keys. Blocks.
     pub(super) fn review_filter(&self) -> Result<(), StoreError> {
         let Some(filter) = &self.filter else { return Ok(()) };
-        let rows = self.noted(guarded(|| Ok(self.snapshot_table()?.len()?)))?;
-        filter.give_up_if_stale(rows);
+        filter.give_up_if_stale(self.row_count()?);
         Ok(())
     }
 
-    /// Bytes of keys and values, if they have been counted.
+    fn row_count(&self) -> Result<u64, StoreError> {
+        match self.layout {
+            Layout::Plain => self.noted(guarded(|| Ok(self.snapshot_table()?.table.len()?))),
+            Layout::Blocks => Ok(u64::try_from(self.mark(ROWS_MARK)?.unwrap_or(0)).unwrap_or(u64::MAX)),
+        }
+    }
+
+    /// Bytes of keys and values as stored, if they have been counted.
     pub(super) fn live_bytes(&self) -> Option<u64> {
         let counted = self.filter.is_some() && self.is_counted.load(Relaxed);
         counted.then(|| u64::try_from(self.live_bytes.load(Relaxed)).unwrap_or(0))
@@ -407,7 +442,7 @@ impl Tables {
         let transaction = self.begin()?;
         for (name, value) in marks {
             match name.as_str() {
-                FORMAT_KEY | LIVE_MARK | TOTALS_MARK | KeptFilter::MARK => {}
+                FORMAT_KEY | LIVE_MARK | ROWS_MARK | TOTALS_MARK | KeptFilter::MARK => {}
                 APPLIED_MARK => transaction.mark_applied(value)?,
                 name => transaction.mark(name, value)?,
             }
@@ -421,7 +456,10 @@ impl Tables {
     }
 
     fn snapshot_table(&self) -> Result<Snapshot, redb::Error> {
-        Ok(self.database.begin_read()?.open_table(ROWS)?)
+        Ok(Snapshot {
+            table: self.database.begin_read()?.open_table(self.layout.table())?,
+            layout: self.layout,
+        })
     }
 
     fn transaction(&self) -> Result<redb::WriteTransaction, redb::Error> {
@@ -467,6 +505,7 @@ pub(super) fn make_directory(disk: &dyn Disk, directory: &Path) -> io::Result<()
 /// An atomic transaction on one data file.
 pub(super) struct Transaction {
     redb: Closing<redb::WriteTransaction>,
+    layout: Layout,
     filter: Option<Arc<KeptFilter>>,
     live_bytes: Arc<AtomicI64>,
     live_values: Arc<Mutex<LiveValues>>,
@@ -483,13 +522,10 @@ impl Transaction {
         changes: impl IntoIterator<Item = (&'a Bytes, Option<Encoded<'a>>)>,
     ) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| {
-            let mut rows = self.redb.open_table(ROWS)?;
-            let mut growth = 0;
             let mut values = BTreeMap::<u64, i64>::new();
             let mut sums = Vec::new();
             let mut totals = self.counts_totals().then(|| Counted::new(&self.families));
             let mut count = |key: &[u8], stored: &[u8], sign: i64| {
-                growth += sign * row_bytes(key, stored.len());
                 if let Some(place) = InFile::decode(key, stored).place() {
                     *values.entry(place.segment).or_default() += sign * i64::from(place.bytes);
                 }
@@ -501,24 +537,16 @@ impl Transaction {
                     totals.count(key, stored, sign > 0);
                 }
             };
-            for (number, (key, value)) in changes.into_iter().enumerate() {
+            let changes = changes.into_iter().enumerate().map(|(number, (key, value))| {
                 if number % ROWS_PER_TURN == 0 {
                     give_way();
                 }
-                let before = match value {
-                    Some(value) => {
-                        if let Some(filter) = &self.filter {
-                            filter.add(key);
-                        }
-                        count(key, value.as_ref(), 1);
-                        rows.insert(key.as_ref(), value.as_ref())?
-                    }
-                    None => rows.remove(key.as_ref())?,
-                };
-                if let Some(before) = before {
-                    count(key, before.value(), -1);
+                if let (Some(filter), Some(_)) = (&self.filter, &value) {
+                    filter.add(key);
                 }
-            }
+                (key, value)
+            });
+            let growth = self.layout.write(&self.redb, changes, &mut count)?;
             self.live_bytes.fetch_add(growth, Relaxed);
             let mut live = self.live_values();
             values.into_iter().for_each(|(segment, growth)| live.change(segment, growth));
@@ -579,58 +607,6 @@ impl Transaction {
 
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn row_bytes(key: &[u8], value_bytes: usize) -> i64 {
-    i64::try_from(key.len() + value_bytes).unwrap_or(i64::MAX)
-}
-
-/// The row, if there is one.
-pub(super) fn get(snapshot: &Snapshot, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-    guarded(|| Ok(snapshot.get(key)?.map(|value| Bytes::copy_from_slice(value.value()))))
-}
-
-/// Returns whether a point lookup finds the row.
-pub(super) fn has(snapshot: &Snapshot, key: &[u8]) -> Result<bool, StoreError> {
-    guarded(|| Ok(snapshot.get(key)?.is_some()))
-}
-
-/// Rows in order. Values are copied out only when asked for.
-pub(super) struct Rows<'a>(redb::Range<'a, &'static [u8], &'static [u8]>);
-
-/// A row's value, still in its page.
-pub(super) struct Value<'a>(redb::AccessGuard<'a, &'static [u8]>);
-
-impl Value<'_> {
-    pub(super) fn len(&self) -> usize {
-        self.0.value().len()
-    }
-
-    pub(super) fn with<T>(&self, look: impl FnOnce(&[u8]) -> T) -> T {
-        look(self.0.value())
-    }
-
-    pub(super) fn copy(&self) -> Bytes {
-        Bytes::copy_from_slice(self.0.value())
-    }
-}
-
-impl<'a> Rows<'a> {
-    pub(super) fn new(
-        snapshot: &'a Snapshot,
-        lower: Bound<&[u8]>,
-        upper: Bound<&[u8]>,
-    ) -> Result<Self, StoreError> {
-        guarded(|| Ok(Self(snapshot.range::<&[u8]>((lower, upper))?)))
-    }
-
-    pub(super) fn next(&mut self) -> Result<Option<(Bytes, Value<'a>)>, StoreError> {
-        guarded(|| {
-            let Some(row) = self.0.next() else { return Ok(None) };
-            let (key, value) = row?;
-            Ok(Some((Bytes::copy_from_slice(key.value()), Value(value))))
-        })
-    }
 }
 
 /// Runs a redb operation, and converts its errors and its panics on corrupt files.

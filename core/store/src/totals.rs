@@ -156,7 +156,8 @@ pub(super) fn weigh_stored(key: &[u8], stored: &[u8]) -> Option<(u8, Total)> {
                 Share::Undigested => 0,
                 Share::Digest { n, .. } => n,
             };
-            let value_bytes = u64::from(place.bytes).saturating_sub(record_bytes(key.len(), 0));
+            let plain_bytes = u64::from(place.bytes) + u64::from(place.saved);
+            let value_bytes = plain_bytes.saturating_sub(record_bytes(key.len(), 0));
             Some((n, Total { items: 1, bytes: key_bytes as u64 + value_bytes }))
         }
     }

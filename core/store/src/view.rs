@@ -18,7 +18,7 @@ use super::{
     cache::RowCache,
     files::Snapshots,
     key,
-    log::{change_bytes, values::Values},
+    log::values::Values,
     memtable::{Change, Entry, Folded, Fresh, Memtable, Whole},
     merge::{self, Captured},
     pointer_cache::PointerCache,
@@ -92,7 +92,7 @@ pub(super) struct Figures {
 struct ViewState {
     /// The LSN of the newest batch.
     last: Lsn,
-    /// Total bytes of log records of all batches so far.
+    /// The number of log records of all batches so far.
     queued: u64,
     active: Fresh,
     /// Immutable memtables not yet folded or committed, oldest first.
@@ -118,7 +118,8 @@ pub(super) enum Taking {
 }
 
 impl View {
-    pub(super) fn new(tables: Snapshots, cache_bytes: u64, values: Option<Values>) -> Self {
+    pub(super) fn new(tables: Snapshots, cache_bytes: u64, log: Option<(Values, PointerCache)>) -> Self {
+        let (values, pointers) = log.unzip();
         let state = ViewState {
             last: Lsn(0),
             queued: 0,
@@ -134,7 +135,7 @@ impl View {
         Self {
             state: RwLock::new(state),
             cache: RowCache::new(cache_bytes),
-            pointers: PointerCache::new(cache_bytes),
+            pointers: pointers.unwrap_or_else(|| PointerCache::new(0)),
             values,
             active_bytes: AtomicU64::new(0),
             frozen_bytes: AtomicU64::new(0),
@@ -149,13 +150,12 @@ impl View {
         }
     }
 
-    /// Makes a batch visible, along with its `counts`. Calls `queue` under the lock with the batch's LSN, the bytes of
-    /// records queued before it, and its changes.
+    /// Makes a batch visible, along with its `counts`. Calls `queue` under the lock with the batch's LSN and changes.
     pub(super) fn apply(
         &self,
         batch: Vec<Write>,
         counts: Counts<'_>,
-        queue: impl FnOnce(Lsn, u64, &[Change]),
+        queue: impl FnOnce(Lsn, &[Change]),
     ) -> Result<Lsn, StoreError> {
         let changes = batch.into_iter().map(|write| (key::encode(&write.at), write.value)).collect();
         self.apply_to(&mut self.write(), changes, counts, queue)
@@ -166,7 +166,7 @@ impl View {
         &self,
         rows: Vec<Change>,
         since: Lsn,
-        queue: impl FnOnce(Lsn, u64, &[Change]),
+        queue: impl FnOnce(Lsn, &[Change]),
     ) -> Result<Vec<Change>, StoreError> {
         let mut state = self.write();
         let is_unchanged = |(key, _): &Change| state.touched[group(key)] <= since;
@@ -180,7 +180,7 @@ impl View {
         state: &mut ViewState,
         changes: Vec<Change>,
         counts: Counts<'_>,
-        queue: impl FnOnce(Lsn, u64, &[Change]),
+        queue: impl FnOnce(Lsn, &[Change]),
     ) -> Result<Lsn, StoreError> {
         match state.taking {
             Taking::Yes => {}
@@ -195,12 +195,10 @@ impl View {
         for (key, _) in &changes {
             state.touched[group(key)] = lsn;
         }
-        queue(lsn, state.queued, &changes);
-        for change in changes {
-            let bytes = change_bytes(&change);
-            let (key, value) = change;
+        queue(lsn, &changes);
+        for (key, value) in changes {
             state.active.put(key, Whole { value, queued: state.queued });
-            state.queued += bytes;
+            state.queued += 1;
         }
         if let Some(changed) = &mut state.active.sums {
             for change in counts.sums {

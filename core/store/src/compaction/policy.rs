@@ -71,6 +71,10 @@ impl Policy {
         (self.base_live_bytes, self.peak_live_bytes) = (Some(size.live_bytes), size.live_bytes);
     }
 
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.file_bytes_min == u64::MAX
+    }
+
     /// Rules out further compactions of the file, after one has failed.
     pub(crate) fn disable(&mut self) {
         self.file_bytes_min = u64::MAX;

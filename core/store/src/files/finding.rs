@@ -2,10 +2,10 @@
 
 use super::{ASIDE, COUNT_MARK, FILES_MAX, NUMBER_MARK, StoreFiles};
 use crate::{
-    OpenError, StoreConfig, StoreError,
+    Compression, OpenError, StoreConfig, StoreError,
     gaps::{ALL_GAPS, GAPS_MARK},
     log::recovery::{LOG_MARK, marks_of},
-    tables::{APPLIED_MARK, Tables},
+    tables::{APPLIED_MARK, Layout, Tables},
 };
 use rondel_env::Disk;
 use std::{
@@ -24,7 +24,12 @@ impl StoreFiles {
     ///
     /// # Errors
     /// [`OpenError`]. No file is replaced unless an intact one remains and all remaining files belong to one store.
-    pub(crate) fn open(disk: &dyn Disk, directory: &Path, config: &StoreConfig) -> Result<Self, OpenError> {
+    pub(crate) fn open(
+        disk: &dyn Disk,
+        directory: &Path,
+        config: &StoreConfig,
+        compression: Compression,
+    ) -> Result<Self, OpenError> {
         let names = Names::in_directory(disk, directory)?;
         let asked = config.log.store_files.clamp(1, FILES_MAX).next_power_of_two();
         // This guess is too low if the highest-numbered files are missing.
@@ -35,6 +40,8 @@ impl StoreFiles {
             drop(found);
             found = FoundFiles::open(disk, Self::unopened(directory, count, config), &names)?;
         }
+        found.files.setup.layout =
+            found.layout(compression).map_err(|error| OpenError::from_store(directory, error))?;
         found.complete(disk, count as usize, names.aside)
     }
 
@@ -59,7 +66,7 @@ impl StoreFiles {
         );
         self.set_aside.extend(aside);
         let marks = [identity, vec![(GAPS_MARK, ALL_GAPS)]].concat();
-        Tables::make(disk, &self.path(number), &marks, &self.setup.writing)?;
+        Tables::make(disk, &self.path(number), &marks, &self.setup)?;
         self.open_file(disk, &self.path(number))
     }
 
@@ -84,9 +91,12 @@ impl StoreFiles {
         OpenError::Damaged { path: self.path(number), detail: "it is missing".to_owned() }
     }
 
-    /// Adds to every file the metadata that an older release kept only in the first. Blocks.
+    /// Adds to every file the metadata that an older release kept only in the first, and the store's format. Blocks.
     fn introduce(&self) -> Result<(), StoreError> {
         for (number, file) in self.files.iter().enumerate() {
+            if self.layout() == Layout::Blocks {
+                file.allow_compression()?;
+            }
             if file.mark(NUMBER_MARK)?.is_none() {
                 let transaction = file.begin()?;
                 for (name, mark) in identity(number, self.files.len()) {
@@ -170,6 +180,19 @@ impl FoundFiles {
         Ok(Self { files, sound, damaged })
     }
 
+    /// Chooses the layout of new files. One file of the compressed format decides for the whole store.
+    fn layout(&self, compression: Compression) -> Result<Layout, StoreError> {
+        let mut compresses = match compression {
+            Compression::Auto => self.sound.is_empty(),
+            Compression::On => true,
+            Compression::Off => false,
+        };
+        for file in self.sound.values() {
+            compresses |= file.allows_compression()?;
+        }
+        Ok(if compresses { Layout::Blocks } else { Layout::Plain })
+    }
+
     /// Returns the file count recorded in the files, if any records it.
     fn count(&mut self) -> Result<Option<u32>, OpenError> {
         let counts = self.marks(COUNT_MARK)?;
@@ -220,7 +243,7 @@ impl FoundFiles {
             let file = match sound.remove(&number) {
                 Some(file) => file,
                 None => {
-                    Tables::make(disk, &files.path(number), &identity(number, count), &files.setup.writing)?;
+                    Tables::make(disk, &files.path(number), &identity(number, count), &files.setup)?;
                     files.open_file(disk, &files.path(number))?
                 }
             };

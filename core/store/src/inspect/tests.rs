@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    LogConfig, LogStore, RedbStore, RowKey, Store, StoreConfig, TableId, Write,
+    Compression, LogConfig, LogStore, RedbStore, RowKey, Store, StoreConfig, StoreOptions, TableId, Write,
     conformance::settle,
     row::{Body, Row, RowTag},
 };
@@ -32,14 +32,15 @@ fn config() -> StoreConfig {
 
 /// Creates a store with flushed rows whose values are in the log, and with unflushed rows. The process then ends.
 fn filled(sim: &Sim) -> Env {
-    filled_with(sim, config())
+    filled_with(sim, config(), Compression::Auto)
 }
 
-fn filled_with(sim: &Sim, config: StoreConfig) -> Env {
+fn filled_with(sim: &Sim, config: StoreConfig, compression: Compression) -> Env {
     let config = || config.clone();
     let env = sim.node_env(0);
     sim.run_until(async {
-        let store = LogStore::open(&env, Path::new("/data/store"), config()).await.unwrap();
+        let options = StoreOptions { compression, ..StoreOptions::default() };
+        let store = LogStore::open_with(&env, Path::new("/data/store"), config(), options).await.unwrap();
         for number in 0..ROWS {
             settle(&store, store.apply(vec![row(number)]).unwrap()).await;
         }
@@ -174,7 +175,7 @@ fn a_flipped_bit_is_found_in_every_kind_of_file() {
     };
     let mut config = config();
     config.log.value_bytes_min = usize::MAX;
-    let env = filled_with(&sim, config);
+    let env = filled_with(&sim, config, Compression::Off);
     // Locate a value by the bytes common to all values. Each flip is undone before the next.
     let rows = Path::new("/data/store/rows-001.redb");
     let offset = find(&bytes_of(&env, rows), &[0x5a; 100]) + 50;

@@ -72,7 +72,9 @@ impl InspectedSegment {
         let Some(header) = self.header else { return Ok(SegmentEnd { offset: 0, claim: None }) };
         let (bytes, seed) = (self.file.records().map_err(io_error)?, header.seed());
         let mut end = 0;
-        for (at, found) in SegmentRecords::new(&bytes, seed, header.first) {
+        let dictionary = self.file.dictionary(&header).map_err(io_error)?;
+        let mut records = SegmentRecords::new(&bytes, (seed, &dictionary), header.first);
+        while let Some((at, found)) = records.next() {
             let recorded = match found.body {
                 Body::Change { key, value: Some(value) } => {
                     Recorded::Put { at: place(key), value_bytes: value.len() }

@@ -6,7 +6,10 @@
 //! a memtable or the data files and starts a new segment. The log never appends to a segment of an earlier incarnation
 //! (docs/protocols.md §8).
 
+mod dictionary;
+mod encoder;
 mod inspect;
+pub(super) mod locations;
 pub(super) mod mutant;
 mod needed;
 mod record;
@@ -20,7 +23,7 @@ pub(super) use inspect::{InspectedSegment, segments_of};
 #[doc(hidden)]
 pub use mutant::Mutant;
 pub(super) use needed::{Needed, skips_unused};
-pub(super) use record::{change_bytes, record_bytes};
+pub(super) use record::record_bytes;
 pub(super) use recovery::io_error;
 pub use recovery::{Loss, Recovery};
 

@@ -16,6 +16,7 @@
 
 use super::{
     LogConfig,
+    dictionary::Dictionary,
     mutant::Mutant,
     needed::{self, Needed},
     record::{self, Body, Seed},
@@ -99,6 +100,7 @@ pub(crate) struct Recovered {
 pub(crate) struct Tail {
     pub(super) header: Header,
     pub(super) file: SegmentFile,
+    pub(super) dictionary: Dictionary,
     pub(super) at: u64,
 }
 
@@ -236,11 +238,11 @@ impl Opening<'_> {
     }
 
     fn begin(&mut self, first: u64) -> Result<Tail, StoreError> {
-        let (header, file) = self.segments.begin(first).map_err(io_error)?;
+        let tail = self.segments.begin(first, Dictionary::default()).map_err(io_error)?;
         // The header must be durable before a checkpoint refers to it.
-        file.bytes.sync().map_err(io_error)?;
+        tail.file.bytes.sync().map_err(io_error)?;
         self.segments.note_written(0);
-        Ok(Tail { header, file, at: RECORDS_AT })
+        Ok(tail)
     }
 }
 
@@ -323,10 +325,16 @@ impl<'a> LogReplay<'a> {
             }
             let bytes = file.records().map_err(io_error)?;
             let seed = seed(header, &self.config.log);
-            let Groups { newest, end, next } = self.read_segment(header, &bytes, seed);
+            let dictionary = file.dictionary(header).map_err(io_error)?;
+            let Groups { newest, end, next } = self.read_segment(header, &bytes, (seed, &dictionary));
             (number, behind) = (needed.after(header.number), Some(next));
             self.recovery.segments += 1;
-            self.read.push(Tail { header: *header, file: file.clone(), at: RECORDS_AT + end as u64 });
+            self.read.push(Tail {
+                header: *header,
+                file: file.clone(),
+                dictionary,
+                at: RECORDS_AT + end as u64,
+            });
             // A later segment proves this group durable, and overwrites this field.
             self.unproven = Some((RECORDS_AT + newest as u64, bytes[newest..end].to_vec()));
             if let Some(durable) =
@@ -348,14 +356,15 @@ impl<'a> LogReplay<'a> {
     }
 
     /// Replays the complete groups of a segment.
-    fn read_segment(&mut self, header: &Header, bytes: &[u8], seed: Seed) -> Groups {
+    fn read_segment(&mut self, header: &Header, bytes: &[u8], codec: (Seed, &Dictionary)) -> Groups {
         let mut groups = Groups { newest: 0, end: 0, next: header.first };
         let mut group: Vec<(u64, Bytes, Option<Stored>)> = Vec::new();
-        for (at, record) in SegmentRecords::new(bytes, seed, header.first) {
+        let mut records = SegmentRecords::new(bytes, codec, header.first);
+        while let Some((at, record)) = records.next() {
             match record.body {
                 Body::Change { key, value } => {
                     let stored = value.map(|value| {
-                        let place = values::place(header, at, record.bytes);
+                        let place = values::place(header, at, &record);
                         match place.filter(|_| self.config.log.keeps_in_log(key, value)) {
                             Some(place) => Stored::There(place, Share::of(value)),
                             None => Stored::Here(Bytes::copy_from_slice(value)),
@@ -380,7 +389,7 @@ impl<'a> LogReplay<'a> {
     /// groups are durable, or this one would not have been written.
     fn prove(&self) -> io::Result<()> {
         if let (Some(tail), Some((at, group))) = (self.read.last(), &self.unproven) {
-            tail.file.write_header(&tail.header)?;
+            tail.file.write_header(&tail.header, &tail.dictionary)?;
             tail.file.bytes.write_at(*at, group)?;
             tail.file.bytes.sync()?;
         }

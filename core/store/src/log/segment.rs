@@ -7,7 +7,8 @@
 //! A segment that recovery no longer needs is retained while it holds live values. Its file then joins a free list,
 //! because overwriting a file avoids a size change at every fsync. Surplus free files are deleted.
 
-use super::{needed::Needed, record::Seed, recovery::Tail};
+use super::{dictionary::Dictionary, needed::Needed, record::Seed, recovery::Tail};
+use crate::reading::{is_of_place, reading};
 use rondel_env::{Disk, File, give_way};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -109,10 +110,32 @@ impl SegmentFile {
         Ok(newest)
     }
 
-    pub(super) fn write_header(&self, header: &Header) -> io::Result<()> {
+    /// Reads the dictionary of the segment with this header. It is empty unless a copy is intact.
+    pub(super) fn dictionary(&self, header: &Header) -> io::Result<Dictionary> {
+        let mut has_bad_sector = false;
+        for at in COPIES_AT {
+            let mut page = [0; PAGE_BYTES];
+            match reading(|| self.bytes.read_at(at, &mut page)) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
+                Err(error) if is_of_place(&error) && !has_bad_sector => {
+                    has_bad_sector = true;
+                    continue;
+                }
+                read => read?,
+            }
+            if let Some(dictionary) = Dictionary::decode(&page[HEADER_BYTES..], header.seed()) {
+                return Ok(dictionary);
+            }
+        }
+        Ok(Dictionary::default())
+    }
+
+    pub(super) fn write_header(&self, header: &Header, dictionary: &Dictionary) -> io::Result<()> {
         // Write whole pages: a partial write would make the page cache read the rest.
         let mut page = [0; PAGE_BYTES];
         page[..HEADER_BYTES].copy_from_slice(&header.encode());
+        let dictionary = dictionary.encode(header.seed());
+        page[HEADER_BYTES..][..dictionary.len()].copy_from_slice(&dictionary);
         COPIES_AT.iter().try_for_each(|at| self.bytes.write_at(*at, &page))
     }
 
@@ -167,6 +190,14 @@ struct Live {
     /// Whether the header has been synced.
     is_durable: bool,
     file: SegmentFile,
+    dictionary: Dictionary,
+}
+
+/// A segment that is open for reading values.
+#[derive(Debug, Clone)]
+pub(super) struct OpenSegment {
+    pub(super) file: Arc<dyn File>,
+    pub(super) dictionary: Dictionary,
 }
 
 /// A value log segment: recovery does not need it, but it holds live values.
@@ -275,11 +306,13 @@ impl Segments {
     }
 
     /// Returns `Ok` with the open file of a needed segment, or `Err` with the path of a retained one.
-    pub(super) fn find_segment(&self, number: u64) -> Option<Result<SegmentFile, PathBuf>> {
+    pub(super) fn find_segment(&self, number: u64) -> Option<Result<OpenSegment, &Path>> {
         let live = || self.live.iter().rev().find(|live| live.number == number);
         match self.kept.get(&number) {
-            Some(kept) => Some(Err(kept.path.clone())),
-            None => live().map(|live| Ok(live.file.clone())),
+            Some(kept) => Some(Err(&kept.path)),
+            None => live().map(|live| {
+                Ok(OpenSegment { file: Arc::clone(&live.file.bytes), dictionary: live.dictionary.clone() })
+            }),
         }
     }
 
@@ -300,21 +333,28 @@ impl Segments {
 
     /// Starts the next segment at batch `first`. The header is written but not synced. If no file is free, one is
     /// created on demand: that is slower than a preallocated file, but the log never stalls.
-    pub(super) fn begin(&mut self, first: u64) -> io::Result<(Header, SegmentFile)> {
+    pub(super) fn begin(&mut self, first: u64, dictionary: Dictionary) -> io::Result<Tail> {
         let file = match self.begun.take() {
             Some(file) => file,
             None => self.take_free()?,
         };
         let header = Header { log: self.log, number: self.next_number, first };
-        if let Err(error) = file.write_header(&header) {
+        if let Err(error) = file.write_header(&header, &dictionary) {
             // The header may have reached the file, and no two files may share a segment number.
             self.begun = Some(file);
             return Err(error);
         }
         self.next_number += 1;
-        let live = Live { number: header.number, first, bytes: 0, is_durable: false, file: file.clone() };
+        let live = Live {
+            number: header.number,
+            first,
+            bytes: 0,
+            is_durable: false,
+            file: file.clone(),
+            dictionary: dictionary.clone(),
+        };
         self.live.push_back(live);
-        Ok((header, file))
+        Ok(Tail { header, file, dictionary, at: RECORDS_AT })
     }
 
     /// Takes or creates a file for a new segment, with space for the header.
@@ -350,7 +390,14 @@ impl Segments {
     pub(super) fn keep(&mut self, read: &Tail) {
         let Header { number, first, .. } = read.header;
         let (bytes, file) = (read.at - RECORDS_AT, read.file.clone());
-        self.live.push_back(Live { number, first, bytes, is_durable: true, file });
+        self.live.push_back(Live {
+            number,
+            first,
+            bytes,
+            is_durable: true,
+            file,
+            dictionary: read.dictionary.clone(),
+        });
     }
 
     /// Sets the checkpoint recorded in the data files.

@@ -2,9 +2,10 @@
 
 use super::{
     LogConfig,
-    record::{self, Body},
+    dictionary::Dictionary,
+    record::{self, Body, Record, record_bytes},
     recovery::{io_error, seed},
-    segment::{Header, RECORDS_AT, SegmentFile, Segments},
+    segment::{Header, OpenSegment, RECORDS_AT, SegmentFile, Segments},
     walk::SegmentRecords,
 };
 use crate::{
@@ -19,12 +20,12 @@ use quick_cache::{
     OptionsBuilder, UnitWeighter,
     sync::{Cache, DefaultLifecycle},
 };
-use rondel_env::{Disk, File, give_way};
+use rondel_env::{Disk, give_way};
 use rustc_hash::FxBuildHasher;
 use std::{
     fmt, io,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// Records scanned before yielding the CPU; some tens of microseconds of work.
@@ -48,7 +49,7 @@ pub(crate) struct Values {
     segments: Arc<Mutex<Segments>>,
     log: u128,
     config: LogConfig,
-    open: Cache<u64, Arc<dyn File>, UnitWeighter, FxBuildHasher>,
+    open: Cache<u64, OpenSegment, UnitWeighter, FxBuildHasher>,
 }
 
 impl fmt::Debug for Values {
@@ -87,13 +88,13 @@ impl Values {
     /// # Errors
     /// I/O errors. A missing file, a short file or an unreadable sector yields `None` instead.
     pub(crate) fn read(&self, key: &[u8], place: Place) -> Result<Option<Bytes>, StoreError> {
-        let Some(file) = self.file(place.segment)? else { return Ok(None) };
+        let Some(OpenSegment { file, dictionary }) = self.open(place.segment)? else { return Ok(None) };
         let mut bytes = vec![0; place.bytes as usize];
         match reading(|| file.read_at(u64::from(place.offset), &mut bytes)) {
             Err(error) if is_gone(&error) => return Ok(None),
             read => read.map_err(io_error)?,
         }
-        Ok(self.value(key, place, bytes))
+        Ok(self.value(key, place, &dictionary, bytes))
     }
 
     /// Like [`Values::read`], but without disk I/O.
@@ -101,27 +102,31 @@ impl Values {
     /// # Errors
     /// [`NotNow`].
     pub(crate) fn read_now(&self, key: &[u8], place: Place) -> Result<Option<Bytes>, NotNow> {
-        let in_log = self.segments.lock().unwrap_or_else(PoisonError::into_inner).find_segment(place.segment);
-        let file = match in_log {
+        let open = match self.segments().find_segment(place.segment) {
             None => return Ok(None),
-            Some(Ok(file)) => file.bytes,
-            Some(Err(_)) => self.open.get(&place.segment).ok_or(NotNow)?,
+            Some(open) => open.ok(),
         };
+        let OpenSegment { file, dictionary } =
+            open.or_else(|| self.open.get(&place.segment)).ok_or(NotNow)?;
         let mut bytes = vec![0; place.bytes as usize];
         match file.read_now(u64::from(place.offset), &mut bytes) {
-            Ok(true) => Ok(self.value(key, place, bytes)),
+            Ok(true) => Ok(self.value(key, place, &dictionary, bytes)),
             // The blocking read that follows handles errors.
             Ok(false) | Err(_) => Err(NotNow),
         }
     }
 
     /// Returns the record's value if its checksum, key and length match.
-    fn value(&self, key: &[u8], place: Place, bytes: Vec<u8>) -> Option<Bytes> {
-        let header = Header { log: self.log, number: place.segment, first: 0 };
-        let found = record::read(&bytes, seed(&header, &self.config))?;
+    fn value(&self, key: &[u8], place: Place, dictionary: &Dictionary, bytes: Vec<u8>) -> Option<Bytes> {
+        let (seed, mut scratch) = (seed(&self.header(place.segment), &self.config), [0; _]);
+        let found = record::read(&bytes, (seed, dictionary), 0, &mut scratch)?;
         let Body::Change { key: own, value: Some(value) } = found.body else { return None };
         if own != key || found.bytes != bytes.len() {
             return None;
+        }
+        let is_compressed = record_bytes(key.len(), value.len()) > bytes.len() as u64;
+        if is_compressed {
+            return Some(Bytes::copy_from_slice(value));
         }
         let at = bytes.len() - value.len();
         Some(Bytes::from(bytes).slice(at..))
@@ -132,24 +137,36 @@ impl Values {
         self.open.clear();
     }
 
-    fn file(&self, segment: u64) -> Result<Option<Arc<dyn File>>, StoreError> {
-        let found = self.segments.lock().unwrap_or_else(PoisonError::into_inner).find_segment(segment);
-        let path = match found {
+    fn open(&self, segment: u64) -> Result<Option<OpenSegment>, StoreError> {
+        let path = match self.segments().find_segment(segment) {
             None => return Ok(None),
-            Some(Ok(file)) => return Ok(Some(file.bytes)),
-            Some(Err(path)) => path,
+            Some(Ok(open)) => return Ok(Some(open)),
+            Some(Err(path)) => match self.open.get(&segment) {
+                Some(open) => return Ok(Some(open)),
+                None => path.to_owned(),
+            },
         };
-        if let Some(open) = self.open.get(&segment) {
-            return Ok(Some(open));
-        }
-        match reading(|| self.disk.open(&path, false)) {
+        let open = || {
+            let file = SegmentFile::open(&*self.disk, &path)?;
+            Ok(OpenSegment { dictionary: file.dictionary(&self.header(segment))?, file: file.bytes })
+        };
+        match reading(open) {
             Err(error) if is_gone(&error) => Ok(None),
             opened => {
-                let file = opened.map_err(open_error)?;
-                self.open.insert(segment, Arc::clone(&file));
-                Ok(Some(file))
+                let open = opened.map_err(open_error)?;
+                self.open.insert(segment, open.clone());
+                Ok(Some(open))
             }
         }
+    }
+
+    /// Returns the fields of a segment's header that seed its checksums.
+    fn header(&self, segment: u64) -> Header {
+        Header { log: self.log, number: segment, first: 0 }
+    }
+
+    fn segments(&self) -> MutexGuard<'_, Segments> {
+        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,9 +178,8 @@ fn is_gone(error: &io::Error) -> bool {
 /// The contents of a retained segment, with its possibly live values sorted by key.
 #[derive(Default)]
 pub(crate) struct Content {
-    bytes: Bytes,
-    /// Each value's key, value pointer and range in `bytes`.
-    values: Vec<(Bytes, Place, std::ops::Range<usize>)>,
+    /// Each row's key, value pointer and value.
+    values: Vec<(Bytes, Place, Bytes)>,
 }
 
 impl Content {
@@ -180,31 +196,35 @@ impl Content {
         let read = reading(|| {
             let file = SegmentFile::open(disk, path)?;
             let header = file.header()?.filter(|header| header.number == segment);
-            header.map(|header| Ok((header, Bytes::from(file.records()?)))).transpose()
+            header
+                .map(|header| Ok((header, file.dictionary(&header)?, Bytes::from(file.records()?))))
+                .transpose()
         });
-        let (header, bytes) = match read {
+        let (header, dictionary, bytes) = match read {
             Ok(Some(read)) => read,
             Ok(None) => return Ok(Self::default()),
             Err(error) if is_gone(&error) => return Ok(Self::default()),
             Err(error) => return Err(open_error(error)),
         };
         let mut values = Vec::new();
-        for (number, (at, found)) in
-            SegmentRecords::new(&bytes, seed(&header, config), header.first).enumerate()
-        {
+        let mut records = SegmentRecords::new(&bytes, (seed(&header, config), &dictionary), header.first);
+        for number in 0_usize.. {
+            let Some((at, found)) = records.next() else { break };
             if number % RECORDS_PER_TURN == 0 {
                 give_way();
             }
             let Body::Change { key, value: Some(value) } = found.body else { continue };
-            let Some(place) = place(&header, at, found.bytes) else { continue };
+            let Some(place) = place(&header, at, &found) else { continue };
             if is_of_rows(key) {
-                let end = at + found.bytes;
-                values.push((bytes.slice_ref(key), place, end - value.len()..end));
+                let keep = |part| {
+                    if place.saved == 0 { bytes.slice_ref(part) } else { Bytes::copy_from_slice(part) }
+                };
+                values.push((keep(key), place, keep(value)));
             }
         }
         values
             .sort_unstable_by(|(one, of_one, _), (other, of_other, _)| (one, of_one).cmp(&(other, of_other)));
-        Ok(Self { bytes, values })
+        Ok(Self { values })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -242,14 +262,19 @@ impl Content {
     /// If `index` is out of bounds.
     pub(crate) fn copy(&self, index: usize) -> Change {
         let (key, _, value) = &self.values[index];
-        (Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(&self.bytes[value.clone()])))
+        (Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)))
     }
 }
 
-/// Returns the value pointer for the record at `at`, or `None` if its offset or length exceeds 32 bits.
-pub(super) fn place(header: &Header, at: usize, bytes: usize) -> Option<Place> {
-    let offset = u32::try_from(RECORDS_AT + at as u64).ok()?;
-    Some(Place { segment: header.number, offset, bytes: u32::try_from(bytes).ok()? })
+/// Returns the value pointer for the record at `at`, or `None` if it has no value or no pointer can address it.
+pub(super) fn place(header: &Header, at: usize, record: &Record<'_>) -> Option<Place> {
+    let Body::Change { key, value: Some(value) } = record.body else { return None };
+    Place::new(
+        header.number,
+        RECORDS_AT + at as u64,
+        record.bytes as u64,
+        record_bytes(key.len(), value.len()),
+    )
 }
 
 impl LogConfig {

@@ -1,12 +1,16 @@
 //! Iteration over the records of one log segment.
 
-use super::record::{self, Body, Record, Seed};
+use super::{
+    dictionary::Dictionary,
+    record::{self, Body, Record, Scratch, Seed},
+};
 
 /// Yields records up to the first that is unreadable or out of sequence. Batch numbers are consecutive, and each group
 /// ends in a seal.
 pub(super) struct SegmentRecords<'a> {
     bytes: &'a [u8],
-    seed: Seed,
+    codec: (Seed, &'a Dictionary),
+    scratch: Scratch,
     at: usize,
     /// The batch of the previous record.
     number: u64,
@@ -16,17 +20,13 @@ pub(super) struct SegmentRecords<'a> {
 
 impl<'a> SegmentRecords<'a> {
     /// Iterates over `bytes`, the data after a segment header whose first batch is `first`.
-    pub(super) fn new(bytes: &'a [u8], seed: Seed, first: u64) -> Self {
-        Self { bytes, seed, at: 0, number: first.saturating_sub(1), open: false }
+    pub(super) fn new(bytes: &'a [u8], codec: (Seed, &'a Dictionary), first: u64) -> Self {
+        Self { bytes, codec, scratch: [0; _], at: 0, number: first.saturating_sub(1), open: false }
     }
-}
 
-impl<'a> Iterator for SegmentRecords<'a> {
-    /// A record and its offset.
-    type Item = (usize, Record<'a>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let record = record::read(self.bytes.get(self.at..)?, self.seed)?;
+    /// Returns the next record and its offset.
+    pub(super) fn next(&mut self) -> Option<(usize, Record<'_>)> {
+        let record = record::read(self.bytes.get(self.at..)?, self.codec, self.number, &mut self.scratch)?;
         let goes_on = self.open && record.number == self.number;
         let follows = match record.body {
             Body::Change { .. } => goes_on || record.number == self.number + 1,

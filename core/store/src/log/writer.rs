@@ -1,7 +1,9 @@
 //! The log writer: appends groups of batches to the newest segment, with one fsync per group.
 
 use super::{
-    LogConfig, Mutant, record,
+    LogConfig, Mutant,
+    encoder::Encoder,
+    record,
     recovery::{Tail, seed},
     segment::{PAGE_BYTES, RECORDS_AT, Segments},
 };
@@ -16,8 +18,6 @@ use std::{
 /// A batch queued for the log.
 pub(crate) struct Batch {
     pub(crate) number: u64,
-    /// Total bytes of records queued before this batch since the store was opened.
-    pub(crate) queued: u64,
     pub(crate) changes: Vec<Change>,
 }
 
@@ -36,26 +36,18 @@ pub(crate) struct Writer {
     durable: u64,
     /// Whether the tail may end in a torn write. If so, nothing more is appended to this segment.
     torn: bool,
+    encoder: Encoder,
     buffer: Vec<u8>,
-}
-
-/// Records stored contiguously in a segment, in queue order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Run {
-    /// Total bytes of records queued before the first record.
-    pub(crate) queued: u64,
-    /// The segment's number.
-    pub(crate) segment: u64,
-    /// The file offset of the first record.
-    pub(crate) at: u64,
 }
 
 /// The result of a group commit.
 pub(crate) struct Written {
     /// Bytes written, including padding of the last page.
     pub(crate) bytes: u64,
-    /// The location of the group's records.
-    pub(crate) run: Run,
+    /// The segment number and file offset of the first record.
+    pub(crate) start: (u64, u64),
+    /// The length of each change's record.
+    pub(crate) lengths: Vec<u64>,
     /// The duration of the fsync.
     pub(crate) sync: Duration,
     /// Whether the group started a new segment.
@@ -71,9 +63,20 @@ impl Writer {
         config: LogConfig,
         tail: Tail,
         durable: u64,
+        compresses: bool,
     ) -> Self {
         let growing = is_growing(&segments, &tail);
-        Self { env, segments, config, tail, growing, durable, torn: false, buffer: Vec::new() }
+        Self {
+            env,
+            segments,
+            config,
+            tail,
+            growing,
+            durable,
+            torn: false,
+            encoder: Encoder::new(compresses),
+            buffer: Vec::new(),
+        }
     }
 
     /// Appends a group of batches atomically and syncs it. Blocks.
@@ -84,22 +87,29 @@ impl Writer {
         let (Some(first), Some(last)) = (group.first(), group.last()) else {
             return Err(io::Error::other("an empty group has no place in the log"));
         };
-        let bytes = record::group_bytes(group.iter().map(|batch| batch.changes.as_slice()));
+        let bytes_max = record::group_bytes(group.iter().map(|batch| batch.changes.as_slice()));
         // A group larger than a segment gets one to itself, whose file grows.
-        let is_full = self.tail.at > RECORDS_AT && self.tail.at + bytes > self.config.segment_bytes;
+        let is_full = self.tail.at > RECORDS_AT && self.tail.at + bytes_max > self.config.segment_bytes;
         let rolled = is_full || self.torn || self.can_leave_growing();
         if rolled {
-            let (header, file) = self.lock().begin(first.number)?;
-            self.tail = Tail { header, file, at: RECORDS_AT };
+            let dictionary = self.encoder.begin_segment(self.config.segment_bytes);
+            let tail = self.lock().begin(first.number, dictionary)?;
+            self.tail = tail;
             self.growing = is_growing(&self.segments, &self.tail);
             self.torn = false;
         }
         let seed = seed(&self.tail.header, &self.config);
         self.buffer.clear();
+        let mut lengths = Vec::with_capacity(group.iter().map(|batch| batch.changes.len()).sum());
         for batch in group {
-            record::write_batch(&mut self.buffer, seed, batch.number, &batch.changes);
+            for change in &batch.changes {
+                let before = self.buffer.len();
+                self.encoder.write(&mut self.buffer, (seed, &self.tail.dictionary), batch.number, change);
+                lengths.push((self.buffer.len() - before) as u64);
+            }
         }
         record::write_seal(&mut self.buffer, seed, last.number, self.durable);
+        let bytes = self.buffer.len() as u64;
         self.fill_last_page();
         self.tail.file.bytes.write_at(self.tail.at, &self.buffer).inspect_err(|_| self.torn = true)?;
         let began = self.env.now();
@@ -110,11 +120,11 @@ impl Writer {
         let sync = self.env.now() - began;
         let want_at = self.next_wanted_at();
         let next_wanted = self.tail.at < want_at && self.tail.at + bytes >= want_at;
-        let run = Run { queued: first.queued, segment: self.tail.header.number, at: self.tail.at };
+        let start = (self.tail.header.number, self.tail.at);
         self.tail.at += bytes;
         self.durable = last.number;
         self.lock().note_written(bytes);
-        Ok(Written { bytes: self.buffer.len() as u64, run, sync, rolled, next_wanted })
+        Ok(Written { bytes: self.buffer.len() as u64, start, lengths, sync, rolled, next_wanted })
     }
 
     /// Pads the group to the end of a page that it is the first to write. A partial write to an uncached page would

@@ -304,8 +304,8 @@ impl Log {
         let since = if blind { Lsn(u64::MAX) } else { since };
         self.serving.space.took(bytes_of_rows(&rows));
         let (now, mut look) = (self.serving.env.now(), false);
-        let changing = self.serving.view.apply_unchanged(rows, since, |lsn, queued, changes| {
-            look = self.queue().push_lazily(self.batch(lsn, queued, changes), now);
+        let changing = self.serving.view.apply_unchanged(rows, since, |lsn, changes| {
+            look = self.queue().push_lazily(self.batch(lsn, changes), now);
         })?;
         if look {
             self.write.notify_one();

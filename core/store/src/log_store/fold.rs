@@ -2,18 +2,8 @@
 //! log.
 
 use super::{Log, Taking};
-use crate::{
-    Lsn, StoreError,
-    log::{record_bytes, writer::Run},
-    memtable::Folded,
-    row::Share,
-    stored::{Place, Stored},
-};
-use bytes::Bytes;
-use std::{
-    collections::VecDeque,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use crate::{Lsn, StoreError, log::record_bytes, memtable::Folded, row::Share, stored::Stored};
+use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
 
 /// The active memtable is folded at `1 / FRESH_SHARE` of the memory limit. Two such memtables and two folded ones fit
 /// below the throttling threshold.
@@ -63,27 +53,23 @@ impl Log {
         let Some(frozen) = self.serving.view.freeze() else { return Ok(()) };
         self.hurry();
         self.until_durable(frozen.last).await?;
-        let (view, config, runs) =
-            (Arc::clone(&self.serving.view), self.serving.config.log.clone(), self.runs().clone());
+        let (view, config) = (Arc::clone(&self.serving.view), self.serving.config.log.clone());
+        let locations = Arc::clone(&self.locations);
         let fold = move || {
+            let last =
+                frozen.iter().map(|(_, whole)| whole.queued).max().expect("a frozen memtable has rows");
+            let locations = locations.lock().unwrap_or_else(PoisonError::into_inner).take_upto(last);
             view.fold(&frozen, |key, whole| {
                 let value = whole.value.as_ref()?;
-                let place =
-                    place_in(&runs, key, value, whole.queued).filter(|_| config.keeps_in_log(key, value));
-                Some(match place {
+                let place = || locations.place(whole.queued, record_bytes(key.len(), value.len()));
+                Some(match config.keeps_in_log(key, value).then(place).flatten() {
                     Some(place) => Stored::There(place, Share::of(value)),
                     None => Stored::Here(value.clone()),
                 })
             });
-            Ok(frozen.iter().map(|(_, whole)| whole.queued).max())
+            Ok(())
         };
-        let last = self.serving.block(fold).await?;
-        let mut runs = self.runs();
-        // Keep the last run of these rows, which may also hold later ones.
-        while runs.get(1).zip(last).is_some_and(|(next, last)| next.queued <= last) {
-            runs.pop_front();
-        }
-        Ok(())
+        self.serving.block(fold).await
     }
 
     /// Waits until `lsn` is durable. Avoids the public progress channel, whose wakeup order is not deterministic.
@@ -99,12 +85,4 @@ impl Log {
             written.await;
         }
     }
-}
-
-/// Returns a row's value pointer, given the bytes of records queued before it.
-fn place_in(runs: &VecDeque<Run>, key: &[u8], value: &Bytes, queued: u64) -> Option<Place> {
-    let run = runs.get(runs.partition_point(|run| run.queued <= queued).checked_sub(1)?)?;
-    let offset = u32::try_from(run.at + (queued - run.queued)).ok()?;
-    let bytes = u32::try_from(record_bytes(key.len(), value.len())).ok()?;
-    Some(Place { segment: run.segment, offset, bytes })
 }

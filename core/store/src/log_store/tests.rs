@@ -88,7 +88,7 @@ fn writers_and_walkers_at_once_see_whole_batches() {
 
 #[test]
 fn a_crash_leaves_whole_batches_and_all_that_were_durable() {
-    let report = crash_in_every_mode(0..12, None);
+    let report = crash_in_every_mode(0..16, None);
     assert!(report.deaths > 200 && report.died_opening > 20, "{report:?}");
     assert!(report.found_more > 20 && report.found_less > 20 && report.failed > 20, "{report:?}");
     assert!(report.rolled_back > 5, "{report:?}");
@@ -110,7 +110,9 @@ fn crash_in_every_mode(seeds: Range<u64>, mutant: Option<Mutant>) -> CrashReport
                 config.log.segment_bytes = 12 << 10;
                 config.backlog_bytes_max = 16 << 10;
                 config.log.mutant = mutant;
-                let store = LogStore::open(&env, Path::new("/data"), config).await?;
+                let compression = if seed % 4 == 3 { Compression::Off } else { Compression::Auto };
+                let options = StoreOptions { compression, ..StoreOptions::default() };
+                let store = LogStore::open_with(&env, Path::new("/data"), config, options).await?;
                 assert_eq!(store.recovery().loss, None);
                 Ok(Arc::new(store) as Arc<dyn Store>)
             })
@@ -394,9 +396,20 @@ fn sound(number: u64) -> Write {
 /// Like `sound`, with a value derived from `text`.
 fn sound_with(number: u64, text: u64) -> Write {
     let at = numbered(number, None).at;
-    let item = Bytes::from(format!("{text:0300}"));
+    let item = Bytes::from(noise(text ^ number << 32, 300));
     let row = Row { tag: RowTag::ITEM, n_val: 3, mine: None, body: Body::Item(item) };
     Write { value: Some(row.encode(&at)), at }
+}
+
+/// Returns incompressible bytes that depend only on `seed`.
+fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut rng = rondel_env::Rng::from_seed(seed);
+    std::iter::repeat_with(|| rng.u64().to_le_bytes()).flatten().take(len).collect()
+}
+
+async fn open_as(env: &Env, config: StoreConfig, compression: Compression) -> LogStore {
+    let options = StoreOptions { compression, ..StoreOptions::default() };
+    LogStore::open_with(env, Path::new("/data"), config, options).await.unwrap()
 }
 
 /// Counts the rows that `peek` does not report as absent.
@@ -404,6 +417,7 @@ fn not_denied(store: &LogStore, numbers: Range<u64>) -> usize {
     numbers.filter(|number| store.peek(&numbered(*number, None).at) != Peek::Known(None)).count()
 }
 
+mod compression;
 mod filters;
 mod lost_files;
 mod room;

@@ -142,7 +142,8 @@ impl Log {
         let load = self.load();
         let is_due = |(policy, file): (&mut Policy, &Arc<Tables>)| {
             let size = |live_bytes| FileSize { file_bytes: file.file_bytes(), live_bytes };
-            file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load))
+            let converts = file.layout() != files.layout() && !policy.is_disabled();
+            converts || file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load))
         };
         let Some(number) = upkeep.policies.iter_mut().zip(files.all()).position(is_due) else {
             return Ok(false);

@@ -1,6 +1,6 @@
 //! Recounting: derives a data file's leaf hashes and key prefix totals from its rows.
 
-use super::{Counted, ROWS, ROWS_PER_TURN, Rows, Tables, Transaction, guarded, lock};
+use super::{Counted, Layout, ROWS_PER_TURN, Rows, Tables, Transaction, guarded, lock};
 use crate::{
     RowKey, StoreError, key,
     row::Share,
@@ -71,7 +71,7 @@ impl Transaction {
     /// Computes the leaf hashes of a file that has none yet.
     pub(super) fn count_sums(&self) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| {
-            let rows = self.redb.open_table(ROWS)?;
+            let rows = self.redb.open_table(Layout::Plain.table())?;
             for row in rows.iter()? {
                 let (key, stored) = row?;
                 lock(&self.sums).change(share_of(key.value(), stored.value()));

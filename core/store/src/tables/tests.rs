@@ -27,7 +27,10 @@ fn what_a_part_says_of_the_log_is_as_durable_as_its_rows() {
             .map(|(number, segment)| {
                 (
                     key(*number),
-                    Stored::There(Place { segment: *segment, offset: 0, bytes: 10 }, Share::Undigested),
+                    Stored::There(
+                        Place { segment: *segment, offset: 0, bytes: 10, saved: 0 },
+                        Share::Undigested,
+                    ),
                 )
             })
             .collect();
@@ -108,7 +111,7 @@ fn sums_that_have_rotted_are_found_from_the_rows() {
     let sim = Sim::new(3);
     let env = sim.node_env(0);
     let open = || Tables::open(&*env.disk(), Path::new("/data/rows"), &setup(1 << 20)).unwrap();
-    let place = Place { segment: 1, offset: 0, bytes: 10 };
+    let place = Place { segment: 1, offset: 0, bytes: 10, saved: 0 };
     let rows: Vec<_> = (0..20_u8)
         .map(|number| {
             let share = Share::Digest { n: 3, digest: u64::from(number) << 40 };
@@ -154,9 +157,57 @@ fn a_file_of_a_layout_before_is_read_as_it_is_and_never_again_by_the_release_tha
     }
     let file = open();
     let transaction = file.begin().unwrap();
-    transaction.mark(FORMAT_KEY, FORMAT + 1).unwrap();
+    transaction.mark(FORMAT_KEY, COMPRESSED_FORMAT + 1).unwrap();
     transaction.commit().unwrap();
     drop(file);
     let newer = Tables::open(&*env.disk(), Path::new("/data/rows"), &setup(1 << 20));
     assert!(newer.err().unwrap().to_string().contains("run the release that wrote it"));
+}
+
+#[test]
+fn both_layouts_behave_like_a_sorted_map() {
+    for layout in [Layout::Plain, Layout::Blocks] {
+        let sim = Sim::new(1);
+        let (mut rng, setup) = (sim.rng("rows"), FileSetup { layout, ..setup(1 << 20) });
+        let file = Tables::open(&*sim.node_env(0).disk(), Path::new("/data/rows"), &setup).unwrap();
+        let key = |number: usize| {
+            Bytes::from(format!("keys{number:04}").repeat(1 + 300 * usize::from(number % 97 == 1)))
+        };
+        let mut model = BTreeMap::new();
+        for round in 0..60_u8 {
+            let puts = if round % 30 < 15 { 0.9 } else { 0.02 };
+            let mut changes: Vec<_> = (0..rng.index(400))
+                .map(|_| {
+                    let len = if rng.chance(0.1) { [0, 254, 255, 5_000][rng.index(4)] } else { 20 };
+                    (key(rng.index(600)), rng.chance(puts).then(|| Bytes::from(vec![round; len])))
+                })
+                .collect();
+            if round % 5 != 4 {
+                changes.sort();
+            }
+            file.commit(changes.iter().map(|(key, value)| (key, value.as_deref().map(Encoded::Plain))))
+                .unwrap();
+            for (key, value) in changes {
+                model.remove(&key);
+                model.extend(value.map(|value| (key, value)));
+            }
+            let snapshot = file.snapshot().unwrap();
+            assert!((0..600).map(key).all(|key| get(&snapshot, &key).unwrap().as_ref() == model.get(&key)));
+            let scan = |lower: Bound<&[u8]>, upper: Bound<&[u8]>| {
+                let (mut rows, mut bytes) = (Rows::new(&snapshot, lower, upper).unwrap(), 0);
+                for expected in model.range::<[u8], _>((lower, upper)) {
+                    let (key, value) = rows.next().unwrap().unwrap();
+                    assert_eq!((&key, &value.copy()), expected);
+                    bytes += value.entry_bytes(&key);
+                }
+                assert!(rows.next().unwrap().is_none());
+                u64::try_from(bytes).ok()
+            };
+            let (low, high) = (key(rng.index(300)), key(300 + rng.index(300)));
+            scan(Bound::Included(&low), Bound::Excluded(&high));
+            scan(Bound::Excluded(&low), Bound::Included(&high));
+            assert_eq!(file.live_bytes(), scan(Bound::Unbounded, Bound::Unbounded));
+            assert_eq!(file.row_count().unwrap(), model.len() as u64);
+        }
+    }
 }

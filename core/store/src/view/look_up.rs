@@ -31,6 +31,10 @@ impl View {
         if let Some(row) = self.cache.get(&key) {
             return Ok(row);
         }
+        if let Some((since, row)) = self.by_pointer(at, |key, place| self.value_at(key, place))? {
+            self.fill(key, &Some(row.clone()), since);
+            return Ok(Some(row));
+        }
         let Some((since, row)) = self.stored_row(&key, |place| self.value_at(&key, place))? else {
             return Ok(None);
         };
@@ -43,11 +47,16 @@ impl View {
 
     /// Reads the current row if that needs neither a data file nor the disk.
     pub(crate) fn read_now(&self, at: &RowKey) -> Option<Bytes> {
-        self.by_pointer(at).map(|(_, row)| row)
+        let values = self.values.as_ref()?;
+        self.by_pointer(at, |key, place| values.read_now(key, place)).ok()?.map(|(_, row)| row)
     }
 
     /// Returns a verified row through a pointer in memory, and the LSN as of which it was read.
-    fn by_pointer(&self, at: &RowKey) -> Option<(Lsn, Bytes)> {
+    fn by_pointer<E>(
+        &self,
+        at: &RowKey,
+        value_at: impl FnOnce(&[u8], Place) -> Result<Option<Bytes>, E>,
+    ) -> Result<Option<(Lsn, Bytes)>, E> {
         key::with_encoded(at, |key| {
             let (place, since) = {
                 let state = self.read_state();
@@ -57,20 +66,21 @@ impl View {
                     None => self.pointers.get(key),
                 };
                 let is_open = state.tables.is_some();
-                (place.filter(|place| is_open && place.bytes <= READ_NOW_BYTES_MAX)?, state.last)
+                (place.filter(|place| is_open && place.bytes <= READ_NOW_BYTES_MAX), state.last)
             };
-            let row = self.values.as_ref()?.read_now(key, place).ok()??;
-            Row::is_sound(at, &row).then_some((since, row))
+            let Some(place) = place else { return Ok(None) };
+            Ok(value_at(key, place)?.filter(|row| Row::is_sound(at, row)).map(|row| (since, row)))
         })
     }
 
     /// Reads the current row if its value is in the page cache. May block on a page of keys, but never on the value
     /// log.
     pub(crate) fn look(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
-        let (since, row) = match self.by_pointer(at) {
+        let values = self.values.as_ref().ok_or(NotNow)?;
+        let (since, row) = match self.by_pointer(at, |key, place| values.read_now(key, place))? {
             Some(found) => found,
             None => {
-                let (key, values) = (key::encode(at), self.values.as_ref().ok_or(NotNow)?);
+                let key = key::encode(at);
                 match self.stored_row(&key, |place| values.read_now(&key, place))? {
                     None => return Ok(None),
                     Some((_, row)) if at.table.holds_rows() && !Row::is_sound(at, &row) => {

@@ -176,6 +176,15 @@ pub const KEYS: &[Key] = &[
             slower. A data directory keeps the engine that it was created with.",
     },
     Key {
+        name: "store.compression",
+        kind: Kind::Choice(&["auto", "on", "off"]),
+        default: "auto",
+        about: "Compression of the data files and of small values. `auto` compresses a new data directory, and \
+            leaves the format of an existing one alone. `on` converts an existing one, which earlier releases \
+            then can't open. `off` compresses no values, and creates uncompressed directories. The `redb` \
+            engine ignores it.",
+    },
+    Key {
         name: "store.files",
         kind: Kind::Count { min: 1, max: 256 },
         default: "16",
@@ -200,7 +209,14 @@ pub const KEYS: &[Key] = &[
         name: "store.cache_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
         default: "64MiB",
-        about: "Size of the row cache. Once the rows outgrow it, a cache of value pointers takes as much again.",
+        about: "Size of the row cache.",
+    },
+    Key {
+        name: "store.pointer_cache_bytes",
+        kind: Kind::Bytes { min: 0 },
+        default: "64MiB",
+        about: "Size of the cache of value pointers, at 12 bytes per row. It is allocated once the rows outgrow \
+            the row cache. 0 disables it.",
     },
     Key {
         name: "store.page_cache_bytes",

@@ -15,7 +15,7 @@ pub use value::{Kind, Value, parse_bytes, parse_rate};
 
 use ipnet::IpNet;
 use rondel_admin::api::security::networks;
-use rondel_core::store::Backend;
+use rondel_core::store::{Backend, Compression, StoreOptions};
 use rondel_kv::{PropsChange, SyncOnWrite};
 use rondel_server::{interfaces, tls::TlsFiles};
 use std::{
@@ -73,6 +73,8 @@ pub struct Config {
     pub(crate) said_of_cluster: Vec<(&'static str, serde_json::Value)>,
     /// The storage backend.
     pub(crate) store_backend: Backend,
+    /// Compression, and the size of the value pointer cache.
+    pub(crate) store_options: StoreOptions,
     /// The number of data files in a new data directory.
     pub(crate) store_files: u32,
     /// The rate limit for rebuilding lost rows.
@@ -247,6 +249,7 @@ impl Config {
                 Some("redb") => Backend::Redb,
                 _ => Backend::Log,
             },
+            store_options: store_options(&layers),
             store_files: number(&layers, "store.files"),
             store_refill_bytes_per_s: number(&layers, "store.refill_bytes_per_s"),
             store_reap_after_s: number(&layers, "store.reap_after_s"),
@@ -468,6 +471,17 @@ const THREADS_DEFAULT_MAX: usize = 8;
 /// Returns the default number of lanes and workers: the machine's cores, at most 8.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_DEFAULT_MAX))
+}
+
+fn store_options(layers: &Layers) -> StoreOptions {
+    let mut options = StoreOptions::default();
+    options.compression = match text(layers, "store.compression").as_deref() {
+        Some("on") => Compression::On,
+        Some("off") => Compression::Off,
+        _ => Compression::Auto,
+    };
+    options.pointer_cache_bytes = Some(number(layers, "store.pointer_cache_bytes"));
+    options
 }
 
 #[cfg(test)]

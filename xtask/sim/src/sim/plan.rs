@@ -12,9 +12,10 @@ use super::{
 use rondel_core::{
     env::Rng,
     ring::Bits,
+    store::{Compression, StoreOptions},
     testing::{
         Link, Shape,
-        nemesis::{Draw, Schedule},
+        nemesis::{Draw, FaultKind, Schedule},
     },
 };
 use std::{fmt, time::Duration};
@@ -91,6 +92,15 @@ pub(crate) struct Mix {
 }
 
 impl Plan {
+    /// Returns the options of the stores. They are uncompressed if a fault has to find items on disk by their bytes.
+    pub(crate) fn store_options(&self) -> StoreOptions {
+        let mut options = StoreOptions::default();
+        if self.schedule.0.iter().any(|fault| matches!(fault.kind, FaultKind::RotItems { .. })) {
+            options.compression = Compression::Off;
+        }
+        options
+    }
+
     /// Generates the plan of a seed.
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::from_seed(seed ^ 0x51_3D_0F_AD);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    RowKey, StoreConfig, TableId, key,
+    Compression, RowKey, StoreConfig, TableId, key,
     log::{
         record_bytes,
         segment::PAGE_BYTES,
@@ -25,6 +25,8 @@ struct Machine {
     config: LogConfig,
     /// Bytes of rows that recovery may defer to a flush.
     backlog_bytes_max: u64,
+    /// Off by default, because most tests depend on the sizes of records.
+    compresses: bool,
 }
 
 /// One incarnation of the log.
@@ -42,7 +44,7 @@ impl Machine {
         let sim = Sim::new(1);
         let env = sim.node_env(0);
         let config = LogConfig { segment_bytes: 16 << 10, mutant, ..LogConfig::default() };
-        Self { sim, env, config, backlog_bytes_max: 1 << 20 }
+        Self { sim, env, config, backlog_bytes_max: 1 << 20, compresses: false }
     }
 
     fn open(&self) -> Life {
@@ -57,12 +59,19 @@ impl Machine {
             backlog_bytes_max: self.backlog_bytes_max,
             ..StoreConfig::default()
         };
-        let files = StoreFiles::open(&*disk, Path::new("/data"), &config)
+        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, Compression::Auto)
             .map_err(|error| StoreError::Damaged(error.to_string()))?;
         let recovered = recover(disk, Path::new("/data/log"), &files, &config, 77)?;
         let Recovered { recovery, last, rows: left, segments, tail, .. } = recovered;
         let segments = Arc::new(Mutex::new(segments));
-        let writer = Writer::new(self.env.clone(), Arc::clone(&segments), self.config.clone(), tail, last);
+        let writer = Writer::new(
+            self.env.clone(),
+            Arc::clone(&segments),
+            self.config.clone(),
+            tail,
+            last,
+            self.compresses,
+        );
         Ok(Life { files, recovery, left, writer, segments, next: last + 1 })
     }
 
@@ -128,7 +137,7 @@ fn both_ways(test: impl Fn(Machine)) {
 /// Returns a batch that sets the row `name` to `len` copies of that letter in upper case.
 fn batch(number: u64, name: u8, len: usize) -> Batch {
     let value = vec![name.to_ascii_uppercase(); len];
-    Batch { number, queued: 0, changes: vec![(key(name), Some(value.into()))] }
+    Batch { number, changes: vec![(key(name), Some(value.into()))] }
 }
 
 fn key(name: u8) -> Bytes {
@@ -393,7 +402,7 @@ fn a_number_that_no_segment_ever_had_is_no_loss() {
     both_ways(|machine| {
         let mut life = machine.open();
         life.append(&[(b'a', 12 << 10)]);
-        life.segments.lock().unwrap().begin(2).unwrap();
+        life.segments.lock().unwrap().begin(2, Dictionary::default()).unwrap();
         let unused = machine.log_files().pop().unwrap();
         life.append(&[(b'b', 12 << 10)]);
         drop(life);
@@ -480,7 +489,7 @@ fn is_whole_after_a_cut_opening(mutant: Option<Mutant>, backlog_bytes_max: u64) 
         let disk = machine.sim.disk(0);
         disk.set_ignore_sync(true);
         let changes = vec![(key(b'a'), Some(Bytes::new())), (key(b'b'), Some(Bytes::new()))];
-        life.writer.append(&[Batch { number: 1, queued: 0, changes }]).unwrap();
+        life.writer.append(&[Batch { number: 1, changes }]).unwrap();
         disk.set_ignore_sync(false);
         drop(life);
         machine.restart(|machine| machine.sim.kill(0));
@@ -574,7 +583,7 @@ impl Machine {
     fn named(&self) -> Vec<u64> {
         let disk = self.env.disk();
         let config = StoreConfig { log: self.config.clone(), ..StoreConfig::default() };
-        let files = StoreFiles::open(&*disk, Path::new("/data"), &config).unwrap();
+        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, Compression::Auto).unwrap();
         let named = Needed::of_marks(files.marks(FIRST_MARK).unwrap()).unwrap();
         named.into_iter().map(Needed::first).collect()
     }
@@ -683,8 +692,24 @@ fn a_segment_is_not_named_before_it_is_certainly_there() {
     life.append(&[(b'a', ROW)]);
     let mut segments = life.segments.lock().unwrap();
     let before = segments.first_needed(1);
-    let (header, _) = segments.begin(2).unwrap();
+    let header = segments.begin(2, Dictionary::default()).unwrap().header;
     assert_eq!(segments.first_needed(1), before);
     segments.note_written(10);
     assert_eq!(segments.first_needed(1), header.number);
+}
+
+#[test]
+fn acknowledged_records_without_their_dictionary_are_a_loss() {
+    for corrupt in [&[][..], &[100], &[4196], &[100, 4196]] {
+        let machine = Machine { compresses: true, ..Machine::new(None) };
+        let mut life = machine.open();
+        // The ninth record starts the second segment, which has a dictionary.
+        (b'a'..=b'l').for_each(|name| life.append(&[(name, 900)]));
+        assert!(life.writer.position() < RECORDS_AT + 900);
+        drop(life);
+        corrupt.iter().for_each(|offset| machine.damage(1, *offset));
+        let life = machine.open();
+        let expected = if corrupt.len() == 2 { (8, true) } else { (12, false) };
+        assert_eq!((life.rows().len(), life.loss().is_some()), expected);
+    }
 }

@@ -185,7 +185,7 @@ fn a_rotten_key_that_hides_sound_rows_costs_its_file() {
     let config =
         StoreConfig { cache_bytes: 0, filter_bytes: 16 << 10, scrub_pause: Duration::ZERO, ..tight(2) };
     sim.run_until(async {
-        let open = async |env: &Env| LogStore::open(env, Path::new("/data"), config.clone()).await.unwrap();
+        let open = async |env: &Env| open_as(env, config.clone(), Compression::Off).await;
         let store = open(&env).await;
         settle(&store, store.apply((0..400).map(sound).collect()).unwrap()).await;
         store.close().await.unwrap();

@@ -11,9 +11,9 @@ fn a_store_at_rest_gives_back_what_it_has_in_memory_and_in_the_log() {
         // Raise the limits, so that no flush is due.
         (config.backlog_bytes_max, config.log.log_bytes_max) = (8 << 20, 64 << 20);
         let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
-        let value = Bytes::from(vec![7; 1000]);
+        let value = |number| Bytes::from(noise(number, 1000));
         for number in 0..2000 {
-            let put = Write { value: Some(value.clone()), ..numbered(number, None) };
+            let put = Write { value: Some(value(number)), ..numbered(number, None) };
             settle(&store, store.apply(vec![put]).unwrap()).await;
         }
         let held = store.stats();
@@ -224,7 +224,7 @@ fn a_few_deletes_of_large_values_free_a_full_disk() {
         (config.backlog_bytes_max, config.log.log_bytes_max) = (8 << 20, 256 << 20);
         config.log.segment_bytes = 1 << 20;
         let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
-        let (value, mut rows) = (Bytes::from(vec![7; 200_000]), 0);
+        let (value, mut rows) = (Bytes::from(noise(1, 200_000)), 0);
         while store.admission() != crate::Admission::DiskFull {
             let put = Write { value: Some(value.clone()), ..numbered(rows, None) };
             settle(&store, store.apply(vec![put]).unwrap()).await;

@@ -10,7 +10,8 @@ fn the_scrubber_finds_a_row_that_has_rotted_and_the_store_goes_on() {
         sim.run_until(async {
             let base = if in_log { tight(files) } else { with_values_in_files(files) };
             let config = StoreConfig { scrub_pause: Duration::from_secs(1), cache_bytes: 0, ..base };
-            let store = LogStore::open(&env, Path::new("/data"), config.clone()).await.unwrap();
+            // The test finds the row on disk by its text.
+            let store = open_as(&env, config.clone(), Compression::Off).await;
             let row = |number: u64| {
                 let at = numbered(number, None).at;
                 let item =

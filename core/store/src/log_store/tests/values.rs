@@ -262,7 +262,7 @@ fn clear_full_disk(some_are_unreadable: bool) {
         config.log.garbage_bytes_min = u64::MAX;
         let store = LogStore::open(&env, Path::new("/data"), config.clone()).await.unwrap();
         let row = |number: u64, round: u64| Write {
-            value: Some(Bytes::from(format!("{number} {round:0300}"))),
+            value: Some(Bytes::from(noise(number << 32 | round, 300))),
             ..numbered(number, None)
         };
         // Nine of ten rows are overwritten, which leaves a few live values in each segment.
@@ -272,6 +272,8 @@ fn clear_full_disk(some_are_unreadable: bool) {
                 settle(&store, store.apply(vec![row(number_in(round, nth), round)]).unwrap()).await;
             }
         }
+        // A running flush still adds segments.
+        sim.sleep(config.disk_check_every).await;
         let kept = store.stats().kept_bytes;
         sim.sleep(config.disk_check_every * 4).await;
         assert_eq!((store.stats().collected_segments, store.stats().kept_bytes), (0, kept), "it is not much");

@@ -1,0 +1,140 @@
+//! Tests of compression, and of the conversion of uncompressed stores.
+
+use super::*;
+use rondel_env::Rng;
+
+const ROWS: u64 = 3_000;
+
+fn config() -> StoreConfig {
+    let family: FamilyOf = |_| 3;
+    StoreConfig { cache_bytes: 0, families: Families::of([(TableId(0), family)]), ..tight(2) }
+}
+
+/// A row with 100 random bytes, and 200 that all rows share.
+fn compressible(number: u64) -> Write {
+    let at = numbered(number, None).at;
+    let item = [noise(0, 200), noise(number + 1, 100)].concat().into();
+    let row = Row { tag: RowTag::ITEM, n_val: 3, mine: None, body: Body::Item(item) };
+    Write { value: Some(row.encode(&at)), at }
+}
+
+async fn load(env: &Env, compression: Compression) {
+    let store = open_as(env, config(), compression).await;
+    for first in (0..ROWS).step_by(10) {
+        settle(&store, store.apply((first..first + 10).map(compressible).collect()).unwrap()).await;
+    }
+    store.close().await.unwrap();
+}
+
+async fn wrong_rows(store: &LogStore) -> usize {
+    let rows = store.read((0..ROWS).map(|number| numbered(number, None).at).collect()).await.unwrap();
+    (0..ROWS).zip(rows).filter(|(number, row)| *row != compressible(*number).value).count()
+}
+
+/// Returns the layout of each data file of a closed store, and whether its format allows compression.
+fn formats(env: &Env) -> Vec<(Layout, bool)> {
+    let files = StoreFiles::open(&*env.disk(), Path::new("/data"), &config(), Compression::Off).unwrap();
+    files.all().iter().map(|file| (file.layout(), file.allows_compression().unwrap())).collect()
+}
+
+#[test]
+fn compression_halves_the_log_and_leaves_rows_and_quota_totals_unchanged() {
+    let [plain, compressed] = [Compression::Off, Compression::Auto].map(|compression| {
+        let sim = Sim::new(1);
+        let env = sim.node_env(0);
+        sim.run_until(async {
+            load(&env, compression).await;
+            let store = open_as(&env, config(), Compression::Off).await;
+            assert_eq!(wrong_rows(&store).await, 0);
+            let totals = store.totals(TableId(0), vec![Bytes::new()]).await.unwrap().unwrap();
+            assert_eq!(totals[0].values().map(|total| total.items).sum::<u64>(), ROWS);
+            (store.stats().value_bytes, totals)
+        })
+    });
+    assert!(compressed.0 < plain.0 / 2, "{compressed:?} of {plain:?}");
+    assert_eq!(compressed.1, plain.1);
+}
+
+#[test]
+fn an_uncompressed_store_keeps_its_format_by_default() {
+    let sim = Sim::new(2);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        load(&env, Compression::Off).await;
+        load(&env, Compression::Auto).await;
+        assert_eq!(formats(&env), [(Layout::Plain, false); 2]);
+        assert!(open_as(&env, config(), Compression::Auto).await.stats().value_bytes > ROWS * 300);
+    });
+}
+
+#[test]
+fn a_conversion_survives_power_cuts() {
+    let sim = Sim::new(3);
+    sim.run_until(load(&sim.node_env(0), Compression::Off));
+    let (uncompressed, mut interrupted) = (sim.disk(0).snapshot(), 0);
+    for (step, mode) in (1..24).zip(CrashMode::ALL.iter().cycle()) {
+        sim.kill(0);
+        sim.disk(0).restore(&uncompressed);
+        let env = sim.node_env(0);
+        sim.cut_power_after(0, step * step, *mode);
+        env.clone().spawn("convert", async move {
+            let options = StoreOptions { compression: Compression::On, ..StoreOptions::default() };
+            let _store = LogStore::open_with(&env, Path::new("/data"), config(), options).await;
+            std::future::pending::<()>().await;
+        });
+        sim.run_until(async { sim.sleep(Duration::from_secs(5)).await });
+        sim.crash(0, *mode);
+        sim.cut_power_after(0, u64::MAX, *mode);
+        let env = sim.node_env(0);
+        sim.run_until(async {
+            let store = open_as(&env, config(), Compression::On).await;
+            assert_eq!((wrong_rows(&store).await, store.has_gaps()), (0, false));
+            sim.sleep(Duration::from_secs(5)).await;
+            assert_eq!(wrong_rows(&store).await, 0);
+            interrupted += u32::from(store.stats().compactions > 0);
+            store.close().await.unwrap();
+        });
+        assert_eq!(formats(&env), [(Layout::Blocks, true); 2]);
+    }
+    assert!(interrupted > 5, "{interrupted}");
+}
+
+#[test]
+fn a_corrupt_record_costs_one_row_and_a_corrupt_copy_of_a_dictionary_none() {
+    for copy_at in [0, 4096] {
+        let sim = Sim::new(4);
+        let env = sim.node_env(0);
+        sim.run_until(async {
+            load(&env, Compression::Auto).await;
+            for path in env.disk().list(Path::new("/data/log")).unwrap() {
+                env.disk().open(&path, false).unwrap().write_at(copy_at + 100, b"corrupt").unwrap();
+            }
+            assert_eq!(sim.disk(0).flip_bits_of(&noise(1_003, 100)[10..90], |_| true), 1);
+            assert_eq!(wrong_rows(&open_as(&env, config(), Compression::Auto).await).await, 1);
+        });
+    }
+}
+
+#[test]
+fn a_corrupt_block_never_makes_a_row_look_absent() {
+    let sim = Sim::new(5);
+    sim.run_until(load(&sim.node_env(0), Compression::Auto));
+    let (intact, mut rng, mut replaced) = (sim.disk(0).snapshot(), Rng::from_seed(1), 0);
+    for _ in 0..10 {
+        sim.kill(0);
+        sim.disk(0).restore(&intact);
+        // Only the last key of each block is stored verbatim.
+        let mut key = || key::encode(&numbered(rng.below(ROWS), None).at);
+        while sim.disk(0).flip_bits_of(&key(), |path| path.extension().is_some()) == 0 {}
+        sim.run_until(async {
+            let store = open_as(&sim.node_env(0), config(), Compression::Auto).await;
+            for Write { at, value } in (0..ROWS).map(compressible) {
+                let read = store.read(vec![at.clone()]).await;
+                assert!(read.ok().is_none_or(|rows| rows == [value]) || store.lacks(at.position), "{at:?}");
+            }
+            sim.sleep(Duration::from_secs(1)).await;
+            replaced += store.set_aside().len();
+        });
+    }
+    assert!(replaced > 2, "{replaced}");
+}

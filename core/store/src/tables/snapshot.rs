@@ -1,0 +1,138 @@
+//! Lookups and scans in a snapshot of one data file, in either layout.
+
+use super::{
+    block, guarded,
+    layout::{Layout, entry_bytes},
+};
+use crate::StoreError;
+use bytes::Bytes;
+use redb::ReadOnlyTable;
+use std::ops::{Bound, RangeBounds};
+
+/// The rows as of one commit. Holding it keeps that commit's pages from reuse.
+pub(crate) struct Snapshot {
+    pub(super) table: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    pub(super) layout: Layout,
+}
+
+/// Returns the row, if there is one.
+pub(crate) fn get(snapshot: &Snapshot, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    look_up(snapshot, key, Bytes::copy_from_slice)
+}
+
+/// Returns whether a point lookup finds the row.
+pub(crate) fn has(snapshot: &Snapshot, key: &[u8]) -> Result<bool, StoreError> {
+    Ok(look_up(snapshot, key, |_| ())?.is_some())
+}
+
+fn look_up<T>(snapshot: &Snapshot, key: &[u8], take: fn(&[u8]) -> T) -> Result<Option<T>, StoreError> {
+    guarded(|| match snapshot.layout {
+        Layout::Plain => Ok(snapshot.table.get(key)?.map(|value| take(value.value()))),
+        Layout::Blocks => {
+            let misplaced = || redb::Error::Corrupted("its blocks are out of order".to_owned());
+            if let Some((last, block)) = snapshot.table.range::<&[u8]>(key..)?.next().transpose()? {
+                let rows = block::decode(last.value(), block.value())?;
+                match block::split_at_key(&rows, key) {
+                    (_, None, []) => return Err(misplaced()),
+                    ([], None, _) => {}
+                    (_, value, _) => return Ok(value.map(take)),
+                }
+            }
+            // The key lies between two blocks, unless a corrupt key has led the search past its block.
+            match snapshot.table.range::<&[u8]>(..key)?.next_back().transpose()? {
+                Some((last, _)) if last.value() >= key => Err(misplaced()),
+                Some((last, block)) => block::decode(last.value(), block.value()).map(|_| None),
+                None => Ok(None),
+            }
+        }
+    })
+}
+
+/// An ordered scan. Values are copied only on request.
+pub(crate) struct Rows<'a> {
+    entries: redb::Range<'a, &'static [u8], &'static [u8]>,
+    layout: Layout,
+    lower: Bound<&'a [u8]>,
+    upper: Bound<&'a [u8]>,
+    /// The remaining rows of the current block, and the size of its B-tree entry.
+    block: (Bytes, i64),
+}
+
+/// A row's value, still in its page or block.
+pub(crate) enum Value<'a> {
+    InPage(redb::AccessGuard<'a, &'static [u8]>),
+    /// With the size of the block's B-tree entry if this is its last row, and otherwise 0.
+    InBlock(Bytes, i64),
+}
+
+impl Value<'_> {
+    pub(crate) fn len(&self) -> usize {
+        self.with(<[u8]>::len)
+    }
+
+    pub(crate) fn with<T>(&self, look: impl FnOnce(&[u8]) -> T) -> T {
+        match self {
+            Self::InPage(value) => look(value.value()),
+            Self::InBlock(value, _) => look(value),
+        }
+    }
+
+    pub(crate) fn copy(&self) -> Bytes {
+        self.with(Bytes::copy_from_slice)
+    }
+
+    /// Returns the size of the B-tree entry under the row's key, or 0 if there is none.
+    pub(super) fn entry_bytes(&self, key: &[u8]) -> i64 {
+        match self {
+            Self::InPage(value) => entry_bytes(key, value.value()),
+            Self::InBlock(_, bytes) => *bytes,
+        }
+    }
+}
+
+impl<'a> Rows<'a> {
+    pub(crate) fn new(
+        snapshot: &'a Snapshot,
+        lower: Bound<&'a [u8]>,
+        upper: Bound<&'a [u8]>,
+    ) -> Result<Self, StoreError> {
+        let layout = snapshot.layout;
+        // A block that ends after the upper bound may start before it.
+        let end = if layout == Layout::Blocks { Bound::Unbounded } else { upper };
+        let entries = guarded(|| Ok(snapshot.table.range::<&[u8]>((lower, end))?))?;
+        Ok(Self { entries, layout, lower, upper, block: Default::default() })
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Value<'a>)>, StoreError> {
+        guarded(|| {
+            loop {
+                let (rows, bytes) = &self.block;
+                let mut rest = &rows[..];
+                while let Some((key, value, after)) = block::split_row(rest) {
+                    rest = after;
+                    if !is_within(key, Bound::Unbounded, self.upper) {
+                        return Ok(None);
+                    }
+                    if is_within(key, self.lower, Bound::Unbounded) {
+                        let value =
+                            Value::InBlock(rows.slice_ref(value), if rest.is_empty() { *bytes } else { 0 });
+                        // Callers retain keys, which must not keep the block in memory.
+                        let key = Bytes::copy_from_slice(key);
+                        (self.block.0, self.lower) = (rows.slice_ref(rest), Bound::Unbounded);
+                        return Ok(Some((key, value)));
+                    }
+                }
+                let Some((key, value)) = self.entries.next().transpose()? else { return Ok(None) };
+                if self.layout == Layout::Plain {
+                    return Ok(Some((Bytes::copy_from_slice(key.value()), Value::InPage(value))));
+                }
+                let (last, block) = (key.value(), value.value());
+                self.block = (block::decode(last, block)?.into(), entry_bytes(last, block));
+            }
+        })
+    }
+}
+
+fn is_within(key: &[u8], lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> bool {
+    RangeBounds::<[u8]>::contains(&(lower, upper), key)
+}
