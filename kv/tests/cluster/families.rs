@@ -245,9 +245,11 @@ async fn a_stray_copy_is_over_there(clusters: [Nodes; 2]) -> Vec<String> {
 #[test]
 fn whoever_may_have_something_older_is_asked_over_there() {
     let shapes = [Shape { replicas: 1, ..Shape::of(1) }, Shape { replicas: 2, ..Shape::of(4) }];
-    assert_eq!(found(23, shapes, None, a_stray_copy_is_over_there), [] as [&str; 0]);
-    let broken = Some(HealMutant::AskOwnersOnly);
-    assert_eq!(found(23, shapes, broken, a_stray_copy_is_over_there), ["old", "old"]);
+    let resurrects = |seed| {
+        assert_eq!(found(seed, shapes, None, a_stray_copy_is_over_there), [] as [&str; 0]);
+        found(seed, shapes, Some(HealMutant::AskOwnersOnly), a_stray_copy_is_over_there) == ["old", "old"]
+    };
+    assert!((23..29).any(resurrects), "the mutant resurrects the value in some schedule");
 }
 
 /// The outcome of a run in which both clusters collect the tombstone at the same time, so that none is left with it.

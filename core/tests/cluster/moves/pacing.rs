@@ -124,6 +124,10 @@ fn slots_move_in_small_slices_and_one_at_a_time_while_clients_are_active() {
         sim.sleep(Duration::from_secs(1)).await;
         cluster.commit().await.unwrap();
         let (joiner, mut received, mut later_slices) = (cluster.node(3).await, BTreeMap::new(), 0);
+        // The new member may learn of the commit after the operator does.
+        while joiner.transfers().await.arriving.is_empty() {
+            sim.sleep(Duration::from_millis(1)).await;
+        }
         loop {
             let transfers = joiner.transfers().await;
             if transfers.arriving.is_empty() {

@@ -7,7 +7,10 @@ use rondel_core::{
     request::Need,
     ring::position_of,
     sequence::Wish,
-    store::row::{Body, Row},
+    store::{
+        Compression, StoreOptions,
+        row::{Body, Row},
+    },
     testing::{RowKind, Shape, Sim, TestCluster},
     vnode::Storage,
 };
@@ -27,10 +30,13 @@ fn missing<F: Future<Output = usize>>(
     // Anti-entropy would otherwise repair what the handoff omits.
     let mutants = Mutants::only_heal(HealMutant::TrustHints);
     let mutants = broken.map_or(mutants, |broken| mutants.and(Mutants::only_move(broken)));
+    // One schedule finds rows in the data files by their bytes.
+    let mut options = StoreOptions::default();
+    options.compression = Compression::Off;
     let cluster = TestCluster::with_config(
         &sim,
         Shape::of(nodes),
-        |node| node.table::<Count>(Storage::Durable),
+        move |node| node.store_options(options).table::<Count>(Storage::Durable),
         move |_, config| {
             config.mutants = mutants;
             // A row is where its disk has it.
