@@ -95,6 +95,18 @@ mod tests {
     }
 
     #[test]
+    fn compression_and_pointer_cache_settings_become_store_options() {
+        use rondel_core::store::Compression::{Auto, Off, On};
+        for (text, compression) in [("auto", Auto), ("on", On), ("off", Off)] {
+            let mut layers = Layers::defaults();
+            layers.assignment(&format!("store.compression={text}"));
+            layers.assignment("store.pointer_cache_bytes=1MiB");
+            let options = Config::from_layers(layers).unwrap().store_options;
+            assert_eq!((options.compression, options.pointer_cache_bytes), (compression, Some(1 << 20)));
+        }
+    }
+
+    #[test]
     fn what_is_said_of_buckets_reaches_the_store_of_objects() {
         let mut layers = Layers::defaults();
         layers.assignment("buckets.default.sync_on_write=one");

@@ -119,7 +119,14 @@ impl Dev {
         }
     }
 
-    /// The same, with a disk of its own for one of the nodes.
+    /// Like `start_again`, with a `KEY=VALUE` setting for all nodes.
+    #[track_caller]
+    pub(crate) fn start_again_with(&mut self, setting: &str) {
+        self.extra.extend(["--set".to_owned(), setting.to_owned()]);
+        self.start_again();
+    }
+
+    /// Like `start_again`, with a disk of its own for one of the nodes.
     #[track_caller]
     pub(crate) fn start_again_on(&mut self, volume: Volume) {
         self.volume = Some(volume);

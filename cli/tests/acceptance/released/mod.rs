@@ -70,8 +70,7 @@ fn a_cluster_of_a_released_build_opens_whole_and_grows() {
     dev.add();
     dev.settle();
     read_all(&dev, "node4", &expected);
-    dev.interrupt();
-    dev.start_again();
+    compress(&mut dev);
     dev.steer("kill", "node1").ok();
     read_all(&dev, "node4", &expected);
 }
@@ -79,24 +78,24 @@ fn a_cluster_of_a_released_build_opens_whole_and_grows() {
 #[test]
 fn a_released_cluster_with_a_move_under_way_has_its_data_types_indexes_and_properties() {
     let mut expected = Expected::default();
-    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(F49355A, dir)).unwrap());
+    let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(F49355A, dir)).unwrap());
     let Expected { values, types, index, gone, .. } = &expected;
     assert_eq!((values.len(), types.len(), index.len(), gone.len()), (4001, 195, 3, 2));
     dev.settle();
-    for name in ["node1", "node4"] {
-        assert_contents(&dev, name, &expected, |_| ());
-    }
+    assert_contents(&dev, "node4", &expected, |_| ());
+    compress(&mut dev);
+    assert_contents(&dev, "node1", &expected, |_| ());
 }
 
 #[test]
 fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
     let mut expected = Expected::default();
-    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(CFAB08F, dir)).unwrap());
+    let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(CFAB08F, dir)).unwrap());
     assert_eq!((expected.values.len(), expected.types.len(), expected.index.len()), (4002, 196, 3));
     dev.settle();
-    for name in ["node1", "node4"] {
-        assert_contents(&dev, name, &expected, Vec::dedup);
-    }
+    assert_contents(&dev, "node4", &expected, Vec::dedup);
+    compress(&mut dev);
+    assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
 }
@@ -118,6 +117,19 @@ fn a_backup_of_cfab08f_verifies_and_restores() {
     assert_has_quota(&dev);
     run(&dev, &["security", "enable"]);
     assert_login(&dev, &login, &run(&dev, &["security", "ca"]));
+}
+
+/// Restarts the cluster with compression on, and waits until three nodes have converted their data files.
+#[track_caller]
+fn compress(dev: &mut Dev) {
+    let converted = |dev: &Dev| {
+        ["node1", "node2", "node3"].map(|name| dev.log(name).contains("all data files are compressed"))
+    };
+    dev.interrupt();
+    assert_eq!(converted(dev), [false; 3]);
+    dev.start_again_with("store.compression=on");
+    eventually("converted data files", || (converted(dev) == [true; 3]).then_some(()));
+    dev.settle();
 }
 
 /// Checks all objects, data types, indexes and properties through one node.

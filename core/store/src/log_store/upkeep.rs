@@ -11,7 +11,7 @@ use crate::{
     files::StoreFiles,
     log::{Mutant, io_error},
     memtable::Folded,
-    tables::Tables,
+    tables::{Layout, Tables},
 };
 use bytes::Bytes;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -171,6 +171,7 @@ impl Log {
             Ok(new) => new,
             Err(error) => return self.give_up(files, upkeep, number, &error).await,
         };
+        let converts = files.all()[number].layout() != new.layout();
         let (before, after) = (files.all()[number].file_bytes(), new.file_bytes());
         let (disk, of, view) = (self.serving.env.disk(), Arc::clone(files), Arc::clone(&self.serving.view));
         // Between the rename and the directory sync, recovery could find either file.
@@ -187,6 +188,9 @@ impl Log {
         counts.compacted_bytes.fetch_add(before.saturating_sub(after), Relaxed);
         counts.file_bytes.store(files.bytes(), Relaxed);
         tracing::info!(number, before, after, "compacted a data file");
+        if converts && files.all().iter().all(|file| file.layout() == Layout::Blocks) {
+            tracing::info!("all data files are compressed");
+        }
         Ok(())
     }
 
