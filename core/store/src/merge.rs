@@ -26,8 +26,8 @@ pub(super) struct Captured {
     pub(super) stop: Option<Bytes>,
 }
 
-/// Resolves a value pointer. Returns `None` if the value has moved.
-pub(super) type Resolve<'a> = &'a dyn Fn(&Bytes, Place) -> Result<Option<Bytes>, StoreError>;
+/// Resolves value pointers, in order. Returns `None` if a value has moved.
+pub(super) type Resolve<'a> = &'a dyn Fn(&[(Bytes, Place)]) -> Result<Option<Vec<Bytes>>, StoreError>;
 
 /// Merges rows up to the query's limits. If `captured.stop` is set, the slice ends there at the latest and is not
 /// final. Returns `None` if the snapshot is stale because a value's segment was reused.
@@ -50,7 +50,9 @@ pub(super) fn slice(
     sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper))))?);
     let mut slice = Slice::default();
     let mut bytes = 0;
-    while slice.rows.len() < query.rows_max.max(1) && bytes < query.bytes_max.max(1) {
+    // The slice's value pointers, and the indexes of their rows.
+    let (mut pointers, mut indexes) = (Vec::new(), Vec::new());
+    while slice.rows.len() < query.rows_max.max(1) && bytes < query.bytes_max.max(1) as u64 {
         let Some((key, found)) = next(&mut sources)? else {
             slice.end = captured.stop.is_none();
             break;
@@ -58,26 +60,31 @@ pub(super) fn slice(
         if captured.stop.as_ref().is_some_and(|stop| key > *stop) {
             break;
         }
-        let value = match found {
+        let stored = match found {
             FoundRow::Memory(None) => continue,
-            FoundRow::Memory(Some(stored)) => value_of(&key, stored, resolve)?,
-            FoundRow::Tables(stored) => {
-                value_of(&key, stored.with(|stored| InFile::decode(&key, stored).copy()), resolve)?
-            }
+            FoundRow::Memory(Some(stored)) => stored,
+            FoundRow::Tables(stored) => stored.with(|stored| InFile::decode(&key, stored).copy()),
         };
-        let Some(value) = value else { return Ok(None) };
         let at = key::decode(&key).ok_or_else(|| captured.tables.blame(&key, "a key is too short"))?;
-        bytes += key.len() + value.len();
-        slice.rows.push((at, value));
+        bytes += key.len() as u64;
+        match stored {
+            Stored::Here(value) => {
+                bytes += value.len() as u64;
+                slice.rows.push((at, value));
+            }
+            Stored::There(place, _) => {
+                bytes += place.value_bytes(&key);
+                pointers.push((key, place));
+                indexes.push(slice.rows.len());
+                slice.rows.push((at, Bytes::new()));
+            }
+        }
+    }
+    let Some(values) = resolve(&pointers)? else { return Ok(None) };
+    for (index, value) in indexes.into_iter().zip(values) {
+        slice.rows[index].1 = value;
     }
     Ok(Some(slice))
-}
-
-fn value_of(key: &Bytes, stored: Stored, resolve: Resolve<'_>) -> Result<Option<Bytes>, StoreError> {
-    match stored {
-        Stored::Here(value) => Ok(Some(value)),
-        Stored::There(place, _) => resolve(key, place),
-    }
 }
 
 /// The next row in order, in its newest version.

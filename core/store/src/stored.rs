@@ -7,7 +7,7 @@
 //! In a data file, the values of a row table are stored verbatim unless they start with [`ESCAPE`], which is never a
 //! row tag. The next byte then says what follows. Values of other tables are always verbatim.
 
-use super::{TableId, row::Share};
+use super::{TableId, log::record_bytes, row::Share};
 use bytes::Bytes;
 
 /// Introduces an escaped value or a value pointer. Never the number of a [`RowTag`](super::row::RowTag).
@@ -44,6 +44,11 @@ impl Place {
         let saved = u16::try_from(plain_bytes.checked_sub(bytes)?).ok()?;
         let place = Self { segment, offset: offset.try_into().ok()?, bytes: bytes.try_into().ok()?, saved };
         (bytes > 0 && split_length(place.length()) == (place.bytes, saved)).then_some(place)
+    }
+
+    /// Returns the uncompressed length of the value of `key`.
+    pub(super) fn value_bytes(self, key: &[u8]) -> u64 {
+        (u64::from(self.bytes) + u64::from(self.saved)).saturating_sub(record_bytes(key.len(), 0))
     }
 
     /// Returns the length field of the encoded pointer.

@@ -7,7 +7,6 @@
 use super::{
     TableId,
     key::{PREFIX_BYTES, table_and_position},
-    log::record_bytes,
     row::{Share, class_of_found},
     stored::InFile,
     sums::SumChange,
@@ -156,9 +155,7 @@ pub(super) fn weigh_stored(key: &[u8], stored: &[u8]) -> Option<(u8, Total)> {
                 Share::Undigested => 0,
                 Share::Digest { n, .. } => n,
             };
-            let plain_bytes = u64::from(place.bytes) + u64::from(place.saved);
-            let value_bytes = plain_bytes.saturating_sub(record_bytes(key.len(), 0));
-            Some((n, Total { items: 1, bytes: key_bytes as u64 + value_bytes }))
+            Some((n, Total { items: 1, bytes: key_bytes as u64 + place.value_bytes(key) }))
         }
     }
 }

@@ -483,7 +483,7 @@ impl View {
         loop {
             let captured = self.capture(lower.as_ref().map(Bytes::as_ref), upper, rows_max)?;
             let stop = captured.stop.clone();
-            let resolve = |key: &Bytes, place| self.value_of_captured(key, place);
+            let resolve = |pointers: &[(Bytes, Place)]| self.values_of_captured(pointers);
             let slice = merge::slice(captured, lower.as_ref().map(Bytes::as_ref), upper, query, &resolve)?;
             let Some(slice) = slice else { continue };
             let is_short = || {

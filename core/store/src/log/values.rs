@@ -32,6 +32,8 @@ use std::{
 const RECORDS_PER_TURN: usize = 64;
 /// Maximum number of retained segments kept open.
 const OPEN_MAX: usize = 128;
+/// Disk reads that one scan keeps in flight. Client reads queue behind them.
+const READS_IN_FLIGHT: usize = 32;
 
 /// A non-blocking read failed: the data needs disk I/O, or is unreadable.
 #[derive(Debug)]
@@ -97,7 +99,29 @@ impl Values {
         Ok(self.value(key, place, &dictionary, bytes))
     }
 
-    /// Like [`Values::read`], but without disk I/O.
+    /// Like [`Values::read`] for each pointer, with overlapping disk reads.
+    ///
+    /// Neighboring keys have their values all over the log. On Linux, a non-blocking read that misses the page cache
+    /// starts the disk read, so trying several before waiting for the first keeps the disk's queue filled.
+    ///
+    /// # Errors
+    /// As [`Values::read`].
+    pub(crate) fn read_all(&self, pointers: &[(Bytes, Place)]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        let mut values = Vec::with_capacity(pointers.len());
+        for some in pointers.chunks(READS_IN_FLIGHT) {
+            let start = |(key, place): &(Bytes, Place)| match self.open(place.segment)? {
+                Some(segment) => self.read_cached(&segment, key, *place),
+                None => Ok(None),
+            };
+            let started: Vec<_> = some.iter().map(start).collect();
+            for ((key, place), started) in some.iter().zip(started) {
+                values.push(started.or_else(|NotNow| self.read(key, *place))?);
+            }
+        }
+        Ok(values)
+    }
+
+    /// Like [`Values::read`], but without waiting for the disk.
     ///
     /// # Errors
     /// [`NotNow`].
@@ -106,11 +130,13 @@ impl Values {
             None => return Ok(None),
             Some(open) => open.ok(),
         };
-        let OpenSegment { file, dictionary } =
-            open.or_else(|| self.open.get(&place.segment)).ok_or(NotNow)?;
+        self.read_cached(&open.or_else(|| self.open.get(&place.segment)).ok_or(NotNow)?, key, place)
+    }
+
+    fn read_cached(&self, segment: &OpenSegment, key: &[u8], place: Place) -> Result<Option<Bytes>, NotNow> {
         let mut bytes = vec![0; place.bytes as usize];
-        match file.read_now(u64::from(place.offset), &mut bytes) {
-            Ok(true) => Ok(self.value(key, place, &dictionary, bytes)),
+        match segment.file.read_now(u64::from(place.offset), &mut bytes) {
+            Ok(true) => Ok(self.value(key, place, &segment.dictionary, bytes)),
             // The blocking read that follows handles errors.
             Ok(false) | Err(_) => Err(NotNow),
         }

@@ -150,13 +150,23 @@ impl View {
         }
     }
 
-    /// Resolves a value pointer captured by a scan. Returns `None` if the pointer is obsolete.
-    pub(super) fn value_of_captured(&self, key: &Bytes, place: Place) -> Result<Option<Bytes>, StoreError> {
-        if let Some(value) = self.value_at(key, place)? {
-            return Ok(Some(value));
-        }
-        let (there, _) = self.still_there(&[(key.clone(), place)])?;
-        Ok((!there.is_empty()).then_some(UNREADABLE))
+    /// Resolves the value pointers that a scan captured. Returns `None` if one of them is obsolete.
+    pub(super) fn values_of_captured(
+        &self,
+        pointers: &[(Bytes, Place)],
+    ) -> Result<Option<Vec<Bytes>>, StoreError> {
+        let read = match &self.values {
+            Some(values) => values.read_all(pointers)?,
+            None => vec![None; pointers.len()],
+        };
+        let checked = pointers.iter().zip(read).map(|(pointer, value)| {
+            if value.is_some() {
+                return Ok(value);
+            }
+            let (there, _) = self.still_there(std::slice::from_ref(pointer))?;
+            Ok((!there.is_empty()).then_some(UNREADABLE))
+        });
+        checked.collect()
     }
 
     fn look_up(&self, tables: &Snapshots, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

@@ -138,3 +138,27 @@ fn a_corrupt_block_never_makes_a_row_look_absent() {
     }
     assert!(replaced > 2, "{replaced}");
 }
+
+/// The simulated disk answers half of all non-blocking reads, so the values of a slice arrive out of order.
+#[test]
+fn a_scan_returns_each_value_with_its_key_and_counts_it_at_full_size() {
+    let sim = Sim::new(1);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        load(&env, Compression::Auto).await;
+        let store = open_as(&env, config(), Compression::Auto).await;
+        let rows = (0..ROWS).map(compressible).map(|row| (row.at, row.value.unwrap()));
+        let mut expected: Vec<_> = rows.collect();
+        expected.sort_by_key(|(at, _)| crate::key::encode(at));
+        expected.truncate(100);
+        let query = crate::RangeQuery {
+            table: TableId(0),
+            first: Position(0),
+            last: Position(u64::MAX),
+            after: None,
+            rows_max: usize::MAX,
+            bytes_max: expected.iter().map(|(at, value)| crate::key::encode(at).len() + value.len()).sum(),
+        };
+        assert_eq!(store.range(query).await.unwrap().rows, expected);
+    });
+}
