@@ -9,7 +9,7 @@ use crate::{
     dispatch::{Outgoing, Shared},
     handoff::{
         pacing::SliceSize,
-        refill::slice::{Copy, put_copy, put_place, take_copy, take_place},
+        refill::slice::{COPY_HEAD_BYTES, Copy, put_copy, put_place, take_copy, take_place},
     },
     mutant::MoveMutant,
     reply::{Failure, FailureCode, Outcome},
@@ -320,10 +320,7 @@ async fn rows_beyond(
         // Rows after `upto` were not read.
         (reached, end) = (Some(upto.clone()), false);
     }
-    // A requester without rows gets them all.
-    let all_bytes = || rows.iter().map(|(at, bytes)| at.key.len() + bytes.len()).sum();
-    let capacity = if known.is_empty() { all_bytes() } else { 4_096 };
-    let (mut copies, mut damaged) = (BytesMut::with_capacity(capacity), Vec::new());
+    let (mut copies, mut damaged) = (Vec::new(), Vec::new());
     for (number, (at, bytes)) in rows.into_iter().enumerate() {
         if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
             tokio::task::yield_now().await;
@@ -338,7 +335,7 @@ async fn rows_beyond(
                 let is_known = !known.is_empty()
                     && (service.digest)(&at.key, &item).is_ok_and(|digest| known.contains(&digest.0));
                 if !is_known {
-                    put_copy(&mut copies, &at, n_val, &exported(shared, service, item));
+                    copies.push((at, n_val, exported(shared, service, item)));
                 }
             }
             Ok(Row { body: Body::Item(_), .. }) => {}
@@ -354,13 +351,14 @@ async fn rows_beyond(
         // A register's row testifies that this node has accepted it, so it must be durable before it is sent.
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     }
-    let mut out = BytesMut::with_capacity(64 + copies.len());
+    let mut out = BytesMut::new();
     out.put_u8(u8::from(end));
     let (position, key) = reached.unwrap_or((part.partition.last(), Bytes::new()));
     put_place(&mut out, position, &key);
     out.put_u32_le(u32::try_from(damaged.len()).expect("a slice has few rows"));
     damaged.iter().for_each(|position| out.put_u64_le(position.0));
-    out.put_slice(&copies);
+    out.reserve(copies.iter().map(|(at, _, item)| COPY_HEAD_BYTES + at.key.len() + item.len()).sum());
+    copies.iter().for_each(|(at, n_val, item)| put_copy(&mut out, at, *n_val, item));
     Ok(out.freeze())
 }
 

@@ -244,7 +244,9 @@ impl FrameReader {
 
     /// Reads the available bytes, waiting for at least one. Returns false at the end of the stream.
     async fn fill(&mut self, env: &Env) -> Result<bool, ReadFailure> {
-        if self.buffer.capacity() - self.buffer.len() < READ_ROOM_BYTES {
+        // A large frame already has room for its end, and renewing the buffer would copy the frame.
+        let room_min = if self.buffer.len() < READ_BYTES { READ_ROOM_BYTES } else { 1 };
+        if self.buffer.capacity() - self.buffer.len() < room_min {
             self.buffer.reserve(READ_BYTES);
         }
         let read = self.stream.read_buf(&mut self.buffer).await?;

@@ -128,6 +128,9 @@ pub(crate) async fn serve(
     Ok(out.freeze())
 }
 
+/// The bytes that [`put_copy`] writes besides the key and the item.
+pub(crate) const COPY_HEAD_BYTES: usize = 15;
+
 pub(crate) fn put_copy(out: &mut BytesMut, at: &RowKey, n_val: u8, item: &[u8]) {
     put_place(out, at.position, &at.key);
     out.put_u8(n_val);
