@@ -23,6 +23,8 @@ const NODES: u16 = 3;
 const TIMES_STEADY_AT_MOST: f64 = 2.0;
 /// Target: the time limit for the fourth node to join, in seconds.
 const JOIN_AT_MOST: f64 = 10.0;
+/// The nodes' default transfer rate limit, which applies to the steps under load.
+const DEFAULT_LIMIT_MIB: &str = "64";
 const STEADY: &str = "nothing changes";
 
 /// What to measure.
@@ -76,9 +78,10 @@ async fn measure(options: &Options, program: &Path, cluster: Cluster) -> anyhow:
     };
     Run::start(program, &cluster.hosts, load)?.report().await.context("the objects can't be written")?;
     let mut idle = Script::new(program, &cluster.dir);
-    idle.step("a node joins", join).await?;
+    idle.step("a node joins", join_unthrottled).await?;
     let moved_bytes = metric::total(&cluster.dir, "rondel_core_moved_bytes_total")?;
     idle.step("a node leaves", async |it| leave(it, "node4").await).await?;
+    idle.rondel(&["transfers", "--limit", DEFAULT_LIMIT_MIB]).await?;
     let (summary, steps) = play_for(&options.load, program, cluster.dir, async |it| {
         it.steady(STEADY, 20).await?;
         it.step("a node joins", join).await?;
@@ -99,6 +102,11 @@ async fn measure(options: &Options, program: &Path, cluster: Cluster) -> anyhow:
 async fn join(script: &mut Script) -> anyhow::Result<()> {
     script.rondel(&["dev", "add"]).await?;
     script.until_nothing_moves().await
+}
+
+async fn join_unthrottled(script: &mut Script) -> anyhow::Result<()> {
+    script.rondel(&["dev", "add"]).await?;
+    script.rondel(&["transfers", "--wait", "--limit", "100000"]).await.map(drop)
 }
 
 async fn leave(script: &mut Script, node: &str) -> anyhow::Result<()> {
@@ -144,7 +152,10 @@ impl fmt::Display for Figures {
             writeln!(out, "Aim: a fourth node joins within {JOIN_AT_MOST} s: {is_met}.")?;
             let mib = self.moved_bytes / f64::from(1 << 20);
             let [took, rate, mib] = [seconds(join), mib / seconds(join), mib].map(three_digits);
-            write!(out, "Without load, the node joins in {took} s, fetching {mib} MiB at {rate} MiB/s")?;
+            write!(
+                out,
+                "Without load or rate limit, the node joins in {took} s, fetching {mib} MiB at {rate} MiB/s"
+            )?;
             if let Some(leave) = self.idle.get(1) {
                 write!(out, ", and leaves in {} s", three_digits(seconds(leave)))?;
             }
