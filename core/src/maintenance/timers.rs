@@ -38,8 +38,11 @@ const TURN_MS: u64 = 30_000;
 /// Initial retry backoff. It doubles with each attempt.
 const AGAIN_MS: u64 = 1_000;
 const AGAIN_MS_MAX: u64 = 600_000;
-/// Timers fired concurrently.
+/// With this many timers in flight, the next part of the ring waits.
 const AT_ONCE: usize = 64;
+/// Timers that one part may fire in its turn, divided evenly among its shards. The share does not depend on how many
+/// are in flight: under a backlog, that would cut the same shards short in every round.
+const PER_PART: usize = 32;
 /// Timeout for one update.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum timers whose backoff is tracked. The others are retried with the initial backoff.
@@ -163,7 +166,8 @@ impl Waking {
         let (of, shards) = (&shared.master.services[service], shared.maintenance.indexed.shards(service));
         let in_part = shards.count() / PARTS;
         let mut again_ms = u64::MAX;
-        for shard in part * in_part..(part + 1) * in_part {
+        'shards: for shard in part * in_part..(part + 1) * in_part {
+            let in_flight_max = self.under_way.len() + PER_PART.div_ceil(in_part);
             let first = shards.range(shard).0;
             let mut after = Some((first, from.clone()));
             while let Some(place) = after.take() {
@@ -178,8 +182,9 @@ impl Waking {
                     let Some(due) = DueRow::read(&at.key, &value).filter(|due| due.until > now_ms) else {
                         continue;
                     };
-                    if self.under_way.len() >= AT_ONCE {
-                        return Ok(now_ms);
+                    if self.under_way.len() >= in_flight_max {
+                        again_ms = now_ms;
+                        continue 'shards;
                     }
                     again_ms = again_ms.min(self.take(topology, Timer { service, part, at }, due, now_ms));
                 }

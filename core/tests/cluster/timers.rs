@@ -326,7 +326,7 @@ fn no_key_waits_for_ever_while_others_are_due_again_and_again() {
         cluster.nodes().iter().for_each(|node| cluster.control().disk(*node).set_slowness(300.0));
         let keys: Vec<String> = (0..600).map(|key| format!("key {key}")).collect();
         futures_util::future::join_all(keys.iter().map(async |key| table.begin(key).await.unwrap())).await;
-        sim.sleep(Duration::from_secs(14)).await;
+        sim.sleep(Duration::from_secs(8)).await;
         let mut woken = Vec::new();
         for key in &keys {
             woken.push(table.woken(key).await.unwrap());
