@@ -81,11 +81,25 @@ struct Listing {
     lines: BTreeSet<String>,
     /// The lines of enums and option structs to which a later release could add nothing.
     exhaustive: BTreeSet<String>,
+    /// The crate and name of each struct and enum that other crates cannot name.
+    private: BTreeSet<(String, String)>,
 }
 
 impl Listing {
+    /// Whether `line` is a trait implementation of a private type that no release has exported.
+    fn is_internal(&self, line: &str, released: &BTreeSet<&str>) -> bool {
+        let Some((of, implementation)) = line.split_once(": impl ") else { return false };
+        let Some((_, name)) = implementation.rsplit_once(" for ") else { return false };
+        let declares = |line: &&str| {
+            let mut words = line.split([' ', '(']).skip(1);
+            matches!(words.next(), Some("struct" | "enum" | "type")) && words.next() == Some(name)
+        };
+        self.private.contains(&(of.to_owned(), name.to_owned())) && !released.iter().any(declares)
+    }
+
     fn violations(&self, released: &BTreeSet<&str>) -> Vec<String> {
-        let missing = released.iter().filter(|line| !self.lines.contains(**line));
+        let missing =
+            released.iter().filter(|line| !self.lines.contains(**line) && !self.is_internal(line, released));
         let exhaustive = self.exhaustive.iter().filter(|line| !released.contains(line.as_str()));
         let missing =
             missing.map(|line| format!("programs that were written against a release need `{line}`"));
@@ -228,6 +242,9 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
                 variants.iter().for_each(|variant| lines.add(&format!("variant {}::{variant}", item.ident)));
             }
             derived(&item.attrs, &item.ident, lines);
+        }
+        Item::Struct(syn::ItemStruct { ident, .. }) | Item::Enum(syn::ItemEnum { ident, .. }) => {
+            lines.listing.private.insert((lines.of.to_owned(), ident.to_string()));
         }
         Item::Trait(item) if is_public(&item.vis) => {
             let required = item.items.iter().filter_map(required).collect::<Vec<_>>().join(", ");
@@ -419,6 +436,20 @@ mod tests {
         assert_eq!(moved, before);
         let grown = listed("mod a { pub struct Plan { pub n: u8, pub m: u8 } } pub use a::Plan;");
         assert!(!grown.contains(&before[1]), "{grown:?}");
+    }
+
+    #[test]
+    fn only_a_private_type_may_lose_a_trait() {
+        let violations = |before: &str, after: &str| {
+            let released = listing_of(&format!("pub fn f() {{}} {before} impl Iterator for Rows {{}}")).lines;
+            listing_of(&format!("pub fn f() {{}} {after}"))
+                .violations(&released.iter().map(String::as_str).collect())
+        };
+        assert_eq!(violations("pub(crate) struct Rows;", "pub(crate) struct Rows;"), [""; 0]);
+        for after in ["pub struct Rows;", "struct Rows;", "pub struct Rows; mod other { struct Rows; }"] {
+            let found = violations("pub struct Rows;", after);
+            assert!(found.iter().any(|line| line.contains("impl Iterator for Rows")), "{after}: {found:?}");
+        }
     }
 
     #[test]
