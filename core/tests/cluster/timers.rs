@@ -326,7 +326,14 @@ fn no_key_waits_for_ever_while_others_are_due_again_and_again() {
         cluster.nodes().iter().for_each(|node| cluster.control().disk(*node).set_slowness(300.0));
         let keys: Vec<String> = (0..600).map(|key| format!("key {key}")).collect();
         futures_util::future::join_all(keys.iter().map(async |key| table.begin(key).await.unwrap())).await;
-        sim.sleep(Duration::from_secs(8)).await;
+        // The slow disks stall for seconds at random, so the test counts rounds instead of time.
+        for waited in 0.. {
+            if table.woken(&keys[0]).await.unwrap() >= 4 {
+                break;
+            }
+            assert!(waited < 600, "the first key starves");
+            sim.sleep(Duration::from_millis(200)).await;
+        }
         let mut woken = Vec::new();
         for key in &keys {
             woken.push(table.woken(key).await.unwrap());
