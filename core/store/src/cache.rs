@@ -92,9 +92,9 @@ impl RowCache {
         self.shards.iter().map(weight).sum()
     }
 
-    /// Returns whether the cache is over three quarters full, which suggests that the store's rows do not fit.
+    /// Returns whether the cache is at least three quarters full, which suggests that the store's rows do not fit.
     pub(super) fn is_nearly_full(&self) -> bool {
-        self.bytes() > self.bytes_max / 4 * 3
+        self.bytes() >= self.bytes_max / 4 * 3
     }
 
     fn shard_of(&self, key: &[u8]) -> &RwLock<Shard> {
