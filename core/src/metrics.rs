@@ -3,12 +3,15 @@
 //! Names are `rondel_core_<noun>_<unit>`; labels have few values (services, operations, outcomes). Each node has its
 //! own recorder: nothing here is global, so that many nodes can run in one process.
 
+mod value_log;
+
 use crate::store::StoreMeters;
 use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
 use std::{sync::Arc, time::Duration};
+use value_log::ValueLogMetrics;
 
 /// The recorder that receives a node's metrics.
 pub type SharedRecorder = Arc<dyn Recorder + Send + Sync>;
@@ -75,6 +78,9 @@ pub(crate) struct Metrics {
     pub(crate) lane: LaneMetrics,
     pub(crate) services: Vec<ServiceMetrics>,
     pub(crate) registers: RegisterMetrics,
+    pub(crate) value_log: ValueLogMetrics,
+    pub(crate) fast_reads: Counter,
+    pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
     pub(crate) hedged_writes: Counter,
     pub(crate) hints_delivered: Counter,
@@ -153,6 +159,9 @@ impl Metrics {
                 },
                 services: services.iter().map(|service| of_service(service)).collect(),
                 registers: of_registers(),
+                value_log: ValueLogMetrics::register(),
+                fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
+                full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),
                 hedged_writes: counter!("rondel_core_hedged_writes_total"),
                 hints_delivered: counter!("rondel_core_hints_delivered_total"),
@@ -303,6 +312,7 @@ fn describe() {
         count,
         "items that contained dots of this node that it never issued; should always be 0"
     );
+    describe_counter!("rondel_core_quorum_reads_total", count, "quorum reads coordinated, by path");
     describe_counter!("rondel_core_read_repairs_total", count, "items sent to stale owners by read repair");
     describe_counter!(
         "rondel_core_hedged_writes_total",

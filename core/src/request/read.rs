@@ -120,8 +120,10 @@ async fn read_then(
     if let Some(fast) = &fast
         && let Some(found) = fast.agreement(shared, &spec).await
     {
+        shared.metrics.fast_reads.increment(1);
         return Ok(found);
     }
+    shared.metrics.full_reads.increment(1);
     // Boxed, so that it does not enlarge the future of every read.
     Box::pin(read_with_tally(shared, topology.clone(), (spec, reach, fast), repair)).await
 }

@@ -46,7 +46,7 @@ pub use log::Mutant;
 pub use log::{LogConfig, Loss, Recovery};
 pub use log_store::LogStore;
 pub use memory::MemoryStore;
-pub use meters::StoreMeters;
+pub use meters::{StoreMeters, ValueLogStats};
 pub use options::{Compression, StoreOptions};
 pub use redb_store::RedbStore;
 pub use sums::{CellSums, SumChange, cell_of, range_of_cell};
@@ -297,7 +297,7 @@ impl Backend {
 pub struct StoreConfig {
     /// The storage backend.
     pub backend: Backend,
-    /// Size of the row cache, in bytes, and of the value pointer cache of a log store whose rows outgrow it. Default 64 MiB.
+    /// Size of the row cache, in bytes, and by default of the value pointer cache ([`StoreOptions`]). Default 64 MiB.
     pub cache_bytes: u64,
     /// Size of the data files' page cache, in bytes. Default 64 MiB.
     pub page_cache_bytes: usize,
@@ -603,6 +603,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns statistics for metrics.
     fn stats(&self) -> StoreStats;
+
+    /// Returns statistics of the value log. They are all 0 for a store without one.
+    fn value_log_stats(&self) -> ValueLogStats {
+        ValueLogStats::default()
+    }
 
     /// Makes all applied batches durable and closes the files. Later calls return [`StoreError::Closed`].
     fn close(&self) -> BoxFuture<Result<(), StoreError>>;

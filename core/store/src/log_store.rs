@@ -13,7 +13,7 @@
 
 use super::{
     Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreConfig,
-    StoreError, StoreOptions, StoreStats, TableId, Write,
+    StoreError, StoreOptions, StoreStats, TableId, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     log::{
@@ -307,6 +307,7 @@ impl Log {
         counts.commits.fetch_add(1, Relaxed);
         counts.batches.fetch_add(batches, Relaxed);
         counts.written_bytes.fetch_add(written.bytes, Relaxed);
+        counts.compression_saved_bytes.fetch_add(written.saved_bytes, Relaxed);
         self.group_bytes.store(written.bytes, Relaxed);
         self.serving.config.meters.group(batches, written.bytes, written.sync);
         if written.next_wanted {
@@ -543,6 +544,11 @@ impl Store for LogStore {
             recovered_batches: self.recovery.batches,
             ..self.log.serving.stats()
         }
+    }
+
+    fn value_log_stats(&self) -> ValueLogStats {
+        let compression_saved_bytes = self.log.serving.counts.compression_saved_bytes.load(Relaxed);
+        ValueLogStats { compression_saved_bytes, ..self.log.serving.view.pointer_stats() }
     }
 
     fn close(&self) -> BoxFuture<Result<(), StoreError>> {

@@ -1,7 +1,21 @@
-//! Histograms of group commits. Counters and gauges are in [`StoreStats`](super::StoreStats).
+//! Metrics of group commits and of the value log. The others are in [`StoreStats`](super::StoreStats).
 
 use metrics::Histogram;
 use std::time::Duration;
+
+/// Statistics of the value log since the store was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ValueLogStats {
+    /// Memory allocated for the value pointer cache, in bytes.
+    pub pointer_cache_bytes: u64,
+    /// Rows read through a cached value pointer.
+    pub pointer_cache_hits: u64,
+    /// Value pointers looked up in a data file.
+    pub pointer_cache_misses: u64,
+    /// Bytes by which compression has shortened the records written.
+    pub compression_saved_bytes: u64,
+}
 
 /// Histograms that record each group commit. The default discards the samples.
 #[derive(Debug, Clone)]

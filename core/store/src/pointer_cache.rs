@@ -57,6 +57,12 @@ impl PointerCache {
         }
     }
 
+    /// Returns the allocated memory, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        let sets = self.shards.iter().map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len());
+        (sets.sum::<usize>() * size_of::<Set>()) as u64
+    }
+
     /// Removes all entries, and releases their memory.
     pub(super) fn clear(&self) {
         for shard in &self.shards {
@@ -129,7 +135,7 @@ mod tests {
         for (bytes_max, is_needed) in [(1 << 16, false), (0, true)] {
             let cache = PointerCache::new(bytes_max);
             cache.replace(b"key", Some(LARGEST), || is_needed);
-            assert_eq!(cache.get(b"key"), None);
+            assert_eq!((cache.get(b"key"), cache.bytes()), (None, 0));
         }
     }
 

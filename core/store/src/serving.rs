@@ -65,6 +65,7 @@ pub(super) struct Counts {
     pub(super) commits: AtomicU64,
     pub(super) batches: AtomicU64,
     pub(super) written_bytes: AtomicU64,
+    pub(super) compression_saved_bytes: AtomicU64,
     pub(super) file_bytes: AtomicU64,
     pub(super) filter_bytes: AtomicU64,
     pub(super) compactions: AtomicU64,

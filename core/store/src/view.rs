@@ -70,6 +70,8 @@ pub(super) struct View {
     denied: AtomicU64,
     misses: AtomicU64,
     vain_reads: AtomicU64,
+    pointer_hits: AtomicU64,
+    pointer_misses: AtomicU64,
     looks: AtomicU64,
 }
 
@@ -146,6 +148,8 @@ impl View {
             denied: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             vain_reads: AtomicU64::new(0),
+            pointer_hits: AtomicU64::new(0),
+            pointer_misses: AtomicU64::new(0),
             looks: AtomicU64::new(0),
         }
     }

@@ -5,6 +5,7 @@
 mod backup;
 mod batch;
 mod consistent;
+mod fast_reads;
 mod folds;
 mod notes;
 mod quotas;

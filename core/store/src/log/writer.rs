@@ -44,6 +44,8 @@ pub(crate) struct Writer {
 pub(crate) struct Written {
     /// Bytes written, including padding of the last page.
     pub(crate) bytes: u64,
+    /// Bytes by which compression shortened the records.
+    pub(crate) saved_bytes: u64,
     /// The segment number and file offset of the first record.
     pub(crate) start: (u64, u64),
     /// The length of each change's record.
@@ -124,7 +126,16 @@ impl Writer {
         self.tail.at += bytes;
         self.durable = last.number;
         self.lock().note_written(bytes);
-        Ok(Written { bytes: self.buffer.len() as u64, start, lengths, sync, rolled, next_wanted })
+        let saved_bytes = bytes_max.saturating_sub(bytes);
+        Ok(Written {
+            bytes: self.buffer.len() as u64,
+            saved_bytes,
+            start,
+            lengths,
+            sync,
+            rolled,
+            next_wanted,
+        })
     }
 
     /// Pads the group to the end of a page that it is the first to write. A partial write to an uncached page would

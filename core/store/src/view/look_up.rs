@@ -2,7 +2,7 @@
 
 use super::{InMemory, UNREADABLE, View};
 use crate::{
-    Lsn, RowKey, StoreError,
+    Lsn, RowKey, StoreError, ValueLogStats,
     files::Snapshots,
     key,
     log::values::NotNow,
@@ -58,19 +58,35 @@ impl View {
         value_at: impl FnOnce(&[u8], Place) -> Result<Option<Bytes>, E>,
     ) -> Result<Option<(Lsn, Bytes)>, E> {
         key::with_encoded(at, |key| {
-            let (place, since) = {
+            let (place, is_cached, since) = {
                 let state = self.read_state();
-                let place = match state.memtables(key) {
+                let in_memtables = state.memtables(key);
+                let is_cached = in_memtables.is_none();
+                let place = match in_memtables {
                     Some(InMemory::Row(_)) => None,
                     Some(InMemory::Elsewhere(place)) => Some(place),
                     None => self.pointers.get(key),
                 };
                 let is_open = state.tables.is_some();
-                (place.filter(|place| is_open && place.bytes <= READ_NOW_BYTES_MAX), state.last)
+                (place.filter(|place| is_open && place.bytes <= READ_NOW_BYTES_MAX), is_cached, state.last)
             };
             let Some(place) = place else { return Ok(None) };
-            Ok(value_at(key, place)?.filter(|row| Row::is_sound(at, row)).map(|row| (since, row)))
+            let row = value_at(key, place)?.filter(|row| Row::is_sound(at, row));
+            if is_cached && row.is_some() {
+                self.pointer_hits.fetch_add(1, Relaxed);
+            }
+            Ok(row.map(|row| (since, row)))
         })
+    }
+
+    /// Returns the statistics of the value pointer cache.
+    pub(crate) fn pointer_stats(&self) -> ValueLogStats {
+        ValueLogStats {
+            pointer_cache_bytes: self.pointers.bytes(),
+            pointer_cache_hits: self.pointer_hits.load(Relaxed),
+            pointer_cache_misses: self.pointer_misses.load(Relaxed),
+            ..ValueLogStats::default()
+        }
     }
 
     /// Reads the current row if its value is in the page cache. May block on a page of keys, but never on the value
@@ -124,6 +140,7 @@ impl View {
                     match InFile::decode(key, &stored) {
                         InFile::Here(value) => return Ok(Some((since, stored.slice_ref(value)))),
                         InFile::There(place, _) => {
+                            self.pointer_misses.fetch_add(1, Relaxed);
                             self.cache_pointer(key, place, &tables);
                             place
                         }

@@ -18,12 +18,14 @@ fn compressible(number: u64) -> Write {
     Write { value: Some(row.encode(&at)), at }
 }
 
-async fn load(env: &Env, compression: Compression) {
+/// Writes all rows, and returns the bytes that compression saved in the log.
+async fn load(env: &Env, compression: Compression) -> u64 {
     let store = open_as(env, config(), compression).await;
     for first in (0..ROWS).step_by(10) {
         settle(&store, store.apply((first..first + 10).map(compressible).collect()).unwrap()).await;
     }
     store.close().await.unwrap();
+    store.value_log_stats().compression_saved_bytes
 }
 
 async fn wrong_rows(store: &LogStore) -> usize {
@@ -43,16 +45,17 @@ fn compression_halves_the_log_and_leaves_rows_and_quota_totals_unchanged() {
         let sim = Sim::new(1);
         let env = sim.node_env(0);
         sim.run_until(async {
-            load(&env, compression).await;
+            let saved_bytes = load(&env, compression).await;
             let store = open_as(&env, config(), Compression::Off).await;
             assert_eq!(wrong_rows(&store).await, 0);
             let totals = store.totals(TableId(0), vec![Bytes::new()]).await.unwrap().unwrap();
             assert_eq!(totals[0].values().map(|total| total.items).sum::<u64>(), ROWS);
-            (store.stats().value_bytes, totals)
+            (store.stats().value_bytes, totals, saved_bytes)
         })
     });
     assert!(compressed.0 < plain.0 / 2, "{compressed:?} of {plain:?}");
     assert_eq!(compressed.1, plain.1);
+    assert_eq!((plain.2, compressed.2), (0, plain.0 - compressed.0));
 }
 
 #[test]

@@ -95,6 +95,33 @@ fn reads_through_cached_pointers_return_the_last_write_across_flushes_and_collec
 }
 
 #[test]
+fn a_pointer_counts_as_a_miss_until_it_is_cached_and_then_as_a_hit() {
+    const ROWS: u64 = 1_000;
+    let sim = Sim::new(27);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        let open = async || {
+            let config = StoreConfig { cache_bytes: 0, ..tight(2) };
+            let options = StoreOptions { pointer_cache_bytes: Some(3 << 20), ..StoreOptions::default() };
+            LogStore::open_with(&env, Path::new("/data"), config, options).await.unwrap()
+        };
+        let store = open().await;
+        for number in 0..ROWS {
+            settle(&store, store.apply(vec![sound(number)]).unwrap()).await;
+        }
+        store.close().await.unwrap();
+        let store = open().await;
+        assert_eq!(store.value_log_stats(), ValueLogStats::default());
+        for hits in [0, ROWS] {
+            store.read((0..ROWS).map(|number| sound(number).at).collect()).await.unwrap();
+            let stats = store.value_log_stats();
+            assert_eq!((stats.pointer_cache_hits, stats.pointer_cache_misses), (hits, ROWS));
+            assert_eq!(stats.pointer_cache_bytes, 3 << 20);
+        }
+    });
+}
+
+#[test]
 fn a_collector_that_does_not_look_again_brings_old_rows_back() {
     assert!((0..20).any(|seed| churn(seed, Some(Mutant::BlindCollector)).is_err()));
 }
