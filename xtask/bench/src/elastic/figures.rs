@@ -80,6 +80,7 @@ async fn measure(options: &Options, program: &Path, cluster: Cluster) -> anyhow:
     let mut idle = Script::new(program, &cluster.dir);
     idle.step("a node joins", join_unthrottled).await?;
     let moved_bytes = metric::total(&cluster.dir, "rondel_core_moved_bytes_total")?;
+    anyhow::ensure!(moved_bytes > 0.0, "the join ended before any object was handed off");
     idle.step("a node leaves", async |it| leave(it, "node4").await).await?;
     idle.rondel(&["transfers", "--limit", DEFAULT_LIMIT_MIB]).await?;
     let (summary, steps) = play_for(&options.load, program, cluster.dir, async |it| {
@@ -106,7 +107,8 @@ async fn join(script: &mut Script) -> anyhow::Result<()> {
 
 async fn join_unthrottled(script: &mut Script) -> anyhow::Result<()> {
     script.rondel(&["dev", "add"]).await?;
-    script.rondel(&["transfers", "--wait", "--limit", "100000"]).await.map(drop)
+    script.rondel(&["transfers", "--limit", "100000"]).await?;
+    script.until_nothing_moves().await
 }
 
 async fn leave(script: &mut Script, node: &str) -> anyhow::Result<()> {
