@@ -293,6 +293,21 @@ pub enum LoadMutant {
     NoContainment = 127,
 }
 
+/// A mutation of the rules that keep repair, recovery and restore from losing data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum LossMutant {
+    /// A corrupt block makes the store discard its whole data file.
+    DiscardDamagedFile = 96,
+    /// A rebuild counts a range as complete although its sources have lost that range too.
+    RebuildFromLostRange,
+    /// A node deletes a stray register without proof that its owners have it.
+    DropStrayRegisters,
+    /// A removed member that returns hands over tombstones of rows that the recovered cluster still needs.
+    ReturnWithTombstones,
+}
+
 /// The set of active mutations. Empty except in tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Mutants(u128);
@@ -409,6 +424,19 @@ impl Mutants {
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn only_load(mutant: LoadMutant) -> Self {
+        Self(1 << mutant as u8)
+    }
+
+    /// Whether this rule against data loss is broken.
+    #[must_use]
+    pub fn has_loss(self, mutant: LossMutant) -> bool {
+        self.0 & (1 << mutant as u8) != 0
+    }
+
+    /// One rule against data loss broken.
+    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
+    pub fn only_loss(mutant: LossMutant) -> Self {
         Self(1 << mutant as u8)
     }
 
