@@ -15,7 +15,7 @@ use crate::{
     reply::{Failure, FailureCode, ReplyTo},
     ring::Partition,
     store::{
-        RowKey, StoreError,
+        RowKey, RowReader, StoreError,
         row::{Body, Row},
     },
     topology::Topology,
@@ -149,14 +149,19 @@ async fn remembered(
     items: &[RowKey],
 ) -> Result<Vec<Option<(u8, Vec<Dot>)>>, StoreError> {
     let of = &shared.master.services[service];
-    let rows = shared.store(of.storage).read(items.to_vec()).await?;
-    let read = |(at, row): (&RowKey, Option<Bytes>)| match of.row(at, &row?, false) {
+    let read = |at: &RowKey, row: Option<Bytes>| match of.row(at, &row?, false) {
         Ok(Row { tag, n_val, body: Body::Item(item), .. }) if !tag.is_partial() => {
             Some((n_val, (of.history)(&item)))
         }
         _ => Some((0, Vec::new())),
     };
-    Ok(items.iter().zip(rows).map(read).collect())
+
+    let mut rows = RowReader::new(&**shared.store(of.storage), items);
+    let mut histories = Vec::with_capacity(items.len());
+    for at in items {
+        histories.push(read(at, rows.next_row().await?));
+    }
+    Ok(histories)
 }
 
 /// Returns the items with only the dots that all `nodes` confirm. Items left without dots are dropped.

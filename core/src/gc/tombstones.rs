@@ -31,7 +31,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Partition, REPLICAS_MAX},
     store::{
-        Gap, Lsn, RowKey, StoreError, Write,
+        Gap, Lsn, RowKey, RowReader, StoreError, Write,
         row::{GONE, Notes},
     },
     topology::Topology,
@@ -334,7 +334,8 @@ impl<'a> Pass<'a> {
             position: row.position,
             key: row.key.clone(),
         };
-        let found = self.shared.store(of.storage).read(rows.iter().map(at).collect()).await?;
+        let keys: Vec<RowKey> = rows.iter().map(at).collect();
+        let mut reader = RowReader::new(&**self.shared.store(of.storage), &keys);
         let now_ms = self.shared.gc.uptime.now_ms();
         let slots_ms = slots_since(self.shared, self.topology, partition);
         // The second round removes only items that were unchanged and old enough when the first round began.
@@ -342,7 +343,8 @@ impl<'a> Pass<'a> {
         let reap_after = self.shared.gc.grace_period;
         let age = reap_after + reap_after / PART_OF_TURN * self.family.turn(self.topology.lineage);
         let mut due = Vec::new();
-        for (row, found) in rows.iter().zip(found) {
+        for row in rows {
+            let found = reader.next_row().await?;
             let notes = found.as_deref().map(Notes::of).unwrap_or_default();
             let since_ms = notes.held_since_ms().filter(|since| self.shared.gc.uptime.has_seen(*since));
             if let (Some(digest), Some(since_ms)) = (notes.digest, since_ms) {

@@ -179,13 +179,9 @@ impl HintWalk {
     async fn deliver(&self, reach: &Reach, hint: Hint) -> (SlotOf, bool) {
         let partition = self.topology.partition(hint.item.position);
         let slot_of = (partition, hint.slot);
-        let slots = &self.topology.slots(partition).slots;
-        let Some(entry) = slots.get(usize::from(hint.slot)) else { return (slot_of, false) };
-        let targets: Vec<Occupant> =
-            entry.write_set().filter(|member| *member != self.topology.me()).collect();
-        if !targets.iter().all(|target| reach.up(target.node)) {
+        let Some(targets) = self.reachable_targets(reach, partition, hint.slot) else {
             return (slot_of, false);
-        }
+        };
         // The hint was read before the item, so any later hinted write changes the hint row.
         let Some(copy) = self.copy(&hint.item, hint.slot).await else { return (slot_of, false) };
         for target in targets {
@@ -197,6 +193,14 @@ impl HintWalk {
             return (slot_of, false);
         }
         (slot_of, self.remove_hint(partition, hint).await)
+    }
+
+    /// Returns the other nodes that must receive a slot's hinted items, or `None` if one of them is down.
+    fn reachable_targets(&self, reach: &Reach, partition: Partition, slot: u8) -> Option<Vec<Occupant>> {
+        let entry = self.topology.slots(partition).slots.get(usize::from(slot))?;
+        let targets: Vec<Occupant> =
+            entry.write_set().filter(|member| *member != self.topology.me()).collect();
+        targets.iter().all(|target| reach.up(target.node)).then_some(targets)
     }
 
     async fn remove_hint(&self, partition: Partition, hint: Hint) -> bool {

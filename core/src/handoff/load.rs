@@ -9,7 +9,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     request::{ITEM_BYTES_MAX, Service},
     ring::{Arcs, Occupant, Partition},
-    store::RowKey,
+    store::{RowKey, RowReader},
     topology::Topology,
     vnode::{
         Vnode,
@@ -159,7 +159,12 @@ pub(crate) async fn serve(
             entry.ok_or_else(|| Failure::because(FailureCode::BadRequest, "a malformed list of keys"))?;
         keys.push(shared.master.row(service, position, key));
     }
-    let rows = shared.store(shared.master.services[service].storage).read(keys).await;
-    let rows = rows.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-    Ok(rows.iter().map(|row| u8::from(row.is_none())).collect())
+
+    let mut rows = RowReader::new(&**shared.store(shared.master.services[service].storage), &keys);
+    let mut absent = Vec::with_capacity(keys.len());
+    let failed = |error| Failure::because(FailureCode::StoreFailed, error);
+    while let Some(slice) = rows.next_slice().await.map_err(failed)? {
+        absent.extend(slice.iter().map(|row| u8::from(row.is_none())));
+    }
+    Ok(absent.into())
 }

@@ -8,7 +8,7 @@
 use crate::{
     dispatch::{ExpiredTotals, Shared},
     store::{
-        RowKey, StoreError,
+        RowKey, RowReader, StoreError,
         row::{Body, Row},
         weigh,
     },
@@ -24,8 +24,6 @@ use std::sync::{Arc, atomic::Ordering};
 const PAUSE_PER_WORK: u32 = 20;
 /// Index entries per read.
 const ENTRIES_AT_ONCE: usize = 1_024;
-/// Rows per read. Each may hold a large value.
-const ROWS_AT_ONCE: usize = 16;
 
 /// Counts whenever totals were requested, for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>) {
@@ -76,18 +74,16 @@ async fn count_service(
                 .filter(|due| (of.family)(&due.key) > 0)
                 .map(|due| RowKey { table, position: due.position, key: due.key })
                 .collect();
-            for keys in due.chunks(ROWS_AT_ONCE) {
-                let rows = store.read(keys.to_vec()).await?;
-                for (at, row) in keys.iter().zip(rows) {
-                    // A tombstone has no weight: the store has left it out already.
-                    let Some(row) = row else { continue };
-                    let Some(weight) = weigh(at.key.len(), &row) else { continue };
-                    if let Ok(Row { body: Body::Item(item), .. }) = of.row(at, &row, false)
-                        && matches!((of.settled)(&item, now_ms), Settled::Nothing)
-                        && let Some(family) = at.key.get(..(of.family)(&at.key))
-                    {
-                        totals.add(of.code, family, weight);
-                    }
+            let mut rows = RowReader::new(&**store, &due);
+            for at in &due {
+                // A tombstone has no weight: the store has left it out already.
+                let Some(row) = rows.next_row().await? else { continue };
+                let Some(weight) = weigh(at.key.len(), &row) else { continue };
+                if let Ok(Row { body: Body::Item(item), .. }) = of.row(at, &row, false)
+                    && matches!((of.settled)(&item, now_ms), Settled::Nothing)
+                    && let Some(family) = at.key.get(..(of.family)(&at.key))
+                {
+                    totals.add(of.code, family, weight);
                 }
             }
         }

@@ -182,7 +182,13 @@ impl<'a> Indexing<'a> {
         &self,
         entries: Vec<(RowKey, Bytes)>,
     ) -> Result<Vec<(RowKey, Option<Bytes>)>, StoreError> {
-        let items = items_of(self.of(), self.store(), &entries).await?;
+        // Queries are slow while a shard is in doubt, so only the routine verification waits for the rate limit.
+        let indexed = &self.shared.maintenance.indexed;
+        let shard = indexed.shards(self.service).index_of(self.range.0);
+        let is_routine = !indexed.is_in_doubt(self.service, shard);
+        let rate_limit = is_routine.then_some((&self.shared.handoff.transfer_limit, &self.shared.env));
+
+        let items = items_of(self.of(), self.store(), &entries, rate_limit).await?;
         let stray = |((item, stands), (at, _)): ((Option<RowKey>, bool), (RowKey, Bytes))| {
             item.filter(|_| !stands).map(|item| (item, Some(at.key)))
         };

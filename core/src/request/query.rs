@@ -571,7 +571,8 @@ impl<'a> Serving<'a> {
         if !indexed.is_in_doubt(self.service, indexed.shards(self.service).index_of(shard)) {
             return Ok(entries);
         }
-        let items = items_of(&self.shared.master.services[self.service], self.store(), &entries).await?;
+        let items =
+            items_of(&self.shared.master.services[self.service], self.store(), &entries, None).await?;
         let stands = |(entry, (_, stands)): ((RowKey, Bytes), (_, bool))| stands.then_some(entry);
         Ok(entries.into_iter().zip(items).filter_map(stands).collect())
     }

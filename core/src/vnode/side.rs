@@ -15,11 +15,11 @@ use super::{
     wake::Wake,
 };
 use crate::{
-    env::BoxFuture,
+    env::{BoxFuture, Env, Pace},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     store::{
-        Counts, Families, Lsn, Peek, Progress, RowKey, Store, StoreError, SumChange, Total, TotalChange,
-        Write,
+        Counts, Families, Lsn, Peek, Progress, RowKey, RowReader, Store, StoreError, SumChange, Total,
+        TotalChange, Write,
         row::{Body, GONE, Notes, Row, Share},
         weigh,
     },
@@ -88,23 +88,37 @@ pub(crate) fn has_entry(
     entries_of(&at.key, item).into_rows(at, n).iter().any(|(other, _)| other == place)
 }
 
+/// Shorter waits for a rate limit accumulate, because a timer per small row would be far slower than the limit.
+const RATE_LIMIT_WAIT_MIN: Duration = Duration::from_millis(10);
+
 /// Returns, for each index entry, the row key of its item (if the entry decodes) and whether that item has the entry.
 pub(crate) async fn items_of(
     service: &ErasedService,
     store: &Arc<dyn Store>,
     entries: &[(RowKey, Bytes)],
+    rate_limit: Option<(&Pace, &Env)>,
 ) -> Result<Vec<(Option<RowKey>, bool)>, StoreError> {
     let item = |(at, value): &(RowKey, Bytes)| {
         let (position, key) = item_of(&at.key, value)?;
         Some(RowKey { table: items_table(service.code), position, key })
     };
     let items: Vec<Option<RowKey>> = entries.iter().map(item).collect();
-    let mut rows = store.read(items.iter().flatten().cloned().collect()).await?.into_iter();
+    let keys: Vec<RowKey> = items.iter().flatten().cloned().collect();
+
+    let mut rows = RowReader::new(&**store, &keys);
     let mut found = Vec::with_capacity(entries.len());
     for (item, (entry, _)) in items.into_iter().zip(entries) {
+        let row = if item.is_some() { rows.next_row().await? } else { None };
+        if let (Some((pace, env)), Some(row)) = (rate_limit, &row) {
+            let wait = pace.charge(env, row.len() as u64);
+            if wait >= RATE_LIMIT_WAIT_MIN {
+                env.sleep(wait).await;
+            }
+        }
+
         // An unreadable entry or item does not prove that the entry is stale.
         let stands = item.as_ref().is_none_or(|at| {
-            rows.next().flatten().is_some_and(|row| match service.row(at, &row, false) {
+            row.is_some_and(|row| match service.row(at, &row, false) {
                 Ok(Row { body: Body::Item(held), n_val, .. }) => {
                     has_entry(service, at, Some((&held, n_val)), &entry.key)
                 }

@@ -31,6 +31,7 @@ mod reading;
 mod redb_file;
 mod redb_store;
 pub mod row;
+mod row_reader;
 mod scrub;
 mod serving;
 mod space;
@@ -49,6 +50,7 @@ pub use memory::MemoryStore;
 pub use meters::{StoreMeters, ValueLogStats};
 pub use options::{Compression, StoreOptions};
 pub use redb_store::RedbStore;
+pub use row_reader::RowReader;
 pub use sums::{CellSums, SumChange, cell_of, range_of_cell};
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, weigh};
 
@@ -528,6 +530,17 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// The result may miss batches applied during the read, so call `peek` again before using it.
     fn read(&self, rows: Vec<RowKey>) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>>;
+
+    /// Like [`Store::read`], but stops after the row that brings the result to `bytes_max`. [`RowReader`] reads a whole
+    /// list this way.
+    fn read_within(
+        &self,
+        rows: Vec<RowKey>,
+        bytes_max: usize,
+    ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
+        let read = self.read(rows);
+        Box::pin(async move { row_reader::take_within(read.await?.into_iter().map(Ok), bytes_max) })
+    }
 
     /// Returns one slice of a range scan, as of some instant during the call.
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>>;

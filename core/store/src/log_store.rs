@@ -460,6 +460,14 @@ impl Store for LogStore {
         self.log.serving.read(rows)
     }
 
+    fn read_within(
+        &self,
+        rows: Vec<RowKey>,
+        bytes_max: usize,
+    ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
+        self.log.serving.read_within(rows, bytes_max)
+    }
+
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
         self.log.serving.range(query)
     }

@@ -160,6 +160,14 @@ impl Store for RedbStore {
         self.serving.read(rows)
     }
 
+    fn read_within(
+        &self,
+        rows: Vec<RowKey>,
+        bytes_max: usize,
+    ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
+        self.serving.read_within(rows, bytes_max)
+    }
+
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
         self.serving.range(query)
     }

@@ -158,6 +158,16 @@ impl Serving {
         Box::pin(async move { this.judge(Arc::clone(&this.readers).run(move |view| view.read(&rows)).await) })
     }
 
+    pub(super) fn read_within(
+        self: &Arc<Self>,
+        rows: Vec<RowKey>,
+        bytes_max: usize,
+    ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
+        let this = Arc::clone(self);
+        let read = move |view: &View| view.read_within(&rows, bytes_max);
+        Box::pin(async move { this.judge(Arc::clone(&this.readers).run(read).await) })
+    }
+
     /// Looks up a row inline, or returns `None` if that may need disk I/O. Errors also yield `None`: the reader pool
     /// repeats the read and handles them.
     pub(super) fn look(&self, at: &RowKey) -> Option<Option<Bytes>> {

@@ -12,7 +12,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::Partition,
     store::{
-        RowKey, StoreError,
+        RowKey, RowReader, StoreError,
         row::{Body, Notes, Row},
         until_durable,
     },
@@ -124,12 +124,9 @@ async fn has_nothing_older(
     let (replicas, now_ms) = (topology.replicas(), shared.gc.uptime.now_ms());
     let slots_ms = slots_since(shared, topology, partition);
     let hints = |due: &Due| (0..replicas).map(|slot| hint_key(of.code, &due.at, slot)).collect::<Vec<_>>();
-    let rows = due.iter().flat_map(|due| std::iter::once(due.at.clone()).chain(hints(due))).collect();
-    let found = shared.store(of.storage).read(rows).await?;
-    let of_each = found.chunks(1 + usize::from(replicas)).zip(due);
-    let settled = |(found, due): (&[Option<Bytes>], &Due)| {
-        let is_hinted = found[1..].iter().any(Option::is_some);
-        let row = found[0].as_ref();
+    let keys: Vec<RowKey> =
+        due.iter().flat_map(|due| std::iter::once(due.at.clone()).chain(hints(due))).collect();
+    let settled = |due: &Due, row: Option<&Bytes>, is_hinted: bool| {
         let is_settled = row.is_none_or(|row| {
             let notes = Notes::of(row);
             let is_old = notes.held_since_ms().is_some_and(|since| {
@@ -153,7 +150,18 @@ async fn has_nothing_older(
         }
         is_settled && !is_hinted
     };
-    Ok(of_each.map(settled).collect())
+
+    let mut rows = RowReader::new(&**shared.store(of.storage), &keys);
+    let mut answers = Vec::with_capacity(due.len());
+    for due in due {
+        let row = rows.next_row().await?;
+        let mut is_hinted = false;
+        for _ in 0..replicas {
+            is_hinted |= rows.next_row().await?.is_some();
+        }
+        answers.push(settled(due, row.as_ref(), is_hinted));
+    }
+    Ok(answers)
 }
 
 /// Whether any part of an item can be collected at `unix_ms`.

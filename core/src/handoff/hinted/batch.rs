@@ -4,13 +4,13 @@
 //! Each node is served independently, so a slow one delays no other. Two kinds of hints are delivered one by one
 //! instead: those for a moving slot, which two nodes must receive, and those whose item can't be read locally.
 
-use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, Hint, HintWalk};
+use super::{DELIVERIES_MAX, DELIVERY_DEADLINE, Hint, HintWalk};
 use crate::{
     dispatch::{Outgoing, Shared},
     handoff::turn,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Occupant, Partition},
-    store::{Admission, Peek, RowKey, StoreError},
+    store::{Admission, RowKey, RowReader, StoreError},
     topology::Topology,
     vnode::{
         SlotOf,
@@ -36,7 +36,7 @@ use std::{
 
 /// Partitions delivered to one node concurrently, each with one message in flight.
 const PARTITIONS_AT_ONCE: usize = 4;
-/// Maximum hints and item bytes in one message. Each hint becomes a lane job on the receiver.
+/// Maximum number and bytes of the hints that are read at once. Each hint becomes a lane job on the receiver.
 const HINTS_MAX: usize = 512;
 const BYTES_MAX: usize = 1 << 20;
 /// Polling interval for nodes that come up during a walk.
@@ -131,20 +131,32 @@ impl Delivery {
         rows.by(HINTS_MAX, BYTES_MAX);
         while let Some(slice) = rows.next().await? {
             let hints = slice.into_iter().filter_map(|(row, value)| walk.hint(row, value));
-            let hints: Vec<Hint> = hints.filter(|hint| left.contains_key(&hint.slot)).collect();
-            if !walk.reach().up(self.node) {
+            let reach = walk.reach();
+            if !reach.up(self.node) {
                 return Ok(false);
             }
-            let (alone, together): (Vec<Hint>, Vec<Hint>) =
-                hints.into_iter().partition(|hint| self.target(partition, hint.slot).is_none());
-            let (kept, alone_too) = self.deliver(walk, partition, together).await?;
-            let reach = walk.reach();
-            let one_by_one = stream::iter(alone.into_iter().chain(alone_too))
-                .map(|hint| walk.deliver(&reach, hint))
-                .buffer_unordered(DELIVERIES_MAX)
-                .filter_map(|((_, slot), delivered)| ready((!delivered).then_some(slot)));
-            for slot in one_by_one.collect::<Vec<u8>>().await.into_iter().chain(kept) {
-                *left.entry(slot).or_default() += 1;
+
+            let mut deliverable = Vec::new();
+            for hint in hints {
+                let Some(undelivered) = left.get_mut(&hint.slot) else { continue };
+                match walk.reachable_targets(&reach, partition, hint.slot) {
+                    Some(_) => deliverable.push(hint),
+                    None => *undelivered += 1,
+                }
+            }
+
+            // The hints were read before their items, so any later hinted write changes its hint row.
+            let keys: Vec<RowKey> = deliverable.iter().map(|hint| hint.item.clone()).collect();
+            let mut items = RowReader::new(&**walk.store(), &keys);
+            let mut hints = deliverable.into_iter();
+            while let Some(items) = items.next_slice().await? {
+                if !walk.reach().up(self.node) {
+                    return Ok(false);
+                }
+                let hinted = items.into_iter().zip(hints.by_ref()).collect();
+                for slot in self.deliver(walk, partition, hinted).await {
+                    *left.entry(slot).or_default() += 1;
+                }
             }
         }
         Ok(true)
@@ -159,70 +171,55 @@ impl Delivery {
         first.filter(is_alone)
     }
 
-    /// Delivers hints of one partition in batches. Returns the slot of each undelivered hint, and the hints that must
-    /// be delivered one by one.
+    /// Delivers hints of one partition, each given with its item's row. Returns the slot of each undelivered hint.
     async fn deliver(
         &self,
         walk: &HintWalk,
         partition: Partition,
-        hints: Vec<Hint>,
-    ) -> Result<(Vec<u8>, Vec<Hint>), StoreError> {
-        let Some(to) = hints.first().and_then(|hint| self.target(partition, hint.slot)) else {
-            return Ok((Vec::new(), Vec::new()));
-        };
-        let mut copies = self.copies(walk, &hints).await?.into_iter();
-        let (mut kept, mut alone) = (Vec::new(), Vec::new());
-        let mut hints = hints.into_iter().peekable();
-        while hints.peek().is_some() {
-            let (mut message, mut body) = (Vec::new(), BytesMut::new());
-            while body.len() < BYTES_MAX
-                && let Some(hint) = hints.next()
-            {
-                match copies.next().flatten() {
-                    Some(copy) => {
-                        put(&mut body, &hint.item, copy.n, &copy.item);
-                        message.push((hint, copy));
-                    }
-                    None => alone.push(hint),
+        hinted: Vec<(Option<Bytes>, Hint)>,
+    ) -> Vec<u8> {
+        let mut recipient = None;
+        let mut batched = Vec::new();
+        let mut alone = Vec::new();
+        let mut body = BytesMut::new();
+        for (row, hint) in hinted {
+            let copy = row.and_then(|row| walk.decode(&hint.item, &row));
+            match self.target(partition, hint.slot).zip(copy) {
+                Some((target, copy)) => {
+                    recipient = recipient.or(Some(target));
+                    put(&mut body, &hint.item, copy.n, &copy.item);
+                    batched.push((hint, copy));
                 }
+                None => alone.push(hint),
             }
-            if message.is_empty() {
-                continue;
-            }
-            let taken = match self.send(walk, partition, to, body.freeze()).await {
+        }
+
+        let mut undelivered = Vec::new();
+        if let Some(to) = recipient {
+            match self.send(walk, partition, to, body.freeze()).await {
+                Ok(taken) if taken.len() == batched.len() => {
+                    let removed = batched.into_iter().zip(taken).map(async |((hint, copy), taken)| {
+                        let slot = hint.slot;
+                        let may_go = taken == 1 && walk.mark_stray(partition, &hint.item, &copy).is_ok();
+                        (!(may_go && walk.remove_hint(partition, hint).await)).then_some(slot)
+                    });
+                    undelivered.extend(join_all(removed).await.into_iter().flatten());
+                }
                 // The receiver runs an earlier release.
                 Err(failure) if failure.code == FailureCode::Unsupported => {
-                    alone.extend(message.into_iter().map(|(hint, _)| hint));
-                    continue;
+                    alone.extend(batched.into_iter().map(|(hint, _)| hint));
                 }
-                Ok(taken) if taken.len() == message.len() => taken,
-                Ok(_) | Err(_) => Bytes::from(vec![0; message.len()]),
-            };
-            let removed = message.into_iter().zip(taken).map(async |((hint, copy), taken)| {
-                let slot = hint.slot;
-                let may_go = taken == 1 && walk.mark_stray(partition, &hint.item, &copy).is_ok();
-                (!(may_go && walk.remove_hint(partition, hint).await)).then_some(slot)
-            });
-            kept.extend(join_all(removed).await.into_iter().flatten());
-        }
-        Ok((kept, alone))
-    }
-
-    /// Reads the item of each hint; `None` where it is unreadable. The hints must have been read first.
-    async fn copies(&self, walk: &HintWalk, hints: &[Hint]) -> Result<Vec<Option<Copy>>, StoreError> {
-        let mut rows: Vec<Peek> = hints.iter().map(|hint| walk.store().peek(&hint.item)).collect();
-        let unknown: Vec<usize> = (0..rows.len()).filter(|at| matches!(rows[*at], Peek::Unknown)).collect();
-        if !unknown.is_empty() {
-            let wanted = unknown.iter().map(|at| hints[*at].item.clone()).collect();
-            for (at, row) in unknown.into_iter().zip(walk.store().read(wanted).await?) {
-                rows[at] = Peek::Known(row);
+                Ok(_) | Err(_) => undelivered.extend(batched.iter().map(|(hint, _)| hint.slot)),
             }
         }
-        let copies = hints.iter().zip(rows).map(|(hint, row)| match row {
-            Peek::Known(Some(row)) => walk.decode(&hint.item, &row),
-            Peek::Known(None) | Peek::Unknown => None,
-        });
-        Ok(copies.collect())
+
+        let reach = walk.reach();
+        let one_by_one = stream::iter(alone)
+            .map(|hint| walk.deliver(&reach, hint))
+            .buffer_unordered(DELIVERIES_MAX)
+            .filter_map(|((_, slot), delivered)| ready((!delivered).then_some(slot)));
+        undelivered.extend(one_by_one.collect::<Vec<u8>>().await);
+        undelivered
     }
 
     /// Sends a batch to its owner. The reply has one byte per item: whether it is durable there.

@@ -7,6 +7,7 @@ use crate::{
     key,
     log::values::NotNow,
     row::Row,
+    row_reader::take_within,
     stored::{InFile, Place},
 };
 use bytes::Bytes;
@@ -20,7 +21,16 @@ const READ_NOW_BYTES_MAX: u32 = 64 << 10;
 impl View {
     /// Reads the current rows, from disk if necessary. Blocks.
     pub(crate) fn read(&self, rows: &[RowKey]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        rows.iter().map(|at| self.read_one(at)).collect()
+        self.read_within(rows, usize::MAX)
+    }
+
+    /// Reads the current rows until their size reaches `bytes_max`. Blocks.
+    pub(crate) fn read_within(
+        &self,
+        rows: &[RowKey],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StoreError> {
+        take_within(rows.iter().map(|at| self.read_one(at)), bytes_max)
     }
 
     fn read_one(&self, at: &RowKey) -> Result<Option<Bytes>, StoreError> {
