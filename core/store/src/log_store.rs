@@ -82,6 +82,8 @@ struct Log {
     collector: Collector,
     /// Whether a flush was requested before the memtable is full.
     flush_asked: AtomicBool,
+    /// Whether a row was written or removed since the last flush began, which may have left a dead value in the log.
+    has_unflushed_rows: AtomicBool,
     /// The store is idle, for compaction, while it has accepted fewer bytes of writes than this since it was opened.
     idle_until_bytes: AtomicU64,
     /// Held during garbage collection of a segment.
@@ -191,6 +193,7 @@ impl LogStore {
             folding: tokio::sync::Mutex::default(),
             collector: Collector::new(files.live_values()),
             flush_asked: AtomicBool::new(false),
+            has_unflushed_rows: AtomicBool::new(false),
             idle_until_bytes: AtomicU64::new(0),
             collecting: tokio::sync::Mutex::default(),
             aside: Mutex::new(files.aside().to_vec()),
@@ -375,10 +378,14 @@ impl LogStore {
         queue: impl FnOnce(&mut Queue, Batch) -> bool,
     ) -> Result<Lsn, StoreError> {
         let (log, bytes, mut look) = (&self.log, bytes_of(&batch), false);
+        let has_rows = batch.iter().any(|write| write.at.table.holds_rows());
         let lsn = log.serving.view.apply(batch, counts, |lsn, changes| {
             look = queue(&mut log.queue(), log.batch(lsn, changes));
         })?;
         log.serving.space.took(bytes);
+        if has_rows {
+            log.has_unflushed_rows.store(true, Relaxed);
+        }
         if look {
             log.write.notify_one();
         }
@@ -420,8 +427,7 @@ impl Store for LogStore {
 
     fn settle_sums(&self) {
         // Memtables hold the hash changes that writers reported. A flush derives them from the rows.
-        self.log.flush_asked.store(true, Relaxed);
-        self.log.flush.notify_one();
+        self.log.request_flush();
     }
 
     fn sum(&self, table: TableId, range: (Position, Position), above: u8) -> Option<(u64, u64)> {
@@ -575,6 +581,7 @@ impl Drop for LogStore {
 mod collector;
 mod flush;
 mod fold;
+mod idle;
 mod mending;
 mod queue;
 mod upkeep;

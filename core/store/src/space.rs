@@ -79,6 +79,12 @@ impl Space {
         self.room.taken.load(Relaxed) >= self.room.full_at.load(Relaxed)
     }
 
+    /// Returns about how many bytes are free beyond the reserve.
+    pub(super) fn headroom_bytes(&self) -> u64 {
+        // The write budget is half of the free space.
+        self.room.full_at.load(Relaxed).saturating_sub(self.taken_bytes()).saturating_mul(2)
+    }
+
     /// Returns whether writes that free space still fit. They may use half of the reserve.
     pub(super) fn has_last_room(&self) -> bool {
         self.room.last.load(Relaxed)

@@ -209,6 +209,9 @@ pub(crate) struct KeptSegment {
     pub(crate) bytes: u64,
 }
 
+/// A retained segment's file is truncated if more than `1 / UNUSED_SHARE` of it is unused.
+const UNUSED_SHARE: u64 = 16;
+
 /// Bytes of live value records, by segment.
 pub(crate) type LiveValues = BTreeMap<u64, u64>;
 
@@ -426,6 +429,21 @@ impl Segments {
         self.live.get(unneeded).map_or(self.next_number, |segment| segment.number)
     }
 
+    /// Returns the files that [`Segments::trim`] will retain with a large unused end, each with the length that it needs.
+    /// After a restart only a file's length is known, and the garbage collector would take that end for dead values.
+    pub(crate) fn oversized(&self, first_needed: u64, live: &LiveValues) -> Vec<(Arc<dyn File>, u64)> {
+        let used_bytes_max = self.segment_bytes - self.segment_bytes / UNUSED_SHARE;
+        // A segment of an earlier incarnation may have live values beyond the point at which recovery stopped.
+        let written_here = self.next_number >> 32 << 32..first_needed;
+
+        self.live
+            .iter()
+            .filter(|segment| written_here.contains(&segment.number) && live.contains_key(&segment.number))
+            .map(|segment| (Arc::clone(&segment.file.bytes), RECORDS_AT + segment.bytes))
+            .filter(|(_, used_bytes)| *used_bytes < used_bytes_max)
+            .collect()
+    }
+
     /// Frees the segments before `first_needed`, except those with live values. Returns the free files beyond
     /// `free_max`, to be deleted with [`remove`].
     pub(crate) fn trim(&mut self, first_needed: u64, live: &LiveValues, free_max: usize) -> Vec<PathBuf> {
@@ -462,6 +480,11 @@ impl Segments {
     /// Returns the bytes of records that recovery would replay.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live.iter().map(|segment| segment.bytes).sum()
+    }
+
+    /// Returns whether the log has any segment besides the one that it is writing.
+    pub(crate) fn has_completed(&self) -> bool {
+        self.live.len() + self.kept.len() > 1
     }
 
     /// Returns whether a file should be preallocated.

@@ -5,21 +5,20 @@
 //! alone decides, and it commits in the same transaction as the rows.
 //!
 //! The segment with the lowest live share goes first, since it frees the most for the least work [LFS §3.5]. The
-//! collector normally waits for enough garbage and for the next regular flush. On a full disk or an idle store, it
-//! waits for neither.
+//! collector normally waits for enough garbage and for the next regular flush. When space is short or the store is
+//! idle, it waits for neither. Keys are hashed, so handoff and deletes leave about the same share of garbage in every
+//! segment: a threshold frees either most of the garbage or almost none.
 
-use super::{Log, Taking, flush::FREE_MAX_WHEN_FULL};
+use super::{Log, Taking, flush::FREE_MAX_WHEN_FULL, idle::QuietPeriod};
 use crate::{
     Lsn, StoreError,
-    compaction::policy::Load,
     log::{mutant::Mutant, segment::LiveValues, values::Content},
     space::bytes_of_rows,
 };
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// Rows checked and rewritten per step. Bounds how long the view's lock is held.
@@ -32,34 +31,18 @@ const QUEUED_BYTES_MIN: u64 = 64 << 10;
 const PASSES_MAX: usize = 8;
 /// Polling interval while the memtables are full.
 const FULL_PAUSE: Duration = Duration::from_millis(2);
-/// On a full disk, a segment is collected if at most `1 / NEEDED_WHEN_FULL` of it is live, regardless of total garbage.
-const NEEDED_WHEN_FULL: u64 = 2;
+/// When space is short, a segment is collected if at least `1 / DEAD_WHEN_SHORT` of it is garbage.
+const DEAD_WHEN_SHORT: u64 = 10;
+/// On an idle store, a segment is collected if at least `1 / DEAD_WHEN_IDLE` of it is garbage.
+const DEAD_WHEN_IDLE: u64 = 5;
+/// With less than half of the reserve left, rewrites may not fit, so `1 / DEAD_WITHOUT_ROOM` of a segment must be garbage.
+const DEAD_WITHOUT_ROOM: u64 = 2;
 /// The pause between the flushes on a full disk. Only a flush shows which values later writes have replaced.
 const FLUSH_WHEN_FULL_EVERY: Duration = Duration::from_secs(5);
-/// On an idle store, a segment is collected if at most `1 / NEEDED_AT_REST` of it is live, which keeps the work small.
-const NEEDED_AT_REST: u64 = 16;
+/// The pause between the flushes that look for replaced values on an idle store.
+const FLUSH_WHEN_IDLE_EVERY: Duration = Duration::from_secs(30);
 /// Maximum attempts on a segment that keeps live rows because they are unreadable or change constantly.
 const TRIES_MAX: u32 = 3;
-
-/// A store is idle if it receives at most this many bytes in `REST_AFTER`. It then flushes its memtables, which frees
-/// memory and log space.
-const REST_BYTES_MAX: u64 = 1 << 20;
-const REST_AFTER: Duration = Duration::from_secs(30);
-/// A store compacts its grown data files after it has been idle for this long. That leaves time for the flush, which
-/// would undo a compaction, and for the next part of a bulk load.
-const COMPACT_AFTER: Duration = Duration::from_secs(120);
-/// An idle store skips the flush if its memtables hold at most `1 / REST_SHARE` of their limit.
-const REST_SHARE: u64 = 128;
-/// Free log files that an idle store keeps: just the next one it will need.
-const FREE_MAX_AT_REST: usize = 1;
-
-/// Tracks how long a store has been idle.
-struct Rest {
-    taken_bytes: u64,
-    since: Instant,
-    /// Whether the memtables have been flushed and the cache trimmed.
-    is_tidy: bool,
-}
 
 /// The state of log garbage collection.
 pub(super) struct Collector(Mutex<CollectorState>);
@@ -73,17 +56,17 @@ struct CollectorState {
 }
 
 /// The collector's pending work.
-#[derive(Default)]
 struct Outlook {
     victim: Option<Victim>,
     /// Bytes of collected segments that the next flush will free.
     waiting_bytes: u64,
+    /// Whether the disk is full, or has less free space than garbage.
+    is_short: bool,
 }
 
 /// A segment to collect.
 struct Victim {
     number: u64,
-    path: PathBuf,
     live_bytes: u64,
     bytes: u64,
 }
@@ -120,42 +103,48 @@ impl Collector {
 impl Log {
     /// Runs log garbage collection until the store closes.
     pub(super) async fn collect(self: Arc<Self>) {
-        let mut rest = Rest { taken_bytes: 0, since: self.serving.env.now(), is_tidy: false };
-        let mut next_flush_when_full = self.serving.env.now();
+        let mut quiet = QuietPeriod::new(0, self.serving.env.now());
+        let mut flush_requested_at = self.serving.env.now();
         while self.serving.view.taking() == Taking::Yes {
             let is_full = self.serving.space.is_full();
             if is_full && let Err(error) = self.remove_surplus(FREE_MAX_WHEN_FULL).await {
                 return self.serving.fail(error);
             }
-            let needed =
-                if is_full { Some(NEEDED_WHEN_FULL) } else { rest.is_tidy.then_some(NEEDED_AT_REST) };
-            let Outlook { victim, waiting_bytes } = self.outlook(needed);
-            // On a full disk, collect one segment at a time: rewriting uses space before it frees any.
-            let Some(victim) = victim.filter(|_| !is_full || waiting_bytes == 0) else {
-                let worth = if needed.is_some() { 1 } else { self.serving.config.log.garbage_bytes_min };
-                let (now, has_room) = (self.serving.env.now(), self.serving.space.has_last_room());
-                let may_free_space = is_full
-                    && has_room
-                    && now >= next_flush_when_full
-                    && self.serving.view.memtable_bytes() > 0;
-                if waiting_bytes >= worth || may_free_space {
-                    next_flush_when_full = now + FLUSH_WHEN_FULL_EVERY;
-                    self.flush_asked.store(true, Relaxed);
-                    self.flush.notify_one();
+
+            let now = self.serving.env.now();
+            let is_idle = quiet.update(self.serving.space.taken_bytes(), now);
+            let Outlook { victim, waiting_bytes, is_short } = self.outlook(is_idle);
+            // Rewriting uses space before the next flush frees any. A full disk thus collects one segment at a time.
+            let has_room = waiting_bytes <= self.serving.space.headroom_bytes() / 4;
+            let Some(victim) = victim.filter(|_| has_room) else {
+                let is_eager = is_short || is_idle || !has_room;
+                let worth = if is_eager { 1 } else { self.serving.config.log.garbage_bytes_min };
+                if waiting_bytes >= worth || self.may_flush_reveal_garbage(is_idle, now - flush_requested_at)
+                {
+                    flush_requested_at = now;
+                    self.request_flush();
                 }
+                if is_idle && let Err(error) = self.release_when_idle(&mut quiet).await {
+                    return self.serving.fail(error);
+                }
+
                 // Poll as well, because the disk can fill up without a flush.
                 let every = self.serving.config.disk_check_every;
                 let _ = self.serving.env.timeout(every, self.collect.notified()).await;
-                if let Err(error) = self.tidy_up_at_rest(&mut rest).await {
-                    return self.serving.fail(error);
-                }
                 continue;
             };
-            let (number, collecting) = (victim.number, self.collecting.lock().await);
-            let collected = self.collect_segment(victim).await;
+
+            // An idle store may be serving reads, and its garbage is not urgent.
+            if is_idle && !is_short {
+                self.serving.config.background.take(&self.serving.env, victim.bytes).await;
+            }
+            let number = victim.number;
+            let collecting = self.collecting.lock().await;
+            let collected = self.collect_segment(number).await;
             drop(collecting);
             match collected {
-                Ok(()) => {
+                Ok(rewritten_bytes) => {
+                    quiet.ignore(rewritten_bytes);
                     self.serving.counts.collected_segments.fetch_add(1, Relaxed);
                 }
                 // A data file is corrupt and will be replaced. The segment is retried later.
@@ -177,78 +166,84 @@ impl Log {
         }
     }
 
-    async fn tidy_up_at_rest(&self, rest: &mut Rest) -> Result<(), StoreError> {
-        let (taken_bytes, now) = (self.serving.space.taken_bytes(), self.serving.env.now());
-        if taken_bytes - rest.taken_bytes > REST_BYTES_MAX {
-            *rest = Rest { taken_bytes, since: now, is_tidy: false };
-        } else if now.saturating_duration_since(rest.since) >= REST_AFTER {
-            if self.serving.view.memtable_bytes() <= self.serving.config.backlog_bytes_max / REST_SHARE {
-                // Trim only once, so that a read-only workload keeps its cache.
-                if !std::mem::replace(&mut rest.is_tidy, true) {
-                    self.serving.view.tidy_up();
-                }
-                let until = rest.taken_bytes + REST_BYTES_MAX + 1;
-                if now.saturating_duration_since(rest.since) >= COMPACT_AFTER
-                    && self.idle_until_bytes.swap(until, Relaxed) != until
-                {
-                    self.flush.notify_one();
-                }
-                return self.remove_surplus(FREE_MAX_AT_REST).await;
-            }
-            self.flush_asked.store(true, Relaxed);
-            self.flush.notify_one();
+    /// Returns whether to flush in order to learn which values the unflushed writes have replaced. The tombstones of a
+    /// gigabyte of large values are far too small to make a flush due.
+    fn may_flush_reveal_garbage(&self, is_idle: bool, since_last: Duration) -> bool {
+        if self.serving.space.is_full() {
+            return since_last >= FLUSH_WHEN_FULL_EVERY
+                && self.serving.space.has_last_room()
+                && self.serving.view.memtable_bytes() > 0;
         }
-        Ok(())
+        is_idle
+            && since_last >= FLUSH_WHEN_IDLE_EVERY
+            && self.has_unflushed_rows.load(Relaxed)
+            && self.segments().has_completed()
     }
 
-    /// Returns whether the store has been idle for `COMPACT_AFTER`, and still is.
-    pub(super) fn load(&self) -> Load {
-        let is_idle = self.serving.space.taken_bytes() < self.idle_until_bytes.load(Relaxed);
-        if is_idle { Load::Idle } else { Load::Busy }
-    }
-
-    /// Picks the segment with the lowest live share, if there is too much garbage or at most `1 / needed` of it is
-    /// live.
-    fn outlook(&self, needed: Option<u64>) -> Outlook {
+    /// Picks the segment with the lowest live share, if collecting it is worth the work.
+    fn outlook(&self, is_idle: bool) -> Outlook {
         let state = self.collector.lock();
-        let segments = self.segments();
+        // Copy the sizes, because each group commit needs the lock of the segments.
+        let sizes: Vec<(u64, u64)> =
+            self.segments().kept().iter().map(|(number, kept)| (*number, kept.bytes.max(1))).collect();
+
         let (mut live_bytes, mut garbage_bytes, mut waiting_bytes) = (0, 0, 0);
         let mut best = None::<Victim>;
         // An unreadable segment has no rows to rewrite, so there may be nothing to flush.
         let flush_comes = self.serving.view.memtable_bytes() > 0;
-        for (number, kept) in segments.kept() {
+        for (number, bytes) in sizes {
             // A segment without live values needs no collection.
-            let Some(&live) = state.live.get(number) else { continue };
+            let Some(&live) = state.live.get(&number) else { continue };
             live_bytes += live;
-            match state.collected.get(number) {
+            match state.collected.get(&number) {
                 Some((last, _)) if flush_comes && *last > state.flushed => {
-                    waiting_bytes += kept.bytes;
+                    waiting_bytes += bytes;
                     continue;
                 }
                 Some((_, tries)) if *tries >= TRIES_MAX => continue,
                 _ => {}
             }
-            let (path, bytes) = (kept.path.clone(), kept.bytes.max(1));
             garbage_bytes += bytes.saturating_sub(live);
-            let victim = Victim { number: *number, path, live_bytes: live, bytes };
+            let victim = Victim { number, live_bytes: live, bytes };
             if best.as_ref().is_none_or(|best| victim.has_less_left(best)) {
                 best = Some(victim);
             }
         }
+
         let is_much = garbage_bytes > live_bytes.max(self.serving.config.log.garbage_bytes_min);
-        let is_worth = |victim: &Victim| {
-            is_much || needed.is_some_and(|needed| victim.live_bytes <= victim.bytes / needed)
+        let is_short = self.serving.space.headroom_bytes() <= garbage_bytes;
+        let dead_share = if !self.serving.space.has_last_room() {
+            Some(DEAD_WITHOUT_ROOM)
+        } else if is_short {
+            Some(DEAD_WHEN_SHORT)
+        } else {
+            is_idle.then_some(DEAD_WHEN_IDLE)
         };
-        Outlook { victim: best.filter(is_worth), waiting_bytes }
+        let is_worth = |victim: &Victim| {
+            let dead_bytes = victim.bytes.saturating_sub(victim.live_bytes);
+            is_much || dead_share.is_some_and(|share| dead_bytes * share >= victim.bytes)
+        };
+        Outlook { victim: best.filter(is_worth), waiting_bytes, is_short }
     }
 
-    async fn collect_segment(self: &Arc<Self>, victim: Victim) -> Result<(), StoreError> {
-        let (disk, config) = (self.serving.env.disk(), self.serving.config.log.clone());
-        let read = move || Content::read(&*disk, &victim.path, victim.number, &config);
+    /// Rewrites the live rows of a segment, and returns their size.
+    async fn collect_segment(self: &Arc<Self>, number: u64) -> Result<u64, StoreError> {
+        // The store may have closed, or a flush freed the segment, while the collector waited for the rate limit.
+        if self.serving.view.taking() != Taking::Yes {
+            return Err(StoreError::Closed);
+        }
+        let Some(path) = self.segments().kept().get(&number).map(|kept| kept.path.clone()) else {
+            return Ok(0);
+        };
+
+        let disk = self.serving.env.disk();
+        let config = self.serving.config.log.clone();
+        let read = move || Content::read(&*disk, &path, number, &config);
         let content = self.serving.block(read).await?;
         let content = Arc::new(content);
         let mut left: Vec<usize> = (0..content.len()).collect();
         let mut room = self.room_in_queue();
+        let mut rewritten_bytes = 0;
         for _ in 0..PASSES_MAX {
             if left.is_empty() {
                 break;
@@ -263,7 +258,9 @@ impl Log {
                     let mut there = &there[..];
                     while !there.is_empty() {
                         let (some, rest) = content.split_at_bytes(there, room);
-                        changing.extend(self.rewrite(&content, some, since)?);
+                        let (skipped, bytes) = self.rewrite(&content, some, since)?;
+                        changing.extend(skipped);
+                        rewritten_bytes += bytes;
                         (there, room) = (rest, room.saturating_sub(content.bytes_of(some)));
                         if room == 0 {
                             self.hurry();
@@ -277,7 +274,7 @@ impl Log {
             }
             left = changing;
         }
-        Ok(())
+        Ok(rewritten_bytes)
     }
 
     /// Returns the bytes to queue per group commit: about as many as other writers had in the last group. That keeps up
@@ -297,12 +294,18 @@ impl Log {
         some.chunks(ROWS_AT_ONCE).map(look).collect()
     }
 
-    /// Rewrites live rows, and returns those skipped because they may have changed after `since`.
-    fn rewrite(&self, content: &Content, there: &[usize], since: Lsn) -> Result<Vec<usize>, StoreError> {
+    /// Rewrites live rows. Returns those skipped because they may have changed after `since`, and the size of all.
+    fn rewrite(
+        &self,
+        content: &Content,
+        there: &[usize],
+        since: Lsn,
+    ) -> Result<(Vec<usize>, u64), StoreError> {
         let rows: Vec<_> = there.iter().map(|index| content.copy(*index)).collect();
         let blind = self.serving.config.log.breaks(Mutant::BlindCollector);
         let since = if blind { Lsn(u64::MAX) } else { since };
-        self.serving.space.took(bytes_of_rows(&rows));
+        let bytes = bytes_of_rows(&rows);
+        self.serving.space.took(bytes);
         let (now, mut look) = (self.serving.env.now(), false);
         let changing = self.serving.view.apply_unchanged(rows, since, |lsn, changes| {
             look = self.queue().push_lazily(self.batch(lsn, changes), now);
@@ -314,7 +317,7 @@ impl Log {
             self.fold.notify_one();
         }
         let is_changing = |index: &usize| changing.iter().any(|(key, _)| *key == content.place(*index).0);
-        Ok(there.iter().copied().filter(is_changing).collect())
+        Ok((there.iter().copied().filter(is_changing).collect(), bytes))
     }
 
     /// Waits until the memtables are below their limit.

@@ -121,6 +121,12 @@ impl Log {
         Ok(())
     }
 
+    /// Requests a flush before the memtable is full.
+    pub(super) fn request_flush(&self) {
+        self.flush_asked.store(true, Relaxed);
+        self.flush.notify_one();
+    }
+
     pub(super) fn is_flush_due(&self) -> bool {
         let folded_bytes_max = self.serving.config.backlog_bytes_max / FOLDED_SHARE;
         self.serving.view.folded_bytes() >= folded_bytes_max
@@ -166,10 +172,17 @@ impl Log {
         let live = if forgets { LiveValues::new() } else { live };
         let free_max = if self.serving.space.is_full() { FREE_MAX_WHEN_FULL } else { FREE_MAX };
         let trim = move || {
-            let too_many = {
-                let mut segments = segments.lock().unwrap_or_else(PoisonError::into_inner);
-                segments.trim(first_needed, &live, free_max)
-            };
+            let mut segments = segments.lock().unwrap_or_else(PoisonError::into_inner);
+            let oversized = segments.oversized(first_needed, &live);
+            let too_many = segments.trim(first_needed, &live, free_max);
+            drop(segments);
+
+            // Only a later trim can free these files for reuse, so truncating them needs no lock.
+            for (file, used_bytes) in oversized {
+                if let Err(error) = file.set_len(used_bytes) {
+                    tracing::warn!(%error, "cannot release the unused end of a log segment");
+                }
+            }
             remove_all(&*disk, &view, &too_many)
         };
         self.serving.block(trim).await

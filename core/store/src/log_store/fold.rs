@@ -44,6 +44,7 @@ impl Log {
             return Err(StoreError::Stopped);
         }
         self.flush_asked.store(false, Relaxed);
+        self.has_unflushed_rows.store(false, Relaxed);
         self.fold_active().await?;
         Ok(self.serving.view.freeze_folded())
     }

@@ -58,3 +58,60 @@ fn a_row_reader_returns_all_rows_in_slices_of_a_megabyte() {
         assert!(rows.into_iter().eq((0..10).map(|number| large(number, 300_000).value).chain([None])));
     });
 }
+
+/// Removes every `step`th of 240 values of 50 kB, and returns the bytes of log after `wait`.
+async fn log_bytes_after_removals(sim: &Sim, store: &LogStore, step: u64, wait: Duration) -> u64 {
+    let removals = (0..240).filter(|number| number % step == 0).map(|number| numbered(number, None));
+    settle(store, store.apply(removals.collect()).unwrap()).await;
+    sim.sleep(wait).await;
+
+    let rows = store.read((0..240).map(|number| numbered(number, None).at).collect()).await.unwrap();
+    let expected = (0..240).map(|number| large(number, 50_000).value.filter(|_| number % step != 0));
+    assert!(rows.into_iter().eq(expected));
+
+    let stats = store.stats();
+    sim.sleep(Duration::from_secs(600)).await;
+    assert_eq!(store.stats().collected_segments, stats.collected_segments, "the collection has not ended");
+    stats.kept_bytes + stats.log_bytes
+}
+
+#[test]
+fn an_idle_store_frees_the_space_of_removed_values() {
+    for (step, bytes_max) in [(1, 100_000), (3, 8_500_000)] {
+        let sim = Sim::new(2);
+        sim.run_until(async {
+            load(&sim, 240, 50_000).await;
+            let store = restart(&sim, config()).await;
+
+            let bytes = log_bytes_after_removals(&sim, &store, step, Duration::from_secs(60)).await;
+            assert!(bytes < bytes_max, "{bytes} bytes after removing one value in {step}");
+        });
+    }
+}
+
+#[test]
+fn a_full_disk_frees_garbage_that_is_spread_over_all_segments() {
+    let sim = Sim::new(3);
+    sim.control().disk(0).set_capacity(100 * MIB);
+    sim.run_until(async {
+        load(&sim, 240, 50_000).await;
+        let store = restart(&sim, StoreConfig { disk_reserve_bytes: 100 * MIB, ..config() }).await;
+        assert_eq!(store.admission(), Admission::DiskFull);
+
+        let bytes = log_bytes_after_removals(&sim, &store, 6, Duration::from_secs(25)).await;
+        assert!(bytes < 10_500_000, "{bytes}");
+    });
+}
+
+#[test]
+fn the_unused_end_of_a_segment_is_not_collected_after_a_restart() {
+    let sim = Sim::new(4);
+    sim.run_until(async {
+        load(&sim, 12, 600_000).await;
+        let store = restart(&sim, config()).await;
+        sim.sleep(Duration::from_secs(120)).await;
+
+        // Only the segment that was being written has kept its full length.
+        assert!(store.stats().collected_segments <= 1, "{:?}", store.stats());
+    });
+}
