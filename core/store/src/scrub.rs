@@ -7,6 +7,8 @@
 //! redb does not verify page checksums on reads, so the scrubber also looks up each key. One corrupt key can hide
 //! others, which would then appear absent.
 
+mod checkpoint;
+
 use super::{
     RowKey, StoreError,
     files::Snapshots,
@@ -16,9 +18,11 @@ use super::{
     stored::{self, InFile},
 };
 use bytes::Bytes;
+use checkpoint::Checkpoint;
 use futures_util::future::join;
 use rondel_env::give_way;
 use std::{
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -188,16 +192,20 @@ const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
 /// Scrubs until the store closes. The first pass starts early, to find corruption from while the node was down. With
 /// `at_once`, when corruption is already known, it starts immediately.
-pub(super) async fn run(serving: Arc<Serving>, at_once: bool) {
+pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, at_once: bool) {
     let (bytes_per_s, pause) = (serving.config.scrub_bytes_per_s, serving.config.scrub_pause);
     if bytes_per_s == 0 {
         return;
     }
     let mut rest = if at_once { Duration::ZERO } else { pause.min(FIRST_PAUSE) };
+    let mut checkpoint = Checkpoint::new(&serving.env, &directory);
     loop {
         serving.env.sleep(rest).await;
-        rest = pause;
-        match round(&serving, bytes_per_s).await {
+
+        // A resumed pass skips rows that may have been corrupted while the node was down, so the next follows at once.
+        let resumed = checkpoint.load().await;
+        rest = if resumed.is_some() { pause.min(FIRST_PAUSE) } else { pause };
+        match round(&serving, bytes_per_s, resumed.unwrap_or_default(), &mut checkpoint).await {
             Ok(()) | Err(StoreError::TooManyFiles(_)) => {}
             // The store is closed or has stopped.
             Err(_) => return,
@@ -205,9 +213,14 @@ pub(super) async fn run(serving: Arc<Serving>, at_once: bool) {
     }
 }
 
-async fn round(serving: &Arc<Serving>, bytes_per_s: u64) -> Result<(), StoreError> {
+async fn round(
+    serving: &Arc<Serving>,
+    bytes_per_s: u64,
+    start: ScrubPlace,
+    checkpoint: &mut Checkpoint,
+) -> Result<(), StoreError> {
     let (counts, findings) = (&serving.counts, &serving.findings);
-    let mut place = Some(ScrubPlace::default());
+    let mut place = Some(start);
     while let Some(at) = place.take() {
         let file = at.file;
         let Scrubbed { rows, bytes, damaged: found, next } = match serving.scrub(at).await {
@@ -229,12 +242,16 @@ async fn round(serving: &Arc<Serving>, bytes_per_s: u64) -> Result<(), StoreErro
         while findings.are_many() {
             serving.env.sleep(LOOK_EVERY).await;
         }
+        if let Some(next) = &next {
+            checkpoint.advance(next).await;
+        }
         counts.scrubbed_rows.fetch_add(rows, Relaxed);
         counts.scrubbed_bytes.fetch_add(bytes, Relaxed);
         let own = serving.env.sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64));
         join(own, serving.config.background.take(&serving.env, bytes)).await;
         place = next;
     }
+    checkpoint.clear().await;
     findings.round_ends();
     serving.recount();
     counts.scrub_rounds.fetch_add(1, Relaxed);

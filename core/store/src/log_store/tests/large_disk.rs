@@ -115,3 +115,24 @@ fn the_unused_end_of_a_segment_is_not_collected_after_a_restart() {
         assert!(store.stats().collected_segments <= 1, "{:?}", store.stats());
     });
 }
+
+#[test]
+fn the_scrubber_completes_a_pass_that_is_longer_than_any_uptime() {
+    let sim = Sim::new(5);
+    sim.run_until(async {
+        load(&sim, 100, 50_000).await;
+
+        let mut rows = 0;
+        let mut passes = Vec::new();
+        for _ in 0..3 {
+            // A pass takes 50 s, and starts 10 s after the store has opened.
+            let store = restart(&sim, StoreConfig { scrub_bytes_per_s: 100_000, ..config() }).await;
+            sim.sleep(Duration::from_secs(29)).await;
+            rows += store.stats().scrubbed_rows;
+            passes.push(store.stats().scrub_rounds);
+        }
+
+        assert_eq!(passes, [0, 0, 1]);
+        assert!(rows >= 100, "{rows}");
+    });
+}
