@@ -14,7 +14,7 @@ use crate::{
     mutant::MoveMutant,
     reply::{Failure, Outcome, ReplyTo},
     ring::Phase,
-    store::{Admission, Store},
+    store::{Admission, Store, scaled_rate},
     topology::Topology,
     vnode::master::{absorb_body, core_message},
 };
@@ -162,7 +162,10 @@ impl Transfer<'_> {
         let bytes = bytes_of(&slice.copies);
         shared.handoff.transfer_limit.take(&shared.env, bytes).await;
         if self.why == Why::Refill {
-            shared.handoff.refill_limit.take(&shared.env, bytes).await;
+            // Charging less has the effect of the higher rate that a large store gets.
+            let limit = &shared.handoff.refill_limit;
+            let percent = scaled_rate(100, self.store().data_bytes());
+            limit.take(&shared.env, bytes * 100 / percent).await;
         }
         Ok(slice)
     }

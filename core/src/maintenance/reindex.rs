@@ -6,7 +6,7 @@
 //! The lane removes a row's old entries when it replaces the row. If the old row is unreadable, or an earlier release
 //! skipped that step, orphaned entries remain and would match queries forever. A shard's entries are therefore verified
 //! against their items when this release first opens it, after a rebuild, an ownership handoff or the repair of a
-//! corrupt row, and once a day. Until then, queries check the items themselves.
+//! corrupt row, and routinely. Until then, queries check the items themselves.
 
 use crate::{
     dispatch::Shared,
@@ -35,7 +35,9 @@ const ROW_DEADLINE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(5);
 /// Delay that batches verification requests, because slots and repaired rows arrive one after another.
 const GATHERED: Duration = Duration::from_secs(5);
-/// Interval of the routine verification.
+/// The routine verification reads every item. Its pauses keep the average below this rate.
+const ROUTINE_BYTES_PER_S: u64 = 4 << 20;
+/// Minimum pause between routine verifications.
 const COMPARED_EVERY: Duration = Duration::from_hours(24);
 /// Key of a shard's index version.
 const BUILT: &[u8] = b"entries";
@@ -70,7 +72,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 tracing::info!(service, entries = strays, "removed orphaned index entries");
             }
         }
-        match shared.env.timeout(COMPARED_EVERY, shared.maintenance.indexed.doubts.notified()).await {
+        let pause =
+            COMPARED_EVERY.max(Duration::from_secs(shared.durable.data_bytes() / ROUTINE_BYTES_PER_S));
+        match shared.env.timeout(pause, shared.maintenance.indexed.doubts.notified()).await {
             Ok(()) => shared.env.sleep(GATHERED).await,
             Err(_) => indexed.iter().for_each(|service| shared.maintenance.indexed.look_at_all(*service)),
         }

@@ -2,7 +2,7 @@
 
 use super::{
     ChangeError, Cluster, Node,
-    report::{AskReport, Report},
+    report::{AskReport, Report, bytes_to_receive},
 };
 use crate::{
     membership::{
@@ -301,14 +301,9 @@ impl Node {
             split.split_as_staged().ok().and_then(|()| split.destined()).unwrap_or_else(|| empty(state));
         let after = planning::after(state, &before, plan);
         let reports = self.reports(state).await;
-        let reports: Vec<&Report> = reports.values().flatten().collect();
-        let slots = before.partitions.len() * before.replicas();
-        let stored: u64 = reports.iter().map(|report| report.stored_bytes).sum();
-        let bytes_of_slot = stored / slots.max(1) as u64;
-        let mut arriving: BTreeMap<NodeId, u64> = BTreeMap::new();
-        plan.moves.iter().for_each(|planned| *arriving.entry(planned.node).or_default() += 1);
+        let arriving = bytes_to_receive(&reports, &before, &after);
         let most = arriving.values().max().copied().unwrap_or(0);
-        let rate = reports.iter().map(|report| report.bytes_per_s).min().unwrap_or(1).max(1);
+        let rate = reports.values().flatten().map(|report| report.bytes_per_s).min().unwrap_or(1).max(1);
         let zones = planning::zones_after(state, &wishes);
         let member = |member: &Member| PlannedMember {
             node: member.node,
@@ -323,9 +318,9 @@ impl Node {
             id: plan.id,
             members: state.topology.members.iter().map(member).collect(),
             moves: plan.moves.len(),
-            bytes: bytes_of_slot * plan.moves.len() as u64,
-            // The node that receives the most slots finishes last.
-            seconds: (bytes_of_slot * most).div_ceil(rate),
+            bytes: arriving.values().sum(),
+            // The node that receives the most finishes last.
+            seconds: most.div_ceil(rate),
             replicas: u8::try_from(after.replicas()).unwrap_or(u8::MAX),
             under_replicated: planning::under_replicated(&after),
             sharing_zones: planning::sharing_zones(&after, &zones),

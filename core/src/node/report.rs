@@ -1,7 +1,9 @@
 //! Transfer reports: a member's data size and the progress of its incoming ownership handoffs.
 
 use super::Node;
+use crate::ring::Placement;
 use rondel_proto::{id::NodeId, message, wire};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Asks a member for its [`Report`].
 #[message(id = 38, reply = Report, crate = rondel_proto, released = none)]
@@ -11,7 +13,7 @@ pub(super) struct AskReport {}
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Default)]
 pub(super) struct Report {
-    /// The size of the store's files.
+    /// The estimated size of the member's rows and values.
     pub(super) stored_bytes: u64,
     /// The rate limit for incoming transfers.
     pub(super) bytes_per_s: u64,
@@ -51,9 +53,33 @@ impl Node {
                 }
             });
         Report {
-            stored_bytes: self.shared.durable.stats().file_bytes,
+            stored_bytes: self.shared.durable.data_bytes(),
             bytes_per_s: self.shared.handoff.transfer_limit.bytes_per_s(),
             arriving: arriving.collect(),
         }
     }
+}
+
+/// Estimates the bytes that each node receives between two placements. A node stores a partition once, however many of
+/// its slots it owns. Members without a report are assumed to store as much per partition as the others.
+pub(super) fn bytes_to_receive(
+    reports: &BTreeMap<NodeId, Option<Report>>,
+    before: &Placement,
+    after: &Placement,
+) -> BTreeMap<NodeId, u64> {
+    let replicas = |placement: &Placement| -> BTreeSet<_> {
+        let partitions = placement.partitions.iter().enumerate();
+        partitions.flat_map(|(index, of)| of.slots.iter().map(move |slot| (index, slot.owner))).collect()
+    };
+    let held = replicas(before);
+
+    let stored_bytes: u64 = reports.values().flatten().map(|report| report.stored_bytes).sum();
+    let reported = held.iter().filter(|(_, owner)| reports.get(&owner.node).is_some_and(Option::is_some));
+    let replica_bytes = stored_bytes / reported.count().max(1) as u64;
+
+    let mut bytes = BTreeMap::new();
+    for (_, owner) in replicas(after).difference(&held) {
+        *bytes.entry(owner.node).or_default() += replica_bytes;
+    }
+    bytes
 }

@@ -319,11 +319,13 @@ pub struct StoreConfig {
     pub disk_reserve_bytes: u64,
     /// Interval between checks of free disk space. Default 5 s.
     pub disk_check_every: Duration,
-    /// Rate limit of the scrubber, in bytes per second; 0 disables it. Only with [`Backend::Log`]. Default 4 MiB.
+    /// Rate limit of the scrubber, in bytes per second; 0 disables it. Only with [`Backend::Log`]. It grows in
+    /// proportion to a store of more than 2 TiB. Default 4 MiB.
     pub scrub_bytes_per_s: u64,
     /// Pause between scrubber passes. The first pass starts soon after the store opens. Default 1 h.
     pub scrub_pause: Duration,
-    /// Rate limit for rebuilding lost rows from other owners, in bytes per second. Default 16 MiB.
+    /// Rate limit for rebuilding lost rows from other owners, in bytes per second. It grows in proportion to a store of
+    /// more than 2 TiB. Default 16 MiB.
     pub refill_bytes_per_s: u64,
     /// Maximum number of concurrent disk reads. Default 4.
     pub readers_max: usize,
@@ -413,6 +415,15 @@ impl OpenError {
             StoreError::Stopped | StoreError::Closed => Self::Io { path, source: io::Error::other(error) },
         }
     }
+}
+
+/// Returns the rate of scrubbing or rebuilding for a store of `data_bytes`. Beyond 2 TiB the configured rate grows with
+/// the store, so that the time that corruption stays unrepaired does not.
+#[doc(hidden)]
+#[must_use]
+pub fn scaled_rate(bytes_per_s: u64, data_bytes: u64) -> u64 {
+    let scaled = u128::from(bytes_per_s) * u128::from(data_bytes) / (2 << 40);
+    u64::try_from(scaled).unwrap_or(u64::MAX).max(bytes_per_s)
 }
 
 /// Waits until the batch `lsn` is durable.
@@ -616,6 +627,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns statistics for metrics.
     fn stats(&self) -> StoreStats;
+
+    /// Estimates the size of the rows with their values. A replaced value counts until the next flush.
+    fn data_bytes(&self) -> u64 {
+        self.stats().file_bytes
+    }
 
     /// Returns statistics of the value log. They are all 0 for a store without one.
     fn value_log_stats(&self) -> ValueLogStats {

@@ -208,6 +208,7 @@ impl LogStore {
             written: Notify::new(),
             prepare,
         });
+        log.count_data(&files);
         env.spawn_thread("store-log", Arc::clone(&log).write(writer));
         env.spawn("store-fold", Arc::clone(&log).fold());
         env.spawn("store-flush", Arc::clone(&log).flush(files, left));
@@ -560,6 +561,11 @@ impl Store for LogStore {
             recovered_batches: self.recovery.batches,
             ..self.log.serving.stats()
         }
+    }
+
+    fn data_bytes(&self) -> u64 {
+        let serving = &self.log.serving;
+        serving.counts.flushed_data_bytes.load(Relaxed) + serving.view.unflushed_value_bytes()
     }
 
     fn value_log_stats(&self) -> ValueLogStats {

@@ -24,6 +24,11 @@ pub(super) trait Entry {
     /// Returns the entry's size, excluding its key and the fixed overhead.
     fn bytes(&self) -> u64;
 
+    /// Returns the size of the value, wherever it is stored.
+    fn value_bytes(&self) -> u64 {
+        self.bytes()
+    }
+
     /// Returns the value or value pointer, or `None` for a removal.
     fn stored(&self) -> Option<Stored>;
 
@@ -60,6 +65,10 @@ impl Entry for Option<Stored> {
         self.as_ref().map_or(0, Stored::bytes)
     }
 
+    fn value_bytes(&self) -> u64 {
+        self.as_ref().and_then(Stored::place).map_or(self.bytes(), |place| u64::from(place.bytes))
+    }
+
     fn stored(&self) -> Option<Stored> {
         self.clone()
     }
@@ -84,6 +93,8 @@ pub(super) struct Memtable<E> {
     pub(super) batches: u64,
     /// Memory used, including overhead.
     pub(super) bytes: u64,
+    /// The size of the values, including those in the log.
+    pub(super) value_bytes: u64,
     /// The changes to the leaf hashes, or `None` if they are unknown until the flush.
     pub(super) sums: Option<Sums>,
     /// The changes to the key prefix totals. Empty if unknown.
@@ -97,6 +108,7 @@ impl<E> Default for Memtable<E> {
             last: Lsn(0),
             batches: 0,
             bytes: 0,
+            value_bytes: 0,
             sums: Some(Sums::default()),
             totals: Totals::default(),
         }
@@ -108,8 +120,10 @@ impl<E: Entry> Memtable<E> {
     pub(super) fn put(&mut self, key: Bytes, entry: E) {
         let key_bytes = key.len() as u64;
         self.bytes += key_bytes + ENTRY_OVERHEAD_BYTES + entry.bytes();
+        self.value_bytes += entry.value_bytes();
         if let Some(replaced) = self.rows.insert(key, entry) {
             self.bytes -= key_bytes + ENTRY_OVERHEAD_BYTES + replaced.bytes();
+            self.value_bytes -= replaced.value_bytes();
         }
     }
 

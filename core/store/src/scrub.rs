@@ -14,6 +14,7 @@ use super::{
     files::Snapshots,
     key,
     row::Row,
+    scaled_rate,
     serving::Serving,
     stored::{self, InFile},
 };
@@ -205,6 +206,7 @@ pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, at_once: bool
         // A resumed pass skips rows that may have been corrupted while the node was down, so the next follows at once.
         let resumed = checkpoint.load().await;
         rest = if resumed.is_some() { pause.min(FIRST_PAUSE) } else { pause };
+        let bytes_per_s = scaled_rate(bytes_per_s, serving.counts.flushed_data_bytes.load(Relaxed));
         match round(&serving, bytes_per_s, resumed.unwrap_or_default(), &mut checkpoint).await {
             Ok(()) | Err(StoreError::TooManyFiles(_)) => {}
             // The store is closed or has stopped.

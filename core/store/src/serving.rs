@@ -67,6 +67,8 @@ pub(super) struct Counts {
     pub(super) written_bytes: AtomicU64,
     pub(super) compression_saved_bytes: AtomicU64,
     pub(super) file_bytes: AtomicU64,
+    /// The size of the live rows and their values, as of the last flush.
+    pub(super) flushed_data_bytes: AtomicU64,
     pub(super) filter_bytes: AtomicU64,
     pub(super) compactions: AtomicU64,
     pub(super) compacted_bytes: AtomicU64,

@@ -587,6 +587,14 @@ impl View {
             + self.moving_bytes.load(Relaxed)
     }
 
+    /// Returns the size of the values that are not flushed yet.
+    pub(super) fn unflushed_value_bytes(&self) -> u64 {
+        let state = self.read_state();
+        let frozen: u64 = state.frozen.iter().map(|table| table.value_bytes).sum();
+        let moving: u64 = state.moving.iter().map(|table| table.value_bytes).sum();
+        state.active.value_bytes + frozen + state.folded.value_bytes + moving
+    }
+
     /// Returns the size of the immutable memtables, in bytes.
     pub(super) fn frozen_bytes(&self) -> u64 {
         self.frozen_bytes.load(Relaxed) + self.moving_bytes.load(Relaxed)

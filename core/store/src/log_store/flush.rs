@@ -159,9 +159,17 @@ impl Log {
         let live = files.live_values();
         // Update the collector first, so that it does not mistake newly retained segments for garbage.
         self.collector.flushed(moving.last, live.clone());
+        self.count_data(files);
         self.trim(first_needed, live).await?;
         self.collect.notify_one();
         Ok(())
+    }
+
+    /// Updates the size of the flushed rows and their values.
+    pub(super) fn count_data(&self, files: &StoreFiles) {
+        let rows: u64 =
+            files.all().iter().map(|file| file.live_bytes().unwrap_or_else(|| file.file_bytes())).sum();
+        self.serving.counts.flushed_data_bytes.store(rows + self.collector.live_bytes(), Relaxed);
     }
 
     /// Frees the segments that recovery does not need and that hold no live values.

@@ -149,3 +149,18 @@ fn slots_move_in_small_slices_and_one_at_a_time_while_clients_are_active() {
     });
     assert_eq!(sim.panicked_work(), 0);
 }
+
+#[test]
+fn a_plan_estimates_the_bytes_that_then_move() {
+    let sim = Sim::new(3);
+    sim.run_until(async {
+        let cluster = before_the_commit(&sim, 96, 1 << 40).await;
+        let planned = cluster.commit().await.unwrap().bytes;
+        cluster.settle().await.unwrap();
+
+        let rows = cluster.rows(3).await.unwrap();
+        let items = rows.iter().filter(|row| matches!(row.kind, RowKind::Item { .. })).count();
+        let moved = items as u64 * u64::from(BLOB_BYTES);
+        assert!(planned.abs_diff(moved) < moved / 5, "planned {planned}, moved {moved}");
+    });
+}

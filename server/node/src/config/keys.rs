@@ -195,7 +195,8 @@ pub const KEYS: &[Key] = &[
         name: "store.refill_bytes_per_s",
         kind: Kind::Bytes { min: 1 << 10 },
         default: "16MiB",
-        about: "Rate limit, in bytes per second, for rebuilding a corrupt data file from other nodes.",
+        about: "Rate limit, in bytes per second, for rebuilding a corrupt data file from other nodes. Beyond \
+            2 TiB it grows with the node's data.",
     },
     Key {
         name: "store.reap_after_s",
@@ -236,7 +237,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Bytes { min: 0 },
         default: "4MiB",
         about: "Rate, in bytes per second, at which the scrubber reads stored rows to detect corruption. A pass \
-            begins an hour after the previous one; 0 disables it.",
+            begins an hour after the previous one; 0 disables it. Beyond 2 TiB it grows with the node's data.",
     },
     Key {
         name: "store.backlog_bytes_max",

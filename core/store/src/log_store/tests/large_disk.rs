@@ -136,3 +136,25 @@ fn the_scrubber_completes_a_pass_that_is_longer_than_any_uptime() {
         assert!(rows >= 100, "{rows}");
     });
 }
+
+#[test]
+fn the_data_size_counts_flushed_and_unflushed_values() {
+    let sim = Sim::new(6);
+    sim.run_until(async {
+        load(&sim, 20, 50_000).await;
+        let store = restart(&sim, config()).await;
+        assert_eq!(store.data_bytes() / 100_000, 10);
+
+        // These values are enough for a fold, but not for a flush.
+        for number in 20..260 {
+            settle(&store, store.apply(vec![large(number, 50_000)]).unwrap()).await;
+        }
+        sim.sleep(Duration::from_secs(1)).await;
+        assert_eq!(store.data_bytes() / 100_000, 130);
+    });
+}
+
+#[test]
+fn background_rates_grow_only_beyond_two_tebibytes() {
+    assert_eq!([0, 2 << 40, 10 << 40].map(|bytes| crate::scaled_rate(4, bytes)), [4, 4, 20]);
+}
