@@ -31,12 +31,15 @@ const QUEUED_BYTES_MIN: u64 = 64 << 10;
 const PASSES_MAX: usize = 8;
 /// Polling interval while the memtables are full.
 const FULL_PAUSE: Duration = Duration::from_millis(2);
-/// When space is short, a segment is collected if at least `1 / DEAD_WHEN_SHORT` of it is garbage.
-const DEAD_WHEN_SHORT: u64 = 10;
-/// On an idle store, a segment is collected if at least `1 / DEAD_WHEN_IDLE` of it is garbage.
-const DEAD_WHEN_IDLE: u64 = 5;
-/// With less than half of the reserve left, rewrites may not fit, so `1 / DEAD_WITHOUT_ROOM` of a segment must be garbage.
-const DEAD_WITHOUT_ROOM: u64 = 2;
+/// When space is short, a segment is collected if this percentage of it is garbage.
+const DEAD_PERCENT_WHEN_SHORT: u64 = 10;
+/// On an idle store, a segment is collected if this percentage of it is garbage.
+const DEAD_PERCENT_WHEN_IDLE: u64 = 20;
+/// An idle store with less than one segment of garbage collects only nearly dead segments. Every restart leaves a partly
+/// filled one, which is not worth a flush and the compaction that follows it.
+const DEAD_PERCENT_WHEN_TIDY: u64 = 93;
+/// With less than half of the reserve left, rewrites may not fit, so this percentage of a segment must be garbage.
+const DEAD_PERCENT_WITHOUT_ROOM: u64 = 50;
 /// The pause between the flushes on a full disk. Only a flush shows which values later writes have replaced.
 const FLUSH_WHEN_FULL_EVERY: Duration = Duration::from_secs(5);
 /// The pause between the flushes that look for replaced values on an idle store.
@@ -212,16 +215,18 @@ impl Log {
 
         let is_much = garbage_bytes > live_bytes.max(self.serving.config.log.garbage_bytes_min);
         let is_short = self.serving.space.headroom_bytes() <= garbage_bytes;
-        let dead_share = if !self.serving.space.has_last_room() {
-            Some(DEAD_WITHOUT_ROOM)
+        let dead_percent = if !self.serving.space.has_last_room() {
+            Some(DEAD_PERCENT_WITHOUT_ROOM)
         } else if is_short {
-            Some(DEAD_WHEN_SHORT)
+            Some(DEAD_PERCENT_WHEN_SHORT)
+        } else if garbage_bytes > self.serving.config.log.segment_bytes {
+            is_idle.then_some(DEAD_PERCENT_WHEN_IDLE)
         } else {
-            is_idle.then_some(DEAD_WHEN_IDLE)
+            is_idle.then_some(DEAD_PERCENT_WHEN_TIDY)
         };
         let is_worth = |victim: &Victim| {
             let dead_bytes = victim.bytes.saturating_sub(victim.live_bytes);
-            is_much || dead_share.is_some_and(|share| dead_bytes * share >= victim.bytes)
+            is_much || dead_percent.is_some_and(|percent| dead_bytes * 100 >= victim.bytes * percent)
         };
         Outlook { victim: best.filter(is_worth), waiting_bytes, is_short }
     }

@@ -77,7 +77,7 @@ async fn log_bytes_after_removals(sim: &Sim, store: &LogStore, step: u64, wait: 
 
 #[test]
 fn an_idle_store_frees_the_space_of_removed_values() {
-    for (step, bytes_max) in [(1, 100_000), (3, 8_500_000)] {
+    for (step, bytes_max) in [(1, 100_000), (3, 8_100_000 + MIB)] {
         let sim = Sim::new(2);
         sim.run_until(async {
             load(&sim, 240, 50_000).await;
