@@ -27,7 +27,7 @@ pub(crate) const MAIN_PROCESS_TESTS: [&str; 10] = [
     "links::linked_clusters_become_equal_and_stay_so",
     "logins::programs_with_their_grants_notice_nothing_when_security_is_turned_on_and_closed",
     "members::a_node_is_added_and_another_leaves_and_every_record_stays",
-    "released::a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates",
+    "released::a_cluster_of_1249768_opens_with_the_data_of_every_service",
 ];
 
 /// Seeds that this tier simulates.

@@ -22,7 +22,7 @@ const SWEEPS: [(Kind, u64, u64); 5] = [
 ];
 
 /// The release from which a cluster is upgraded.
-const PREVIOUS_RELEASE: &str = "cfab08f";
+const PREVIOUS_RELEASE: &str = "1249768";
 
 /// Seeds of the simulated rolling upgrade of an application's schema.
 const SCHEMA_UPGRADE_SEEDS: &str = "200";
