@@ -36,7 +36,7 @@ pub(crate) fn to_s3(error: Error) -> S3Error {
 }
 
 /// Returns the response for a body that has failed: a request's, or the source of a copy.
-fn of_body(cause: StdError) -> S3Error {
+pub(crate) fn of_body(cause: StdError) -> S3Error {
     let cause = match cause.downcast::<Error>() {
         Ok(error) => return to_s3(*error),
         Err(cause) => cause.to_string(),

@@ -1,7 +1,8 @@
 //! The S3 listener of a node: S3's HTTP API in front of a [`Store`].
 //!
-//! A request passes three layers. `listener` enforces limits and adds CORS headers. The crate `s3s` checks the signature
-//! and parses the request. `operations` asks `gate` for authorization, and calls the store. No other crate names `s3s`.
+//! A request passes three layers. `listener` refuses what is not supported, enforces limits and adds CORS headers. The crate
+//! `s3s` checks the signature and parses the request. `operations` asks `gate` for authorization, and calls the store. No
+//! other crate names `s3s`.
 
 mod cors;
 mod error;
@@ -10,6 +11,7 @@ mod listener;
 mod operations;
 mod policy;
 mod wildcard;
+mod xml;
 
 use rondel_s3::Store;
 use rondel_server::interfaces::{Node, Serve};

@@ -1,7 +1,7 @@
 //! The HTTP layer in front of `s3s`: limits that `s3s` lacks, admission, CORS, request ids and metrics.
 //!
-//! `headers` checks a request before `s3s` sees it. `admission` runs after `s3s` has verified the signature. `body`
-//! bounds and meters both bodies. They share the request's [`RequestState`].
+//! `headers` and `routes` check a request before `s3s` sees it. `admission` runs after `s3s` has verified the signature,
+//! and `xml_body` before it parses XML. `body` bounds and meters both bodies. They share the request's [`RequestState`].
 
 mod admission;
 mod body;
@@ -9,7 +9,10 @@ mod chunked;
 mod headers;
 mod host;
 mod metrics;
+mod query;
+mod routes;
 mod state;
+mod xml_body;
 
 use crate::{
     Config,
@@ -21,10 +24,12 @@ use crate::{
 use admission::{Admission, Secrets};
 use body::{BufferPools, RequestBody, ResponseBody};
 use bytes::Bytes;
+use headers::Encoding;
 use host::Domain;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Body as _, Incoming};
 use metrics::Metrics;
+use query::Query;
 use rondel_access::Who;
 use rondel_core::env::{Env, Listener};
 use rondel_s3::Store;
@@ -32,6 +37,7 @@ use rondel_server::{
     gateway::{Gateway, ListenerConfig},
     interfaces::Node,
 };
+use routes::{BodyKind, Route};
 use s3s::{
     Body, S3Error, S3Result,
     config::{S3Config, StaticConfigProvider},
@@ -65,6 +71,7 @@ pub(crate) struct Service {
     gate: Gate,
     store: Store,
     s3: S3Service,
+    admission: Admission,
     domain: Domain,
     /// `None` if the configured region can't be named in a signature.
     region: Option<Region>,
@@ -88,7 +95,9 @@ impl Service {
             S3ServiceBuilder::new(Operations::new(store.clone(), gate.clone(), env.clone(), config.region));
         s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
         s3.set_auth(Secrets(gateway.clone()));
-        s3.set_access(Admission { gateway: gateway.clone(), gate: gate.clone() });
+        let admission = Admission { gateway: gateway.clone(), gate: gate.clone() };
+        s3.set_access(admission.clone());
+        s3.set_route(xml_body::SignatureCheck);
         if config.domain.is_some() {
             s3.set_host(domain.clone());
         }
@@ -99,6 +108,7 @@ impl Service {
             gate,
             store,
             s3: s3.build(),
+            admission,
             domain,
             region,
             signature_2: config.signature_2,
@@ -187,9 +197,15 @@ impl Service {
 
     async fn call(&self, state: &Arc<RequestState>, request: Request<Incoming>) -> S3Result<Response<Body>> {
         let (mut parts, body) = request.into_parts();
-        let encoding = headers::check(&mut parts, self.signature_2, self.env.unix_time())?;
+        let query = Query::parse(parts.uri.query().unwrap_or_default());
+        let encoding = headers::check(&mut parts, &query, self.signature_2, self.env.unix_time())?;
+        let route = Route::of(&parts, self.domain.target_of(&parts), &query)?;
+        if encoding == Encoding::Form && !matches!(route.body, BodyKind::Form) {
+            return Err(s3_error!(MethodNotAllowed, "{} takes no form", route.name));
+        }
+
         self.domain.restore_signed_slash(&mut parts);
-        parts.extensions.insert(Arc::clone(state));
+        parts.extensions.insert((Arc::clone(state), route));
         let body = match body.is_end_stream() {
             true => Body::empty(),
             false => {
@@ -204,13 +220,25 @@ impl Service {
                 ))
             }
         };
-        let request = operations::prepare_form(Request::from_parts(parts, body)).await?;
-        let mut response = self.s3.call(request).await.map_err(|error| {
+
+        let request = Request::from_parts(parts, body);
+        let mut response = match route.body {
+            BodyKind::Xml(root) => Box::pin(self.call_with_xml(state, route, root, request)).await?,
+            _ => self.call_s3s(operations::prepare_form(request).await?).await?,
+        };
+
+        operations::amend_response(&mut response);
+        if !route.is_download() {
+            xml_body::escape_carriage_returns(response.body_mut());
+        }
+        Ok(response)
+    }
+
+    async fn call_s3s(&self, request: Request<Body>) -> S3Result<Response<Body>> {
+        self.s3.call(request).await.map_err(|error| {
             tracing::warn!(?error, "cannot encode an S3 response");
             s3_error!(InternalError, "the response could not be encoded")
-        })?;
-        operations::amend_response(&mut response);
-        Ok(response)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! S3's operations, on top of [`Store`].
 //!
 //! s3s parses a request, and calls its method of [`S3`]. Each operation identifies the caller, reads the bucket, asks the
-//! [`Gate`], and only then touches objects. Operations that are not listed here answer `NotImplemented`.
+//! [`Gate`], and only then touches objects. Each operation also needs a route in `listener/routes/table.rs`.
 
 mod acl;
 mod amend;
@@ -25,7 +25,7 @@ mod settings;
 mod tags;
 
 pub(crate) use amend::amend_response;
-pub(crate) use document::DocumentDigests;
+pub(crate) use document::{DocumentDigests, is_checksum_of_nothing};
 pub(crate) use form::prepare_form;
 
 use crate::gate::Gate;

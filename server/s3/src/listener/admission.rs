@@ -3,9 +3,11 @@
 use super::{
     body::DOCUMENT_BYTES_MAX,
     metrics,
+    routes::{BodyKind, Route},
     state::{Admitted, RequestState},
 };
-use crate::gate::{self, Gate};
+use crate::gate::{self, Caller, Gate};
+use http::HeaderMap;
 use rondel_access::{On, S3_TYPE};
 use rondel_s3::PUT_BYTES_MAX;
 use rondel_server::gateway::Gateway;
@@ -31,6 +33,7 @@ impl S3Auth for Secrets {
 }
 
 /// Identifies the caller, and applies size and rate limits. Anonymous requests pass: the operation authorizes them.
+#[derive(Clone)]
 pub(super) struct Admission {
     pub(super) gateway: Gateway,
     pub(super) gate: Gate,
@@ -39,13 +42,41 @@ pub(super) struct Admission {
 #[async_trait::async_trait]
 impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let state = request.extensions_mut().remove::<Arc<RequestState>>();
-        let state = state.ok_or_else(|| s3_error!(InternalError, "the request has bypassed the listener"))?;
+        let context = request.extensions_mut().remove::<(Arc<RequestState>, &'static Route)>();
+        let (state, route) =
+            context.ok_or_else(|| s3_error!(InternalError, "the request has bypassed the listener"))?;
+        // The listener has checked the request only for the operation of its route.
+        let operation = request.s3_op().name();
+        if operation != route.name {
+            return Err(s3_error!(NotImplemented, "{operation} is not supported"));
+        }
+        // A request with an XML body was admitted after its first pass.
+        if state.admitted().is_some() {
+            return Ok(());
+        }
+
         let key_id = request.credentials().map(|credentials| credentials.access_key.as_str());
-        let (caller, is_signed) = (self.gate.identify(&state.guest, key_id)?, key_id.is_some());
-        let name = request.s3_op().name();
-        let is_upload = matches!(name, "PutObject" | "UploadPart");
-        let length = request.headers().get(http::header::CONTENT_LENGTH);
+        let bucket = request.s3_path().get_bucket_name();
+        let caller = self.admit(&state, route, key_id, bucket, request.headers()).await?;
+        request.extensions_mut().insert(caller);
+        Ok(())
+    }
+}
+
+impl Admission {
+    /// Waits for the request's turn, and returns its caller. The signature by `key_id` must have been verified.
+    pub(super) async fn admit(
+        &self,
+        state: &RequestState,
+        route: &Route,
+        key_id: Option<&str>,
+        bucket: Option<&str>,
+        headers: &HeaderMap,
+    ) -> S3Result<Caller> {
+        let caller = self.gate.identify(&state.guest, key_id)?;
+
+        let is_upload = matches!(route.body, BodyKind::Data);
+        let length = headers.get(http::header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0);
         if is_upload && length > PUT_BYTES_MAX {
             return Err(s3_error!(EntityTooLarge, "a put or a part has at most {PUT_BYTES_MAX} bytes"));
@@ -56,12 +87,13 @@ impl S3Access for Admission {
                 "the body has more than {DOCUMENT_BYTES_MAX} bytes"
             ));
         }
-        let bucket = request.s3_path().get_bucket_name().and_then(gate::target);
+
+        let bucket = bucket.and_then(gate::target);
         let traffic = self.gateway.admit(&caller.who, bucket.as_ref().map_or(On::Type(S3_TYPE), On::Bucket));
         let traffic = traffic.map_err(|limit| s3_error!(SlowDown, "{limit}"))?;
-        let admitted = Admitted { operation: metrics::operation_index(name), is_upload, is_signed, traffic };
+        let operation = metrics::operation_index(route.name);
+        let admitted = Admitted { operation, is_upload, is_signed: key_id.is_some(), traffic };
         state.admit(admitted, self.gateway.turn(&caller.who).await);
-        request.extensions_mut().insert(caller);
-        Ok(())
+        Ok(caller)
     }
 }

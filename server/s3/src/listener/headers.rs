@@ -3,8 +3,9 @@
 //! A signature must cover every header that changes what a request does, and must not be valid for ever. A header that
 //! asks for an unsupported feature is refused, because ignoring it could, for example, store data unencrypted.
 
+use super::query::Query;
+use crate::operations::is_checksum_of_nothing;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
-use percent_encoding::percent_decode_str;
 use s3s::{S3Result, region::Region, s3_error};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -51,9 +52,15 @@ const SUPPORTED: &[&str] = &[
 const SUPPORTED_PREFIXES: [&str; 3] = ["meta-", "copy-source-if-", "if-match-"];
 const SUPPORTED_CHECKSUMS: [&str; 8] =
     ["algorithm", "crc32", "crc32c", "crc64nvme", "mode", "sha1", "sha256", "type"];
+/// The `x-amz-` headers with a number, which `s3s` would end at its first other character.
+const INTEGERS: [&str; 5] =
+    ["decoded-content-length", "if-match-size", "max-parts", "mp-object-size", "part-number-marker"];
 /// The `x-amz-` parameters of a presigned URL that do not stand for headers.
-const NOT_HOISTED: [&str; 8] = [
+const NOT_HOISTED: [&str; 11] = [
     "algorithm",
+    "checksum-algorithm",
+    "checksum-mode",
+    "checksum-type",
     "content-sha256",
     "credential",
     "date",
@@ -77,13 +84,17 @@ pub(super) enum Encoding {
 
 /// Checks a request, turns the `x-amz-` parameters of a presigned URL into headers, and returns the body's encoding.
 /// `now` is the time since 1970.
-pub(super) fn check(request: &mut Parts, allows_signature_2: bool, now: Duration) -> S3Result<Encoding> {
+pub(super) fn check(
+    request: &mut Parts,
+    query: &Query,
+    allows_signature_2: bool,
+    now: Duration,
+) -> S3Result<Encoding> {
     for name in ["authorization", "content-type", "date", "host", "x-amz-date", CONTENT_SHA256] {
         if request.headers.get_all(name).iter().nth(1).is_some() {
             return Err(s3_error!(InvalidRequest, "the header {name} is repeated"));
         }
     }
-    let query = Query::parse(request.uri.query().unwrap_or_default());
     let headers = &request.headers;
     let authorization = text(headers, "authorization");
     let is_v4_header = authorization.is_some_and(|value| !value.starts_with("AWS "));
@@ -111,7 +122,7 @@ pub(super) fn check(request: &mut Parts, allows_signature_2: bool, now: Duration
         _ => return Err(s3_error!(InvalidArgument, "a request may have only one kind of signature")),
     }
     if is_v2_url || is_v4_url {
-        query.hoist(&mut request.headers)?;
+        hoist(query, &mut request.headers)?;
     }
     request.headers.iter().try_for_each(|(name, value)| check_supported(name, value))?;
     encoding(request, is_v4_header)
@@ -173,7 +184,9 @@ fn check_supported(name: &HeaderName, value: &HeaderValue) -> S3Result<()> {
     let Some(suffix) = name.as_str().strip_prefix("x-amz-").filter(|_| !value.is_empty()) else {
         return Ok(());
     };
-    if SUPPORTED.contains(&suffix)
+    if INTEGERS.contains(&suffix) && !value.to_str().is_ok_and(|text| text.parse::<i64>().is_ok()) {
+        Err(s3_error!(InvalidArgument, "the header {name} must be an integer"))
+    } else if SUPPORTED.contains(&suffix)
         || SUPPORTED_PREFIXES.iter().any(|prefix| suffix.starts_with(prefix))
         || suffix.strip_prefix("checksum-").is_some_and(|kind| SUPPORTED_CHECKSUMS.contains(&kind))
     {
@@ -208,46 +221,28 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     str::from_utf8(headers.get(name)?.as_bytes()).ok().filter(|value| !value.is_empty())
 }
 
-/// The decoded parameters of a query.
-struct Query(Vec<(String, String)>);
-
-impl Query {
-    fn parse(query: &str) -> Self {
-        let decode =
-            |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
-        let pairs = query.split('&').filter(|pair| !pair.is_empty());
-        let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        Self(pairs.map(|(name, value)| (decode(name), decode(value))).collect())
-    }
-
-    /// Returns the first value of a parameter. `s3s` refuses a signature with a repeated one.
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
-    }
-
-    /// Adds the headers that an SDK has moved into a presigned URL. The signature covers them in either version.
-    fn hoist(&self, headers: &mut HeaderMap) -> S3Result<()> {
-        let mut count = 0;
-        for (name, value) in &self.0 {
-            let name = name.to_ascii_lowercase();
-            // SDKs presign the checksum of an empty body, because they don't have the real one.
-            let is_header = |suffix: &str| !NOT_HOISTED.contains(&suffix) && !suffix.starts_with("checksum-");
-            if !name.strip_prefix("x-amz-").is_some_and(is_header) {
-                continue;
-            }
-            count += 1;
-            match (HeaderName::try_from(&name), HeaderValue::try_from(value)) {
-                (Ok(name), Ok(value)) if count <= HOISTED_MAX => drop(headers.insert(name, value)),
-                _ => {
-                    return Err(s3_error!(
-                        InvalidArgument,
-                        "the parameter {name:?} cannot be used as a header"
-                    ));
-                }
+/// Adds the headers that an SDK has moved into a presigned URL. The signature covers them in either version.
+fn hoist(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
+    let mut count = 0;
+    for (name, value) in query.iter() {
+        let name = name.to_ascii_lowercase();
+        // SDKs presign the checksum of an empty body, because they don't have the real one.
+        let is_placeholder = |algorithm: &str| is_checksum_of_nothing(algorithm, value);
+        let is_header = |suffix: &str| {
+            !NOT_HOISTED.contains(&suffix) && !suffix.strip_prefix("checksum-").is_some_and(is_placeholder)
+        };
+        if !name.strip_prefix("x-amz-").is_some_and(is_header) {
+            continue;
+        }
+        count += 1;
+        match (HeaderName::try_from(&name), HeaderValue::try_from(value)) {
+            (Ok(name), Ok(value)) if count <= HOISTED_MAX => drop(headers.insert(name, value)),
+            _ => {
+                return Err(s3_error!(InvalidArgument, "the parameter {name:?} cannot be used as a header"));
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -265,6 +260,11 @@ mod tests {
         let request =
             headers.iter().fold(http::Request::put(uri), |it, (name, value)| it.header(*name, *value));
         request.body(()).unwrap().into_parts().0
+    }
+
+    fn check(request: &mut Parts, allows_signature_2: bool, now: Duration) -> S3Result<Encoding> {
+        let query = Query::parse(request.uri.query().unwrap_or_default());
+        super::check(request, &query, allows_signature_2, now)
     }
 
     fn refusal(uri: &str, headers: &[(&str, &str)]) -> Option<S3ErrorCode> {
@@ -308,8 +308,22 @@ mod tests {
     }
 
     #[test]
+    fn numbers_are_read_whole_or_refused() {
+        assert_eq!(refusal("/b/k", &[("x-amz-if-match-size", "5")]), None);
+        assert_eq!(refusal("/b/k", &[("x-amz-if-match-size", "5GB")]), Some(InvalidArgument));
+    }
+
+    #[test]
+    fn checksum_in_a_presigned_url_becomes_a_header() {
+        let mut request = parts(&format!("{URL}60&x-amz-checksum-crc32=O4unxw%3D%3D"), &[]);
+        check(&mut request, false, NOW).unwrap();
+        assert_eq!(text(&request.headers, "x-amz-checksum-crc32"), Some("O4unxw=="));
+    }
+
+    #[test]
     fn parameters_of_a_presigned_url_become_headers() {
-        let mut request = parts(&format!("{URL}60&x-amz-meta-a=b%20c&x-amz-checksum-crc32=AAAAAA"), &[]);
+        let mut request =
+            parts(&format!("{URL}60&x-amz-meta-a=b%20c&x-amz-checksum-crc32=AAAAAA%3D%3D"), &[]);
         check(&mut request, false, NOW).unwrap();
         assert_eq!((request.headers.len(), text(&request.headers, "x-amz-meta-a")), (1, Some("b c")));
     }

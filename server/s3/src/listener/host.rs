@@ -1,5 +1,6 @@
 //! Virtual-hosted-style addressing, in which the host `BUCKET.domain` names the bucket.
 
+use super::routes::Target;
 use http::{Request, header, request::Parts};
 use percent_encoding::percent_decode_str;
 use s3s::{
@@ -25,6 +26,20 @@ impl Domain {
             path.split('/').nth(1).map(str::to_owned)
         };
         host.and_then(|host| self.bucket_in(host)).or_else(in_path).filter(|name| check_bucket_name(name))
+    }
+
+    /// Returns what a request addresses. Like `s3s`, it decodes the path before splitting it.
+    pub(super) fn target_of(&self, request: &Parts) -> Target {
+        let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+        let is_virtual_host = host.and_then(|host| self.bucket_in(host)).is_some();
+        let path = percent_decode_str(request.uri.path()).decode_utf8_lossy();
+
+        let key = match path.strip_prefix('/').unwrap_or(&path) {
+            key if is_virtual_host => key,
+            "" => return Target::Service,
+            path => path.split_once('/').map_or("", |(_, key)| key),
+        };
+        if key.is_empty() { Target::Bucket } else { Target::Object }
     }
 
     /// Appends a slash to the path of a bucket if botocore has signed it with version 2. It sends `/bucket`, but signs

@@ -47,3 +47,8 @@ impl DocumentDigests {
         Ok(())
     }
 }
+
+/// Whether `value` is the checksum of an empty body by the named algorithm.
+pub(crate) fn is_checksum_of_nothing(algorithm: &str, value: &str) -> bool {
+    Algorithm::parse(algorithm).is_ok_and(|algorithm| Hasher::new(algorithm).finish().value == value)
+}

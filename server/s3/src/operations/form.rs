@@ -4,6 +4,7 @@
 //! the signed policy, can't see other values than the operation does.
 
 use super::{acl, dto, tags};
+use crate::xml::{self, schema};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Method, Request, header::CONTENT_TYPE};
@@ -25,6 +26,26 @@ const FRAME_BYTES: usize = 16 << 10;
 const BOUNDARY_BYTES_MAX: usize = 70;
 /// The limit for the name of a file, as in common file systems.
 const FILENAME_CHARS_MAX: usize = 255;
+/// The `x-amz-` fields that a form may have, besides user metadata.
+const SUPPORTED: [&str; 17] = [
+    "acl",
+    "algorithm",
+    "checksum-algorithm",
+    "checksum-crc32",
+    "checksum-crc32c",
+    "checksum-crc64nvme",
+    "checksum-sha1",
+    "checksum-sha256",
+    "content-sha256",
+    "credential",
+    "date",
+    "expected-bucket-owner",
+    "request-payer",
+    "sdk-checksum-algorithm",
+    "signature",
+    "storage-class",
+    "tagging",
+];
 
 /// The fields before the file, with lower-case names. It is an extension of the request.
 #[derive(Debug, Clone)]
@@ -60,6 +81,7 @@ pub(crate) async fn prepare_form(request: Request<Body>) -> S3Result<Request<Bod
                 "the form is malformed, or has no field named file in its first {HEAD_BYTES_MAX} bytes"
             )
         })?;
+    form.check_supported()?;
     form.check(parts.uri.path().trim_matches('/'))?;
     let mut head = vec![Ok(Bytes::from(form.encode(&boundary)))];
     head.extend(start[file_at..].chunks(FRAME_BYTES).map(|frame| Ok(Bytes::copy_from_slice(frame))));
@@ -77,7 +99,8 @@ impl Form {
             attributes.is_public = acl::is_public(Some(canned))?;
         }
         if let Some(xml) = self.field("tagging").filter(|xml| !xml.is_empty()) {
-            attributes.tags = tags::from_set(&dto::from_xml::<Tagging>(xml)?.tag_set, tags::OBJECT_TAGS_MAX)?;
+            let Tagging { tag_set } = dto::from_xml(&xml::canonicalize(xml.as_bytes(), &schema::TAGGING)?)?;
+            attributes.tags = tags::from_set(&tag_set, tags::OBJECT_TAGS_MAX)?;
         }
         Ok(())
     }
@@ -95,6 +118,9 @@ impl Form {
         loop {
             let (headers, content) = split_once(rest, b"\r\n\r\n")?;
             let mut headers = str::from_utf8(headers).ok()?.lines().filter_map(|line| line.split_once(':'));
+            if headers.clone().any(|(name, value)| is_transfer_encoded(name, value)) {
+                return None;
+            }
             let (_, disposition) =
                 headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?;
             let is_name = |name: &&str| {
@@ -126,6 +152,24 @@ impl Form {
         let header =
             |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
         self.0.iter().map(|(name, value)| header(name) + value + "\r\n").chain([header("file")]).collect()
+    }
+
+    /// Refuses a field that asks for an unsupported feature, and a form with several keys.
+    fn check_supported(&self) -> S3Result<()> {
+        let key = self.field("key");
+        for (name, value) in self.0.iter().filter(|(_, value)| !value.is_empty()) {
+            let is_supported = match name.strip_prefix("x-amz-") {
+                Some(suffix) => SUPPORTED.contains(&suffix) || suffix.starts_with("meta-"),
+                None => !name.starts_with("if-") || name == "if-match" || name == "if-none-match",
+            };
+            if !is_supported {
+                return Err(s3_error!(NotImplemented, "the field {name:?} is not supported"));
+            }
+            if name == "key" && key != Some(value) {
+                return Err(s3_error!(InvalidArgument, "the form has several keys"));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a form that can't succeed, with S3's status and before its file is read. s3s checks the policy again.
@@ -169,6 +213,12 @@ impl Form {
     }
 }
 
+/// Whether a part's header declares an encoding such as base64, which `s3s` would store undecoded.
+fn is_transfer_encoded(name: &str, value: &str) -> bool {
+    name.eq_ignore_ascii_case("content-transfer-encoding")
+        && !["7bit", "8bit", "binary"].iter().any(|identity| value.trim().eq_ignore_ascii_case(identity))
+}
+
 /// Returns a parameter of a header such as `form-data; name="key"`. Browsers percent-encode quotes inside values.
 fn parameter<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
     let mut rest = header;
@@ -207,6 +257,23 @@ mod tests {
         let (form, file_at) = Form::parse(body.as_bytes(), "b").unwrap();
         assert_eq!((form.field("key"), &body[file_at..]), (Some("up/a; name=b.txt"), "data"));
         assert_eq!(Form::parse(form.encode("b").as_bytes(), "b").unwrap().0.0, form.0);
+    }
+
+    #[test]
+    fn unsupported_fields_and_encodings_are_refused() {
+        let is_accepted = |name: &str| {
+            Form(vec![("key".into(), "k".into()), (name.into(), "v".into())]).check_supported().is_ok()
+        };
+        for name in ["x-amz-meta-a", "x-amz-checksum-sha256", "if-none-match", "submit"] {
+            assert!(is_accepted(name), "{name}");
+        }
+        for name in ["key", "x-amz-server-side-encryption", "x-amz-checksum-sha512", "if-unmodified-since"] {
+            assert!(!is_accepted(name), "{name}");
+        }
+
+        let encoded = body("k").replace("Content-Type: text/plain", "Content-Transfer-Encoding: base64");
+        assert!(Form::parse(encoded.as_bytes(), "b").is_none());
+        assert!(Form::parse(encoded.replace("base64", "binary").as_bytes(), "b").is_some());
     }
 
     #[test]

@@ -17,7 +17,6 @@ use s3s::{
     S3Request, S3Response, S3Result,
     dto::{ETag, PutObjectInput, PutObjectOutput},
     header::X_AMZ_VERSION_ID,
-    s3_error,
 };
 use std::sync::Arc;
 
@@ -30,7 +29,6 @@ pub(super) async fn put_object(
     let scope = operations.scope(&request, &input.bucket).await?;
     scope.expect_owner(input.expected_bucket_owner.as_deref())?;
     scope.authorize_key(Action::PutObject, key)?;
-    refuse_unsupported(input)?;
     let (mut attributes, form) = (attributes!(input), request.extensions.get::<Form>());
     if let Some(form) = form {
         form.apply(&mut attributes)?;
@@ -79,25 +77,4 @@ pub(super) async fn write(
         operations.store.stage(bucket, key, payload.size, &mut payload, options).await.map_err(to_s3)?;
     let attributes = Attributes { checksum: payload.verify(staged.md5())?, ..attributes };
     Found::new(operations.store.commit(staged, attributes).await.map_err(to_s3)?)
-}
-
-/// Refuses the unsupported fields of a form. The listener has refused the corresponding headers.
-fn refuse_unsupported(input: &PutObjectInput) -> S3Result<()> {
-    let grants =
-        [&input.grant_full_control, &input.grant_read, &input.grant_read_acp, &input.grant_write_acp];
-    let keys = [&input.sse_customer_algorithm, &input.sse_customer_key, &input.ssekms_key_id];
-    let is_locked = input.object_lock_mode.is_some()
-        || input.object_lock_legal_hold_status.is_some()
-        || input.object_lock_retain_until_date.is_some();
-    let features = [
-        ("encryption", input.server_side_encryption.is_some() || keys.iter().any(|key| key.is_some())),
-        ("a grant", grants.iter().any(|grant| grant.is_some())),
-        ("object lock", is_locked),
-        ("a website redirect", input.website_redirect_location.is_some()),
-        ("appending", input.write_offset_bytes.is_some()),
-    ];
-    match features.into_iter().find(|(_, is_used)| *is_used) {
-        Some((feature, _)) => Err(s3_error!(NotImplemented, "{feature} is not supported")),
-        None => Ok(()),
-    }
 }

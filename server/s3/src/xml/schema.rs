@@ -1,0 +1,113 @@
+//! The elements that each XML request may have. The operation must apply or refuse every element that is listed here.
+
+/// An allowed element.
+#[derive(Debug)]
+pub(crate) struct Element {
+    pub(super) name: &'static str,
+    pub(super) content: Content,
+}
+
+/// What an element contains.
+#[derive(Debug)]
+pub(super) enum Content {
+    Text,
+    Integer,
+    /// Any of these elements, in any order.
+    Children(&'static [Element]),
+}
+
+impl Element {
+    pub(super) fn is_named(&self, name: &[u8]) -> bool {
+        self.name.as_bytes() == name
+    }
+}
+
+pub(crate) const ACL: Element =
+    parent("AccessControlPolicy", &[OWNER, parent("AccessControlList", &[GRANT])]);
+const OWNER: Element = parent("Owner", &[text("ID"), text("DisplayName")]);
+const GRANT: Element = parent("Grant", &[GRANTEE, text("Permission")]);
+const GRANTEE: Element =
+    parent("Grantee", &[text("ID"), text("DisplayName"), text("EmailAddress"), text("URI")]);
+
+pub(crate) const BUCKET: Element = parent(
+    "CreateBucketConfiguration",
+    &[
+        text("LocationConstraint"),
+        parent("Location", &[text("Name"), text("Type")]),
+        parent("Bucket", &[text("DataRedundancy"), text("Type")]),
+        // `s3s` would drop a new bucket's tags, so only an empty list is allowed.
+        parent("Tags", &[]),
+    ],
+);
+
+pub(crate) const COMPLETION: Element = parent("CompleteMultipartUpload", &[PART]);
+const PART: Element = parent(
+    "Part",
+    &[
+        integer("PartNumber"),
+        text("ETag"),
+        text("ChecksumCRC32"),
+        text("ChecksumCRC32C"),
+        text("ChecksumCRC64NVME"),
+        text("ChecksumSHA1"),
+        text("ChecksumSHA256"),
+    ],
+);
+
+pub(crate) const CORS: Element = parent("CORSConfiguration", &[CORS_RULE]);
+const CORS_RULE: Element = parent(
+    "CORSRule",
+    &[
+        text("ID"),
+        text("AllowedHeader"),
+        text("AllowedMethod"),
+        text("AllowedOrigin"),
+        text("ExposeHeader"),
+        integer("MaxAgeSeconds"),
+    ],
+);
+
+pub(crate) const DELETE: Element = parent("Delete", &[OBJECT, text("Quiet")]);
+const OBJECT: Element = parent(
+    "Object",
+    &[text("Key"), text("VersionId"), text("ETag"), text("LastModifiedTime"), integer("Size")],
+);
+
+pub(crate) const LIFECYCLE: Element = parent("LifecycleConfiguration", &[LIFECYCLE_RULE]);
+const LIFECYCLE_RULE: Element = parent(
+    "Rule",
+    &[
+        text("ID"),
+        text("Status"),
+        text("Prefix"),
+        parent("Filter", &[text("Prefix"), TAG, SIZE_ABOVE, SIZE_BELOW, AND]),
+        parent("Expiration", &[text("Date"), integer("Days"), text("ExpiredObjectDeleteMarker")]),
+        parent("Transition", &[text("Date"), integer("Days"), text("StorageClass")]),
+        parent("NoncurrentVersionExpiration", &[NONCURRENT_DAYS, NONCURRENT_KEPT]),
+        parent("NoncurrentVersionTransition", &[NONCURRENT_DAYS, NONCURRENT_KEPT, text("StorageClass")]),
+        parent("AbortIncompleteMultipartUpload", &[integer("DaysAfterInitiation")]),
+    ],
+);
+const AND: Element = parent("And", &[text("Prefix"), TAG, SIZE_ABOVE, SIZE_BELOW]);
+const SIZE_ABOVE: Element = integer("ObjectSizeGreaterThan");
+const SIZE_BELOW: Element = integer("ObjectSizeLessThan");
+const NONCURRENT_DAYS: Element = integer("NoncurrentDays");
+const NONCURRENT_KEPT: Element = integer("NewerNoncurrentVersions");
+
+pub(crate) const TAGGING: Element = parent("Tagging", &[parent("TagSet", &[TAG])]);
+const TAG: Element = parent("Tag", &[text("Key"), text("Value")]);
+
+pub(crate) const VERSIONING: Element =
+    parent("VersioningConfiguration", &[text("Status"), text("MfaDelete")]);
+
+const fn parent(name: &'static str, children: &'static [Element]) -> Element {
+    Element { name, content: Content::Children(children) }
+}
+
+const fn text(name: &'static str) -> Element {
+    Element { name, content: Content::Text }
+}
+
+const fn integer(name: &'static str) -> Element {
+    Element { name, content: Content::Integer }
+}
