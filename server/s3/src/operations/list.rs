@@ -1,9 +1,10 @@
 //! Listings of objects, versions and multipart uploads.
 
-use super::{Operations, Reply, checksum, dto, scope::Scope};
+use super::{Operations, Reply, amend, checksum, dto, scope::Scope};
 use crate::{
     error::to_s3,
     gate::{Action, Resource},
+    xml::NAMESPACE,
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -17,7 +18,9 @@ use s3s::{
         Owner, StorageClass,
     },
     s3_error,
+    xml::{SerResult, Serialize, SerializeContent as _, Serializer},
 };
+use std::io::Write;
 
 /// The characters that `encoding-type=url` encodes.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'*').remove(b'/');
@@ -147,14 +150,21 @@ pub(super) async fn list_object_versions(
     }
     let listing =
         operations.store.list_versions(&scope.bucket, &query.request, after).await.map_err(to_s3)?;
-    let (mut versions, mut markers) = (Vec::new(), Vec::new());
+
+    let mut entries = Vec::new();
     for VersionSummary { key, id, is_latest, modified_ms, object } in &listing.items {
         let (key, version_id, is_latest) = (Some(query.encode(key)), Some(id.to_string()), Some(*is_latest));
         let (last_modified, owner) =
             (Some(dto::timestamp(*modified_ms)), Some(dto::owner(&scope.bucket.owner)));
-        match object {
-            None => markers.push(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id }),
-            Some((size, etag)) => versions.push(ObjectVersion {
+        entries.push(match object {
+            None => VersionEntry::DeleteMarker(DeleteMarkerEntry {
+                is_latest,
+                key,
+                last_modified,
+                owner,
+                version_id,
+            }),
+            Some((size, etag)) => VersionEntry::Version(ObjectVersion {
                 e_tag: Some(ETag::Strong(etag.clone())),
                 is_latest,
                 key,
@@ -165,12 +175,11 @@ pub(super) async fn list_object_versions(
                 version_id,
                 ..Default::default()
             }),
-        }
+        });
     }
+
     let last = listing.items.last().filter(|last| listing.next.as_ref() == Some(&last.key));
-    Ok(S3Response::new(ListObjectVersionsOutput {
-        common_prefixes: Some(query.prefixes(&listing)),
-        delete_markers: Some(markers),
+    let summary = ListObjectVersionsOutput {
         delimiter: query.delimiter(),
         encoding_type: input.encoding_type,
         is_truncated: Some(listing.next.is_some()),
@@ -180,10 +189,44 @@ pub(super) async fn list_object_versions(
         next_key_marker: listing.next.as_ref().map(|next| query.encode(next)),
         next_version_id_marker: last.map(|last| last.id.to_string()),
         prefix: Some(query.encode(&query.request.prefix)),
-        request_charged: None,
         version_id_marker: Some(input.version_id_marker.unwrap_or_default()),
-        versions: Some(versions),
-    }))
+        ..Default::default()
+    };
+    let page = VersionPage { summary, entries, prefixes: query.prefixes(&listing) };
+
+    let mut response = S3Response::new(ListObjectVersionsOutput::default());
+    amend::set_xml(&mut response, &dto::to_xml(&page)?);
+    Ok(response)
+}
+
+/// The response of ListObjectVersions. Clients derive a key's history from the order of its versions and delete markers,
+/// which the type of `s3s` would separate into two lists.
+struct VersionPage {
+    /// All fields but the lists.
+    summary: ListObjectVersionsOutput,
+    /// Ordered by key, and then newest first.
+    entries: Vec<VersionEntry>,
+    prefixes: Vec<CommonPrefix>,
+}
+
+enum VersionEntry {
+    Version(ObjectVersion),
+    DeleteMarker(DeleteMarkerEntry),
+}
+
+impl Serialize for VersionPage {
+    fn serialize<W: Write>(&self, xml: &mut Serializer<W>) -> SerResult {
+        xml.element_with_ns("ListVersionsResult", NAMESPACE, |xml| {
+            self.summary.serialize_content(xml)?;
+            for entry in &self.entries {
+                match entry {
+                    VersionEntry::Version(version) => xml.content("Version", version)?,
+                    VersionEntry::DeleteMarker(marker) => xml.content("DeleteMarker", marker)?,
+                }
+            }
+            xml.flattened_list("CommonPrefixes", &self.prefixes)
+        })
+    }
 }
 
 pub(super) async fn list_multipart_uploads(
