@@ -1,5 +1,7 @@
 //! The S3 listener, as its clients see it: objects, access control, limits and guards.
 
+mod exactness;
+
 use crate::{
     harness::{Answer, Dev, Http, eventually, json, rondel},
     s3_client::{S3, elements},

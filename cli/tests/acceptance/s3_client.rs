@@ -61,12 +61,13 @@ impl S3 {
         head + "\r\n"
     }
 
-    /// Returns the target of a presigned URL for a path.
+    /// Returns the target of a presigned URL for a path, which may have a query.
     pub(crate) fn presign(&self, method: &str, path: &str, lifetime_s: u64) -> String {
         let ((id, secret), date) = (self.key.as_ref().unwrap(), amz_date());
         let credential = format!("{id}/{}", scope(&date)).replace('/', "%2F");
+        let separator = if path.contains('?') { '&' } else { '?' };
         let target = format!(
-            "{path}?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={date}\
+            "{path}{separator}X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={date}\
              &X-Amz-Expires={lifetime_s}&X-Amz-SignedHeaders=host"
         );
         let request = format!("{method}\n{}\nhost:node\n\nhost\nUNSIGNED-PAYLOAD", canonical_target(&target));
@@ -102,7 +103,7 @@ fn sign(secret: &str, date: &str, request: &str) -> String {
     hex(&scope.split('/').chain([text.as_str()]).fold(format!("AWS4{secret}").into_bytes(), mac))
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
