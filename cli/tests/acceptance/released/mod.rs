@@ -6,10 +6,15 @@
 //! four, killed during ownership handoff to the fourth; its CRDTs, indexes, properties and objects of other bucket
 //! types are listed by HTTP path. `cfab08f.tar.zst` has the same kinds of data, and also a user, a quota, the cluster's
 //! CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`. Its two files list
-//! equal siblings once.
+//! equal siblings once. `1249768.tar.zst` is like it, but compressed and with 128 partitions. It adds consistent and placed
+//! keys, a search index, a commit hook and a versioned S3 bucket.
 
-use crate::harness::{Client, Dev, Http, eventually, json, rondel};
+use crate::{
+    harness::{Client, Dev, Http, eventually, json, rondel},
+    s3_client::{S3, elements},
+};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{SHA256, digest};
 use rondel_proto::riak::messages::RpbGetReq;
 use serde::Deserialize;
@@ -18,17 +23,23 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
+    sync::Mutex,
 };
 
 const C30BBFF: &[u8] = include_bytes!("c30bbff.tar.zst");
 const F49355A: &[u8] = include_bytes!("f49355a.tar.zst");
 const CFAB08F: &[u8] = include_bytes!("cfab08f.tar.zst");
+const R1249768: &[u8] = include_bytes!("1249768.tar.zst");
+
+/// The clusters of four nodes have the same ports, so their tests take turns. A poisoned lock is held all the same.
+static SHARED_PORTS: Mutex<()> = Mutex::new(());
 
 /// The hashes of each key's values, sorted.
 type Values = BTreeMap<String, Vec<String>>;
 
-/// The expected contents of a cluster. All but `values` are keyed by HTTP path.
+/// The expected contents of a cluster. All maps but `values` are keyed by HTTP path.
 #[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
 struct Expected {
     values: Values,
     types: BTreeMap<String, Value>,
@@ -37,6 +48,25 @@ struct Expected {
     plain: BTreeMap<String, String>,
     gone: Vec<String>,
     login: Option<Login>,
+    /// The keys that each query finds.
+    #[serde(default)]
+    search: BTreeMap<String, BTreeSet<String>>,
+    /// Values that a commit hook refuses.
+    #[serde(default)]
+    refused: BTreeMap<String, String>,
+    s3: Option<S3Bucket>,
+}
+
+/// A versioned bucket, and an access key that may read it.
+#[derive(Deserialize)]
+struct S3Bucket {
+    access_key: String,
+    secret_key: String,
+    bucket: String,
+    /// Each version's key, id and SHA-256.
+    versions: Vec<(String, String, String)>,
+    /// The keys that are not deleted.
+    listing: Vec<String>,
 }
 
 /// A user, and the one object that the user may read.
@@ -77,6 +107,7 @@ fn a_cluster_of_a_released_build_opens_whole_and_grows() {
 
 #[test]
 fn a_released_cluster_with_a_move_under_way_has_its_data_types_indexes_and_properties() {
+    let _ports = SHARED_PORTS.lock();
     let mut expected = Expected::default();
     let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(F49355A, dir)).unwrap());
     let Expected { values, types, index, gone, .. } = &expected;
@@ -89,6 +120,7 @@ fn a_released_cluster_with_a_move_under_way_has_its_data_types_indexes_and_prope
 
 #[test]
 fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
+    let _ports = SHARED_PORTS.lock();
     let mut expected = Expected::default();
     let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(CFAB08F, dir)).unwrap());
     assert_eq!((expected.values.len(), expected.types.len(), expected.index.len()), (4002, 196, 3));
@@ -101,10 +133,33 @@ fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
 }
 
 #[test]
+fn a_cluster_of_1249768_opens_with_the_data_of_every_service() {
+    let _ports = SHARED_PORTS.lock();
+    let mut expected = Expected::default();
+    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(R1249768, dir)).unwrap());
+    assert_eq!((expected.values.len(), expected.types.len(), expected.plain.len()), (4002, 196, 304));
+    assert_eq!((expected.search.len(), expected.refused.len(), expected.s3.is_some()), (1, 1, true));
+
+    dev.settle();
+    assert_contents(&dev, "node4", &expected, Vec::dedup);
+    assert_has_quota(&dev);
+    assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
+}
+
+#[test]
 fn a_backup_of_cfab08f_verifies_and_restores() {
-    let dev = Dev::start(3);
+    assert_restores(&Dev::start(3), CFAB08F);
+}
+
+#[test]
+fn a_backup_of_1249768_verifies_and_restores() {
+    assert_restores(&Dev::with_s3(3, &[]), R1249768);
+}
+
+/// Restores the backup in an archive into a new cluster, and checks the cluster's contents.
+fn assert_restores(dev: &Dev, archive: &[u8]) {
     let unpacked = dev.scratch("released");
-    tar::Archive::new(zstd::Decoder::new(CFAB08F).unwrap()).unpack(&unpacked).unwrap();
+    tar::Archive::new(zstd::Decoder::new(archive).unwrap()).unpack(&unpacked).unwrap();
     let expected =
         |name: &str| serde_json::from_slice::<Expected>(&fs::read(unpacked.join(name)).unwrap()).unwrap();
     let (restored, login) = (expected("expect-backup.json"), expected("expect.json").login.unwrap());
@@ -112,11 +167,11 @@ fn a_backup_of_cfab08f_verifies_and_restores() {
     let backup = unpacked.join("backup");
     let backup = backup.to_str().unwrap();
     assert!(rondel(["backup", "verify", backup]).ok().contains("all backups are intact: 2"));
-    run(&dev, &["backup", "restore", backup]);
-    assert_contents(&dev, "node2", &restored, Vec::dedup);
-    assert_has_quota(&dev);
-    run(&dev, &["security", "enable"]);
-    assert_login(&dev, &login, &run(&dev, &["security", "ca"]));
+    run(dev, &["backup", "restore", backup]);
+    assert_contents(dev, "node2", &restored, Vec::dedup);
+    assert_has_quota(dev);
+    run(dev, &["security", "enable"]);
+    assert_login(dev, &login, &run(dev, &["security", "ca"]));
 }
 
 /// Restarts the cluster with compression on, and waits until three nodes have converted their data files.
@@ -132,7 +187,7 @@ fn compress(dev: &mut Dev) {
     dev.settle();
 }
 
-/// Checks all objects, data types, indexes and properties through one node.
+/// Checks all but the login through one node.
 #[track_caller]
 fn assert_contents(dev: &Dev, name: &str, expected: &Expected, normalize: fn(&mut Vec<String>)) {
     let Expected { values, types, index, props, plain, gone, .. } = expected;
@@ -159,6 +214,42 @@ fn assert_contents(dev: &Dev, name: &str, expected: &Expected, normalize: fn(&mu
     for path in gone {
         assert_eq!(http.get(path).status, 404, "{path} at {name}");
     }
+
+    for (path, value) in &expected.refused {
+        let refusal = http.ask("PUT", path, &["Content-Type: text/plain"], value.as_bytes());
+        assert_eq!((refusal.status, http.get(path).status), (403, 404), "{path}: {}", refusal.text());
+    }
+    for (path, keys) in &expected.search {
+        // Nodes index in the background.
+        eventually(path, || (search(&mut http, path)? == *keys).then_some(()));
+    }
+    if let Some(bucket) = &expected.s3 {
+        assert_s3_bucket(&dev.address(name, "s3"), bucket);
+    }
+}
+
+/// Returns the keys that a query finds, unless it fails.
+fn search(http: &mut Http, path: &str) -> Option<BTreeSet<String>> {
+    let found: Value = serde_json::from_slice(&http.get(path).body).ok()?;
+    found["response"]["docs"]
+        .as_array()?
+        .iter()
+        .map(|hit| hit["_yz_rk"].as_str().map(str::to_owned))
+        .collect()
+}
+
+#[track_caller]
+fn assert_s3_bucket(address: &str, expected: &S3Bucket) {
+    let S3Bucket { access_key, secret_key, bucket, versions, listing } = expected;
+    let client = S3::new(address, (access_key.clone(), secret_key.clone()));
+    for (key, id, sha256) in versions {
+        let path = utf8_percent_encode(key, NON_ALPHANUMERIC).to_string().replace("%2F", "/");
+        let version = client.get(&format!("/{bucket}/{path}?versionId={id}"));
+        assert_eq!((version.status, &hash(&version.body)), (200, sha256), "{key}, version {id}");
+    }
+
+    assert_eq!(elements(&client.get(&format!("/{bucket}?list-type=2")), "Key"), *listing);
+    assert_eq!(elements(&client.get(&format!("/{bucket}?versions")), "Version").len(), versions.len());
 }
 
 #[track_caller]
