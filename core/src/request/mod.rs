@@ -15,6 +15,7 @@
 
 mod ask;
 mod calls;
+mod corrupt;
 mod cover;
 pub(crate) mod coverage;
 mod fewer;

@@ -8,7 +8,7 @@
 //! After a ring split, the scan of a partition resumes by position and continues through the partition's children.
 //!
 //! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
-//! silent omission.
+//! silent omission. The error for a corrupt row names its key, and the other rows of its partition follow.
 
 use super::{
     cover::{Cover, Covers, LOOK_AGAIN, PASSING_MAX, PATIENCE, Unfit},
@@ -266,33 +266,48 @@ impl Scan {
                     self.next_page(partition, &mut walks, index, patience).await?;
                 }
             }
-            let (rows, merged) = merge(&mut walks);
-            if let Some(last) = rows.last().map(|row| row.at.clone()) {
-                let rows = self.resolve(rows).await?;
-                if !rows.is_empty() && sender.send(Ok(rows)).await.is_err() {
+            let rows = merge(&mut walks);
+            let Some(last) = rows.last().map(|row| row.at.clone()) else { return Ok(Walked::ToTheEnd) };
+
+            let (rows, corrupt_keys) = self.resolve(rows).await?;
+            if !rows.is_empty() && sender.send(Ok(rows)).await.is_err() {
+                return Ok(Walked::ReaderGone);
+            }
+            for key in corrupt_keys {
+                if sender.send(Err(RequestError::corrupt_row(partition.1.index(), &key))).await.is_err() {
                     return Ok(Walked::ReaderGone);
                 }
-                *given = Some(last);
-                merged?;
-            } else {
-                return merged.map(|()| Walked::ToTheEnd);
             }
+            *given = Some(last);
         }
     }
 
-    /// Resolves the rows on which owners disagree with quorum reads.
-    async fn resolve(&self, rows: Vec<MergedRow>) -> Result<Vec<RawRow>, Failure> {
-        let resolved = stream::iter(rows).map(async |MergedRow { at: (position, key), reply }| {
+    /// Resolves the rows without an agreed reply by quorum reads. Returns the results, and the keys of corrupt rows.
+    async fn resolve(&self, rows: Vec<MergedRow>) -> Result<(Vec<RawRow>, Vec<Bytes>), Failure> {
+        let replies = stream::iter(rows).map(async |MergedRow { at: (position, key), reply }| {
             let reply = match reply {
-                Some(reply) => Some(reply),
-                None => self.read(position, &key).await?,
+                Some(reply) => Ok(Some(reply)),
+                None => self.read(position, &key).await,
             };
-            Ok(reply.map(|reply| (key, reply)))
+            match reply {
+                Err(failure) if failure.code != FailureCode::Corrupt => Err(failure),
+                reply => Ok((key, reply)),
+            }
         });
-        resolved.buffered(READ_AT_ONCE).try_filter_map(async |row| Ok(row)).try_collect().await
+        let replies: Vec<_> = replies.buffered(READ_AT_ONCE).try_collect().await?;
+
+        let mut resolved = Vec::with_capacity(replies.len());
+        let mut corrupt_keys = Vec::new();
+        for (key, reply) in replies {
+            match reply {
+                Ok(reply) => resolved.extend(reply.map(|reply| (key, reply))),
+                Err(_) => corrupt_keys.push(key),
+            }
+        }
+        Ok((resolved, corrupt_keys))
     }
 
-    /// Evaluates the scan on the result of a quorum read.
+    /// Evaluates the scan on the result of a quorum read. Fails with `Corrupt` if too few replicas are intact for a quorum.
     async fn read(&self, position: Position, key: &Bytes) -> Result<Option<Bytes>, Failure> {
         let of = &self.shared.master.services[self.service];
         let need = self.n / 2 + 1;
@@ -305,7 +320,10 @@ impl Scan {
             deadline: self.shared.env.now() + PAGE_DEADLINE,
         };
         let found = read::read_without_repair(&self.shared, &self.topology(), spec).await;
-        let found = found.map_err(|error| Failure::because(FailureCode::NotReady, error))?;
+        let found = found.map_err(|error| {
+            let is_corrupt = error.corrupt_replicas() > usize::from(self.n - need);
+            Failure::because(if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady }, error)
+        })?;
         let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
         let item = found.shown(&self.shared);
         item.map_or(Ok(None), |item| scan(&self.query, &at, &item))
@@ -502,12 +520,12 @@ fn take_row(body: &mut Bytes) -> Option<ScannedRow> {
 #[derive(Debug, PartialEq, Eq)]
 struct MergedRow {
     at: (Position, Bytes),
-    /// `None` if the owners disagree, or a complete owner lacks the row.
+    /// `None` if the owners disagree, one can't read the row, or a complete owner lacks it.
     reply: Option<Bytes>,
 }
 
-/// Merges the rows that the buffered pages cover. Stops with an error before a row that no owner can read.
-fn merge(walks: &mut [OwnerWalk]) -> (Vec<MergedRow>, Result<(), Failure>) {
+/// Merges the rows that the buffered pages cover.
+fn merge(walks: &mut [OwnerWalk]) -> Vec<MergedRow> {
     let mut merged = Vec::new();
     while walks.iter().all(|walk| walk.end || !walk.rows.is_empty()) {
         let Some(at) = walks.iter().filter_map(|walk| walk.rows.front()).map(|row| &row.at).min().cloned()
@@ -522,14 +540,10 @@ fn merge(walks: &mut [OwnerWalk]) -> (Vec<MergedRow>, Result<(), Failure>) {
                 all_agree &= walk.partial;
             }
         }
-        if replies.iter().all(Option::is_none) {
-            let which = format!("the row {}/{} can't be read", at.0, at.1.escape_ascii());
-            return (merged, Err(Failure::because(FailureCode::Corrupt, which)));
-        }
         all_agree &= replies.windows(2).all(|two| two[0] == two[1]);
         merged.push(MergedRow { at, reply: replies.pop().flatten().filter(|_| all_agree) });
     }
-    (merged, Ok(()))
+    merged
 }
 
 #[cfg(test)]
@@ -577,10 +591,9 @@ mod tests {
             walk(true, &[(1, "b", Some("one")), (2, "z", Some("2")), (3, "a", Some("3"))]),
             walk(true, &[(1, "a", Some("1")), (1, "b", Some("other")), (2, "z", Some("2"))]),
         ];
-        let (rows, merged) = merge(&mut walks);
-        assert!(merged.is_ok());
+        let rows = merge(&mut walks);
         assert_eq!(texts(&rows), ["a=?", "b=?", "z=2", "a=?"]);
-        assert!(merge(&mut walks).0.is_empty(), "that was the end");
+        assert!(merge(&mut walks).is_empty(), "that was the end");
     }
 
     #[test]
@@ -588,24 +601,22 @@ mod tests {
         let mut walks =
             [walk(true, &[(1, "a", Some("1")), (2, "a", Some("2"))]), walk(true, &[(2, "a", Some("old"))])];
         walks[1].partial = true;
-        assert_eq!(texts(&merge(&mut walks).0), ["a=1", "a=?"]);
+        assert_eq!(texts(&merge(&mut walks)), ["a=1", "a=?"]);
     }
 
     #[test]
     fn nothing_is_given_past_what_every_owner_has_shown() {
         let mut walks = [walk(false, &[(1, "a", Some("1"))]), walk(false, &[(5, "a", Some("5"))])];
-        let (rows, merged) = merge(&mut walks);
-        assert!(merged.is_ok());
+        let rows = merge(&mut walks);
         assert_eq!(texts(&rows), ["a=?"], "the first owner may have more before the fifth");
     }
 
     #[test]
-    fn a_row_that_one_owner_can_read_is_given_and_one_that_nobody_can_is_an_error() {
+    fn unreadable_rows_are_left_to_quorum_reads_and_do_not_end_the_merge() {
         let damaged = &[(1, "a", None), (2, "a", Some("2")), (3, "a", None), (4, "a", Some("4"))];
         let mut walks = [walk(true, damaged), walk(true, &[(1, "a", Some("1")), (2, "a", Some("2"))])];
-        let (rows, merged) = merge(&mut walks);
-        assert_eq!(texts(&rows), ["a=?", "a=2"]);
-        assert_eq!(merged.unwrap_err().code, FailureCode::Corrupt);
+        let rows = merge(&mut walks);
+        assert_eq!(texts(&rows), ["a=?", "a=2", "a=?", "a=?"]);
     }
 
     #[test]

@@ -1,0 +1,34 @@
+//! The error by which a scan names a corrupt row.
+//!
+//! [`RequestError`] can't get a new variant, so the key is the end of a failure's detail.
+
+use super::options::RequestError;
+use crate::reply::{Failure, FailureCode};
+use bytes::Bytes;
+
+/// Precedes the key in the failure's detail.
+const KEY_PREFIX: &[u8] = b"no quorum can read the row ";
+
+impl RequestError {
+    /// Returns the error of a scan that leaves out the row `key`, because too few of its replicas are intact.
+    #[must_use]
+    pub fn corrupt_row(partition: u16, key: &[u8]) -> Self {
+        let failure = Failure { code: FailureCode::Corrupt, detail: [KEY_PREFIX, key].concat().into() };
+        Self::Uncovered { partition, failure }
+    }
+
+    /// Returns the key of a [corrupt row](Self::corrupt_row). After such an error, a scan goes on with all other rows.
+    #[must_use]
+    pub fn corrupt_key(&self) -> Option<Bytes> {
+        let Self::Uncovered { failure: Failure { code: FailureCode::Corrupt, detail }, .. } = self else {
+            return None;
+        };
+        detail.starts_with(KEY_PREFIX).then(|| detail.slice(KEY_PREFIX.len()..))
+    }
+
+    /// Counts the replicas that have failed a request because their row is corrupt.
+    pub(super) fn corrupt_replicas(&self) -> usize {
+        let Self::Unmet { failures, .. } = self else { return 0 };
+        failures.iter().filter(|(_, failure)| failure.code == FailureCode::Corrupt).count()
+    }
+}
