@@ -66,7 +66,7 @@ impl Store {
         Ok(page)
     }
 
-    async fn compute_etag(
+    pub(crate) async fn compute_etag(
         &self,
         bucket: &Bucket,
         key: &str,

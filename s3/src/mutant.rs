@@ -7,6 +7,8 @@ pub enum Mutant {
     SkipBucketRecheck,
     /// A change of a bucket is acknowledged while other nodes may still have the old value cached.
     SkipCacheExpiry,
+    /// A restore skips every version that the head lists, even if its data is lost.
+    RestoreTrustsHead,
     /// The collector deletes all pieces of an upload that a garbage entry names.
     TrustGarbageEntry,
     /// The sweep deletes the pieces of uploads that are still open.

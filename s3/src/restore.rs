@@ -2,11 +2,16 @@
 
 use crate::{
     Attributes, Body, Bucket, Error, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,
-    head::{Change, HeadKey},
+    head::{Change, Head, HeadKey},
     multipart::multipart_etag,
+    mutant::Mutant,
     object::Content,
     write::{BodyReader, PutGuard},
 };
+
+/// A restore does not verify a larger version, because reading it could outlast the client's request. It rewrites such a
+/// version if it may replace, and otherwise leaves it.
+const VERIFIED_BYTES_MAX: u64 = 4 << 30;
 
 /// Everything about a version except its key and its data. It does not depend on the cluster that stored it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +55,7 @@ impl Store {
         })
     }
 
-    /// Returns whether [`Store::restore`] would write this version.
+    /// Returns whether [`Store::restore`] would write this version. If the key has the version, this reads its data.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
@@ -62,11 +67,12 @@ impl Store {
         replaces: bool,
     ) -> Result<bool, Error> {
         let head = self.read_head(&HeadKey::new(bucket.id, key)?).await?;
-        Ok(!head.keeps_instead_of(record.serial, record.is_null, replaces))
+        Ok(!head.keeps_instead_of(record.serial, record.is_null, replaces)
+            || self.needs_repair(bucket, key, &head, record.serial, replaces).await)
     }
 
     /// Writes a version of a backup into new chunks, with its id, time and ETag. Returns `false` if the key has the version
-    /// already, or has another null version and `replaces` is not set. A retry is harmless.
+    /// with intact data, or has another null version and `replaces` is not set. A retry is harmless.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the body does not match the ETag, or those of [`Store::stage`].
@@ -80,6 +86,9 @@ impl Store {
     ) -> Result<bool, Error> {
         let (head, mut body) = (HeadKey::new(bucket.id, key)?, BodyReader::new(body));
         let VersionRecord { serial, is_null, modified_ms, etag, size, attributes, parts } = record;
+        let is_repair =
+            size > 0 && self.needs_repair(bucket, key, &self.read_head(&head).await?, serial, replaces).await;
+
         let (mut object, mut guard) = (None, None);
         if let Some(etag) = etag {
             let count = u16::try_from(parts.len()).ok().filter(|count| *count <= PARTS_MAX);
@@ -92,11 +101,42 @@ impl Store {
             object = Some(Object { size, etag, parts: count, attributes, content });
         }
         body.finish().await?;
-        let version = Version { serial, is_null, request: None, modified_ms, object };
-        let outcome = self.edit_head(&head, Change::Restore { version, replaces }).await?;
+
+        let is_written = match object {
+            Some(object) if is_repair => {
+                self.repair_version(&head, serial, object, replaces).await?;
+                true
+            }
+            object => {
+                let version = Version { serial, is_null, request: None, modified_ms, object };
+                self.edit_head(&head, Change::Restore { version, replaces }).await?.version().is_some()
+            }
+        };
         guard.iter_mut().for_each(PutGuard::disarm);
         self.confirm_write(bucket, &head).await?;
-        Ok(outcome.version().is_some())
+        Ok(is_written)
+    }
+
+    /// Whether `head` has the version `serial`, and its data can't be verified. Rewriting intact data is harmless, so any
+    /// failed read counts.
+    async fn needs_repair(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        head: &Head,
+        serial: u128,
+        replaces: bool,
+    ) -> bool {
+        let held = head.versions.iter().find(|version| version.serial == serial);
+        let Some(version @ Version { object: Some(object), .. }) = held else { return false };
+        if self.breaks(Mutant::RestoreTrustsHead) {
+            return false;
+        }
+        if object.size > VERIFIED_BYTES_MAX {
+            return replaces;
+        }
+
+        !self.compute_etag(bucket, key, version, object.size).await.is_ok_and(|etag| etag == object.etag)
     }
 
     /// Writes an object's data, and returns its content, its ETag and its open upload.

@@ -3,6 +3,7 @@
 mod conditions;
 mod index;
 mod operations;
+mod repair;
 
 pub use conditions::Conditions;
 pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix};
@@ -142,6 +143,7 @@ impl Register for Head {
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<Edit>();
+        on.add::<repair::Repair>();
     }
 
     fn prefix_len(key: &[u8]) -> usize {
