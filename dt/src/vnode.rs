@@ -186,7 +186,8 @@ impl Handle<Restore> for DtVnode {
             ctx.put(&held);
             return Ok(RestoreReply::Done);
         }
-        if !held.facts.is_empty() && !replace {
+        // Without `replace`, the quorum had no value. So the facts that it has seen are removed, and this replica is stale.
+        if !replace && held.facts.iter().any(|fact| !seen.covers(fact.dot)) {
             return Ok(RestoreReply::Stays);
         }
         let mut draft = Draft::new(held, dot, Some(seen));

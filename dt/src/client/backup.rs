@@ -104,6 +104,19 @@ impl Client {
         (replace, is_trial): (bool, bool),
         (reads, writes): (Options, Options),
     ) -> Result<Option<bool>, UpdateError> {
+        self.merge_or_supersede(key, value, (replace, is_trial), (reads, writes), false).await
+    }
+
+    /// Implements [`Client::restore_with_history`]. Only mutation tests set `ignores_removals`.
+    #[doc(hidden)]
+    pub async fn merge_or_supersede(
+        &self,
+        key: &Key,
+        value: Bytes,
+        (replace, is_trial): (bool, bool),
+        (reads, writes): (Options, Options),
+        ignores_removals: bool,
+    ) -> Result<Option<bool>, UpdateError> {
         let backup = decode(value)?;
         let has_value = !backup.facts.is_empty();
         let held = self.service.read(self.row(key)).options(reads).await?.item;
@@ -112,7 +125,8 @@ impl Client {
             // An earlier attempt may have reached only some replicas, so the backup's own value is written again.
             let is_repeated = backup.vector.to_vector() == held.vector.to_vector()
                 && backup.facts.len() == held.facts.len();
-            is_repeated || has_value && !stays && backup.vector.descends(&held.vector)
+            let is_newer = has_value && !stays && backup.vector.descends(&held.vector);
+            (is_repeated || is_newer) && (ignores_removals || facts::merge_yields_incoming(held, &backup))
         });
         if is_trial || !keeps_history {
             return self.supersede(key, (&backup, held), (replace, is_trial), writes).await;

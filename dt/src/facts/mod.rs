@@ -229,6 +229,13 @@ pub(crate) fn restoring(facts: &Facts, seen: &VersionVector) -> Dot {
     Dot { actor, counter: seen.get(actor) + 1 }
 }
 
+/// Whether a merge of `incoming` into `held` has exactly the facts of `incoming`.
+///
+/// Version vectors can't tell this, because a removal has no dot.
+pub(crate) fn merge_yields_incoming(held: &Msg<Facts>, incoming: &Msg<Facts>) -> bool {
+    kept(held, incoming).is_incoming
+}
+
 /// Merges two replicas. Facts are copied only if the result differs from both.
 pub(crate) fn merge(held: &Msg<Facts>, incoming: &Msg<Facts>) -> Merged<Facts> {
     let kept = kept(held, incoming);
