@@ -6,13 +6,20 @@
 //! their own module, [`s3`].
 
 mod consistent;
+mod dependencies;
+mod mutant;
 mod old_writes;
 mod origin;
 mod rows;
 pub mod s3;
+mod skipped;
 
+pub use consistent::TOKEN_MARGIN;
+#[doc(hidden)]
+pub use mutant::RestoreMutant;
 pub(crate) use origin::Origin;
 pub use rows::{Gap, Rows};
+pub use skipped::Skipped;
 
 use crate::services::{BackupMode, BucketService, RestoreOptions, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -297,6 +304,7 @@ impl RestoreError {
 pub struct Backups {
     registry: ServiceRegistry,
     old_writes: OldWrites,
+    mutant: Option<RestoreMutant>,
 }
 
 impl Backups {
@@ -309,7 +317,7 @@ impl Backups {
     /// Backs up and restores the rows and settings of all registered services.
     #[must_use]
     pub fn from_registry(registry: &ServiceRegistry) -> Self {
-        Self { registry: registry.clone(), old_writes: OldWrites::of(registry.cluster()) }
+        Self { registry: registry.clone(), old_writes: OldWrites::of(registry.cluster()), mutant: None }
     }
 
     /// Returns the rows of a backup: first those written since `since_ms` (milliseconds since 1970) in services with
@@ -326,7 +334,8 @@ impl Backups {
     /// # Errors
     /// [`RestoreError`], also if the row's service is not registered; trying again is harmless.
     pub async fn restore(&self, row: Row, replace: bool, is_trial: bool) -> Result<Restored, RestoreError> {
-        self.restore_with(row, RestoreOptions { replace, dry_run: is_trial, keep_history: false }).await
+        self.restore_with(row, RestoreOptions { replace, dry_run: is_trial, ..RestoreOptions::default() })
+            .await
     }
 
     /// As [`Backups::restore`], with all options.
@@ -346,7 +355,7 @@ impl Backups {
         if options.keep_history && !options.dry_run && !row.is_consistent() {
             self.old_writes.announce().await?;
         }
-        service.restore(key, row.item, options).await
+        service.restore(key, row.item, RestoreOptions { mutant: self.mutant, ..options }).await
     }
 
     /// Restores many rows, and returns the outcome of each. With [`RestoreOptions::keep_history`], those whose keys the

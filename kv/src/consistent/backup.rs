@@ -61,6 +61,7 @@ impl ConsistentObject {
 impl Client {
     /// Streams the row keys and items of all consistent bucket types whose `n_val` is `n`, in batches. The stream has every
     /// write that was acknowledged before the call, but is not a snapshot across keys. After an error it is incomplete.
+    /// It continues after an error that names a [corrupt key](RequestError::corrupt_key).
     pub fn back_up_consistent(
         &self,
         n: u8,
@@ -143,7 +144,10 @@ async fn read_item(
     row: Result<Bytes, RequestError>,
 ) -> Result<Vec<(Bytes, Bytes)>, RequestError> {
     let row = row?;
-    let found = registers.get(&row).await.map_err(RegisterError::into_request_error)?;
+    let found = registers.get(&row).await.map_err(|error| match error {
+        RegisterError::LostMajority { partition } => RequestError::corrupt_row(partition, &row),
+        error => error.into_request_error(),
+    })?;
     Ok(found.map(|found| (row, encode_item(found.token, &found.value.sibling.content))).into_iter().collect())
 }
 

@@ -1,14 +1,17 @@
 //! Strongly consistent bucket types in backups: their fencing tokens, and the checks that precede their restore.
 
-use super::{Backups, Holds, RestoreError, Row, Setting};
+use super::{Backups, Holds, RestoreError, RestoreMutant, Row, Setting};
 use rondel_buckets::{DEFAULT_TYPE, SERVICE, is_consistent};
 use rondel_core::{node::ChangeError, register::Register as _, sequence::PropertySet, vnode::Vnode as _};
 use rondel_dt::DtVnode;
 use rondel_kv::{ConsistentObject, KvVnode};
 use serde_json::Value;
 
-/// Allows for the tokens that a cluster has issued after its last backup.
-const TOKEN_MARGIN: u64 = 1 << 40;
+/// Allows for the fencing tokens that a cluster has issued after its last backup: those of 4,096 partition versions.
+pub const TOKEN_MARGIN: u64 = 1 << 44;
+/// The margin for a cluster's own backup, which matters only if all disks were rolled back. It must be far below
+/// [`TOKEN_MARGIN`], so that a new cluster that gets the same backup still begins higher.
+const IN_PLACE_MARGIN: u64 = 1 << 40;
 /// Makes the floor grow with time, so that a later restore of the same backup begins with higher tokens.
 const TOKENS_PER_SECOND: u64 = 1 << 20;
 /// The start of 2026 in Unix seconds. Counting from here keeps tokens small enough for JSON parsers that use floats.
@@ -48,7 +51,8 @@ impl Backups {
     /// Call it once per restore, before [`Backups::adopt`], even if the types have no keys. A dry run only validates.
     ///
     /// `highest_token` is the maximum of [`Cluster::register_token_bound`](rondel_core::Cluster::register_token_bound) at the
-    /// time of the backup, and of each [`Row::token`].
+    /// time of the backup, and of each [`Row::token`]. Take it from the newest backup, whichever is restored, and add
+    /// [`TOKEN_MARGIN`] for each other cluster that was restored from these backups.
     ///
     /// # Errors
     /// [`ChangeError`]. `Refused` if the token is out of range, if a type is consistent in only one of the backup and the
@@ -59,14 +63,38 @@ impl Backups {
         highest_token: u64,
         dry_run: bool,
     ) -> Result<(), ChangeError> {
-        let cluster = self.registry.cluster();
-        let floor = token_floor(highest_token, cluster.env().unix_ms())?;
+        let floor = token_floor(highest_token, self.registry.cluster().env().unix_ms())?;
+        self.raise_token_floor(types, floor, dry_run).await
+    }
+
+    /// As [`Backups::raise_tokens`], for a backup of this cluster. Repeating it raises nothing.
+    ///
+    /// # Errors
+    /// As [`Backups::raise_tokens`].
+    pub async fn raise_tokens_in_place(
+        &self,
+        types: &[Setting],
+        highest_token: u64,
+        dry_run: bool,
+    ) -> Result<(), ChangeError> {
+        if self.mutant == Some(RestoreMutant::FullMarginInPlace) {
+            return self.raise_tokens(types, highest_token, dry_run).await;
+        }
+        self.raise_token_floor(types, restorable(highest_token)? + IN_PLACE_MARGIN, dry_run).await
+    }
+
+    async fn raise_token_floor(
+        &self,
+        types: &[Setting],
+        floor: u64,
+        dry_run: bool,
+    ) -> Result<(), ChangeError> {
         self.check_consistent_types(types)?;
         if dry_run || !types.iter().any(Setting::is_consistent_type) {
             return Ok(());
         }
         self.enable_consistent_types(types).await?;
-        cluster.raise_register_tokens(floor).await
+        self.registry.cluster().raise_register_tokens(floor).await
     }
 
     /// Refuses settings that would mix consistent and ordinary keys in one type.
@@ -137,13 +165,17 @@ impl Backups {
 }
 
 fn token_floor(highest_token: u64, now_ms: u64) -> Result<u64, ChangeError> {
+    let seconds = (now_ms / 1000).saturating_sub(EPOCH_S).min(u32::MAX.into());
+    Ok(restorable(highest_token)? + TOKEN_MARGIN + seconds * TOKENS_PER_SECOND)
+}
+
+fn restorable(highest_token: u64) -> Result<u64, ChangeError> {
     if highest_token > TOKEN_MAX {
         return Err(ChangeError::Refused(format!(
             "the backup's highest fencing token is {highest_token}, and at most {TOKEN_MAX} can be restored"
         )));
     }
-    let seconds = (now_ms / 1000).saturating_sub(EPOCH_S).min(u32::MAX.into());
-    Ok(highest_token + TOKEN_MARGIN + seconds * TOKENS_PER_SECOND)
+    Ok(highest_token)
 }
 
 #[cfg(test)]
@@ -153,8 +185,8 @@ mod tests {
     #[test]
     fn the_token_floor_grows_with_the_backup_and_the_clock_and_never_overflows() {
         let floor = |highest_token, now_s: u64| token_floor(highest_token, now_s.saturating_mul(1000)).ok();
-        assert_eq!(floor(7, 0), Some(7 + (1 << 40)));
-        assert_eq!(floor(1 << 50, EPOCH_S + 3), Some((1 << 50) + (1 << 40) + (3 << 20)));
+        assert_eq!(floor(7, 0), Some(7 + (1 << 44)));
+        assert_eq!(floor(1 << 50, EPOCH_S + 3), Some((1 << 50) + (1 << 44) + (3 << 20)));
         assert!(floor(TOKEN_MAX, u64::MAX).is_some_and(|floor| floor <= 1 << 62));
         assert_eq!(floor(TOKEN_MAX + 1, 0), None);
     }

@@ -3,7 +3,7 @@
 //! A scan is complete only for rows that are replicated to as many slots as it asks. So there is one scan for each `n_val`
 //! in use, and each keeps only the rows of the buckets with that `n_val`.
 
-use super::{Holds, Row};
+use super::{Holds, Row, Skipped};
 use crate::services::{BucketService, RowStream, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -13,7 +13,7 @@ use rondel_kv::ConsistentObject;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
+    fmt, mem,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -34,6 +34,8 @@ pub struct Rows {
     has_gap: bool,
     /// The types and buckets with a single replica of which a row was found.
     non_empty: BTreeSet<Scope>,
+    /// The damaged keys that the caller has not taken yet. `None` if such a key fails the backup.
+    skipped: Option<Vec<Skipped>>,
 }
 
 /// A running scan of one service, for the buckets whose rows have at least `n` slots.
@@ -81,6 +83,7 @@ impl Rows {
             tolerated: Vec::new(),
             has_gap: false,
             non_empty: BTreeSet::new(),
+            skipped: None,
         }
     }
 
@@ -92,6 +95,18 @@ impl Rows {
             self.tolerated = self.members_down();
         }
         self
+    }
+
+    /// Lets the backup go on past keys with too few intact replicas. The caller must record
+    /// [those keys](Self::take_skipped).
+    #[must_use]
+    pub fn skipping_damaged(self) -> Self {
+        Self { skipped: Some(Vec::new()), ..self }
+    }
+
+    /// Returns the damaged keys that were skipped since the last call.
+    pub fn take_skipped(&mut self) -> Vec<Skipped> {
+        self.skipped.as_mut().map(mem::take).unwrap_or_default()
     }
 
     /// Returns the next page of rows, or `None` after the last. An error ends the scan and leaves the backup
@@ -114,11 +129,11 @@ impl Rows {
             // A scan of consistent objects ends at the first partition that is down, so it would lack more than the gap.
             let may_have_gap =
                 *n == 1 && !self.tolerated.is_empty() && service.name() != ConsistentObject::NAME;
+            let is_meant = |row: &Row| self.slots.of_row(row).is_some_and(|(.., slots)| slots == *n);
             match pages.get_mut().unwrap_or_else(PoisonError::into_inner).next().await {
                 Some(Ok(page)) => {
                     let rows =
                         page.into_iter().map(|(row, item)| Row::of_service(service.as_ref(), row, item));
-                    let is_meant = |row: &Row| self.slots.of_row(row).is_some_and(|(.., slots)| slots == *n);
                     let rows: Vec<Row> = rows.filter(is_meant).collect();
                     if may_have_gap {
                         let scopes = rows.iter().filter_map(|row| self.slots.of_row(row));
@@ -127,8 +142,17 @@ impl Rows {
                     }
                     return Some(Ok(rows));
                 }
-                Some(Err(RequestError::Uncovered { .. })) if may_have_gap => self.has_gap = true,
-                Some(Err(error)) => return Some(Err(error)),
+                Some(Err(error)) => match error.corrupt_key().zip(self.skipped.as_mut()) {
+                    Some((key, skipped)) => {
+                        let row = Row::of_service(service.as_ref(), key, Bytes::new());
+                        skipped.extend(Skipped::of_row(&row).filter(|_| is_meant(&row)));
+                        return Some(Ok(Vec::new()));
+                    }
+                    None if may_have_gap && matches!(error, RequestError::Uncovered { .. }) => {
+                        self.has_gap = true
+                    }
+                    None => return Some(Err(error)),
+                },
                 None => {
                     self.current = None;
                     // Surplus replicas may have been removed from the slots that the scan has asked.

@@ -14,7 +14,7 @@ pub(crate) use data_types::{DataTypes, kind_of};
 pub use registry::ServiceRegistry;
 pub(crate) use registry::{KV_RANK, RegistryEntry};
 
-use crate::backup::RestoreError;
+use crate::backup::{RestoreError, RestoreMutant};
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use rondel_core::{
@@ -28,6 +28,7 @@ use std::future::ready;
 pub type NameStream = BoxStream<'static, Result<Vec<Bytes>, ListError>>;
 
 /// Pairs of a row key ([`Bucket::row`]) and its encoded item, in batches. After an error the scan is incomplete.
+/// It **must** continue after an error that names a [corrupt key](RequestError::corrupt_key).
 pub type RowStream = BoxStream<'static, Result<Vec<(Bytes, Bytes)>, RequestError>>;
 
 /// What a service offers to the server: listing, totals, backup and restore.
@@ -168,4 +169,5 @@ pub struct RestoreOptions {
     /// The backup comes from another cluster. A row of which this cluster knows nothing newer should keep its causal
     /// history and timestamps, so that it merges correctly with clusters that share that history.
     pub keep_history: bool,
+    pub(crate) mutant: Option<RestoreMutant>,
 }

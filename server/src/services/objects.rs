@@ -56,7 +56,7 @@ impl BucketService for Objects {
         item: Bytes,
         options: RestoreOptions,
     ) -> BoxFuture<'_, Result<Restored, RestoreError>> {
-        let RestoreOptions { replace, dry_run, keep_history } = options;
+        let RestoreOptions { replace, dry_run, keep_history, .. } = options;
         Box::pin(async move {
             Ok(match keep_history {
                 true => self.0.restore_with_history(&row, item, replace, dry_run).await?,

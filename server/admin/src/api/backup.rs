@@ -22,6 +22,14 @@ pub(crate) struct RowsQuery {
     pub(crate) s3: bool,
 }
 
+/// A part of the queries of `GET /v1/backup/rows` and `GET /v1/backup/s3/versions`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct SkipQuery {
+    /// Whether the client records damaged keys. Otherwise such a key fails the backup.
+    #[serde(default)]
+    pub(crate) skip_damaged: bool,
+}
+
 /// The query of `GET /v1/backup/s3/buckets`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct S3BucketsQuery {
@@ -142,6 +150,9 @@ pub struct Tokens {
     /// The consistent bucket types that the restore writes to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<Setting>,
+    /// Whether the backup was made of the cluster that it is restored into.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
     /// Whether to only validate the request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,

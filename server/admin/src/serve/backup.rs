@@ -7,7 +7,7 @@ use super::{
     node::NodeAdmin,
 };
 use crate::api::backup::{
-    Adopted, Belated, Members, Notice, Origin, RowsQuery, Since, Taken, Tokens, Trial, Within,
+    Adopted, Belated, Members, Notice, Origin, RowsQuery, Since, SkipQuery, Taken, Tokens, Trial, Within,
 };
 use axum::{
     Json, Router,
@@ -100,8 +100,11 @@ async fn raise_tokens(
     State(node): State<Arc<NodeAdmin>>,
     tokens: Result<Json<Tokens>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
-    let (backups, Json(Tokens { highest_token, types, dry_run })) = (backups(&node)?, tokens?);
-    backups.raise_tokens(&types, highest_token, dry_run).await?;
+    let (backups, Json(Tokens { highest_token, types, in_place, dry_run })) = (backups(&node)?, tokens?);
+    match in_place {
+        true => backups.raise_tokens_in_place(&types, highest_token, dry_run).await?,
+        false => backups.raise_tokens(&types, highest_token, dry_run).await?,
+    }
     Ok(Json(serde_json::json!({})))
 }
 
@@ -126,6 +129,7 @@ async fn members(
 async fn rows(
     State(node): State<Arc<NodeAdmin>>,
     Query(RowsQuery { since_ms, notices, consistent, s3 }): Query<RowsQuery>,
+    Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
 ) -> Result<Response, ErrorResponse> {
     let backups = backups(&node)?;
     let rows = backups.rows(since_ms);
@@ -147,6 +151,7 @@ async fn rows(
         });
     }
     let rows = if notices { rows.with_gaps() } else { rows };
+    let rows = if skip_damaged { rows.skipping_damaged() } else { rows };
     let sending = BackupStream { rows, notices, sent: 0, env: running(&node)?.env().clone() };
     let pieces = stream::unfold(Some(sending), move |sending: Option<BackupStream>| async move {
         let mut sending = sending?;
@@ -192,6 +197,7 @@ impl BackupStream {
             let page = page?;
             self.sent += page.len() as u64;
             page.into_iter().for_each(|row| Frame::Row(row).put(&mut out));
+            self.rows.take_skipped().iter().for_each(|skipped| out.extend_from_slice(&skipped.encode()));
         }
         if out.is_empty() {
             Frame::Alive.put(&mut out);

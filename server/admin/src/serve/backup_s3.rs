@@ -6,7 +6,7 @@ use super::{
     cluster::{Answer, ErrorResponse, running},
     node::NodeAdmin,
 };
-use crate::api::backup::{S3BucketsQuery, S3KeysQuery, S3RestoreQuery};
+use crate::api::backup::{S3BucketsQuery, S3KeysQuery, S3RestoreQuery, SkipQuery};
 use axum::{
     Json, Router,
     body::{Body, BodyDataStream, to_bytes},
@@ -86,9 +86,20 @@ async fn keys(
 }
 
 /// Streams the versions of the keys in the body. It is a `GET`, because every other method is audited as a change.
-async fn read(State(node): State<Arc<NodeAdmin>>, body: Body) -> Result<Response, ErrorResponse> {
-    let frames = s3(&node)?.read(json(body).await?);
-    Ok(Body::from_stream(frames.map(|frame| Ok::<_, Infallible>(frame.encode()))).into_response())
+async fn read(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
+    body: Body,
+) -> Result<Response, ErrorResponse> {
+    let s3 = s3(&node)?;
+    let request = json(body).await?;
+
+    let frames = match skip_damaged {
+        true => s3.read_skipping_damaged(request).boxed(),
+        false => s3.read(request).map(Ok).boxed(),
+    };
+    let encoded = frames.map(|frame| frame.map_or_else(|skipped| skipped.encode(), |frame| frame.encode()));
+    Ok(Body::from_stream(encoded.map(Ok::<_, Infallible>)).into_response())
 }
 
 async fn enable(

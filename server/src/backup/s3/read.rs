@@ -4,8 +4,13 @@
 //! again, so that a key that exists throughout a backup is never missing from it.
 
 use super::{BucketRecord, S3BackupError, S3Backups, S3Frame, Serial, VersionRecord};
-use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
-use rondel_s3::{Bucket, Error, ListRequest, Store, Version};
+use crate::backup::Skipped;
+use futures_util::{
+    Stream, StreamExt as _, TryStreamExt as _,
+    future::{join_all, ready},
+    stream,
+};
+use rondel_s3::{Bucket, Error, ListRequest, Store, Version, VersionId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -20,6 +25,8 @@ const PAGE_KEYS: usize = 1_000;
 const PAGE_BUCKETS: usize = 512;
 /// A page of buckets also ends at this size, since the settings of one may take 1 MiB.
 const PAGE_BYTES: usize = 4 << 20;
+
+type FrameSender = mpsc::Sender<Result<S3Frame, Skipped>>;
 
 /// A page of a bucket's keys, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +108,23 @@ impl S3Backups {
     /// Streams the versions of the keys, in the order of the request and in bounded memory. Each key ends with
     /// [`S3Frame::KeyEnd`], unless the stream ends with [`S3Frame::Failed`].
     pub fn read(&self, request: ReadRequest) -> impl Stream<Item = S3Frame> + Send + use<> {
+        self.read_skipping_damaged(request).scan(false, |has_failed, frame| {
+            if *has_failed {
+                return ready(None);
+            }
+            *has_failed = frame.is_err();
+            let failed =
+                |skipped| S3Frame::Failed(format!("{skipped} cannot be read: data of the object is missing"));
+            ready(Some(frame.unwrap_or_else(failed)))
+        })
+    }
+
+    /// As [`S3Backups::read`], but goes on past damaged versions and keys. A [`Skipped`] voids the version whose data is
+    /// incomplete, if any.
+    pub fn read_skipping_damaged(
+        &self,
+        request: ReadRequest,
+    ) -> impl Stream<Item = Result<S3Frame, Skipped>> + Send + use<> {
         let (backups, (frames, mut received)) = (self.clone(), mpsc::channel(FRAMES_QUEUED));
         self.cluster.env().spawn("s3-backup", async move {
             let sent = tokio::select! {
@@ -122,7 +146,7 @@ impl S3Backups {
         }
     }
 
-    async fn send_keys(&self, request: ReadRequest, frames: &mpsc::Sender<S3Frame>) -> Result<(), String> {
+    async fn send_keys(&self, request: ReadRequest, frames: &FrameSender) -> Result<(), String> {
         let ReadRequest { bucket: name, id, keys } = request;
         let found =
             self.find_bucket(&name).await.map_err(|error| format!("s3/{name} cannot be read: {error}"))?;
@@ -134,12 +158,17 @@ impl S3Backups {
         };
         for batch in keys.chunks(READS_AT_ONCE) {
             let heads =
-                join_all(batch.iter().map(|request| self.store.versions(&bucket, &request.key))).await;
+                join_all(batch.iter().map(|request| self.store.versions_for_backup(&bucket, &request.key)))
+                    .await;
             for (KeyRequest { key, known }, versions) in batch.iter().zip(heads) {
                 let failed = |error| format!("s3/{name}/{} cannot be read: {error}", key.escape_debug());
                 let reader =
                     KeyReader { store: &self.store, bucket: &bucket, key, known: known.clone(), frames };
-                reader.send_key(versions.map_err(failed)?).await.map_err(failed)?;
+                match versions {
+                    Err(Error::MissingData(_)) => reader.skip(None).await,
+                    versions => reader.send_key(versions.map_err(failed)?).await.map_err(failed)?,
+                }
+                send(frames, S3Frame::KeyEnd).await;
             }
         }
         Ok(())
@@ -153,7 +182,7 @@ struct KeyReader<'a> {
     key: &'a str,
     /// The versions whose data the client has, including those that an earlier attempt has sent.
     known: Vec<Serial>,
-    frames: &'a mpsc::Sender<S3Frame>,
+    frames: &'a FrameSender,
 }
 
 impl KeyReader<'_> {
@@ -170,25 +199,37 @@ impl KeyReader<'_> {
 
     async fn send_versions(&mut self, versions: &[Version]) -> Result<(), Error> {
         for version in versions {
-            let record =
-                VersionRecord::new(self.key, self.store.record(self.bucket, self.key, version).await?);
-            let (serial, size) = (record.serial, record.size);
-            send(self.frames, S3Frame::Version(Box::new(record))).await;
-            if size == 0 || self.known.contains(&serial) {
-                continue;
+            match self.send_version(version).await {
+                Err(Error::MissingData(_)) => self.skip(Some(version.id())).await,
+                sent => sent?,
             }
-            let mut data = self.store.read_unmetered(self.bucket, self.key, version, 0..size).await?;
-            while let Some(bytes) = data.try_next().await? {
-                send(self.frames, S3Frame::Data(bytes)).await;
-            }
-            self.known.push(serial);
         }
-        send(self.frames, S3Frame::KeyEnd).await;
         Ok(())
+    }
+
+    async fn send_version(&mut self, version: &Version) -> Result<(), Error> {
+        let record = VersionRecord::new(self.key, self.store.record(self.bucket, self.key, version).await?);
+        let VersionRecord { serial, size, .. } = record;
+        send(self.frames, S3Frame::Version(Box::new(record))).await;
+        if size == 0 || self.known.contains(&serial) {
+            return Ok(());
+        }
+
+        let mut data = self.store.read_unmetered(self.bucket, self.key, version, 0..size).await?;
+        while let Some(bytes) = data.try_next().await? {
+            send(self.frames, S3Frame::Data(bytes)).await;
+        }
+        self.known.push(serial);
+        Ok(())
+    }
+
+    /// Reports one version as damaged, or the whole key.
+    async fn skip(&self, version: Option<VersionId>) {
+        let _ = self.frames.send(Err(Skipped::of_s3(&self.bucket.name, self.key, version))).await;
     }
 }
 
 /// Queues a frame. If the client has gone, [`S3Backups::read`] cancels the task.
-async fn send(frames: &mpsc::Sender<S3Frame>, frame: S3Frame) {
-    let _ = frames.send(frame).await;
+async fn send(frames: &FrameSender, frame: S3Frame) {
+    let _ = frames.send(Ok(frame)).await;
 }

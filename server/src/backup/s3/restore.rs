@@ -38,11 +38,11 @@ pub enum BucketOutcome {
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::exhaustive_enums, reason = "a restore must account for every outcome")]
 pub enum VersionOutcome {
-    /// The version is to be restored, and its data is needed.
+    /// The version is absent or damaged, and its data is needed.
     Missing,
     /// The version was written, or its tags and ACL were.
     Restored,
-    /// The key has the version, or keeps another null version.
+    /// The key has the version intact, or keeps another null version.
     Stays,
     /// The version can't be restored, for this reason.
     Refused(String),
