@@ -24,5 +24,5 @@ pub use directory::{Directory, DirectoryError, name_at};
 pub use list::{Summary, list};
 pub use remote::S3Config;
 pub use restore::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, restore};
-pub use rondel_server::backup::Gap;
+pub use rondel_server::backup::{Gap, Skipped};
 pub use verify::{VerifyReport, verify};

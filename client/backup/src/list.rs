@@ -1,7 +1,7 @@
 //! Lists the backups of a directory from their manifests, without reading any data file.
 
 use crate::directory::{Directory, DirectoryError, Manifest};
-use rondel_server::backup::Gap;
+use rondel_server::backup::{Gap, Skipped};
 use std::collections::BTreeMap;
 
 /// What a manifest states about one backup, not counting the backups on which it builds.
@@ -18,6 +18,8 @@ pub struct Summary {
     pub bytes: u64,
     /// The buckets with a single replica that the backup has only in part.
     pub gaps: Vec<Gap>,
+    /// The damaged keys that the backup could not read.
+    pub skipped: Vec<Skipped>,
 }
 
 impl Summary {
@@ -28,6 +30,7 @@ impl Summary {
             rows: manifest.row_files().map(|file| file.rows).sum(),
             bytes: manifest.sized_files().map(|(_, bytes)| bytes).sum(),
             gaps: manifest.gaps.clone(),
+            skipped: manifest.skipped.iter().cloned().collect(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that each backup of a directory can be restored: its chain of manifests, and the hash and row count of every file.
 
 use crate::directory::{DataFile, Directory, DirectoryError, Entry, Pack, Packs};
-use rondel_server::backup::Gap;
+use rondel_server::backup::{Gap, Skipped};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The result of [`verify`].
@@ -14,6 +14,8 @@ pub struct VerifyReport {
     pub corrupt: BTreeMap<String, Arc<DirectoryError>>,
     /// The gaps of each backup that has any, by name.
     pub gaps: BTreeMap<String, Vec<Gap>>,
+    /// The damaged keys of each backup that has skipped any, by name.
+    pub skipped: BTreeMap<String, Vec<Skipped>>,
 }
 
 /// Reads all backups and reports those that cannot be restored. A data file is checked once, however many backups need it.
@@ -31,9 +33,18 @@ pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
     // Without the readers' lock, another process may have removed expired backups meanwhile.
     names.retain(|name| directory.contains(name));
     corrupt.retain(|name, _| directory.contains(name));
-    let gaps = names.iter().filter_map(|name| Some((name.clone(), directory.manifest(name).ok()?.gaps)));
-    let gaps = gaps.filter(|(_, gaps)| !gaps.is_empty()).collect();
-    Ok(VerifyReport { backups: names.len() as u64, corrupt, gaps })
+
+    let mut gaps = BTreeMap::new();
+    let mut skipped = BTreeMap::new();
+    for (name, manifest) in directory.readable_manifests()? {
+        if !manifest.gaps.is_empty() {
+            gaps.insert(name.clone(), manifest.gaps);
+        }
+        if !manifest.skipped.is_empty() {
+            skipped.insert(name, manifest.skipped.into_iter().collect());
+        }
+    }
+    Ok(VerifyReport { backups: names.len() as u64, corrupt, gaps, skipped })
 }
 
 type Verdict = Result<(), Arc<DirectoryError>>;

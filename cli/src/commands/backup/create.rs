@@ -30,8 +30,16 @@ struct CreateReport {
 }
 
 impl CreateReport {
-    /// Fails if the backup lacks part of a bucket that has data.
+    /// Fails if the backup has skipped a damaged object, or lacks part of a bucket that has data.
     fn check_complete(&self) -> anyhow::Result<()> {
+        if !self.copy.skipped.is_empty() {
+            let damaged = counted(self.copy.skipped.len() as u64, "damaged object");
+            return Err(failure(
+                format!("the backup {} has skipped {damaged}", self.copy.name),
+                "run `rondel doctor`, and restore or delete the damaged objects. This backup is kept, and has all others",
+            ));
+        }
+
         let Some(gap) = self.copy.gaps.iter().find(|gap| gap.has_rows) else { return Ok(()) };
         Err(failure_of(
             Kind::Unavailable,
@@ -43,9 +51,11 @@ impl CreateReport {
 
 impl Report for CreateReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let BackupEntry { name, after, rows, bytes, gaps, .. } = &self.copy;
+        let BackupEntry { name, after, rows, bytes, skipped, .. } = &self.copy;
         let what = after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
-        writeln!(out, "{name}: {what}{}, {} in {}", except(gaps), counted(*rows, "row"), HumanBytes(*bytes))?;
+        let what = what + &except(&self.copy);
+        writeln!(out, "{name}: {what}, {} in {}", counted(*rows, "row"), HumanBytes(*bytes))?;
+        skipped.iter().try_for_each(|key| writeln!(out, "  damaged, and skipped: {key}"))?;
         if let Some(why) = &self.not_removed {
             return writeln!(out, "no old backup was removed: {why}");
         }

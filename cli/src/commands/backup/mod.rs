@@ -9,14 +9,14 @@ use crate::{
     admin_client,
     commands::times::{moment, retention, seconds},
     failure::{Kind, failure, failure_of},
-    output::{Output, Report, Table, message},
+    output::{Output, Report, Table, counted, message},
     rt,
     targets::AdminHosts,
 };
 use clap::{Args, Subcommand};
 use errors::{DiscoveryError, directory_failure};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Summary};
+use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Skipped, Summary};
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -94,6 +94,9 @@ pub(crate) struct Restore {
     /// Do not restore users, groups and grants
     #[arg(long)]
     no_users: bool,
+    /// Also restore users, groups and access keys that were removed after the backup
+    #[arg(long, conflicts_with_all = ["no_users", "bucket_type", "bucket"])]
+    revive_users: bool,
     /// Report what would be restored, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -139,25 +142,38 @@ struct BackupEntry {
     /// The buckets with a single replica that it has only in part.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<Gap>,
+    /// The damaged keys that it could not read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<Skipped>,
     /// The error if the manifest is unreadable. The other fields are then meaningless.
     #[serde(skip_serializing_if = "Option::is_none")]
     damaged: Option<String>,
 }
 
 impl BackupEntry {
-    fn new(name: String, Summary { cluster, base, rows, bytes, gaps, .. }: Summary) -> Self {
-        Self { name, cluster, after: base, rows, bytes, gaps, damaged: None }
+    fn new(name: String, Summary { cluster, base, rows, bytes, gaps, skipped, .. }: Summary) -> Self {
+        Self { name, cluster, after: base, rows, bytes, gaps, skipped, damaged: None }
     }
 
     fn damaged(name: String, error: DirectoryError) -> Self {
         let damaged = Some(message(&error.into()));
-        Self { name, cluster: String::new(), after: None, rows: 0, bytes: 0, gaps: Vec::new(), damaged }
+        Self {
+            name,
+            cluster: String::new(),
+            after: None,
+            rows: 0,
+            bytes: 0,
+            gaps: Vec::new(),
+            skipped: Vec::new(),
+            damaged,
+        }
     }
 }
 
-/// The clause that names what a backup lacks; empty if it has no gaps.
-fn except(gaps: &[Gap]) -> String {
-    gaps.iter().map(|gap| format!(", except {gap}")).collect()
+/// The clause that names what a backup lacks; empty if it is complete.
+fn except(BackupEntry { gaps, skipped, .. }: &BackupEntry) -> String {
+    let damaged = (!skipped.is_empty()).then(|| counted(skipped.len() as u64, "damaged object"));
+    gaps.iter().map(Gap::to_string).chain(damaged).map(|part| format!(", except {part}")).collect()
 }
 
 fn list(directory: &Directory) -> Result<Copies, DirectoryError> {
@@ -182,7 +198,7 @@ impl Report for Copies {
             }
             let has =
                 copy.after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
-            let has = has + &except(&copy.gaps);
+            let has = has + &except(copy);
             let (rows, size) = (HumanCount(copy.rows).to_string(), HumanBytes(copy.bytes).to_string());
             table.row([copy.name.clone(), copy.cluster.clone(), has, rows, size]);
         }
@@ -199,6 +215,9 @@ struct VerifyReport {
     /// By backup: what it has lacked since it was made.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     gaps: BTreeMap<String, Vec<Gap>>,
+    /// By backup: the damaged keys that it could not read.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    skipped: BTreeMap<String, Vec<Skipped>>,
 }
 
 impl Report for VerifyReport {
@@ -208,6 +227,9 @@ impl Report for VerifyReport {
         }
         for (copy, gaps) in &self.gaps {
             gaps.iter().try_for_each(|gap| writeln!(out, "{copy} lacks {gap}"))?;
+        }
+        for (copy, skipped) in &self.skipped {
+            skipped.iter().try_for_each(|key| writeln!(out, "{copy} has skipped a damaged object: {key}"))?;
         }
         match (self.copies, self.damaged.len()) {
             (copies, 0) => writeln!(out, "all backups are intact: {}", HumanCount(copies)),
@@ -223,7 +245,8 @@ fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
         return Err(failure_of(Kind::NotFound, what, "make one with `rondel backup create`"));
     }
     let damaged = report.corrupt.into_iter().map(|(name, error)| (name, message(&error.into()))).collect();
-    let verified = VerifyReport { copies: report.backups, damaged, gaps: report.gaps };
+    let verified =
+        VerifyReport { copies: report.backups, damaged, gaps: report.gaps, skipped: report.skipped };
     output.report_outcome(&verified)?;
     if verified.damaged.is_empty() {
         return Ok(());

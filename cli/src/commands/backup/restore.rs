@@ -4,11 +4,11 @@ use super::{Restore, cluster, errors::restore_failure, location};
 use crate::{
     commands::{kv::name, progress::Progress},
     failure::failure,
-    output::{Output, Report},
+    output::{Output, Report, counted},
 };
 use indicatif::HumanCount;
 use rondel_admin::api::backup::Tally;
-use rondel_backup::{Gap, RestoreEvent, RestoreOptions, RestoreReport};
+use rondel_backup::{Gap, RestoreEvent, RestoreOptions, RestoreReport, Skipped};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -17,14 +17,32 @@ use std::io::{self, Write};
 struct RestoreOutput {
     copy: String,
     dry_run: bool,
+    #[serde(skip)]
+    replace: bool,
     /// Bucket types, properties and users that the cluster did not have.
     settings: Vec<String>,
     /// Settings that the cluster has in another form, and keeps.
     differing_settings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<Gap>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<SkippedKey>,
+    /// Users, groups and access keys that were revoked after the backup.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     #[serde(flatten)]
     tally: Tally,
+}
+
+/// A selected key that was damaged during the backup.
+#[derive(Serialize)]
+struct SkippedKey {
+    #[serde(flatten)]
+    key: Skipped,
+    /// The last backup before the damage.
+    last_good_copy: Option<String>,
 }
 
 impl Report for RestoreOutput {
@@ -40,10 +58,27 @@ impl Report for RestoreOutput {
         for gap in &self.gaps {
             writeln!(out, "  is not in the backup: {gap}")?;
         }
+        for SkippedKey { key, last_good_copy } in &self.skipped {
+            let earlier = last_good_copy
+                .as_ref()
+                .map_or("no backup precedes the damage".to_owned(), |name| format!("try --at {name}"));
+            writeln!(out, "  was damaged during the backup: {key}; {earlier}")?;
+        }
+        for name in &self.revoked {
+            writeln!(out, "  stays revoked: {name}; --revive-users restores it")?;
+        }
+        for warning in &self.warnings {
+            writeln!(out, "  warning: {warning}")?;
+        }
+
         let Tally { restored, stayed, deleted } = self.tally;
         writeln!(out, "  {back}: {}", HumanCount(restored))?;
         if stayed > 0 {
-            writeln!(out, "  left unchanged: {}; --replace overwrites them", HumanCount(stayed))?;
+            let hint = match self.replace {
+                true => "the cluster has these versions, and any newer ones stay on top",
+                false => "--replace overwrites them",
+            };
+            writeln!(out, "  left unchanged: {}; {hint}", HumanCount(stayed))?;
         }
         if deleted > 0 {
             writeln!(out, "  deleted before the backup, or expired: {}", HumanCount(deleted))?;
@@ -53,7 +88,7 @@ impl Report for RestoreOutput {
 }
 
 /// Restores the backup that the flags select. Fails after the report if the cluster refused any row, or if the
-/// backup lacks part of a selected bucket that had data.
+/// backup has skipped a selected key or lacks part of a selected bucket that had data.
 pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
     let directory = location::open(&flags.folder)?;
     let options = flags.options()?;
@@ -69,20 +104,47 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
     };
     let report = rondel_backup::restore(&directory, &cluster(&flags.hosts), &options, show).await;
     progress.iter().for_each(Progress::finish);
-    let RestoreReport { name, settings, differing_settings, gaps, tally, refused, .. } =
-        report.map_err(restore_failure)?;
-    let gap = gaps.iter().find(|gap| gap.has_rows).cloned();
-    output.report_outcome(&RestoreOutput {
-        copy: name,
-        dry_run: flags.dry_run,
+    let RestoreReport {
+        name,
         settings,
         differing_settings,
         gaps,
+        skipped,
+        revoked,
+        warnings,
+        tally,
+        refused,
+        ..
+    } = report.map_err(restore_failure)?;
+    let gap = gaps.iter().find(|gap| gap.has_rows).cloned();
+    let damaged = skipped.len() as u64;
+    output.report_outcome(&RestoreOutput {
+        copy: name,
+        dry_run: flags.dry_run,
+        replace: flags.replace,
+        settings,
+        differing_settings,
+        gaps,
+        skipped: skipped
+            .into_iter()
+            .map(|(key, last_good_copy)| SkippedKey { key, last_good_copy })
+            .collect(),
+        revoked,
+        warnings,
         tally,
     })?;
     if refused > 0 {
         let advice = "fix the causes listed above, and run the command again";
         return Err(failure(format!("{refused} objects and values could not be restored"), advice));
+    }
+    if damaged > 0 {
+        return Err(failure(
+            format!(
+                "the backup has skipped {}, which may be absent or outdated",
+                counted(damaged, "damaged object")
+            ),
+            "restore each from an earlier backup, with --at, --type, --bucket and --key. All other data is restored",
+        ));
     }
     match gap {
         Some(gap) => Err(failure(
@@ -102,6 +164,7 @@ impl Restore {
         options.key = self.key.as_deref().map(|key| name(key, self.key_base64)).transpose()?;
         options.replace = self.replace;
         options.skip_users = self.no_users;
+        options.revive_users = self.revive_users;
         options.dry_run = self.dry_run;
         Ok(options)
     }

@@ -11,7 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_admin::api::backup::{Belated, Members};
-use rondel_server::backup::{Holds, Row, Settings};
+use rondel_server::backup::{Holds, Row, Settings, Skipped};
 use rustc_hash::FxHashMap;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -47,16 +47,23 @@ impl Base {
         }
         row
     }
+
+    /// Returns a reference to the base's copy of a skipped value. Without one, the value would count as deleted.
+    pub(super) fn last_good_copy(&self, skipped: &Skipped) -> Option<Row> {
+        let row = skipped.value_row()?;
+        let hash = self.values.get(&Row::mark_of(&row))?;
+        Some(Row { holds: Holds::AsBefore, row, item: Bytes::copy_from_slice(hash) })
+    }
 }
 
-/// Returns the newest backup without gaps as a base, or `None` if the new backup must be full.
+/// Returns the newest backup that can be a base, or `None` if the new backup must be full.
 pub(super) async fn find(
     directory: &Directory,
     cluster: &Cluster<'_>,
     settings: &Settings,
     on_event: &mut impl FnMut(CreateEvent),
 ) -> Result<Option<Base>, CreateError> {
-    let Some(name) = directory.newest_without_gaps()? else { return Ok(None) };
+    let Some(name) = directory.newest_base()? else { return Ok(None) };
     let (chain, values, s3) = match load(directory, &name) {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -84,7 +91,7 @@ fn last_covered(
         if manifest.lineage != settings.lineage || !has_tombstones_since(settings, manifest.began_ms) {
             break;
         }
-        if manifest.gaps.is_empty() && manifest.away.is_some_and(|then| then.is_subset(away)) {
+        if manifest.can_be_base() && manifest.away.is_some_and(|then| then.is_subset(away)) {
             return Ok(Some(manifest.began_ms));
         }
     }
@@ -154,6 +161,7 @@ mod tests {
             gaps: Vec::new(),
             highest_token: None,
             s3: None,
+            skipped: BTreeSet::new(),
         }
     }
 

@@ -10,8 +10,8 @@ use crate::{
 };
 use bytes::BytesMut;
 use rondel_admin::{api::backup::Notice, client::AdminClient};
-use rondel_server::backup::{BadFrame, Frame, Gap};
-use std::time::Duration;
+use rondel_server::backup::{BadFrame, Frame, Gap, Row, Skipped};
+use std::{collections::BTreeSet, time::Duration};
 
 /// The attempts over all nodes. With [`RETRY_DELAY`] they outlast a failover, which takes seconds.
 pub(super) const ATTEMPTS_MAX: usize = 10;
@@ -24,6 +24,7 @@ pub(super) struct Downloaded {
     pub(super) gaps: Option<Vec<Gap>>,
     /// The highest fencing token among the consistent keys, if there are any.
     pub(super) highest_token: Option<u64>,
+    pub(super) skipped: BTreeSet<Skipped>,
 }
 
 /// Downloads the rows that have changed since `base`, or all rows without one.
@@ -61,6 +62,7 @@ struct Download<'a> {
     has_end_marker: bool,
     gaps: Option<Vec<Gap>>,
     highest_token: Option<u64>,
+    skipped: BTreeSet<Skipped>,
     /// The node's reason for ending the response early.
     failure: Option<String>,
     /// Kept apart from the errors of the transfer, because a retry at another node would not help.
@@ -94,6 +96,7 @@ impl<'a> Download<'a> {
             has_end_marker: false,
             gaps: None,
             highest_token: None,
+            skipped: BTreeSet::new(),
             failure: None,
             write_error: None,
         }
@@ -101,7 +104,9 @@ impl<'a> Download<'a> {
 
     async fn run(mut self, client: &AdminClient, address: String) -> Result<Downloaded, CreateError> {
         let since_ms = self.base.map_or(0, |base| base.since_ms);
-        let path = format!("/v1/backup/rows?notices=true&consistent=true&s3=true&since_ms={since_ms}");
+        let path = format!(
+            "/v1/backup/rows?notices=true&consistent=true&s3=true&skip_damaged=true&since_ms={since_ms}"
+        );
         (self.on_event)(CreateEvent::DownloadStarted);
         let answer = client.stream(&address, &path, &mut |chunk| Ok(self.receive(&chunk)?)).await;
         (self.on_event)(CreateEvent::DownloadEnded);
@@ -117,6 +122,7 @@ impl<'a> Download<'a> {
                 files: self.writer.finish()?,
                 gaps: self.gaps,
                 highest_token: self.highest_token,
+                skipped: self.skipped,
             }),
             true => Err(ClusterError::IncompleteDownload(address).into()),
             false => Err(ClusterError::refused(address, answer).into()),
@@ -134,6 +140,14 @@ impl<'a> Download<'a> {
                 }
                 continue;
             }
+            if self.buffer.first() == Some(&Skipped::TAG) {
+                let Some(skipped) = Skipped::take(&mut self.buffer)? else { return Ok(()) };
+                if let Some(row) = self.base.and_then(|base| base.last_good_copy(&skipped)) {
+                    self.write(row)?;
+                }
+                self.skipped.insert(skipped);
+                continue;
+            }
             let Some(frame) = Frame::take(&mut self.buffer)? else { return Ok(()) };
             match frame {
                 Frame::End(sent) if sent != self.rows => {
@@ -149,12 +163,16 @@ impl<'a> Download<'a> {
                         Some(base) => base.deduplicate(row),
                         None => row,
                     };
-                    if let Err(error) = self.writer.put(row) {
-                        self.write_error = Some(error);
-                        return Err(StreamError::Write);
-                    }
+                    self.write(row)?;
                 }
             }
         }
+    }
+
+    fn write(&mut self, row: Row) -> Result<(), StreamError> {
+        self.writer.put(row).map_err(|error| {
+            self.write_error = Some(error);
+            StreamError::Write
+        })
     }
 }

@@ -10,7 +10,9 @@ mod s3;
 use crate::{
     Cluster, ClusterError, Summary,
     cluster::{ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
-    directory::{Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, Manifest, name_at},
+    directory::{
+        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest, name_at,
+    },
     runtime,
 };
 use download::Downloaded;
@@ -88,7 +90,7 @@ pub enum CreateError {
 
 /// Adds a backup of `cluster` to `directory`, which must come from [`Directory::open_or_create`]. The backup has every write
 /// that was acknowledged before it began, except writes that only unreachable nodes hold. If a bucket with a single
-/// replica is affected, the summary has a [gap](Summary::gaps).
+/// replica is affected, the summary has a [gap](Summary::gaps). Damaged keys are [skipped](Summary::skipped).
 ///
 /// # Errors
 /// [`CreateError`]. After an error or a cancellation, the earlier backups are unchanged.
@@ -104,16 +106,17 @@ pub async fn create(
     let base =
         if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
     let token_bound = token_bound(cluster, &settings).await?;
-    let Downloaded { files, gaps, highest_token } =
+    let Downloaded { files, gaps, highest_token, mut skipped } =
         download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
     let no_base = s3::S3Base::default();
-    let s3 = s3::buckets(directory, cluster, base.as_ref().map_or(&no_base, |base| &base.s3), &mut on_event)
-        .await?;
+    let s3_base = base.as_ref().map_or(&no_base, |base| &base.s3);
+    let s3 = s3::buckets(directory, cluster, s3_base, &mut skipped, &mut on_event).await?;
     let highest_token = highest_token.max(token_bound);
     let format = if highest_token.is_some() { FORMAT_CONSISTENT } else { FORMAT };
     // A node of an earlier release scans as it does for its own format, on which no incremental backup builds.
     let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (format, gaps));
     let format = if s3.is_some() { FORMAT_S3 } else { format };
+    let format = if skipped.is_empty() { format } else { FORMAT_SKIPPED };
     // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
     let _ = mark_known_rows(directory, &mut gaps);
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
@@ -139,6 +142,7 @@ pub async fn create(
         gaps,
         highest_token,
         s3,
+        skipped,
     };
     directory.commit(&name, &manifest)?;
     let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);
@@ -167,7 +171,7 @@ fn mark_known_rows(directory: &Directory, gaps: &mut [Gap]) -> Result<(), Direct
     if gaps.iter().all(|gap| gap.has_rows) {
         return Ok(());
     }
-    let Some(name) = directory.newest_without_gaps()? else { return Ok(()) };
+    let Some(name) = directory.newest_base()? else { return Ok(()) };
     for file in directory.chain(&name)?.iter().flat_map(|manifest| &manifest.files) {
         for row in directory.rows(file)? {
             if let Some([bucket_type, bucket, _]) = row?.names() {

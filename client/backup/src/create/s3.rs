@@ -16,12 +16,15 @@ use crate::{
 use bytes::BytesMut;
 use hyper::StatusCode;
 use rondel_server::backup::{
-    BadFrame, Row,
+    BadFrame, Row, Skipped,
     s3::{BucketRecord, KeyPage, KeyRequest, ReadRequest, S3Frame, Serial, VersionRecord},
 };
 use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
-use std::{collections::VecDeque, mem};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    mem,
+};
 
 /// The versions of one key whose data is in the packs.
 type Stored = Vec<(Serial, Extent)>;
@@ -60,14 +63,16 @@ fn hash(bucket: u64, key: &str) -> [u8; 16] {
 }
 
 /// Downloads all buckets and versions, except the data that `base` has. Returns `None` if the cluster has no S3 bucket.
+/// Adds the damaged keys and versions to `skipped`.
 pub(super) async fn buckets(
     directory: &Directory,
     cluster: &Cluster<'_>,
     base: &S3Base,
+    skipped: &mut BTreeSet<Skipped>,
     on_event: &mut (impl FnMut(CreateEvent) + Send),
 ) -> Result<Option<S3Files>, CreateError> {
     let writer = S3Writer::new(directory, base.bytes)?;
-    let mut download = Download { writer, on_event, versions: 0, listener: 0, failures: 0 };
+    let mut download = Download { writer, skipped, on_event, versions: 0, listener: 0, failures: 0 };
     let page: Vec<BucketRecord> = match download.get(cluster, "buckets").await {
         // S3 can't be enabled while any member runs a release without it.
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
@@ -85,6 +90,7 @@ pub(super) async fn buckets(
 
 struct Download<'a> {
     writer: S3Writer<'a>,
+    skipped: &'a mut BTreeSet<Skipped>,
     on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
     /// The number of versions in the catalog.
     versions: u64,
@@ -101,6 +107,8 @@ struct Response {
     buffer: BytesMut,
     /// The complete versions of the current key.
     versions: Vec<(VersionRecord, Extent)>,
+    /// The damaged versions of the current key.
+    skipped: Vec<Skipped>,
     /// The version whose data is arriving, its offset, and how many bytes of it are still to come.
     open: Option<(VersionRecord, u64, u64)>,
 }
@@ -210,8 +218,8 @@ impl Download<'_> {
             response.buffer.extend_from_slice(&chunk);
             self.receive(&mut response, keys).map_err(|error| failure.insert(error).to_string().into())
         };
-        let answer =
-            client.stream_with_body(&address, &format!("{S3_PATH}/versions"), &request, &mut sink).await;
+        let path = format!("{S3_PATH}/versions?skip_damaged=true");
+        let answer = client.stream_with_body(&address, &path, &request, &mut sink).await;
         let error = match (failure, answer) {
             (Some(StreamError::Write(error)), _) => return Err(CreateError::WriteRow(error)),
             (Some(StreamError::Failed(reason)), _) => ClusterError::ScanFailed(reason),
@@ -228,7 +236,15 @@ impl Download<'_> {
         response: &mut Response,
         keys: &mut VecDeque<(String, Stored)>,
     ) -> Result<(), StreamError> {
-        while let Some(frame) = S3Frame::take(&mut response.buffer)? {
+        loop {
+            if response.buffer.first() == Some(&Skipped::TAG) {
+                let Some(skipped) = Skipped::take(&mut response.buffer)? else { return Ok(()) };
+                response.skipped.push(skipped);
+                response.open = None;
+                continue;
+            }
+
+            let Some(frame) = S3Frame::take(&mut response.buffer)? else { return Ok(()) };
             let (key, stored) = keys.front_mut().ok_or(BadFrame)?;
             match (frame, response.open.take()) {
                 (S3Frame::Version(record), None) if record.key == *key => {
@@ -252,16 +268,19 @@ impl Download<'_> {
                     stored.push((record.serial, data));
                     response.versions.push((record, data));
                 }
-                (S3Frame::Restart, _) => response.versions.clear(),
+                (S3Frame::Restart, _) => {
+                    response.versions.clear();
+                    response.skipped.clear();
+                }
                 (S3Frame::KeyEnd, None) => {
                     self.put_key(mem::take(&mut response.versions))?;
+                    self.skipped.extend(response.skipped.drain(..));
                     keys.pop_front();
                 }
                 (S3Frame::Failed(reason), _) => return Err(StreamError::Failed(reason)),
                 _ => return Err(BadFrame.into()),
             }
         }
-        Ok(())
     }
 
     /// Adds the versions of a key to the catalog, in the order of their restore. Delete markers come last, because a lifecycle
@@ -295,7 +314,9 @@ mod tests {
         let directory = Directory::open_or_create(dir.path()).unwrap();
         let empty = directory.manifest(&copy(&directory, 1, None, Vec::new())).unwrap();
         let writer = S3Writer::new(&directory, 0).unwrap();
-        let mut download = Download { writer, on_event: &mut drop, versions: 0, listener: 0, failures: 0 };
+        let skipped = &mut BTreeSet::new();
+        let mut download =
+            Download { writer, skipped, on_event: &mut drop, versions: 0, listener: 0, failures: 0 };
         let (mut response, mut keys) =
             (Response::default(), VecDeque::from([("k".to_owned(), Stored::new())]));
         let data = |text: &'static str| S3Frame::Data(text.into());

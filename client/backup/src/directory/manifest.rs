@@ -8,9 +8,10 @@
 //!
 //! Format 3 adds `highest_token`. Only backups with a strongly consistent bucket type have it, so that earlier releases refuse
 //! these and still read the others. Likewise, format 4 adds `s3`, and only backups with an S3 bucket have it.
+//! Format 5 adds `skipped`, and only backups that have skipped a damaged key have it.
 
 use super::{DirectoryError, Pack, S3Files};
-use rondel_server::backup::Gap;
+use rondel_server::backup::{Gap, Skipped};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path};
 
@@ -18,8 +19,10 @@ use std::{collections::BTreeSet, path::Path};
 pub(crate) const FORMAT: u32 = 2;
 /// The format version of a backup with such a type.
 pub(crate) const FORMAT_CONSISTENT: u32 = 3;
-/// The format version of a backup with an S3 bucket, and the newest that this release reads.
+/// The format version of a backup with an S3 bucket.
 pub(crate) const FORMAT_S3: u32 = 4;
+/// The format version of a backup that has skipped damaged keys, and the newest that this release reads.
+pub(crate) const FORMAT_SKIPPED: u32 = 5;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 
@@ -58,6 +61,9 @@ pub(crate) struct Manifest {
     /// The files of the S3 buckets, if the cluster had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) s3: Option<S3Files>,
+    /// The damaged keys that the backup could not read.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) skipped: BTreeSet<Skipped>,
 }
 
 /// A manifest's entry for one file of rows.
@@ -78,7 +84,7 @@ impl Manifest {
         let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
         let mut json: serde_json::Value = serde_json::from_slice(text).map_err(corrupt)?;
         let format = json["format"].as_u64();
-        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_S3)) {
+        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_SKIPPED)) {
             return Err(DirectoryError::NewerFormat { path: path.to_owned(), format });
         }
         if format != Some(1) {
@@ -119,6 +125,23 @@ impl Manifest {
 
     pub(crate) fn packs(&self) -> impl Iterator<Item = &Pack> {
         self.s3.iter().flat_map(|s3| &s3.packs)
+    }
+
+    /// Whether an incremental backup may build on this one. It would miss the old objects that this one could not read.
+    pub(crate) fn can_be_base(&self) -> bool {
+        self.gaps.is_empty() && !self.skipped.iter().any(|skipped| skipped.is_object)
+    }
+
+    /// Whether this backup has read what a later one has skipped, provided that it existed.
+    pub(crate) fn has_read(&self, damaged: &Skipped) -> bool {
+        let [bucket_type, bucket, _] = damaged.names();
+        let mut whole_key = damaged.clone();
+        whole_key.version = None;
+
+        let mut of_key = self.skipped.range(whole_key..).take_while(|own| own.names() == damaged.names());
+        let is_skipped =
+            of_key.any(|own| own.version.is_none() || damaged.version.is_none() || own == damaged);
+        !is_skipped && !self.gaps.iter().any(|gap| gap.overlaps(Some(&bucket_type), Some(&bucket)))
     }
 
     /// Whether both backups come from one cluster. Unsafe recovery gives a cluster a new lineage but keeps some of its

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `copies/NAME.json` | the manifest of one backup |
 //! | `files/HASH` | rows, settings or [S3 data](s3), compressed with zstd and named by the BLAKE3 hash of the file |
+//! | `files/restored-into-ID` | empty; records a [restore](restores) into the cluster with this id |
 //! | `lock` | locked exclusively by the one process that adds backups |
 //! | `readers` | locked shared by readers, and exclusively while backups are removed |
 //!
@@ -15,6 +16,7 @@ mod error;
 mod foreign;
 mod manifest;
 mod reader;
+mod restores;
 mod retention;
 mod s3;
 mod storage;
@@ -23,7 +25,7 @@ pub(crate) mod tests;
 mod writer;
 
 pub use error::DirectoryError;
-pub(crate) use manifest::{DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, Manifest};
+pub(crate) use manifest::{DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest};
 pub(crate) use s3::{Entry, Extent, Pack, Packs, S3Files, S3Writer};
 pub(crate) use writer::RowWriter;
 
@@ -116,10 +118,18 @@ impl Directory {
         Ok(names)
     }
 
-    /// The name of the newest backup that is not known to have gaps.
-    pub(crate) fn newest_without_gaps(&self) -> Result<Option<String>, DirectoryError> {
-        let has_gaps = |name: &String| self.manifest(name).is_ok_and(|manifest| !manifest.gaps.is_empty());
-        Ok(self.names()?.into_iter().rfind(|name| !has_gaps(name)))
+    /// The name of the newest backup that is not known to be unfit as a [base](Manifest::can_be_base).
+    pub(crate) fn newest_base(&self) -> Result<Option<String>, DirectoryError> {
+        let is_unfit = |name: &String| self.manifest(name).is_ok_and(|manifest| !manifest.can_be_base());
+        Ok(self.names()?.into_iter().rfind(|name| !is_unfit(name)))
+    }
+
+    /// The manifests that can be read, with their names, newest first. Each is read on demand.
+    pub(crate) fn readable_manifests(
+        &self,
+    ) -> Result<impl Iterator<Item = (String, Manifest)>, DirectoryError> {
+        let names = self.names()?.into_iter().rev();
+        Ok(names.filter_map(|name| self.manifest(&name).ok().map(|manifest| (name, manifest))))
     }
 
     /// Whether the backup still exists. Without the readers' lock, another process may remove it at any time.

@@ -22,6 +22,7 @@ impl Directory {
     /// These stay regardless of age: the newest backup, every base of a backup that stays, and the last backup of a
     /// previous cluster until the first backup of its successor has expired too. An operator who has lost a cluster may
     /// notice late that the new one lacks data. If a cluster's last backup has gaps, its last one without gaps stays too.
+    /// If an unexpired or last backup has skipped a damaged key, the last one that could read that key stays.
     pub(crate) fn remove_before(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
         self.remove_files(|name| name.starts_with(DRAFT))?;
         let has_readers = match &self.bucket {
@@ -43,6 +44,7 @@ impl Directory {
         let mut needed = BTreeSet::new();
         let manifests = self.manifests()?;
         let mut awaits_complete = false;
+        let mut damaged = BTreeSet::new();
         let mut next: Option<&Manifest> = None;
         for (name, manifest) in manifests.iter().rev() {
             let is_last =
@@ -51,7 +53,16 @@ impl Directory {
             awaits_complete |= is_last;
             let is_last_complete = awaits_complete && manifest.gaps.is_empty();
             awaits_complete &= !is_last_complete;
-            if manifest.began_ms < unix_ms && !is_last && !is_last_complete && !needed.contains(name) {
+
+            let is_expired = manifest.began_ms < unix_ms && !is_last;
+            let damaged_before = damaged.len();
+            damaged.retain(|key| !manifest.has_read(key));
+            let has_last_copy = damaged.len() < damaged_before;
+            if !is_expired {
+                damaged.extend(manifest.skipped.iter().cloned());
+            }
+
+            if is_expired && !has_last_copy && !is_last_complete && !needed.contains(name) {
                 self.remove(MANIFESTS, &format!("{name}.json"))?;
                 removed += 1;
                 continue;

@@ -23,6 +23,7 @@ pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, row
         format: FORMAT,
         highest_token: None,
         s3: None,
+        skipped: BTreeSet::new(),
         cluster: "c".into(),
         lineage: "l".into(),
         began_ms,
@@ -271,4 +272,27 @@ fn the_parent_of_a_backup_directory_named_copies_is_no_backup_directory() {
     assert!(matches!(Directory::open_or_create(parent.path()), Err(DirectoryError::NotEmpty(_))));
     assert!(matches!(Directory::open(parent.path()), Err(DirectoryError::NotFound(_))));
     assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn retention_keeps_the_last_good_copy_of_each_skipped_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let damaged = |key: &&str| {
+        let record = serde_json::json!({ "bucket_type": "t", "bucket": "b", "key": key, "is_object": true });
+        serde_json::from_value(record).unwrap()
+    };
+    for (began_ms, keys) in (1..).zip([&[][..], &[], &["a"], &["a"], &["a", "b"], &["a", "b"]]) {
+        let name = copy(&directory, began_ms, None, Vec::new());
+        let skipped = keys.iter().map(damaged).collect();
+        directory.commit(&name, &Manifest { skipped, ..directory.manifest(&name).unwrap() }).unwrap();
+    }
+
+    directory.remove_before(9).unwrap();
+    assert_eq!(directory.names().unwrap(), ["2", "4", "6"]);
+    assert_eq!(directory.newest_base().unwrap().unwrap(), "2");
+
+    copy(&directory, 7, None, Vec::new());
+    directory.remove_before(9).unwrap();
+    assert_eq!(directory.names().unwrap(), ["7"]);
 }

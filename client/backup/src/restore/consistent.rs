@@ -2,32 +2,67 @@
 //!
 //! This precedes the settings, so that no client can get a low fencing token from a type that the restore has just created.
 
-use super::{RestoreError, RestoreOptions};
-use crate::{Cluster, ClusterError, cluster::TOKENS_PATH};
+use super::{Restore, RestoreError, RestoreOptions, RestoreReport};
+use crate::{
+    ClusterError,
+    cluster::TOKENS_PATH,
+    directory::{DirectoryError, Manifest},
+};
 use hyper::StatusCode;
 use rondel_admin::api::backup::Tokens;
-use rondel_server::backup::Setting;
+use rondel_server::backup::{Setting, TOKEN_MARGIN};
 
-/// Raises the cluster's tokens above the backup's `highest_token`, if the restore may write to a consistent type.
-pub(super) async fn prepare(
-    cluster: &Cluster<'_>,
-    options: &RestoreOptions,
-    highest_token: Option<u64>,
-    backup: &[Setting],
-    current: &[Setting],
-) -> Result<(), RestoreError> {
-    let types = consistent_types(options, backup, current)?;
-    if types.is_empty() || highest_token.is_none() && !backup.iter().any(Setting::is_consistent_type) {
-        return Ok(());
-    }
-    let mut tokens = Tokens::default();
-    (tokens.highest_token, tokens.types, tokens.dry_run) =
-        (highest_token.unwrap_or(0), types, options.dry_run);
-    match cluster.post::<serde_json::Value>(TOKENS_PATH, &tokens).await {
-        Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
-            Err(RestoreError::ConsistencyUnsupported(address))
+impl Restore<'_> {
+    /// Raises the cluster's tokens above those of its predecessors, if the restore may write to a consistent type.
+    pub(super) async fn raise_tokens(&self, report: &mut RestoreReport) -> Result<(), RestoreError> {
+        let types = consistent_types(self.options, self.sets, &self.current.sets)?;
+        if types.is_empty() {
+            return Ok(());
         }
-        raised => Ok(raised.map(drop)?),
+        let Some(highest_token) = self.highest_token()? else { return Ok(()) };
+
+        let mut tokens = Tokens::default();
+        tokens.highest_token = highest_token;
+        tokens.types = types;
+        tokens.in_place = self.is_in_place;
+        tokens.dry_run = self.options.dry_run;
+        match self.cluster.post::<serde_json::Value>(TOKENS_PATH, &tokens).await {
+            Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
+                return Err(RestoreError::ConsistencyUnsupported(address));
+            }
+            raised => raised?,
+        };
+
+        if !self.is_in_place
+            && !self.options.dry_run
+            && let Err(error) = self.directory.record_restore(&self.current.lineage)
+        {
+            report.warnings.push(format!(
+                "the restore can't be recorded in the backup directory ({error}): back this cluster up now, or a later \
+                 restore into another cluster may lower fencing tokens"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns a bound on the tokens that the directory knows of, also from backups after the restored one. `None` if no
+    /// backup has a consistent type.
+    fn highest_token(&self) -> Result<Option<u64>, DirectoryError> {
+        let lineage = &self.current.lineage;
+        let is_predecessor = |manifest: &Manifest| match self.is_in_place {
+            true => manifest.is_of_same_cluster(&self.chain[0]),
+            false => manifest.lineage != *lineage,
+        };
+        let manifests = self.directory.readable_manifests()?.map(|(_, manifest)| manifest);
+        let highest = manifests.filter(is_predecessor).filter_map(|manifest| manifest.highest_token).max();
+        let highest = highest.max(self.chain[0].highest_token).or(self
+            .sets
+            .iter()
+            .any(Setting::is_consistent_type)
+            .then_some(0));
+
+        let restores = if self.is_in_place { 0 } else { self.directory.restores_into_others(lineage)? };
+        Ok(highest.map(|token| token.saturating_add(restores.saturating_mul(TOKEN_MARGIN))))
     }
 }
 

@@ -4,7 +4,9 @@
 //! A restore is idempotent, so an interrupted one can be run again.
 
 mod consistent;
+mod credentials;
 mod merge;
+mod rows;
 mod s3;
 mod select;
 mod settings;
@@ -12,20 +14,13 @@ mod upload;
 
 use crate::{
     Cluster, ClusterError,
-    cluster::{ORIGIN_PATH, SETTINGS_PATH},
+    cluster::SETTINGS_PATH,
     directory::{Directory, DirectoryError, Manifest},
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use hyper::StatusCode;
-use merge::ChainMerge;
-use rondel_admin::api::backup::{Members, Origin, Tally, Trial};
-use rondel_server::backup::{Gap, Row, Setting, Settings};
-use std::{pin::pin, time::Duration};
-use upload::Batches;
-
-/// The number of uploads in flight.
-const CONCURRENCY: usize = 4;
+use rondel_admin::api::backup::{Members, Tally};
+use rondel_server::backup::{Gap, Row, Setting, Settings, Skipped};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The options of [`restore`]. The default restores all of the newest backup, and keeps the values that the cluster has.
 #[derive(Debug, Clone, Default)]
@@ -45,6 +40,8 @@ pub struct RestoreOptions {
     pub replace: bool,
     /// Leaves out users, groups and grants.
     pub skip_users: bool,
+    /// Restores users, groups and access keys as the backup has them, even if they were removed afterwards.
+    pub revive_users: bool,
     /// Changes nothing, and reports what a restore would do.
     pub dry_run: bool,
 }
@@ -62,7 +59,7 @@ pub enum RestoreEvent {
 }
 
 /// The result of [`restore`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct RestoreReport {
     /// The name of the restored backup.
@@ -73,6 +70,13 @@ pub struct RestoreReport {
     pub differing_settings: Vec<String>,
     /// The selected buckets that the backup has only in part.
     pub gaps: Vec<Gap>,
+    /// The selected keys that the backup has skipped as damaged, each with the last backup before the damage, if any. An
+    /// incremental backup may have restored an earlier value.
+    pub skipped: BTreeMap<Skipped, Option<String>>,
+    /// The users, groups and access keys that were left out because they were revoked after the backup.
+    pub revoked: Vec<String>,
+    /// Further messages for the operator.
+    pub warnings: Vec<String>,
     /// The outcomes of the rows that the cluster accepted.
     pub tally: Tally,
     /// The number of rows that the cluster refused. The restore is incomplete unless it is 0.
@@ -159,35 +163,53 @@ pub async fn restore(
     let overlaps =
         |gap: &&Gap| !is_s3_only && gap.overlaps(options.selected_type(), options.bucket.as_deref());
     let gaps: Vec<Gap> = chain[0].gaps.iter().filter(overlaps).cloned().collect();
-    if let Some(selection) = options.selection().filter(|_| !has_s3)
+    let skipped = selected_skipped(directory, options, &chain[0])?;
+    if let Some(selection) = options.selection().filter(|_| !has_s3 && skipped.is_empty())
         && !has_selection(directory, options, &chain, &sets)?
     {
         let selection = gaps.iter().fold(selection, |text, gap| format!("{text}; it lacks {gap}"));
         return Err(RestoreError::NothingSelected { name, selection });
     }
-    let (settings, differing_settings) = (Vec::new(), Vec::new());
-    let mut report =
-        RestoreReport { name, settings, differing_settings, gaps, tally: Tally::default(), refused: 0 };
+    let mut report = RestoreReport { name, gaps, skipped, ..RestoreReport::default() };
     // A node that can't restore S3 buckets is found before anything changes.
     if has_s3 {
         s3::enable(cluster, true).await?;
     }
-    if !is_s3_only {
+    if is_s3_only {
+        on_event(RestoreEvent::UploadStarted);
+    } else {
         let current: Settings = cluster.get(SETTINGS_PATH).await?;
-        consistent::prepare(cluster, options, chain[0].highest_token, &sets, &current.sets).await?;
-        let outcome = settings::restore(cluster, options, &sets, &current).await?;
-        (report.settings, report.differing_settings) = (outcome.added, outcome.differing);
-    }
-    on_event(RestoreEvent::UploadStarted);
-    if !is_s3_only {
-        (report.tally, report.refused) =
-            restore_rows(directory, cluster, options, &chain, &mut on_event).await?;
+        let Members { members, .. } = cluster.members(Duration::ZERO).await?;
+        let is_in_place = chain[0].lineage == current.lineage || !chain[0].members.is_disjoint(&members);
+        let restore =
+            Restore { directory, cluster, options, chain: &chain, sets: &sets, current, is_in_place };
+
+        restore.raise_tokens(&mut report).await?;
+        let added = restore.restore_settings(&mut report).await?;
+        on_event(RestoreEvent::UploadStarted);
+        restore.restore_rows(&added, &mut report, &mut on_event).await?;
     }
     if has_s3 {
         s3::enable(cluster, options.dry_run).await?;
         s3::restore(directory, cluster, options, &chain, &mut report, &mut on_event).await?;
     }
     Ok(report)
+}
+
+/// The source and the target of a restore of settings and rows.
+struct Restore<'a> {
+    directory: &'a Directory,
+    cluster: &'a Cluster<'a>,
+    options: &'a RestoreOptions,
+    /// The backup and its bases, newest first.
+    chain: &'a [Manifest],
+    /// The backup's settings.
+    sets: &'a [Setting],
+    /// The cluster's settings before the restore.
+    current: Settings,
+    /// Whether the backup was made of this cluster. If so, a key that the cluster lacks was deleted, and a replica may still
+    /// hold the tombstone that would supersede the backup's dots.
+    is_in_place: bool,
 }
 
 /// Whether the backup has a row of the selection, or the properties of exactly the selected type or bucket.
@@ -211,65 +233,24 @@ fn has_selection(
     Ok(false)
 }
 
-/// Uploads the rows of a chain, and returns the tally of the accepted rows and the number of refused ones.
-async fn restore_rows(
+/// Returns [`RestoreReport::skipped`].
+fn selected_skipped(
     directory: &Directory,
-    cluster: &Cluster<'_>,
     options: &RestoreOptions,
-    chain: &[Manifest],
-    on_event: &mut impl FnMut(RestoreEvent),
-) -> Result<(Tally, usize), RestoreError> {
-    let keep_history = !is_own_backup(cluster, &chain[0]).await?;
-    if keep_history && !options.dry_run {
-        record_origin(cluster, &chain[0]).await?;
-    }
-    let mode = Trial { replace: options.replace, dry_run: options.dry_run, keep_history };
-    let (mut tally, mut refused) = (Tally::default(), 0);
-    let mut merge = ChainMerge::default();
-    for (index, manifest) in chain.iter().enumerate() {
-        merge.begin_backup(index, chain.len());
-        for file in &manifest.files {
-            let rows = directory.rows(file)?.filter_map(|row| match row {
-                Ok(row) if !options.includes_row(&row) => None,
-                Ok(row) => merge.filter(row).map(Ok),
-                Err(error) => Some(Err(error)),
-            });
-            let uploads = stream::iter(Batches::new(rows))
-                .map(|batch| async { Ok::<_, RestoreError>(upload::send(cluster, mode, batch?).await?) })
-                .buffer_unordered(CONCURRENCY);
-            let mut uploads = pin!(uploads);
-            while let Some(taken) = uploads.try_next().await? {
-                tally += taken.tally;
-                refused += taken.refused.len();
-                taken.refused.into_iter().for_each(|reason| on_event(RestoreEvent::Refused(reason)));
-                on_event(RestoreEvent::Uploaded(tally.restored + tally.stayed + tally.deleted));
-            }
-        }
-    }
-    match merge.unresolved_references() {
-        0 => Ok((tally, refused)),
-        missing => Err(RestoreError::MissingValues(missing)),
-    }
-}
+    backup: &Manifest,
+) -> Result<BTreeMap<Skipped, Option<String>>, DirectoryError> {
+    let mut left: Vec<&Skipped> = backup.skipped.iter().filter(|key| options.includes_skipped(key)).collect();
+    let mut skipped: BTreeMap<_, _> = left.iter().map(|&key| (key.clone(), None)).collect();
 
-/// Tells the cluster whose backup it gets, so that it can refuse an unsafe link later.
-async fn record_origin(cluster: &Cluster<'_>, manifest: &Manifest) -> Result<(), ClusterError> {
-    let began_ms = manifest.synced_ms.unwrap_or(manifest.began_ms);
-    let origin = Origin { lineage: manifest.lineage.clone(), began_ms };
-    match cluster.post::<serde_json::Value>(ORIGIN_PATH, &origin).await {
-        Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
-            Err(ClusterError::EarlierRelease(address))
-        }
-        recorded => recorded.map(drop),
+    let is_earlier = |other: &Manifest| other.began_ms < backup.began_ms && other.is_of_same_cluster(backup);
+    let mut earlier = directory.readable_manifests()?.filter(|(_, manifest)| is_earlier(manifest));
+    while !left.is_empty()
+        && let Some((name, manifest)) = earlier.next()
+    {
+        let read = left.extract_if(.., |key| manifest.has_read(key));
+        skipped.extend(read.map(|key| (key.clone(), Some(name.clone()))));
     }
-}
-
-/// Whether the backup was made of this cluster. If so, a key that the cluster lacks was deleted, and a replica may still
-/// hold the tombstone that would supersede the backup's dots.
-async fn is_own_backup(cluster: &Cluster<'_>, manifest: &Manifest) -> Result<bool, ClusterError> {
-    let Settings { lineage, .. } = cluster.get(SETTINGS_PATH).await?;
-    let Members { members, .. } = cluster.members(Duration::ZERO).await?;
-    Ok(manifest.lineage == lineage || !manifest.members.is_disjoint(&members))
+    Ok(skipped)
 }
 
 impl RestoreOptions {
@@ -293,9 +274,25 @@ impl RestoreOptions {
         named.reduce(|inner, outer| format!("{inner} in the {outer}"))
     }
 
+    fn includes_users(&self) -> bool {
+        !self.skip_users && self.selected_type().is_none() && self.key.is_none()
+    }
+
+    fn includes_skipped(&self, skipped: &Skipped) -> bool {
+        let [bucket_type, bucket, key] = skipped.names();
+        let is_in_s3_bucket = bucket_type == s3::S3_TYPE && self.includes_s3_bucket(&skipped.bucket);
+        is_in_s3_bucket && self.key.as_ref().is_none_or(|selected| *selected == key)
+            || self.includes_names(Some([&bucket_type, &bucket, &key]))
+    }
+
     fn includes_row(&self, row: &Row) -> bool {
+        self.includes_names(row.names())
+    }
+
+    /// Whether a bucket type, bucket and key are selected. `None` stands for a malformed row key.
+    fn includes_names(&self, names: Option<[&[u8]; 3]>) -> bool {
         let selected = [self.selected_type(), self.bucket.as_deref(), self.key.as_deref()];
-        let Some(names) = row.names() else { return selected == [None; 3] };
+        let Some(names) = names else { return selected == [None; 3] };
         selected
             .into_iter()
             .zip(names)

@@ -1,7 +1,7 @@
 //! Restores the S3 buckets of a backup, in the order of its catalog.
 //!
-//! The cluster first says which versions of a batch it lacks, so a repeated restore reads and sends no data. Small versions
-//! are then sent together, and each large one is streamed in a request of its own.
+//! The cluster first says which versions of a batch are absent or damaged, so a repeated restore sends no data. Small
+//! versions are then sent together, and each large one is streamed in a request of its own.
 
 use super::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, upload};
 use crate::{
@@ -22,7 +22,7 @@ use std::{
 };
 
 /// The bucket type under which options and reports name S3 buckets.
-const S3_TYPE: &str = "s3";
+pub(super) const S3_TYPE: &str = "s3";
 const BATCH_VERSIONS: usize = 256;
 /// A batch is also closed at this size of data, so that a request holds at most twice as much.
 const BATCH_BYTES: u64 = 8 << 20;
@@ -31,7 +31,7 @@ const CHUNK_BYTES: u64 = 1 << 20;
 
 impl RestoreOptions {
     /// Whether an S3 bucket is selected: as the bucket `s3/NAME`, or as `NAME` of the type `s3`.
-    fn includes_s3_bucket(&self, name: &str) -> bool {
+    pub(super) fn includes_s3_bucket(&self, name: &str) -> bool {
         match (self.bucket_type.as_deref(), self.bucket.as_deref()) {
             (None | Some(S3_TYPE), None) => true,
             (Some(S3_TYPE), Some(bucket)) => bucket == name.as_bytes(),

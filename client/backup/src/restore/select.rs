@@ -61,6 +61,7 @@ mod tests {
                 gaps: Vec::new(),
                 highest_token: None,
                 s3: None,
+                skipped: <_>::default(),
             };
             directory.commit(&began_ms.to_string(), &copy).unwrap();
         };

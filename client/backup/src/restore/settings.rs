@@ -1,8 +1,8 @@
 //! Restores the bucket types, bucket properties and users that the cluster lacks. Existing settings are never overwritten,
 //! and those that differ from the backup are reported.
 
-use super::RestoreOptions;
-use crate::{Cluster, ClusterError, cluster::SETTINGS_PATH};
+use super::{Restore, RestoreError, RestoreOptions, RestoreReport, credentials};
+use crate::{ClusterError, cluster::SETTINGS_PATH};
 use rondel_admin::api::backup::Adopted;
 use rondel_server::backup::{Setting, Settings};
 use serde_json::Value;
@@ -14,29 +14,75 @@ const BATCH_SETTINGS: usize = 50;
 /// of an `n_val` change.
 const LOCAL_FIELDS: [&str; 5] = ["id", "created_s", "least_n_val", "most_n_val", "is_copied"];
 
-/// The names of the selected settings, by what became of them. Those that the cluster has unchanged are in neither list.
-pub(super) struct Outcome {
-    pub(super) added: Vec<String>,
-    pub(super) differing: Vec<String>,
+impl Restore<'_> {
+    /// Sends the selected settings that the cluster lacks. Returns those that it has added, or would add in a dry run.
+    pub(super) async fn restore_settings(
+        &self,
+        report: &mut RestoreReport,
+    ) -> Result<Vec<Setting>, RestoreError> {
+        let review = self.review_credentials(&report.name)?;
+        let (missing, differing) = plan(self.options, &review.sets, &self.current.sets);
+        report.differing_settings = differing;
+        report.revoked = review.revoked.iter().map(full_name).collect();
+        report.warnings.extend(missing.iter().map(full_name).filter(|name| review.updated.contains(name)).map(|name| {
+            format!("{name} has changed since this backup, and is taken from a later one; --revive-users prevents that")
+        }));
+
+        if self.options.dry_run {
+            report.settings = missing.iter().map(full_name).collect();
+            return Ok(missing);
+        }
+        for batch in missing.chunks(BATCH_SETTINGS) {
+            report.settings.extend(self.adopt(batch.to_vec()).await?);
+        }
+
+        if self.options.includes_users() && !self.is_in_place {
+            for receipt in
+                credentials::receipts(self.sets, &self.current.sets, missing.iter().chain(&review.revoked))
+            {
+                // A cluster state that is full must not keep the data from being restored.
+                if let Err(error) = self.adopt(vec![receipt]).await {
+                    report.warnings.push(format!("the restored users can't be recorded ({error}): repeat this restore only with --no-users"));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Sends settings, and returns the names of those that the cluster lacked.
+    async fn adopt(&self, sets: Vec<Setting>) -> Result<Vec<String>, ClusterError> {
+        let settings = Settings { sets, ..self.current.clone() };
+        Ok(self.cluster.post::<Adopted>(SETTINGS_PATH, &settings).await?.new)
+    }
 }
 
-/// Sends the settings that `options` select and the cluster lacks among its `current` ones.
-pub(super) async fn restore(
-    cluster: &Cluster<'_>,
+/// Returns the selected settings, after the search schemas and indexes that they need and that are not selected.
+fn with_dependencies<'a>(
     options: &RestoreOptions,
-    sets: &[Setting],
-    current: &Settings,
-) -> Result<Outcome, ClusterError> {
-    let (missing, differing) = plan(options, sets, &current.sets);
-    if options.dry_run {
-        return Ok(Outcome { added: missing.iter().map(full_name).collect(), differing });
+    backup: &'a [Setting],
+    existing: &BTreeMap<String, &Setting>,
+) -> Vec<&'a Setting> {
+    // A setting that the cluster has stays, so its own references count.
+    let dependency = |set: &Setting| match existing.get(&full_name(set)) {
+        Some(existing) => existing.search_dependency(backup),
+        None => set.search_dependency(backup).filter(|_| !exceeds_selection(options, set)),
+    };
+    let selected: Vec<&Setting> = backup.iter().filter(|set| options.includes_setting(set)).collect();
+
+    let mut needed = Vec::new();
+    for index in selected.iter().filter_map(|set| dependency(set)) {
+        for set in dependency(index).into_iter().chain([index]) {
+            if !options.includes_setting(set) && !needed.contains(&set) {
+                needed.push(set);
+            }
+        }
     }
-    let mut added = Vec::new();
-    for batch in missing.chunks(BATCH_SETTINGS) {
-        let settings = Settings { sets: batch.to_vec(), ..current.clone() };
-        added.extend(cluster.post::<Adopted>(SETTINGS_PATH, &settings).await?.new);
-    }
-    Ok(Outcome { added, differing })
+    [needed, selected].concat()
+}
+
+/// The default type always exists, so its properties would change buckets that are not selected.
+fn exceeds_selection(options: &RestoreOptions, set: &Setting) -> bool {
+    options.bucket.is_some() && set.name == "type/default"
 }
 
 /// Returns the settings to add to the cluster, and the names of those that stay different from the backup.
@@ -44,13 +90,13 @@ fn plan(options: &RestoreOptions, backup: &[Setting], cluster: &[Setting]) -> (V
     let existing: BTreeMap<String, &Setting> = cluster.iter().map(|set| (full_name(set), set)).collect();
     let group_ids = [backup, cluster].map(group_ids);
     let (mut missing, mut differing) = (Vec::new(), Vec::new());
-    for set in backup.iter().filter(|set| options.includes_setting(set)) {
+    for set in with_dependencies(options, backup, &existing) {
         let (name, set) = (full_name(set), with_local_groups(set, &group_ids));
-        // The default type always exists, so its properties would change buckets that are not selected.
-        let exceeds_selection = options.bucket.is_some() && set.name == "type/default";
         match existing.get(&name) {
             Some(existing) if meaning(existing) == meaning(&set) => {}
-            None if !exceeds_selection && !is_key_of_namesake(&set, &existing) => missing.push(set),
+            None if !exceeds_selection(options, &set) && !is_key_of_namesake(&set, &existing) => {
+                missing.push(set)
+            }
             _ => differing.push(name),
         }
     }
@@ -103,11 +149,11 @@ fn meaning(set: &Setting) -> Value {
 }
 
 /// A setting's content. One that is not JSON becomes a string.
-fn json(set: &Setting) -> Value {
+pub(super) fn json(set: &Setting) -> Value {
     serde_json::from_str(&set.properties).unwrap_or_else(|_| set.properties.clone().into())
 }
 
-fn full_name(set: &Setting) -> String {
+pub(super) fn full_name(set: &Setting) -> String {
     format!("{}/{}", set.service, set.name)
 }
 
@@ -144,6 +190,24 @@ mod tests {
         assert_eq!(added_and_differing(&options, &backup, &[])[0], ["kv/bucket/t/carts", "kv/type/t"]);
         options.key = Some("ann".into());
         assert_eq!(added_and_differing(&options, &backup, &[])[0], ["kv/type/t"]);
+    }
+
+    #[test]
+    fn a_selected_type_brings_its_search_index_and_schema_and_no_others() {
+        let backup = [
+            set("kv/type/t", json!({ "props": { "search_index": "people" } })),
+            set("search/index/other", json!({ "schema": "_auto" })),
+            set("search/index/people", json!({ "schema": "names" })),
+            set("search/schema/names", json!({})),
+        ];
+        let options = RestoreOptions { bucket_type: Some("t".into()), ..RestoreOptions::default() };
+        assert_eq!(
+            added_and_differing(&options, &backup, &[])[0],
+            ["search/schema/names", "search/index/people", "kv/type/t"]
+        );
+
+        let detached = [set("kv/type/t", json!({ "props": {} }))];
+        assert_eq!(added_and_differing(&options, &backup, &detached)[0], [""; 0]);
     }
 
     #[test]

@@ -1,0 +1,224 @@
+//! Keeps a restore from reviving credentials: users, groups and access keys.
+//!
+//! A removal leaves no tombstone. So a credential counts as revoked if a cluster once had it and lacks it now. A cluster once
+//! had the credentials of its own backups, and those that its *receipts* list: settings in which each restore records the
+//! fingerprints of what it has brought. The evidence comes from the target cluster and from the directory's later backups.
+
+use super::{
+    Restore,
+    settings::{full_name, json},
+};
+use crate::directory::DirectoryError;
+use rondel_server::backup::Setting;
+use std::collections::{BTreeMap, BTreeSet};
+
+const ACCESS: &str = "access";
+const RECEIPT_PREFIX: &str = "restored/";
+/// Keeps a receipt well below the size limit of a property set.
+const RECEIPT_ENTRIES_MAX: usize = 2_000;
+
+/// The settings of a backup, after the revocations that followed it.
+#[derive(Default)]
+pub(super) struct CredentialReview {
+    /// The settings that may be restored.
+    pub(super) sets: Vec<Setting>,
+    pub(super) revoked: Vec<Setting>,
+    /// The full names of the `sets` that come from a later backup.
+    pub(super) updated: BTreeSet<String>,
+}
+
+/// The access settings of a cluster at some time after the backup.
+struct LaterState {
+    sets: BTreeMap<String, Setting>,
+    /// The fingerprints in its receipts.
+    received: BTreeSet<String>,
+    /// Whether the backup was made of this cluster.
+    is_source: bool,
+}
+
+impl Restore<'_> {
+    /// Reviews the settings of the backup `name`.
+    pub(super) fn review_credentials(&self, name: &str) -> Result<CredentialReview, DirectoryError> {
+        let sets = self.sets.iter().filter(|set| !is_receipt(set)).cloned().collect();
+        if self.options.revive_users || !self.options.includes_users() {
+            return Ok(CredentialReview { sets, ..CredentialReview::default() });
+        }
+
+        let mut lineages = BTreeSet::new();
+        let mut later = Vec::new();
+        for (_, manifest) in
+            self.directory.readable_manifests()?.take_while(|(other, _)| other.as_str() > name)
+        {
+            // The operator may have chosen an earlier backup because this one is corrupt.
+            if !lineages.contains(&manifest.lineage)
+                && let Ok(settings) = self.directory.settings(&manifest)
+            {
+                later.push(LaterState::new(&settings.sets, manifest.is_of_same_cluster(&self.chain[0])));
+                lineages.insert(manifest.lineage);
+            }
+        }
+        Ok(review(sets, &later, &LaterState::new(&self.current.sets, self.is_in_place)))
+    }
+}
+
+/// Returns the receipts that a cluster lacks: for the `handled` settings, for the backup's credentials that the cluster has
+/// already, and for those that the backed-up cluster had received and revoked.
+pub(super) fn receipts<'a>(
+    backup: &'a [Setting],
+    current: &[Setting],
+    handled: impl Iterator<Item = &'a Setting>,
+) -> Vec<Setting> {
+    let target = LaterState::new(current, false);
+    let live: BTreeSet<String> = backup.iter().filter_map(fingerprint).collect();
+    let present = backup.iter().filter(|set| target.version_of(set).is_some());
+
+    let mut fingerprints = &LaterState::new(backup, true).received - &live;
+    fingerprints.extend(handled.chain(present).filter_map(fingerprint));
+    let new: Vec<&String> = fingerprints.difference(&target.received).collect();
+
+    let receipt = |entries: &[&String]| {
+        let properties = serde_json::json!(entries).to_string();
+        let name = format!("{RECEIPT_PREFIX}{}", short_hash(&properties));
+        Setting { service: ACCESS.to_owned(), name, n_val: 1, properties }
+    };
+    new.chunks(RECEIPT_ENTRIES_MAX).map(receipt).collect()
+}
+
+/// Applies the revocations of the `later` backups, which are newest first, and those of the target cluster.
+fn review(backup: Vec<Setting>, later: &[LaterState], target: &LaterState) -> CredentialReview {
+    let (access, sets): (Vec<_>, Vec<_>) = backup.into_iter().partition(Setting::is_of_users);
+    let mut review = CredentialReview { sets, ..CredentialReview::default() };
+    let mut kept = LaterState::new(&access, true).sets;
+
+    for set in access.iter().filter(|set| fingerprint(set).is_some() && !target.sets.contains_key(&set.name))
+    {
+        let certificates = set.name.strip_prefix("role/").map(|user| format!("certificates/{user}"));
+        let mut is_revoked = target.once_had(set);
+        if let Some(state) = later.iter().find(|state| state.once_had(set)) {
+            let newest = state.version_of(set);
+            is_revoked |= newest.is_none();
+            for newer in newest.into_iter().chain(certificates.as_ref().and_then(|name| state.sets.get(name)))
+            {
+                if kept.insert(newer.name.clone(), newer.clone()).as_ref().map(json) != Some(json(newer)) {
+                    review.updated.insert(full_name(newer));
+                }
+            }
+        }
+
+        // The target keeps its own revocations for the name, so the user's revoked certificates would work again.
+        let revocations = certificates.and_then(|name| kept.get(&name).zip(target.sets.get(&name)));
+        if is_revoked || revocations.is_some_and(|(needed, held)| needed != held) {
+            review.revoked.extend(kept.remove(&set.name));
+        }
+    }
+
+    // In the order of names, certificate revocations precede their users.
+    review.sets.extend(kept.into_values());
+    review
+}
+
+impl LaterState {
+    fn new(sets: &[Setting], is_source: bool) -> Self {
+        let entries =
+            |set: &Setting| serde_json::from_str::<Vec<String>>(&set.properties).unwrap_or_default();
+        Self {
+            sets: sets
+                .iter()
+                .filter(|set| set.is_of_users())
+                .map(|set| (set.name.clone(), set.clone()))
+                .collect(),
+            received: sets.iter().filter(|set| is_receipt(set)).flat_map(entries).collect(),
+            is_source,
+        }
+    }
+
+    fn once_had(&self, credential: &Setting) -> bool {
+        self.is_source || fingerprint(credential).is_some_and(|entry| self.received.contains(&entry))
+    }
+
+    fn version_of(&self, credential: &Setting) -> Option<&Setting> {
+        self.sets.get(&credential.name).filter(|held| fingerprint(held) == fingerprint(credential))
+    }
+}
+
+fn is_receipt(set: &Setting) -> bool {
+    set.is_of_users() && set.name.starts_with(RECEIPT_PREFIX)
+}
+
+/// Identifies a credential across its changes, and tells it from another of the same name. `None` for other settings.
+fn fingerprint(set: &Setting) -> Option<String> {
+    let fields = json(set);
+    let identity = match set.name.split_once('/').filter(|_| set.is_of_users())? {
+        ("role", _) => fields["id"].to_string(),
+        ("key", _) => format!("{}/{}", fields["user_id"], fields["created_s"]),
+        _ => return None,
+    };
+    Some(short_hash(&format!("{}/{identity}", set.name)))
+}
+
+fn short_hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn set(name: &str, properties: Value) -> Setting {
+        Setting { service: ACCESS.into(), name: name.into(), n_val: 1, properties: properties.to_string() }
+    }
+
+    fn backup() -> Vec<Setting> {
+        vec![
+            set("key/K", json!({ "user": "ann", "user_id": 1, "created_s": 5 })),
+            set("role/ann", json!({ "id": 1, "password": "old", "grants": { "any": ["riak_kv.put"] } })),
+            set("role/web", json!({ "id": 2, "is_group": true })),
+        ]
+    }
+
+    fn revoked(current: &[Setting], is_source: bool) -> Vec<String> {
+        review(backup(), &[], &LaterState::new(current, is_source))
+            .revoked
+            .into_iter()
+            .map(|set| set.name)
+            .collect()
+    }
+
+    #[test]
+    fn a_missing_credential_is_revoked_only_where_it_once_was() {
+        let mut current = backup()[1..2].to_vec();
+        assert_eq!(revoked(&current, true), ["key/K", "role/web"]);
+        assert_eq!(revoked(&current, false), [""; 0], "an interrupted restore continues");
+
+        current.extend(receipts(&backup(), &[], backup().iter()));
+        assert_eq!(revoked(&current, false), ["key/K", "role/web"]);
+        assert_eq!(receipts(&backup(), &current, backup().iter()), []);
+
+        let successor = receipts(&current, &[], std::iter::empty());
+        assert_eq!(revoked(&successor, false), ["key/K", "role/web"]);
+    }
+
+    #[test]
+    fn a_later_backup_of_the_source_decides_passwords_grants_and_certificates() {
+        let newer = [
+            set("certificates/ann", json!({ "user_id": 1, "generation": 1 })),
+            set("role/ann", json!({ "id": 1, "password": "new" })),
+            set("role/web", json!({ "id": 3, "is_group": true })),
+        ];
+        let later = [LaterState::new(&[], false), LaterState::new(&newer, true)];
+
+        let review = review(backup(), &later, &LaterState::new(&[], false));
+        assert_eq!(review.sets, newer[..2]);
+        assert_eq!((review.revoked.len(), review.updated.len()), (2, 2));
+    }
+
+    #[test]
+    fn a_user_is_withheld_if_its_certificate_revocations_cannot_be_restored() {
+        let mut sets = backup();
+        sets.push(set("certificates/ann", json!({ "user_id": 1, "generation": 1 })));
+        let target = LaterState::new(&[set("certificates/ann", json!({ "revoked": { "ab": 9 } }))], false);
+
+        assert_eq!(review(sets, &[], &target).revoked, backup()[1..2]);
+    }
+}
