@@ -68,6 +68,11 @@ impl RowCache {
         }
     }
 
+    /// Evicts all rows.
+    pub(super) fn clear(&self) {
+        self.shards.iter().for_each(|each| *locked(each) = shard(&self.options));
+    }
+
     /// Drops entries for absent rows, and shrinks oversized shards.
     pub(super) fn tidy_up(&self) {
         for each in &self.shards {

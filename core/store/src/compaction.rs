@@ -69,10 +69,16 @@ impl Compaction {
     pub(super) fn copy(&mut self, rows_max: usize, bytes_max: u64) -> Result<bool, StoreError> {
         let snapshot = self.old.snapshot()?;
         let after = self.copied.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rows = Rows::new(&snapshot, after, Bound::Unbounded)?;
+        let mut rows = self.old.noted(Rows::new(&snapshot, after, Bound::Unbounded))?;
         let (mut slice, mut bytes) = (Vec::new(), 0);
         while slice.len() < rows_max && bytes < bytes_max {
-            let Some((key, value)) = rows.next()? else { break };
+            let Some((key, value)) = self.old.noted(rows.next())? else { break };
+            // In the new file, nothing would show that a corrupt key has taken the place of another row.
+            if self.old.filter().is_some_and(|filter| filter.denies(&key)) {
+                return self
+                    .old
+                    .noted(Err(StoreError::Damaged("it has a key that was never written".to_owned())));
+            }
             bytes += (key.len() + value.len()) as u64;
             slice.push((key, value.copy()));
         }

@@ -1,14 +1,14 @@
 //! A store's data files: redb files that divide the rows by position prefix.
 //!
 //! The number of files is fixed when the store is created. Each file records that number, its own number and all
-//! store-wide metadata, so the store survives the loss of any one file. A file found missing or corrupt on open
-//! ([`finding`]), or corrupt later, is renamed and replaced by an empty file whose whole range is marked lost
+//! store-wide metadata, so the store survives the loss of any one file. A corrupt file is replaced by a copy of its
+//! readable rows ([`salvaging`]), and a missing or unreadable one by an empty file whose whole range is marked lost
 //! ([`gaps`](super::gaps)). At least one intact file must remain: a store that has lost everything can't act as an
 //! owner (docs/protocols.md §4).
 
 use super::{
     OpenError, StoreConfig, StoreError, TableId,
-    gaps::GAPS_MARK,
+    gaps::FileLoss,
     key::position_bits,
     redb_file::Writing,
     sums::Sums,
@@ -45,6 +45,8 @@ pub(super) struct StoreFiles {
     setup: FileSetup,
     part_rows: usize,
     set_aside: Vec<PathBuf>,
+    /// See [`StoreOptions::discards_corrupt_files`](super::StoreOptions::discards_corrupt_files).
+    pub(super) discards_corrupt_files: bool,
 }
 
 impl StoreFiles {
@@ -55,7 +57,14 @@ impl StoreFiles {
         let directory = directory.to_owned();
         let (families, writing) = (config.families.clone(), Writing::default());
         let setup = FileSetup { page_cache_bytes, filter_bytes, families, writing, layout: Layout::Plain };
-        Self { files: Vec::new(), directory, setup, part_rows, set_aside: Vec::new() }
+        Self {
+            files: Vec::new(),
+            directory,
+            setup,
+            part_rows,
+            set_aside: Vec::new(),
+            discards_corrupt_files: false,
+        }
     }
 
     fn path(&self, number: usize) -> PathBuf {
@@ -100,24 +109,32 @@ impl StoreFiles {
         self.files.iter().any(|file| file.is_damaged())
     }
 
-    /// Returns the number of a corrupt file, provided that another file is intact. Blocks.
-    pub(super) fn lost(&self) -> Option<usize> {
-        let lost = self.files.iter().position(|file| file.is_damaged())?;
-        let is_whole = |file: &Arc<Tables>| {
-            !file.is_damaged() && matches!(file.mark(GAPS_MARK), Ok(gaps) if gaps.unwrap_or(0) == 0)
-        };
-        self.files.iter().any(is_whole).then_some(lost)
+    /// Returns the number of a file that is known to be corrupt.
+    pub(super) fn first_corrupt(&self) -> Option<usize> {
+        self.files.iter().position(|file| file.is_damaged())
     }
 
-    /// Replaces a corrupt file with an empty one. See [`StoreFiles::open`]. Blocks.
-    pub(super) fn lose(&self, disk: &dyn Disk, number: usize, why: &StoreError) -> Result<Self, OpenError> {
+    /// Replaces a corrupt file by what can be salvaged of it. Returns `None`, and changes nothing, if that is nothing
+    /// and no other file is intact. Blocks for a long time.
+    pub(super) fn replace_corrupt(
+        &self,
+        disk: &dyn Disk,
+        number: usize,
+        why: &StoreError,
+    ) -> Result<Option<Self>, OpenError> {
         let mut files = self.clone();
         let others = self.files.iter().filter(|file| !file.is_damaged()).map(|file| &**file);
-        let identity = finding::identity_beside(number, self.files.len(), others)
-            .map_err(|error| OpenError::from_store(&self.directory, error))?;
-        let new = files.replace(disk, number, identity, why)?;
+        let new = if others.clone().any(|file| file.loss().is_ok_and(|loss| loss.unsalvaged() == 0)) {
+            let identity = finding::identity_beside(number, self.files.len(), others)
+                .map_err(|error| OpenError::from_store(&self.directory, error))?;
+            Some(files.replace(disk, number, identity, why)?)
+        } else {
+            files.salvage(disk, number, None, why)?
+        };
+
+        let Some(new) = new else { return Ok(None) };
         files.files[number] = Arc::new(new);
-        Ok(files)
+        Ok(Some(files))
     }
 
     /// Durably replaces file `number` with its complete compaction output. Blocks.
@@ -147,9 +164,9 @@ impl StoreFiles {
         marks.filter_map(Result::transpose).collect()
     }
 
-    /// Returns each file's bitmap of lost ranges.
-    pub(super) fn gaps(&self) -> Result<Vec<u128>, StoreError> {
-        self.files.iter().map(|file| Ok(file.mark(GAPS_MARK)?.unwrap_or(0))).collect()
+    /// Returns what each file has lost.
+    pub(super) fn gaps(&self) -> Result<Vec<FileLoss>, StoreError> {
+        self.files.iter().map(|file| file.loss()).collect()
     }
 
     /// Returns the replaced corrupt files that are still in the directory.
@@ -247,6 +264,20 @@ impl Snapshots {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let of = &self.0[file_of(key, self.0.len())];
         of.file.noted(tables::get(&of.rows, key))
+    }
+
+    /// Checks that no corrupt key hides `key`, which a lookup has not found.
+    pub(super) fn check_absence(&self, key: &[u8]) -> Result<(), StoreError> {
+        let of = &self.0[file_of(key, self.0.len())];
+        if of.file.noted(tables::neighbors(&of.rows, key))?.iter().any(|neighbor| self.deny(neighbor)) {
+            return Err(self.blame(key, "it has a key that was never written"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether any file is known to be corrupt.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.0.iter().any(|of| of.file.is_damaged())
     }
 
     /// Returns whether the Bloom filter rules out `key`. This also covers rows committed after the snapshot.
@@ -366,5 +397,6 @@ pub(super) fn first_key_of_file(table: u32, number: usize, files: usize) -> [u8;
 }
 
 mod finding;
+mod salvaging;
 
 pub(super) use finding::number_of;

@@ -6,10 +6,16 @@
 mod log;
 mod rows;
 
+#[cfg(feature = "testing")]
+pub use super::tables::locate_block;
 pub(super) use log::place;
 pub use log::{LogRecord, LogSummary, Recorded};
 
-use super::{Backend, LogStore, OpenError, Store as _, StoreConfig, StoreError, files::number_of};
+use super::{
+    Backend, Compression, LogStore, OpenError, Store as _, StoreConfig, StoreError,
+    files::{StoreFiles, number_of},
+    gaps::FileLoss,
+};
 use rondel_env::{Disk, Env};
 use std::{
     io,
@@ -176,7 +182,8 @@ impl Inspection {
     /// that was lost, in parts per million.
     ///
     /// Use this only for data that no other member has and that can't be restored: this node will report a missing key
-    /// as not found, even if other members have it.
+    /// as not found, even if other members have it. Of a salvaged file only the record of its lost keys is cleared: the
+    /// node still reads the other owners, and restores its indexes.
     ///
     /// # Errors
     /// [`InspectError`]. Ranges cleared before the error stay cleared.
@@ -187,8 +194,16 @@ impl Inspection {
         let at = self.store();
         let store = LogStore::open(env, &at, StoreConfig::default()).await?;
         let lacking = store.stats().gap_ppm;
-        let filled = if lacking > 0 { store.fill(store.gaps()).await } else { Ok(()) };
-        filled.and(store.close().await).map_err(|error| self.failed(&at, error))?;
+        store.close().await.map_err(|error| self.failed(&at, error))?;
+
+        let files = StoreFiles::open(&*self.disk, &at, &StoreConfig::default(), Compression::Auto)?;
+        let accepted = files.all().iter().try_for_each(|file| {
+            let FileLoss { parts: 1.., salvaged, .. } = file.loss()? else { return Ok(()) };
+            let transaction = file.begin()?;
+            transaction.mark_loss(&FileLoss { parts: salvaged, salvaged, keys: Vec::new() })?;
+            transaction.commit()
+        });
+        accepted.map_err(|error| self.failed(&at, error))?;
         Ok(lacking)
     }
 

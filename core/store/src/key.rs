@@ -3,11 +3,43 @@
 use super::{RangeQuery, RowKey, TableId};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use rondel_proto::id::Position;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 pub(super) const PREFIX_BYTES: usize = 12;
 /// Keys up to this length are looked up without an allocation.
 const ON_STACK_BYTES: usize = 160;
+
+impl RowKey {
+    pub(crate) const MIN: Self = Self { table: TableId(0), position: Position(0), key: Bytes::new() };
+    pub(crate) const MAX: Self =
+        Self { table: TableId(u32::MAX), position: Position(u64::MAX), key: Bytes::new() };
+
+    /// Returns the range of a table's keys from position `first` through `last`.
+    #[must_use]
+    pub fn span(table: TableId, first: Position, last: Position) -> Range<Self> {
+        let end = match (last.0.checked_add(1), table.0.checked_add(1)) {
+            (Some(past), _) => Self { table, position: Position(past), ..Self::MIN },
+            (None, Some(next)) => Self { table: TableId(next), ..Self::MIN },
+            (None, None) => Self::MAX,
+        };
+        Self { table, position: first, ..Self::MIN }..end
+    }
+
+    /// Returns the lowest key above this one.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        Self { key: [&self.key[..], &[0]].concat().into(), ..*self }
+    }
+
+    /// Returns the ranges of the keys that are in both lists of ranges.
+    #[must_use]
+    pub fn intersection(left: &[Range<Self>], right: &[Range<Self>]) -> Vec<Range<Self>> {
+        let pairs = left
+            .iter()
+            .flat_map(|a| right.iter().map(move |b| (&a.start).max(&b.start)..(&a.end).min(&b.end)));
+        pairs.filter(|both| !both.is_empty()).map(|both| both.start.clone()..both.end.clone()).collect()
+    }
+}
 
 /// Encodes a key into its own buffer, because rows outlive the network frames that carried them.
 pub(super) fn encode(at: &RowKey) -> Bytes {

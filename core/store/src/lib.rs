@@ -59,6 +59,7 @@ use rondel_env::{BoxFuture, Disk, Pace, is_shortage};
 use rondel_proto::id::Position;
 use std::{
     fmt, io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -514,6 +515,13 @@ pub trait Store: Send + Sync + 'static {
         Some((all(sums), all(undigested)))
     }
 
+    /// Returns the replication factors of the items in `table`, in ascending order, or `None` while the hashes are
+    /// unknown. A store that keeps no hashes returns none.
+    fn n_vals(&self, table: TableId) -> Option<Vec<u8>> {
+        let _ = table;
+        Some(Vec::new())
+    }
+
     /// Requests that the leaf hashes soon be derived from the rows, in case a writer reported incorrect changes.
     fn settle_sums(&self) {}
 
@@ -579,6 +587,13 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the lost ranges, each of which can be rebuilt independently.
     fn gaps(&self) -> Vec<Gap> {
         Vec::new()
+    }
+
+    /// Returns the key ranges of `table`, from position `first` through `last`, in which rows may be lost. They lie
+    /// within the [`Store::gaps`], and are narrower if only a part of a file was corrupt.
+    fn lost_keys(&self, table: TableId, first: Position, last: Position) -> Vec<Range<RowKey>> {
+        let gaps: Vec<_> = self.gaps().iter().map(|gap| RowKey::span(table, gap.first, gap.last)).collect();
+        RowKey::intersection(&gaps, &[RowKey::span(table, first, last)])
     }
 
     /// Durably marks these lost ranges as rebuilt. Their rows must already be durable. A range that was lost again

@@ -42,6 +42,7 @@ use rondel_env::{BoxFuture, Courtesy, Env, TaskHandle, is_shortage};
 use rondel_proto::id::Position;
 use std::{
     fmt,
+    ops::Range,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -150,15 +151,17 @@ impl LogStore {
         let (disk, at, with, new_log) = (env.disk(), directory.to_owned(), config.clone(), env.random_u128());
         let opened = env.block(move || {
             let mut files = StoreFiles::open(&*disk, &at, &with, options.compression)?;
+            files.discards_corrupt_files = options.discards_corrupt_files;
             loop {
                 let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log)
                     .and_then(|recovered| Ok((files.snapshots()?, Gaps::new(files.gaps()?), recovered)));
-                match (opened, files.lost()) {
+                match (opened, files.first_corrupt()) {
                     (Ok((snapshots, gaps, recovered)), _) => {
                         return Ok((Arc::new(files), snapshots, gaps, recovered));
                     }
                     (Err(error @ StoreError::Damaged(_)), Some(lost)) => {
-                        files = files.lose(&*disk, lost, &error)?;
+                        let replaced = files.replace_corrupt(&*disk, lost, &error)?;
+                        files = replaced.ok_or_else(|| OpenError::from_store(&at, error))?;
                     }
                     (Err(error), _) => return Err(OpenError::from_store(&at, error)),
                 }
@@ -174,8 +177,7 @@ impl LogStore {
         let values = Values::new(env.disk(), Arc::clone(&segments), log, config.log.clone());
         let pointers = PointerCache::new(options.pointer_cache_bytes(config.cache_bytes));
         let tables = (snapshots, files.writing().clone(), Some((values, pointers)));
-        let mends = files.all().len() > 1;
-        let serving = Serving::new(env, &directory.join("log"), config.clone(), tables, wakes, mends).await;
+        let serving = Serving::new(env, &directory.join("log"), config.clone(), tables, wakes, true).await;
         serving.counts.file_bytes.store(files.bytes(), Relaxed);
         serving.counts.filter_bytes.store(files.filter_bytes(), Relaxed);
         let left = (!rows.is_empty()).then(|| serving.view.take_back(rows));
@@ -466,7 +468,8 @@ impl Store for LogStore {
     }
 
     fn read(&self, rows: Vec<RowKey>) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
-        self.log.serving.read(rows)
+        let reads_items = rows.iter().any(|at| at.table.holds_rows());
+        self.log.read_past_corruption(reads_items, move |log| log.serving.read(rows.clone()))
     }
 
     fn read_within(
@@ -478,7 +481,7 @@ impl Store for LogStore {
     }
 
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
-        self.log.serving.range(query)
+        self.log.read_past_corruption(query.table.holds_rows(), move |log| log.serving.range(query.clone()))
     }
 
     fn admission(&self) -> Admission {
@@ -506,6 +509,14 @@ impl Store for LogStore {
 
     fn gaps(&self) -> Vec<Gap> {
         self.log.gaps.list()
+    }
+
+    fn lost_keys(&self, table: TableId, first: Position, last: Position) -> Vec<Range<RowKey>> {
+        self.log.gaps.lost_keys(table, first, last)
+    }
+
+    fn n_vals(&self, table: TableId) -> Option<Vec<u8>> {
+        self.log.serving.view.n_vals(table)
     }
 
     fn fill(&self, gaps: Vec<Gap>) -> BoxFuture<Result<(), StoreError>> {

@@ -9,6 +9,9 @@ pub struct StoreOptions {
     /// Size of the value pointer cache in bytes; 0 disables it. By default it has the size of the row cache, up to
     /// 64 MiB.
     pub pointer_cache_bytes: Option<u64>,
+    /// Replaces a corrupt data file by an empty one instead of salvaging it. For mutation tests.
+    #[doc(hidden)]
+    pub discards_corrupt_files: bool,
 }
 
 impl StoreOptions {

@@ -9,12 +9,16 @@ mod closing;
 mod counting;
 mod layout;
 mod live_values;
+mod loss;
+mod pages;
+mod salvage;
 mod snapshot;
 mod totals;
 
 use super::{
     OpenError, StoreError,
     filter::KeptFilter,
+    gaps::FileLoss,
     memtable::Entry,
     redb_file::{Flaw, RedbFile, Untouched, Writing},
     stored::{Encoded, InFile},
@@ -27,12 +31,16 @@ use counting::share_of;
 pub(super) use layout::Layout;
 use layout::ROWS_MARK;
 use live_values::LiveValues;
+pub(super) use pages::Pages;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
     TableDefinition,
 };
 use rondel_env::{Disk, File, give_way};
-pub(super) use snapshot::{Rows, Snapshot, Value, get, has};
+pub(super) use salvage::CorruptFile;
+#[cfg(feature = "testing")]
+pub use salvage::locate_block;
+pub(super) use snapshot::{Rows, Snapshot, Value, get, has, neighbors};
 use std::{
     collections::BTreeMap,
     io::{
@@ -439,6 +447,15 @@ impl Tables {
             }
             Ok(marks)
         }))?;
+        self.adopt_marks(marks, &other.loss()?)
+    }
+
+    /// Commits the metadata of the file whose rows have been copied, except for what is derived from the rows. Blocks.
+    fn adopt_marks(
+        &self,
+        marks: impl IntoIterator<Item = (String, u128)>,
+        loss: &FileLoss,
+    ) -> Result<(), StoreError> {
         let transaction = self.begin()?;
         for (name, value) in marks {
             match name.as_str() {
@@ -446,6 +463,9 @@ impl Tables {
                 APPLIED_MARK => transaction.mark_applied(value)?,
                 name => transaction.mark(name, value)?,
             }
+        }
+        if loss.parts != 0 {
+            transaction.mark_loss(loss)?;
         }
         transaction.commit()
     }

@@ -357,9 +357,15 @@ impl View {
         self.replace_tables(tables, |_| {});
     }
 
-    /// Installs a snapshot that lacks the rows of a lost data file.
+    /// Returns whether reads go to a data file that is known to be corrupt.
+    pub(super) fn has_corrupt_file(&self) -> bool {
+        self.read_state().tables.as_ref().is_some_and(|tables| tables.is_damaged())
+    }
+
+    /// Installs a snapshot that may lack rows of a corrupt data file. The caches must not hide that from a rebuild.
     pub(super) fn lose_tables(&self, tables: Snapshots) {
         self.replace_tables(tables, |_| self.pointers.clear());
+        self.cache.clear();
     }
 
     /// Installs `tables`, atomically with `leave`, which retires the memtables that they cover.
@@ -514,6 +520,15 @@ impl View {
         self.with_sums(|all| {
             let each = all.iter().map(|sums| sums.sum(table, range, above));
             each.fold((0_u64, 0_u64), |(a, b), (c, d)| (a.wrapping_add(c), b.wrapping_add(d)))
+        })
+    }
+
+    /// Returns the replication factors whose items contribute to the hashes of `table`.
+    pub(super) fn n_vals(&self, table: TableId) -> Option<Vec<u8>> {
+        self.with_sums(|all| {
+            let ring = (Position(0), Position(u64::MAX));
+            let above = |n| all.iter().map(|sums| sums.sum(table, ring, n).0).fold(0, u64::wrapping_add);
+            (1..u8::MAX).take_while(|n| above(n - 1) != 0).filter(|n| above(n - 1) != above(*n)).collect()
         })
     }
 

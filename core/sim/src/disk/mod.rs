@@ -143,6 +143,21 @@ impl SimDisk {
         flipped
     }
 
+    /// Returns the path and contents of each file that passes `filter`. Takes no virtual time, and ignores faults.
+    #[must_use]
+    pub fn read_files(&self, filter: impl Fn(&Path) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
+        lock(&self.0.state).read_files(filter)
+    }
+
+    /// Flips one bit of the byte at `offset` of a file.
+    ///
+    /// # Panics
+    /// If there is no such byte.
+    pub fn flip_bit_at(&self, path: &Path, offset: u64) {
+        lock(&self.0.state).flip_bit_at(path, usize::try_from(offset).expect("the file is in memory"));
+        self.fault("flip bit", offset);
+    }
+
     /// Damages the files that pass `filter`, and returns their paths.
     pub fn spoil(&self, how: Spoil, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let spoilt = lock(&self.0.state).spoil(how, filter);

@@ -462,6 +462,27 @@ impl DiskState {
         flipped
     }
 
+    /// Returns the path and the visible bytes of each file that passes `filter`.
+    pub(super) fn read_files(&self, filter: impl Fn(&Path) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
+        let read = |(path, file): (&PathBuf, &u64)| {
+            let image = &self.content(*file).seen;
+            let mut bytes = vec![0; image.len()];
+            image.read(0, &mut bytes).expect("the buffer has the file's length");
+            (path.clone(), bytes)
+        };
+        self.names.iter().filter(|(path, _)| filter(path)).map(read).collect()
+    }
+
+    /// Flips a random bit of one byte in both images of a file.
+    pub(super) fn flip_bit_at(&mut self, path: &Path, offset: usize) {
+        let bit = self.rng.u64().to_le_bytes()[0];
+        let content = self.content_mut(self.names[path]);
+        content.seen.flip(offset, bit);
+        if offset < content.durable.len() {
+            content.durable.flip(offset, bit);
+        }
+    }
+
     /// Damages both images of the files that pass `filter`, and returns their paths.
     pub(super) fn spoil(&mut self, how: Spoil, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let spoilt: Vec<_> = self.names.iter().filter(|(path, _)| filter(path)).collect();

@@ -1,6 +1,6 @@
 //! Data file discovery: opens a store's files, and replaces those that are missing or corrupt.
 
-use super::{ASIDE, COUNT_MARK, FILES_MAX, NUMBER_MARK, StoreFiles};
+use super::{ASIDE, COUNT_MARK, FILES_MAX, NUMBER_MARK, StoreFiles, salvaging};
 use crate::{
     Compression, OpenError, StoreConfig, StoreError,
     gaps::{ALL_GAPS, GAPS_MARK},
@@ -19,17 +19,18 @@ const PREFIX: &str = "rows-";
 const SUFFIX: &str = ".redb";
 
 impl StoreFiles {
-    /// Opens the data files in a directory, or creates the configured number (rounded up to a power of two). A missing
-    /// or corrupt file is replaced by an empty one whose whole range is marked lost. Blocks.
+    /// Opens the data files in a directory, or creates the configured number (rounded up to a power of two). A corrupt
+    /// file is salvaged. A missing or unreadable one is replaced by an empty one whose whole range is marked lost. Blocks.
     ///
     /// # Errors
-    /// [`OpenError`]. No file is replaced unless an intact one remains and all remaining files belong to one store.
+    /// [`OpenError`]. No file is emptied unless an intact one remains and all remaining files belong to one store.
     pub(crate) fn open(
         disk: &dyn Disk,
         directory: &Path,
         config: &StoreConfig,
         compression: Compression,
     ) -> Result<Self, OpenError> {
+        salvaging::resume(disk, directory)?;
         let names = Names::in_directory(disk, directory)?;
         let asked = config.log.store_files.clamp(1, FILES_MAX).next_power_of_two();
         // This guess is too low if the highest-numbered files are missing.
@@ -42,10 +43,10 @@ impl StoreFiles {
         }
         found.files.setup.layout =
             found.layout(compression).map_err(|error| OpenError::from_store(directory, error))?;
-        found.complete(disk, count as usize, names.aside)
+        found.complete(disk, count as usize, Names::in_directory(disk, directory)?.aside)
     }
 
-    /// Renames file `number`, if it exists, and creates an empty replacement whose whole range is marked lost. Blocks.
+    /// Salvages file `number`, or else renames it and creates an empty one whose whole range is marked lost. Blocks.
     ///
     /// The replacement gets the same store-wide metadata as the other files. After a crash between the two steps, the
     /// next open finds the file missing and replaces it.
@@ -56,6 +57,10 @@ impl StoreFiles {
         identity: Vec<(&'static str, u128)>,
         why: &dyn fmt::Display,
     ) -> Result<Tables, OpenError> {
+        if let Some(salvaged) = self.salvage(disk, number, Some(&identity), why)? {
+            return Ok(salvaged);
+        }
+
         let aside = self.move_aside(disk, number)?;
         let name = aside.as_deref().map(Path::display);
         tracing::error!(
@@ -71,7 +76,7 @@ impl StoreFiles {
     }
 
     /// Renames a file so that the store ignores it. Returns the new path, or `None` if the file does not exist.
-    fn move_aside(&self, disk: &dyn Disk, number: usize) -> Result<Option<PathBuf>, OpenError> {
+    pub(super) fn move_aside(&self, disk: &dyn Disk, number: usize) -> Result<Option<PathBuf>, OpenError> {
         let path = self.path(number);
         let failed = |source| OpenError::Io { path: path.clone(), source };
         let names = disk.list(&self.directory).map_err(failed)?;
@@ -134,10 +139,7 @@ struct Names {
 
 impl Names {
     fn in_directory(disk: &dyn Disk, directory: &Path) -> Result<Self, OpenError> {
-        let paths = match disk.list(directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            listed => listed.map_err(|source| OpenError::Io { path: directory.to_owned(), source })?,
-        };
+        let paths = list(disk, directory)?;
         let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut numbers: Vec<u32> = paths.iter().filter_map(|path| number_of(path)).collect();
         numbers.sort_unstable();
@@ -145,6 +147,14 @@ impl Names {
             name(path).split_once(SUFFIX).is_some_and(|(_, end)| end[1.min(end.len())..].starts_with(ASIDE))
         };
         Ok(Self { numbers, aside: paths.into_iter().filter(is_aside).collect() })
+    }
+}
+
+/// Lists a directory that may not exist yet.
+pub(super) fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<PathBuf>, OpenError> {
+    match disk.list(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed.map_err(|source| OpenError::Io { path: directory.to_owned(), source }),
     }
 }
 
@@ -163,14 +173,19 @@ struct FoundFiles {
 }
 
 impl FoundFiles {
-    fn open(disk: &dyn Disk, files: StoreFiles, names: &Names) -> Result<Self, OpenError> {
+    fn open(disk: &dyn Disk, mut files: StoreFiles, names: &Names) -> Result<Self, OpenError> {
         let (mut sound, mut damaged) = (BTreeMap::new(), BTreeMap::new());
         for number in names.numbers.iter().map(|number| *number as usize) {
             let path = files.path(number);
             match Tables::open_existing(disk, &path, &files.setup) {
                 Ok(Some(file)) => drop(sound.insert(number, file)),
                 Ok(None) => {}
-                Err(error @ OpenError::Damaged { .. }) => drop(damaged.insert(number, error)),
+                Err(error @ OpenError::Damaged { .. }) => {
+                    match files.salvage(disk, number, None, &"it does not open")? {
+                        Some(file) => drop(sound.insert(number, file)),
+                        None => drop(damaged.insert(number, error)),
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -278,9 +293,9 @@ impl FoundFiles {
     fn lose(&mut self, disk: &dyn Disk, lost: &[usize], count: usize) -> Result<(), OpenError> {
         let Some(first) = lost.first() else { return Ok(()) };
         let path = self.files.directory.clone();
-        let gaps = |file: &Tables| file.mark(GAPS_MARK).map_err(|error| OpenError::from_store(&path, error));
+        let gaps = |file: &Tables| file.loss().map_err(|error| OpenError::from_store(&path, error));
         let whole = self.sound.values().map(gaps).collect::<Result<Vec<_>, _>>()?;
-        if whole.iter().all(|gaps| gaps.is_some_and(|gaps| gaps != 0)) {
+        if whole.iter().all(|loss| loss.unsalvaged() != 0) {
             return Err(self.damaged.remove(first).unwrap_or_else(|| self.files.missing(*first)));
         }
         for number in lost {

@@ -1,6 +1,6 @@
 //! Offline verification of one data file.
 
-use super::{FileKind, FileReport};
+use super::{FINDINGS_MAX, FileKind, FileReport};
 use crate::{
     StoreError,
     files::file_of,
@@ -56,7 +56,20 @@ fn check_rows(
     let tables = Tables::inspect(file)?;
     let snapshot = tables.snapshot()?;
     let mut rows = Rows::new(&snapshot, Bound::Unbounded, Bound::Unbounded)?;
-    while let Some((bytes, value)) = rows.next()? {
+    let mut failures_in_a_row = 0;
+    while let Some(row) = rows.next().transpose() {
+        let (bytes, value) = match row {
+            // The scan continues after a corrupt block, but may never get past a corrupt page.
+            Err(StoreError::Damaged(why)) if failures_in_a_row < FINDINGS_MAX => {
+                if failures_in_a_row == 0 {
+                    report.find(format!("rows are unreadable after the first {}: {why}", report.checked));
+                }
+                failures_in_a_row += 1;
+                continue;
+            }
+            row => row?,
+        };
+        failures_in_a_row = 0;
         report.checked += 1;
         let Some(at) = key::decode(&bytes) else {
             report.find(format!("a row's key is too short: {}", bytes.escape_ascii()));

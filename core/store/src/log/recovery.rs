@@ -27,7 +27,7 @@ use super::{
 use crate::{
     StoreConfig, StoreError,
     files::StoreFiles,
-    gaps::{ALL_GAPS, GAPS_MARK},
+    gaps::{FileLoss, GAPS_MARK},
     memtable::Folded,
     row::Share,
     stored::Stored,
@@ -227,7 +227,7 @@ impl Opening<'_> {
             transaction.mark(LOG_MARK, self.log)?;
             transaction.mark(FIRST_MARK, Needed::from(tail.header.number).mark())?;
             if is_lost {
-                transaction.mark(GAPS_MARK, ALL_GAPS)?;
+                transaction.mark_loss(&FileLoss::ALL)?;
                 transaction.mark(LOST_FROM_MARK, 0)?;
             }
             transaction.commit()?;

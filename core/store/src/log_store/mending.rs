@@ -1,15 +1,15 @@
 //! Corruption handling: replaces corrupt data files and persists lost ranges.
 //!
-//! Unflushed rows are still in the memtables and the log, so an empty replacement lacks only what the corrupt file
-//! held. Until that range is rebuilt, an absent row in it must be treated as unknown. The range is therefore marked
-//! lost before the empty file becomes readable.
+//! Unflushed rows are still in the memtables and the log, so a replacement lacks only what could not be read from the
+//! corrupt file. Until that range is rebuilt, an absent row in it must be treated as unknown. The range is therefore
+//! marked lost before the replacement becomes readable.
 
 use super::upkeep::Upkeep;
-use super::{Filled, Log, LogStore};
+use super::{Filled, Log, LogStore, Taking};
 use crate::{
     RowKey, Store as _, StoreError, Write,
     files::StoreFiles,
-    gaps::{ALL_GAPS, GAPS_MARK},
+    gaps::FileLoss,
     key,
     row::{Notes, Row},
     scrub::{ScrubPlace, Scrubbed},
@@ -17,7 +17,14 @@ use crate::{
     until_durable,
 };
 use bytes::Bytes;
-use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
+use rondel_env::BoxFuture;
+use std::{
+    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+/// How often a read checks whether a corrupt file has been replaced.
+const REPLACEMENT_POLL: Duration = Duration::from_millis(20);
 
 impl LogStore {
     /// Accepts the loss in all corrupt rows: removes unreadable rows, and marks partial rows as complete. Returns their
@@ -27,7 +34,7 @@ impl LogStore {
         while let Some(at) = place.take() {
             let file = at.file();
             let Scrubbed { damaged, next, .. } = match self.log.serving.scrub(at).await {
-                // The next start replaces this file.
+                // Salvage finds what this file has lost. The node must first try to rebuild that.
                 Err(StoreError::Damaged(_)) => {
                     place = Some(ScrubPlace::of_file(file + 1));
                     continue;
@@ -59,40 +66,98 @@ fn as_whole(at: &RowKey, bytes: &Bytes) -> Option<Bytes> {
 }
 
 impl Log {
-    /// Replaces the corrupt data file that caused `error`.
+    /// Runs a read, and repeats it after each corrupt file that it meets has been replaced.
+    ///
+    /// With `reads_items` the read fails if rows are lost by then: its caller may have checked for lost ranges before.
+    pub(super) fn read_past_corruption<T: Send + 'static>(
+        self: &Arc<Self>,
+        reads_items: bool,
+        read: impl Fn(&Self) -> BoxFuture<Result<T, StoreError>> + Send + 'static,
+    ) -> BoxFuture<Result<T, StoreError>> {
+        let log = Arc::clone(self);
+        Box::pin(async move {
+            let mut retries = 0;
+            loop {
+                let error = match read(&log).await {
+                    Err(error @ StoreError::Damaged(_)) if retries < log.gaps.files() => error,
+                    result => return result,
+                };
+                retries += 1;
+
+                // The flush task either replaces the file or stops the store.
+                while log.serving.view.has_corrupt_file() {
+                    if log.serving.view.taking() != Taking::Yes {
+                        return Err(error);
+                    }
+                    log.serving.report(&error, true);
+                    log.serving.env.sleep(REPLACEMENT_POLL).await;
+                }
+                if reads_items && log.gaps.is_any() {
+                    return Err(error);
+                }
+            }
+        })
+    }
+
+    /// Replaces the corrupt data files, one of which caused `error`.
     ///
     /// # Errors
-    /// `error` itself, if replacing a file does not let the store continue.
+    /// `error` itself, if replacing a file does not let the store continue. A failed replacement stops the store.
     pub(super) async fn mend(
         &self,
         files: &mut Arc<StoreFiles>,
         upkeep: &mut Upkeep,
         error: StoreError,
     ) -> Result<(), StoreError> {
-        let of = Arc::clone(files);
-        let lost = self.serving.block(move || Ok(of.lost())).await?;
-        let Some(number) = lost.filter(|_| matches!(error, StoreError::Damaged(_))) else {
+        if !matches!(error, StoreError::Damaged(_)) || !files.is_damaged() {
             return Err(error);
-        };
-        let begun = upkeep.forget(number);
-        self.gaps.lose(number);
-        let (disk, of, view) = (self.serving.env.disk(), Arc::clone(files), Arc::clone(&self.serving.view));
-        let replace = move || {
-            drop(begun);
-            let files = of.lose(&*disk, number, &error)?;
-            view.lose_tables(files.snapshots()?);
-            Ok(files)
-        };
-        let before = std::mem::replace(files, Arc::new(self.serving.block(replace).await?));
-        // Closing a file blocks on the disk.
-        let close = move || {
-            drop(before);
-            Ok(())
-        };
-        self.serving.block(close).await?;
-        self.serving.counts.file_bytes.store(files.bytes(), Relaxed);
-        self.aside.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&files.aside().to_vec());
+        }
+
+        while let Some(number) = files.first_corrupt() {
+            let replaced = self.replace_file(files, upkeep, number, error.clone()).await;
+            // The open file may have been renamed, so that a restart would not find what is written to it.
+            if !replaced.inspect_err(|failure| self.serving.fail(failure.clone()))? {
+                return Err(error);
+            }
+        }
         Ok(())
+    }
+
+    /// Replaces one corrupt file. Returns `false` if the store can't do without it.
+    async fn replace_file(
+        &self,
+        files: &mut Arc<StoreFiles>,
+        upkeep: &mut Upkeep,
+        number: usize,
+        why: StoreError,
+    ) -> Result<bool, StoreError> {
+        let maintenance = upkeep.forget(number);
+        let disk = self.serving.env.disk();
+        let old = Arc::clone(files);
+        let replace = move || {
+            drop(maintenance);
+            let Some(new) = old.replace_corrupt(&*disk, number, &why)? else { return Ok(None) };
+            Ok(Some((new.all()[number].loss()?, Arc::new(new))))
+        };
+        let Some((loss, new)) = self.serving.block(replace).await? else { return Ok(false) };
+
+        self.gaps.replace(number, loss);
+        self.serving.counts.file_bytes.store(new.bytes(), Relaxed);
+        *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = new.aside().to_vec();
+
+        let old = std::mem::replace(files, Arc::clone(&new));
+        let view = Arc::clone(&self.serving.view);
+        let install = move || {
+            match new.snapshots() {
+                // The replacement of the next corrupt file installs both.
+                Err(StoreError::Damaged(_)) if new.is_damaged() => {}
+                snapshots => view.lose_tables(snapshots?),
+            }
+            // Closing a file blocks on the disk.
+            drop(old);
+            Ok(true)
+        };
+        self.serving.block(install).await
     }
 
     /// Persists pending `lose_all` requests in every data file. Returns whether there were any.
@@ -102,7 +167,7 @@ impl Log {
             return Ok(false);
         }
         for (number, file) in files.all().iter().enumerate() {
-            self.keep_gaps(file, number, ALL_GAPS).await?;
+            self.keep_gaps(file, number, FileLoss::ALL).await?;
         }
         for noted in losers {
             let _ = noted.send(Ok(()));
@@ -110,15 +175,14 @@ impl Log {
         Ok(true)
     }
 
-    async fn keep_gaps(&self, file: &Arc<Tables>, number: usize, gaps: u128) -> Result<(), StoreError> {
+    async fn keep_gaps(&self, file: &Arc<Tables>, number: usize, loss: FileLoss) -> Result<(), StoreError> {
         let file = Arc::clone(file);
         let note = move || {
             let transaction = file.begin()?;
-            transaction.mark(GAPS_MARK, gaps)?;
-            transaction.commit()
+            transaction.mark_loss(&loss)?;
+            transaction.commit().map(|()| loss)
         };
-        self.serving.block(note).await?;
-        self.gaps.set(number, gaps);
+        self.gaps.set(number, self.serving.block(note).await?);
         Ok(())
     }
 

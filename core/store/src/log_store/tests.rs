@@ -422,6 +422,7 @@ mod filters;
 mod large_disk;
 mod lost_files;
 mod room;
+mod salvage;
 mod scrubber;
 mod values;
 

@@ -131,6 +131,7 @@ impl Log {
         match self.serving.block(step).await? {
             Ok((compaction, true)) => upkeep.compaction = Some(compaction),
             Ok((compaction, false)) => self.exchange(files, upkeep, compaction).await?,
+            Err(error @ StoreError::Damaged(_)) if files.all()[number].is_damaged() => return Err(error),
             Err(error) => self.give_up(files, upkeep, number, &error.into()).await?,
         }
         self.pause(self.serving.env.now() - began, self.room()).await;

@@ -78,12 +78,18 @@ pub(super) fn encode(last: &[u8], rows: &[u8]) -> Vec<u8> {
 
 /// Verifies a block and returns its rows.
 pub(super) fn decode(last: &[u8], block: &[u8]) -> Result<Vec<u8>, redb::Error> {
-    let expand = || {
-        let (_, checked) = block.split_first_chunk().filter(|(sum, rest)| **sum == checksum(last, rest))?;
-        let (len, data) = checked.split_first_chunk()?;
-        decompress_with_dict(data, u32::from_le_bytes(*len) as usize, last).ok()
-    };
-    expand().ok_or_else(|| redb::Error::Corrupted("the checksum of a block does not match".to_owned()))
+    let (len, data) = verify(last, block)?.split_first_chunk().ok_or_else(corrupt)?;
+    decompress_with_dict(data, u32::from_le_bytes(*len) as usize, last).map_err(|_| corrupt())
+}
+
+/// Verifies a block, and returns the bytes after its checksum.
+pub(super) fn verify<'a>(last: &[u8], block: &'a [u8]) -> Result<&'a [u8], redb::Error> {
+    let verified = block.split_first_chunk().filter(|(sum, rest)| **sum == checksum(last, rest));
+    verified.map(|(_, rest)| rest).ok_or_else(corrupt)
+}
+
+fn corrupt() -> redb::Error {
+    redb::Error::Corrupted("the checksum of a block does not match".to_owned())
 }
 
 fn checksum(last: &[u8], rest: &[u8]) -> [u8; 4] {

@@ -1,6 +1,6 @@
 //! The two layouts of a data file's rows, and how changes are written to each.
 
-use super::{META, block};
+use super::{META, block, snapshot::verify_block_before};
 use crate::stored::Encoded;
 use bytes::Bytes;
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
@@ -107,6 +107,9 @@ impl RowWriter<'_> {
             block::decode(last, block).map(|rows| (Some(last.to_vec()), rows, entry_bytes(last, block)))
         });
         let (last, old, old_bytes) = expanded.transpose()?.unwrap_or_default();
+        if block::split_row(&old).is_some_and(|(lowest, ..)| &first.0[..] < lowest) {
+            verify_block_before(&self.table, first.0)?;
+        }
 
         let (mut merged, mut rest, mut next) = (Vec::with_capacity(2 * old.len()), &old[..], Some(first));
         while let Some((key, value)) = next {

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::StoreError;
 use bytes::Bytes;
-use redb::ReadOnlyTable;
+use redb::{ReadOnlyTable, ReadableTable};
 use std::ops::{Bound, RangeBounds};
 
 /// The rows as of one commit. Holding it keeps that commit's pages from reuse.
@@ -29,7 +29,6 @@ fn look_up<T>(snapshot: &Snapshot, key: &[u8], take: fn(&[u8]) -> T) -> Result<O
     guarded(|| match snapshot.layout {
         Layout::Plain => Ok(snapshot.table.get(key)?.map(|value| take(value.value()))),
         Layout::Blocks => {
-            let misplaced = || redb::Error::Corrupted("its blocks are out of order".to_owned());
             if let Some((last, block)) = snapshot.table.range::<&[u8]>(key..)?.next().transpose()? {
                 let rows = block::decode(last.value(), block.value())?;
                 match block::split_at_key(&rows, key) {
@@ -39,13 +38,42 @@ fn look_up<T>(snapshot: &Snapshot, key: &[u8], take: fn(&[u8]) -> T) -> Result<O
                 }
             }
             // The key lies between two blocks, unless a corrupt key has led the search past its block.
-            match snapshot.table.range::<&[u8]>(..key)?.next_back().transpose()? {
-                Some((last, _)) if last.value() >= key => Err(misplaced()),
-                Some((last, block)) => block::decode(last.value(), block.value()).map(|_| None),
-                None => Ok(None),
-            }
+            verify_block_before(&snapshot.table, key).map(|()| None)
         }
     })
+}
+
+/// Verifies that a search for `key` has not skipped its block because of a corrupt B-tree key.
+pub(super) fn verify_block_before(
+    table: &impl ReadableTable<&'static [u8], &'static [u8]>,
+    key: &[u8],
+) -> Result<(), redb::Error> {
+    match table.range::<&[u8]>(..key)?.next_back().transpose()? {
+        Some((last, _)) if last.value() >= key => Err(misplaced()),
+        Some((last, block)) => block::verify(last.value(), block.value()).map(drop),
+        None => Ok(()),
+    }
+}
+
+/// Returns the keys on both sides of an absent key in an uncompressed file. If a corrupt key hides the row, it is one
+/// of them. Returns none for blocks, whose checksums cover their keys.
+pub(crate) fn neighbors(snapshot: &Snapshot, key: &[u8]) -> Result<Vec<Vec<u8>>, StoreError> {
+    if snapshot.layout == Layout::Blocks {
+        return Ok(Vec::new());
+    }
+    guarded(|| {
+        let before = snapshot.table.range::<&[u8]>(..key)?.next_back().transpose()?;
+        let after = snapshot.table.range::<&[u8]>(key..)?.next().transpose()?;
+        let [before, after] = [before, after].map(|entry| entry.map(|(key, _)| key.value().to_vec()));
+        if before.as_deref() >= Some(key) || after.as_deref().is_some_and(|after| after <= key) {
+            return Err(misplaced());
+        }
+        Ok(before.into_iter().chain(after).collect())
+    })
+}
+
+fn misplaced() -> redb::Error {
+    redb::Error::Corrupted("its keys are out of order".to_owned())
 }
 
 /// An ordered scan. Values are copied only on request.
@@ -97,6 +125,10 @@ impl<'a> Rows<'a> {
         upper: Bound<&'a [u8]>,
     ) -> Result<Self, StoreError> {
         let layout = snapshot.layout;
+        if let (Layout::Blocks, Bound::Included(first) | Bound::Excluded(first)) = (layout, lower) {
+            guarded(|| verify_block_before(&snapshot.table, first))?;
+        }
+
         // A block that ends after the upper bound may start before it.
         let end = if layout == Layout::Blocks { Bound::Unbounded } else { upper };
         let entries = guarded(|| Ok(snapshot.table.range::<&[u8]>((lower, end))?))?;

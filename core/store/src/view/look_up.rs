@@ -198,6 +198,9 @@ impl View {
 
     fn look_up(&self, tables: &Snapshots, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let stored = tables.get(key)?;
+        if stored.is_none() {
+            tables.check_absence(key)?;
+        }
         self.vain_reads.fetch_add(u64::from(stored.is_none()), Relaxed);
         Ok(stored)
     }

@@ -179,7 +179,7 @@ fn a_file_that_the_disk_can_not_read_at_a_start_is_replaced() {
 
 /// redb finds rows by binary search, and trusts the keys on the search path.
 #[test]
-fn a_rotten_key_that_hides_sound_rows_costs_its_file() {
+fn a_corrupt_key_never_makes_a_row_look_absent() {
     let sim = Sim::new(27);
     let mut env = sim.node_env(0);
     let config =
