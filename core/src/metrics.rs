@@ -139,6 +139,7 @@ pub(crate) struct Metrics {
     pub(crate) store_scrubbed_bytes: Counter,
     pub(crate) store_damaged_rows: Gauge,
     pub(crate) store_gap_ratio: Gauge,
+    pub(crate) lost_ranges: Gauge,
     pub(crate) store_compacted_bytes: Counter,
     pub(crate) store_failed: Gauge,
 }
@@ -224,6 +225,7 @@ impl Metrics {
                 store_scrubbed_bytes: counter!("rondel_core_store_scrubbed_bytes_total"),
                 store_damaged_rows: gauge!("rondel_core_store_damaged_rows"),
                 store_gap_ratio: gauge!("rondel_core_store_gap_ratio"),
+                lost_ranges: gauge!("rondel_core_lost_ranges"),
                 store_compacted_bytes: counter!("rondel_core_store_compacted_bytes_total"),
                 store_failed: gauge!("rondel_core_store_failed"),
             }
@@ -515,5 +517,10 @@ fn describe_store() {
         "rondel_core_store_gap_ratio",
         count,
         "fraction of the ring whose rows were lost and are not yet rebuilt"
+    );
+    describe_gauge!(
+        "rondel_core_lost_ranges",
+        count,
+        "ranges of the ring with rows that no owner has any more"
     );
 }

@@ -16,10 +16,11 @@ use crate::{
     vnode::{HintLedger, Missed, Uptime},
 };
 use dashmap::DashMap;
-use rondel_proto::id::NodeId;
+use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxBuildHasher;
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::{
         Arc, RwLock,
         atomic::{AtomicBool, AtomicU64},
@@ -150,6 +151,8 @@ pub(crate) struct HandoffState {
     pub(crate) transfer_limit: Pace,
     /// Rate limit on fetching rows that the local store has lost.
     pub(crate) refill_limit: Pace,
+    /// The ranges that can't be rebuilt, because no owner has all their rows.
+    pub(crate) lost_ranges: watch::Sender<Vec<RangeInclusive<Position>>>,
     /// At least one peer reports that it keeps hints for this node.
     pub(super) has_hints_on_peers: AtomicBool,
 }
@@ -169,6 +172,7 @@ impl HandoffState {
             pacing: Pacing::default(),
             transfer_limit,
             refill_limit,
+            lost_ranges: watch::Sender::default(),
             has_hints_on_peers: AtomicBool::new(false),
         }
     }

@@ -1,15 +1,17 @@
-//! Rebuild: fetches from the other owners the rows that this node's store lost with a file.
+//! Rebuild: fetches from the other owners the rows that this node's store has lost.
 //!
 //! For each lost range ([`Gap`]), the node scans every other owner of the affected partitions once, and merges the rows
 //! durably. A scan counts only if it began after the loss was known, while no node held hints for that owner there. A
 //! write that was acknowledged by more stores than were lost is on one of these owners, so the range is then complete.
-//! The rebuild waits for owners that are down. A range without another owner stays lost.
+//! The rebuild waits for owners that are down. A range with keys that no owner has stays lost, and is reported
+//! until an operator accepts the loss ([`evidence`]).
 //!
 //! Rows that this node held as a fallback are lost, as with a lost disk (docs/protocols.md, fault model).
 //!
 //! Single corrupt rows are repaired in the same way. Whichever replica arrives first, the row counts as complete only
 //! after every other owner has been queried.
 
+mod evidence;
 pub(crate) mod slice;
 
 use crate::{
@@ -20,20 +22,23 @@ use crate::{
         transfer::{Transfer, Why},
     },
     maintenance::reindex,
+    mutant::LossMutant,
     reply::{Failure, FailureCode, ReplyTo},
     request::missed::{self, AllKept},
     ring::{Occupant, Partition},
-    store::{Gap, RowKey, row::Row, until_durable},
+    store::{Gap, RowKey, StoreError, row::Row, until_durable},
     topology::Topology,
     vnode::{
         Storage,
         service::{ErasedService, items_table},
     },
 };
+use evidence::Scans;
 use futures_util::{StreamExt, stream};
 use rondel_proto::id::{Epoch, NodeId, Position};
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -51,7 +56,14 @@ const REPAIRED_AT_ONCE: usize = 64;
 
 /// Rebuilds lost ranges and corrupt rows for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let mut refill = Refill { shared, walked: BTreeSet::new(), since: Epoch(0), damaged: VecDeque::new() };
+    let mut refill = Refill {
+        shared,
+        walked: BTreeMap::new(),
+        known: BTreeSet::new(),
+        lost: BTreeSet::new(),
+        since: Epoch(0),
+        damaged: VecDeque::new(),
+    };
     loop {
         if let Some(topology) = refill.shared.topology() {
             if refill.shared.durable.has_gaps() {
@@ -67,8 +79,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 struct Refill {
     shared: Arc<Shared>,
-    /// Completed scans. Bounded by the lost ranges and their owners.
-    walked: BTreeSet<(Gap, Position, Occupant)>,
+    /// Completed scans, by the first position of their piece. Bounded by the lost ranges and their owners.
+    walked: BTreeMap<(Gap, Position), Scans>,
+    /// The ranges whose registers have been marked as lost.
+    known: BTreeSet<Gap>,
+    /// The ranges with keys that no owner has.
+    lost: BTreeSet<Gap>,
     /// The epoch for which `walked` is valid.
     since: Epoch,
     /// Rows that are corrupt on disk.
@@ -91,6 +107,18 @@ impl Refill {
             self.walked.clear();
             self.since = topology.epoch;
         }
+
+        // Registers are marked first, so that they do not read as absent if an operator accepts the loss.
+        let gaps: BTreeSet<Gap> = self.shared.durable.gaps().into_iter().collect();
+        let new: Vec<Gap> = gaps.difference(&self.known).copied().collect();
+        if self.mark_registers(topology, &partitions_of(topology, &new)).is_err() {
+            return;
+        }
+        self.known.clone_from(&gaps);
+        self.walked.retain(|(gap, _), _| gaps.contains(gap));
+        self.lost.retain(|gap| gaps.contains(gap));
+
+        let Some(n_vals) = self.n_vals(topology) else { return };
         let mut filled = Vec::new();
         // Queried after the loss: any earlier acknowledged write that an owner lacks has a hint by now.
         let kept = match missed::ask_all(&self.shared, topology).await {
@@ -99,8 +127,12 @@ impl Refill {
                 return tracing::debug!(%failure, "a member has not reported its hints yet");
             }
         };
-        for gap in self.shared.durable.gaps() {
-            if self.fill(topology, &kept, gap).await {
+        for gap in gaps {
+            // Surviving rows that no other owner has sent may have lost their index entries.
+            if self.fill(topology, &kept, gap).await
+                && self.is_complete(topology, &n_vals, gap).await
+                && reindex::restore_entries(&self.shared, gap.first, gap.last).await.is_ok()
+            {
                 filled.push(gap);
             }
             if filled.len() >= NOTED_AT_ONCE {
@@ -108,6 +140,7 @@ impl Refill {
             }
         }
         self.note(topology, &mut filled).await;
+        self.report_losses();
         if !self.shared.durable.has_gaps() {
             tracing::info!("the rows of a lost data file have been rebuilt from other replicas");
         }
@@ -117,15 +150,8 @@ impl Refill {
         if filled.is_empty() {
             return;
         }
-        let had = |partition: &Partition| {
-            filled.iter().any(|gap| gap.first <= partition.last() && partition.first() <= gap.last)
-        };
-        let partitions: Vec<Partition> =
-            topology.placement().iter().map(|(partition, _)| partition).filter(had).collect();
-        // Registers are rebuilt separately, so that their loss of a majority does not hold up other services.
-        if self.shared.may_hold_registers(topology)
-            && self.shared.master.acceptors().mark_lost(&partitions).is_err()
-        {
+        let partitions = partitions_of(topology, filled);
+        if self.mark_registers(topology, &partitions).is_err() {
             return;
         }
         let services = self.shared.master.services.iter();
@@ -140,19 +166,96 @@ impl Refill {
         filled.iter().for_each(|gap| reindex::doubt(&self.shared, gap.first, gap.last));
         // A stopped store reports its failure elsewhere. A range that it has not recorded is rebuilt again.
         let _ = self.shared.durable.fill(filled.clone()).await;
-        self.walked.retain(|(gap, _, _)| !filled.contains(gap));
+        self.walked.retain(|(gap, _), _| !filled.contains(gap));
         filled.clear();
         self.shared.peers.gossip_due.notify_one();
     }
 
-    /// Fetches a lost range from its other owners. Returns whether it is complete.
+    /// Registers are rebuilt separately, so that their loss of a majority does not hold up other services.
+    fn mark_registers(&self, topology: &Topology, partitions: &[Partition]) -> Result<(), StoreError> {
+        match self.shared.may_hold_registers(topology) {
+            true => self.shared.master.acceptors().mark_gaps(partitions),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the durable services with the replication factors of their items, once the store knows them.
+    fn n_vals(&self, topology: &Topology) -> Option<BTreeMap<usize, Vec<u8>>> {
+        let mut n_vals = BTreeMap::new();
+        for service in self.shared.master.mergeable(topology) {
+            let of = &self.shared.master.services[service];
+            if of.storage == Storage::Durable {
+                n_vals.insert(service, self.shared.durable.n_vals(items_table(of.code))?);
+            }
+        }
+        Some(n_vals)
+    }
+
+    /// Returns whether the scanned owners had all keys that this node has lost in a range.
+    async fn is_complete(
+        &mut self,
+        topology: &Topology,
+        n_vals: &BTreeMap<usize, Vec<u8>>,
+        gap: Gap,
+    ) -> bool {
+        let trusts_sources = self.shared.mutants.has_loss(LossMutant::RebuildFromLostRange);
+        for piece in pieces(topology, gap) {
+            let scans = self.walked.entry((gap, piece.first)).or_default();
+            let loss = n_vals.iter().find_map(|(service, n_vals)| {
+                let table = items_table(self.shared.master.services[*service].code);
+                Some((
+                    *service,
+                    evidence::first_loss(&*self.shared.durable, topology, &piece, (table, n_vals), scans)?,
+                ))
+            });
+            let Some((service, keys)) = loss.filter(|_| !trusts_sources || scans.is_empty()) else {
+                continue;
+            };
+
+            // An owner may have repaired the key, or accepted its loss, since it was scanned.
+            let has_lost = |lost: &[Range<RowKey>]| lost.iter().any(|it| it.contains(&keys.start));
+            let probe =
+                Piece { first: keys.start.position, last: keys.start.position, others: Vec::new(), ..piece };
+            for of in &piece.others {
+                let mut lost = Vec::new();
+                if scans.get(of).is_some_and(|lost| has_lost(lost))
+                    && probe.fetch(&self.shared, topology, *of, service, &mut lost).await.is_ok()
+                    && !has_lost(&lost)
+                {
+                    scans.remove(of);
+                }
+            }
+            if scans.len() == piece.others.len() {
+                self.lost.insert(gap);
+            }
+            return false;
+        }
+        self.lost.remove(&gap);
+        true
+    }
+
+    /// Publishes the ranges that no owner has, with adjacent ones joined.
+    fn report_losses(&self) {
+        let lost: Vec<&Gap> = self.lost.iter().collect();
+        let runs = lost.chunk_by(|a, b| a.last.0.checked_add(1) == Some(b.first.0));
+        let ranges: Vec<_> = runs.map(|run| run[0].first..=run[run.len() - 1].last).collect();
+
+        self.shared.metrics.lost_ranges.set(ranges.len() as f64);
+        let before = self.shared.handoff.lost_ranges.send_replace(ranges.clone());
+        if before.is_empty() && !ranges.is_empty() {
+            tracing::error!(
+                ?ranges,
+                "data is lost: no owner has all rows of these ranges; run `rondel doctor`"
+            );
+        }
+    }
+
+    /// Fetches a lost range from its other owners. Returns whether all of them have been scanned.
     async fn fill(&mut self, topology: &Arc<Topology>, kept: &AllKept, gap: Gap) -> bool {
         let mut filled = true;
         for piece in pieces(topology, gap) {
-            filled &= !piece.others.is_empty();
             for of in piece.others.iter().copied() {
-                let evidence = (gap, piece.first, of);
-                if self.walked.contains(&evidence) {
+                if self.walked.get(&(gap, piece.first)).is_some_and(|scans| scans.contains_key(&of)) {
                     continue;
                 }
                 let but = [self.shared.me];
@@ -164,7 +267,7 @@ impl Refill {
                     false => self.walk_all(topology, &piece, of).await,
                 };
                 match walked {
-                    Ok(()) => drop(self.walked.insert(evidence)),
+                    Ok(lost) => drop(self.walked.entry((gap, piece.first)).or_default().insert(of, lost)),
                     Err(failure) => {
                         filled = false;
                         tracing::debug!(node = %of.node, %failure, "cannot rebuild lost rows from this peer; retrying");
@@ -243,7 +346,7 @@ impl Refill {
         let Some(piece) = piece(topology, at.position, at.position) else { return Ok(()) };
         let mut outcome = Ok(());
         for of in &piece.others {
-            outcome = outcome.and(self.walk(topology, &piece, *of, service).await);
+            outcome = outcome.and(piece.fetch(&self.shared, topology, *of, service, &mut Vec::new()).await);
         }
         outcome
     }
@@ -254,31 +357,43 @@ impl Refill {
         row.is_some_and(|row| Row::is_sound(at, &row))
     }
 
-    /// Fetches an owner's rows of a piece, for all durable services.
-    async fn walk_all(&self, topology: &Topology, piece: &Piece, of: Occupant) -> Result<(), Failure> {
-        for service in self.shared.master.mergeable(topology) {
-            if self.shared.master.services[service].storage == Storage::Durable {
-                self.walk(topology, piece, of, service).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn walk(
+    /// Fetches an owner's rows of a piece, for all durable services. Returns the keys that it could not supply.
+    async fn walk_all(
         &self,
         topology: &Topology,
         piece: &Piece,
         of: Occupant,
-        service: usize,
-    ) -> Result<(), Failure> {
-        if !self.shared.reach(self.shared.master.services[service].code).up(of.node) {
-            return Err(Failure::because(FailureCode::NotReady, "it is down"));
+    ) -> Result<Vec<Range<RowKey>>, Failure> {
+        let mut lost = Vec::new();
+        for service in self.shared.master.mergeable(topology) {
+            if self.shared.master.services[service].storage == Storage::Durable {
+                piece.fetch(&self.shared, topology, of, service, &mut lost).await?;
+            }
         }
-        piece.transfer(&self.shared, topology, of, service).run().await.map(drop)
+        Ok(lost)
     }
 }
 
 impl Piece {
+    /// Fetches an owner's rows of one service, and adds the keys that it could not supply to `lost`.
+    async fn fetch(
+        &self,
+        shared: &Arc<Shared>,
+        topology: &Topology,
+        of: Occupant,
+        service: usize,
+        lost: &mut Vec<Range<RowKey>>,
+    ) -> Result<(), Failure> {
+        if !shared.reach(shared.master.services[service].code).up(of.node) {
+            return Err(Failure::because(FailureCode::NotReady, "it is down"));
+        }
+        self.transfer(shared, topology, of, service).run_noting_losses(lost).await.map(drop)
+    }
+
+    fn lowest_slot(&self) -> u8 {
+        u8::try_from(self.own_slots.trailing_zeros()).unwrap_or(u8::MAX)
+    }
+
     fn transfer<'a>(
         &self,
         shared: &'a Arc<Shared>,
@@ -287,7 +402,7 @@ impl Piece {
         service: usize,
     ) -> Transfer<'a> {
         let Self { partition, first, last, own_slots, .. } = *self;
-        let slot = u8::try_from(own_slots.trailing_zeros()).unwrap_or(u8::MAX);
+        let slot = self.lowest_slot();
         let (from, part) = (Source::owner(topology, partition, of), Part { service, partition, slot });
         Transfer { shared, topology, from, part, first, last, own_slots, why: Why::Refill }
     }
@@ -306,6 +421,13 @@ pub(super) async fn bring(
         piece.transfer(shared, topology, *of, service).run().await?;
     }
     Ok(())
+}
+
+fn partitions_of(topology: &Topology, gaps: &[Gap]) -> Vec<Partition> {
+    let overlaps = |partition: &Partition| {
+        gaps.iter().any(|gap| gap.first <= partition.last() && partition.first() <= gap.last)
+    };
+    topology.placement().iter().map(|(partition, _)| partition).filter(overlaps).collect()
 }
 
 /// Splits a lost range by partition, and keeps the pieces in which this node owns a slot.

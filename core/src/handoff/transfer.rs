@@ -18,6 +18,7 @@ use crate::{
     topology::Topology,
     vnode::master::{absorb_body, core_message},
 };
+use crate::{store::RowKey, vnode::service::items_table};
 use bytes::Bytes;
 use futures_util::{
     StreamExt, TryStreamExt,
@@ -29,6 +30,7 @@ use rondel_proto::{
     id::Position,
 };
 use std::{
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -77,6 +79,11 @@ pub(crate) struct Transfer<'a> {
 impl Transfer<'_> {
     /// Returns the number of rows fetched. Each slice is requested while the previous one is written.
     pub(crate) async fn run(&self) -> Result<u64, Failure> {
+        self.run_noting_losses(&mut Vec::new()).await
+    }
+
+    /// Like [`Transfer::run`]. For a rebuild, adds the keys that the source could not supply to `lost`.
+    pub(super) async fn run_noting_losses(&self, lost: &mut Vec<Range<RowKey>>) -> Result<u64, Failure> {
         if self.shared.master.services[self.part.service].holds_registers() {
             let pulled = registers::pull(
                 self.shared,
@@ -91,7 +98,7 @@ impl Transfer<'_> {
         let env = &self.shared.env;
         let before = self.first.0.checked_sub(1).filter(|_| self.first != self.part.partition.first());
         let (mut begun, mut rows) = (env.now(), 0);
-        let mut slice = self.ask(before.map(|position| (Position(position), Bytes::new()))).await?;
+        let mut slice = self.ask(before.map(|position| (Position(position), Bytes::new())), lost).await?;
         loop {
             let Difference { copies, mut damaged, mut next } = slice;
             if self.breaks(MoveMutant::FirstSliceOnly) {
@@ -115,7 +122,7 @@ impl Transfer<'_> {
             let worked = env.now() - begun;
             let _turn = self.turn().await;
             begun = env.now() - worked;
-            ((), slice) = try_join(absorbed, self.ask(Some(place))).await?;
+            ((), slice) = try_join(absorbed, self.ask(Some(place), lost)).await?;
             self.leave_room(begun).await;
             begun = env.now();
         }
@@ -140,7 +147,11 @@ impl Transfer<'_> {
     }
 
     /// Fetches the next slice once the store admits background work, and charges it to the transfer rate limit.
-    async fn ask(&self, after: Option<RowPlace>) -> Result<Difference, Failure> {
+    async fn ask(
+        &self,
+        after: Option<RowPlace>,
+        lost: &mut Vec<Range<RowKey>>,
+    ) -> Result<Difference, Failure> {
         let (shared, topology, after) = (self.shared, self.topology, after.as_ref());
         if let Why::Move { .. } = self.why {
             while self.store().admission() >= Admission::Full {
@@ -154,7 +165,16 @@ impl Transfer<'_> {
             let wanted = SliceRange { service, partition, first: self.first, last: self.last, slot };
             // A cursor before the range is redundant.
             let after = after.filter(|(position, _)| *position >= self.first);
-            let Slice { copies, next } = slice::ask(shared, topology, self.from, wanted, after).await?;
+            let Slice { copies, next, lost: reported } =
+                slice::ask(shared, topology, self.from, wanted, after).await?;
+            // An earlier release only gossips that it has lost something.
+            let mut reported = reported.unwrap_or_else(|| {
+                let code = shared.master.services[service].code;
+                let all = RowKey::span(items_table(code), self.first, self.last);
+                shared.reach(code).lacking(self.from.node).then_some(all).into_iter().collect()
+            });
+            reported.retain(|keys| !lost.contains(keys));
+            lost.extend(reported);
             Difference { copies, damaged: Vec::new(), next }
         } else {
             compare::missing_here(shared, topology, self.from, self.part, (after, self.last)).await?

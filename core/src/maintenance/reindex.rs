@@ -94,6 +94,25 @@ pub(crate) fn doubt(shared: &Shared, first: Position, last: Position) {
     }
 }
 
+/// Rewrites the index entries of the items between two positions, which the store may have lost.
+pub(crate) async fn restore_entries(
+    shared: &Shared,
+    first: Position,
+    last: Position,
+) -> Result<(), StoreError> {
+    for service in indexed(shared) {
+        let work = Indexing { shared, service, range: (first, last) };
+        // If all items were lost, the rebuild has written them with their entries.
+        let items = items_table(work.of().code);
+        if work.store().has_gaps()
+            && work.store().lost_keys(items, first, last) != [RowKey::span(items, first, last)]
+        {
+            work.index_items().await?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the services that have index entries. The entries are the same in all schema versions of a service.
 fn indexed(shared: &Shared) -> Vec<usize> {
     let services = shared.master.services.iter().enumerate();
@@ -158,12 +177,19 @@ impl<'a> Indexing<'a> {
                 store.apply(rows.into_iter().map(|(at, _)| Write { at, value: None }).collect())?;
             }
         }
-        let (mut pages, mut count) = (TablePages::new(items_table(of.code), self.range), 0);
-        while let Some(rows) = pages.next(self.shared, store).await? {
+        let count = self.index_items().await?;
+        store.apply(vec![Write { at: self.fact(BUILT), value: Some(now) }])?;
+        Ok(count)
+    }
+
+    /// Rewrites the entries of all items in the range, and returns the number of items.
+    async fn index_items(&self) -> Result<u64, StoreError> {
+        let mut pages = TablePages::new(items_table(self.of().code), self.range);
+        let mut count = 0;
+        while let Some(rows) = pages.next(self.shared, self.store()).await? {
             count += rows.len() as u64;
             self.index(rows.into_iter().map(|(at, _)| (at, None)).collect()).await?;
         }
-        store.apply(vec![Write { at: self.fact(BUILT), value: Some(now) }])?;
         Ok(count)
     }
 

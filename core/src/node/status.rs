@@ -8,10 +8,11 @@ use crate::{
     store::{Admission, StoreStats},
     transport::PeerStats,
 };
-use rondel_proto::id::{Epoch, Lineage, NodeId};
+use rondel_proto::id::{Epoch, Lineage, NodeId, Position};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    ops::RangeInclusive,
     path::PathBuf,
     time::Duration,
 };
@@ -146,6 +147,15 @@ pub struct NodeStatus {
     pub store: StoreState,
     /// The connections to the other members.
     pub connections: Vec<PeerStats>,
+}
+
+impl super::Cluster {
+    /// Returns the ranges that this node has lost and can't rebuild, because no other owner has all their rows. Reads of
+    /// missing keys and listings there fail until an operator accepts the loss on one owner.
+    #[must_use]
+    pub fn lost_ranges(&self) -> Vec<RangeInclusive<Position>> {
+        self.0.shared.handoff.lost_ranges.borrow().clone()
+    }
 }
 
 impl Node {

@@ -299,7 +299,7 @@ impl Reading {
                 ReadVerdict::NotFound if self.uncounted().next().is_none() => {
                     return Ok(self.found(self.tally.tally().achieved()));
                 }
-                ReadVerdict::Unmet(unmet) => return Err(self.unmet(unmet)),
+                ReadVerdict::Unmet(unmet) => return Err(self.loss().unwrap_or_else(|| self.unmet(unmet))),
                 ReadVerdict::Found(_) | ReadVerdict::NotFound | ReadVerdict::Waiting => {}
             }
             // The local replica usually answers at once, and that answer needs no timer.
@@ -372,6 +372,20 @@ impl Reading {
         }
         env.sleep(LOOK_EVERY).await;
         true
+    }
+
+    /// Returns the error for a key that no replica has, and that is in a lost range on all of its owners.
+    fn loss(&self) -> Option<RequestError> {
+        let has_lost = |owner| {
+            self.asked.iter().any(|it| it.node == owner && it.in_gap && it.state == ReplicaState::Absent)
+        };
+        if self.merged.is_some() || !self.list.seats().iter().all(|seat| has_lost(seat.member.node)) {
+            return None;
+        }
+
+        let partition = self.shared.topology()?.partition(self.spec.at.position).index();
+        let why = "its owners have lost data in this range: see `rondel doctor`";
+        Some(RequestError::Uncovered { partition, failure: Failure::because(FailureCode::NotReady, why) })
     }
 
     /// Builds the error for a failed quorum. It names the owners if all of them are down.

@@ -153,8 +153,7 @@ pub enum FaultKind {
         /// The number of bits to flip.
         bits: u32,
     },
-    /// Items in a node's data files become corrupt. It finds them by their bytes, so it needs stores with
-    /// [`Compression::Off`](crate::store::Compression::Off).
+    /// The blocks of items in a node's data files become corrupt, alternately beyond correction and by one bit.
     RotItems {
         /// The node.
         node: u32,

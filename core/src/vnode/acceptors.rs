@@ -3,12 +3,12 @@
 //! A node does not vote in a partition where it has lost rows, until it has rebuilt them. After a restart it also
 //! waits until enough other owners have vouched that its store was not rolled back.
 
-use super::service::{ErasedService, acceptors_table};
+use super::service::{ErasedService, acceptors_table, items_table};
 use crate::{
     caspaxos::{Acceptor, Bounds, Quorums},
     mutant::{Mutants, RegisterMutant, SplitMutant},
     ring::{Bits, Partition},
-    store::{Gap, RangeQuery, RowKey, Store, StoreError, TableId, Write, until_durable},
+    store::{RangeQuery, RowKey, Store, StoreError, TableId, Write, until_durable},
     topology::Topology,
 };
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashMap;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
@@ -31,6 +32,8 @@ const UNSYNCED_BITS: u32 = 10;
 pub(crate) struct Acceptors {
     store: Arc<dyn Store>,
     mutants: Mutants,
+    /// The tables on which votes depend: the registers, their bounds and the markers.
+    tables: Vec<TableId>,
     /// By service code and the partition's first position.
     partitions: RwLock<FxHashMap<(u32, Position), Arc<PartitionAcceptor>>>,
     /// The number of rows that may be visible but are not yet durable, by position. Unlike a partition's count, these
@@ -60,18 +63,19 @@ struct Losses {
 
 /// A range with lost registers: a partition of this ring or an earlier one, or a single position that stands for its
 /// partition.
-#[derive(Clone, Copy)]
 struct Marker {
     last: Position,
     /// The number of the range's latest loss.
     loss: u64,
+    /// The lost registers, if the bounds and all other registers are known to be intact. Not persisted.
+    keys: Option<Vec<Range<RowKey>>>,
 }
 
 impl Losses {
     /// Marks a range, and returns its last position, which is that of a larger marker that it replaces.
     fn mark(&mut self, first: Position, last: Position) -> Position {
         let last = self.marked.get(&first).map_or(last, |known| known.last.max(last));
-        self.marked.insert(first, Marker { last, loss: self.count });
+        self.marked.insert(first, Marker { last, loss: self.count, keys: None });
         last
     }
 
@@ -142,6 +146,11 @@ impl Acceptors {
         }
         Ok(Self {
             store: store.clone(),
+            tables: services
+                .iter()
+                .flat_map(|it| [items_table(it.code), acceptors_table(it.code)])
+                .chain([LOSS_TABLE])
+                .collect(),
             mutants,
             partitions: partitions.into(),
             unsynced_rows: (0..1 << UNSYNCED_BITS).map(|_| AtomicU32::new(0)).collect(),
@@ -184,17 +193,68 @@ impl Acceptors {
         n: u8,
     ) -> Result<(), Abstention> {
         // The vouchers come first: a rollback marks the store as lost before they are published.
-        if self.needs_vouchers.load(SeqCst) {
-            let (vouchers, me) = (lock(&self.vouchers), topology.me().node);
-            let is_vouched = |n| {
-                Quorums::new(topology.slots(partition), n)
-                    .can_promise(|node| node == me || vouchers.contains(&node))
-            };
-            if !if n == 0 { topology.register_n_vals().all(is_vouched) } else { is_vouched(n) } {
-                return Err(if self.is_lost(partition) { Abstention::Lost } else { Abstention::Unverified });
-            }
+        let is_verified = self.is_verified(topology, partition, n);
+        if self.is_lost(partition) {
+            return Err(Abstention::Lost);
         }
-        if self.is_lost(partition) { Err(Abstention::Lost) } else { Ok(()) }
+        if is_verified { Ok(()) } else { Err(Abstention::Unverified) }
+    }
+
+    /// Whether enough owners have answered the rollback check.
+    fn is_verified(&self, topology: &Topology, partition: Partition, n: u8) -> bool {
+        if !self.needs_vouchers.load(SeqCst) {
+            return true;
+        }
+        let vouchers = lock(&self.vouchers);
+        let is_vouched = |n| {
+            Quorums::new(topology.slots(partition), n)
+                .can_promise(|node| node == topology.me().node || vouchers.contains(&node))
+        };
+        if n == 0 { topology.register_n_vals().all(is_vouched) } else { is_vouched(n) }
+    }
+
+    /// Returns the keys of a register table for which this node may have forgotten a vote.
+    pub(crate) fn unreliable_keys(
+        &self,
+        topology: &Topology,
+        partition: Partition,
+        table: TableId,
+    ) -> Vec<Range<RowKey>> {
+        let all = vec![RowKey::span(table, partition.first(), partition.last())];
+        if !self.is_verified(topology, partition, 0) {
+            return all;
+        }
+        let lost = self.lost_registers(&lock(&self.losses), partition);
+        match lost {
+            Some(keys) => RowKey::intersection(&keys, &all),
+            None => all,
+        }
+    }
+
+    /// Returns the key ranges of a partition's lost registers, if nothing else is lost there.
+    pub(crate) fn lost_blocks(&self, partition: Partition) -> Option<Vec<Range<RowKey>>> {
+        self.lost_registers(&lock(&self.losses), partition).filter(|keys| !keys.is_empty())
+    }
+
+    /// Returns the lost registers of a partition, or `None` if they are unknown or the bounds are lost too.
+    fn lost_registers(&self, losses: &Losses, partition: Partition) -> Option<Vec<Range<RowKey>>> {
+        let mut keys: Vec<_> = self.lost_keys(partition).collect();
+        if losses.overlaps(partition) {
+            let mut markers = losses.marked.range(partition.positions());
+            let (_, only) = markers.next().filter(|_| markers.next().is_none())?;
+            let marked = only.keys.as_ref()?;
+            keys.retain(|it| !marked.contains(it));
+            keys.extend_from_slice(marked);
+        }
+        keys.iter().all(|it| it.start.table.holds_rows()).then_some(keys)
+    }
+
+    fn lost_keys(&self, partition: Partition) -> impl Iterator<Item = Range<RowKey>> {
+        self.tables.iter().flat_map(move |table| {
+            // Bounds and markers are stored at the first position of their partition.
+            let last = if table.holds_rows() { partition.last() } else { partition.first() };
+            self.store.lost_keys(*table, partition.first(), last)
+        })
     }
 
     /// Records the members that know of no rollback, or whose knowledge of one has been acted on.
@@ -215,9 +275,21 @@ impl Acceptors {
         (self.has_gap(partition) || is_marked()) && !self.mutants.has_register(RegisterMutant::LossUnnoticed)
     }
 
+    /// Whether a lost range of the store affects the partition's registers.
     pub(crate) fn has_gap(&self, partition: Partition) -> bool {
-        let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
-        self.store.has_gaps() && self.store.gaps().iter().any(overlaps)
+        self.store.has_gaps() && self.lost_keys(partition).next().is_some()
+    }
+
+    /// Like [`Acceptors::mark_lost`], for those of the partitions whose registers a lost range affects.
+    pub(crate) fn mark_gaps(&self, partitions: &[Partition]) -> Result<(), StoreError> {
+        let mut losses = lock(&self.losses);
+        let mut markers = Vec::new();
+        for partition in partitions.iter().copied().filter(|partition| self.has_gap(*partition)) {
+            let keys = self.lost_registers(&losses, partition);
+            markers.extend(self.mark(&mut losses, std::iter::once(partition)));
+            losses.marked.entry(partition.first()).and_modify(|marker| marker.keys = keys);
+        }
+        self.store.apply(markers).map(drop)
     }
 
     /// Marks partitions as lost. The markers are durable with the next batch that the caller waits for.

@@ -15,6 +15,7 @@ mod indexes;
 mod links;
 mod locality;
 mod losses;
+mod lost_blocks;
 mod lost_files;
 mod old_copies;
 mod properties;

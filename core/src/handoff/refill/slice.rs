@@ -3,6 +3,8 @@
 //! A request carries a range of positions within a partition, a cursor, and the requester's lowest slot. Only items
 //! whose n_val is greater than that slot are returned.
 //!
+//! With the tag [`WITH_LOSSES`], the reply also names the keys that the source has lost or can't read.
+//!
 //! A rebuild can't use the message of [`compare`](crate::anti_entropy::compare): a node that has lost rows has no
 //! trustworthy digests, a source that has lost rows itself must still respond, and earlier releases send this message.
 
@@ -12,7 +14,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     ring::Partition,
     store::{
-        RangeQuery, RowKey,
+        RangeQuery, RowKey, TableId,
         row::{Body, Row},
     },
     topology::Topology,
@@ -24,7 +26,7 @@ use crate::{
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{frame::Head, id::Position};
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Maximum rows and bytes in one slice.
 const ROWS_MAX: usize = 256;
@@ -33,6 +35,8 @@ const BYTES_MAX: usize = 1 << 20;
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Size of a request: cursor flag, cursor position, range, lowest slot.
 const HEAD_BYTES: usize = 1 + 8 + 8 + 8 + 1;
+/// Follows a request, where earlier releases ignore it. Starts the reply, followed by a count and as many key ranges.
+const WITH_LOSSES: u8 = 2;
 
 /// The range of a partition that a requester needs.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +61,9 @@ pub(crate) struct Slice {
     pub(crate) copies: Vec<Copy>,
     /// Where the next slice starts; `None` at the end.
     pub(crate) next: Option<(Position, Bytes)>,
+    /// The keys that the source has lost in the whole range, and its corrupt rows in this slice. `None` if the source
+    /// runs a release that does not report them.
+    pub(crate) lost: Option<Vec<Range<RowKey>>>,
 }
 
 /// Requests a slice from an owner.
@@ -67,12 +74,13 @@ pub(crate) async fn ask(
     wanted: SliceRange,
     after: Option<&(Position, Bytes)>,
 ) -> Result<Slice, Failure> {
-    let mut body = BytesMut::with_capacity(HEAD_BYTES);
+    let mut body = BytesMut::with_capacity(HEAD_BYTES + 1);
     body.put_u8(u8::from(after.is_some()));
     body.put_u64_le(after.map_or(0, |(position, _)| position.0));
     body.put_u64_le(wanted.first.0);
     body.put_u64_le(wanted.last.0);
     body.put_u8(wanted.slot);
+    body.put_u8(WITH_LOSSES);
     let head = Head {
         slots: of.slots,
         ver: topology.ver(wanted.partition),
@@ -112,20 +120,69 @@ pub(crate) async fn serve(
         rows_max: ROWS_MAX,
         bytes_max: BYTES_MAX,
     };
+    let lost_keys = || match of.holds_registers() {
+        true => shared.master.acceptors().unreliable_keys(topology, partition, items_table(of.code)),
+        false => shared.durable.lost_keys(items_table(of.code), first, last),
+    };
+
+    // The store may lose or rebuild rows during the read.
+    let lost_before = lost_keys();
     let slice = shared.store(of.storage).range(query).await;
     let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+    let mut lost = lost_keys();
+    if lost != lost_before {
+        lost.extend(lost_before);
+    }
+
+    let mut items = Vec::new();
+    for (at, bytes) in &slice.rows {
+        let mut is_intact = false;
+        if let Ok(Row { tag, n_val, body: Body::Item(item), .. }) = of.row(at, bytes, false) {
+            is_intact = !tag.is_partial();
+            items.extend((n_val > slot).then_some((at, n_val, item)));
+        }
+        if !is_intact {
+            lost.push(at.clone()..at.successor());
+        }
+    }
+
     let mut out = BytesMut::with_capacity(4_096);
+    if body.first() == Some(&WITH_LOSSES) {
+        put_losses(&mut out, &lost);
+    }
     out.put_u8(u8::from(slice.end));
     let (position, key) = slice.rows.last().map_or((last, &[][..]), |(at, _)| (at.position, &at.key));
     put_place(&mut out, position, key);
-    for (at, bytes) in &slice.rows {
-        // Skip corrupt rows: another owner supplies them, or they are repaired later.
-        let Ok(Row { n_val, body: Body::Item(item), .. }) = of.row(at, bytes, false) else { continue };
-        if n_val > slot {
-            put_copy(&mut out, at, n_val, &item);
-        }
+    for (at, n_val, item) in items {
+        put_copy(&mut out, at, n_val, &item);
     }
     Ok(out.freeze())
+}
+
+fn put_losses(out: &mut BytesMut, lost: &[Range<RowKey>]) {
+    out.put_u8(WITH_LOSSES);
+    out.put_u64_le(lost.len() as u64);
+    for bound in lost.iter().flat_map(|keys| [&keys.start, &keys.end]) {
+        out.put_u32_le(bound.table.0);
+        out.put_u64_le(bound.position.0);
+        // A bound may be longer than the longest key, which is all that `put_place` allows.
+        out.put_u64_le(bound.key.len() as u64);
+        out.put_slice(&bound.key);
+    }
+}
+
+fn take_losses(body: &mut Bytes) -> Option<Vec<Range<RowKey>>> {
+    body.advance(1);
+    let count = body.try_get_u64_le().ok()?;
+    let mut bound = || {
+        let table = TableId(body.try_get_u32_le().ok()?);
+        let position = Position(body.try_get_u64_le().ok()?);
+        let len = usize::try_from(body.try_get_u64_le().ok()?).ok()?;
+        let key = Bytes::copy_from_slice(body.get(..len)?);
+        body.advance(len);
+        Some(RowKey { table, position, key })
+    };
+    (0..count).map(|_| Some(bound()?..bound()?)).collect()
 }
 
 /// The bytes that [`put_copy`] writes besides the key and the item.
@@ -146,13 +203,17 @@ pub(crate) fn put_place(out: &mut BytesMut, position: Position, key: &[u8]) {
 
 fn parse(mut body: Bytes) -> Result<Slice, Failure> {
     let bad = || Failure::because(FailureCode::BadRequest, "a slice of rows that does not decode");
+    let lost = match body.first() {
+        Some(&WITH_LOSSES) => Some(take_losses(&mut body).ok_or_else(bad)?),
+        _ => None,
+    };
     let end = body.try_get_u8().map_err(|_| bad())? != 0;
     let reached = take_place(&mut body).ok_or_else(bad)?;
     let mut copies = Vec::new();
     while !body.is_empty() {
         copies.push(take_copy(&mut body).ok_or_else(bad)?);
     }
-    Ok(Slice { copies, next: (!end).then_some(reached) })
+    Ok(Slice { copies, next: (!end).then_some(reached), lost })
 }
 
 pub(crate) fn take_place(body: &mut Bytes) -> Option<(Position, Bytes)> {

@@ -4,10 +4,7 @@
 //! and end in any order. A node that several faults stop restarts when the last of them ends.
 
 use super::{Fault, FaultKind, Schedule, Spoil};
-use crate::{
-    store::row::{Body, Row},
-    testing::{CrashMode, DiskImage, Link, RowKind, TestCluster},
-};
+use crate::testing::{CrashMode, DiskImage, Link, TestCluster};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -152,10 +149,7 @@ impl Play<'_> {
         control.rng(&format!("rot {index}")).shuffle(&mut rows);
         let mut rotten = 0;
         for row in rows {
-            let RowKind::Item { row: Ok(Row { body: Body::Item(item), .. }), .. } = row.kind else {
-                continue;
-            };
-            rotten += u32::from(control.disk(node).flip_bits_of(&item, is_of_tables) > 0);
+            rotten += u32::from(self.cluster.corrupt_block(node, &row, 2 - rotten % 2));
             if rotten == items {
                 return;
             }
@@ -275,10 +269,6 @@ fn is_of_store(path: &Path) -> bool {
 
 fn is_of_log(path: &Path) -> bool {
     is_of_store(path) && path.iter().any(|part| part == "log")
-}
-
-fn is_of_tables(path: &Path) -> bool {
-    is_of_store(path) && !is_of_log(path)
 }
 
 #[cfg(test)]
