@@ -4,6 +4,7 @@
 //! [`nemesis::Schedule`] injects faults, and [`check_state_laws`] and [`check_entry_laws`] check your merge function.
 
 mod cluster;
+mod damage;
 mod laws;
 pub mod nemesis;
 mod rows;

@@ -4,7 +4,10 @@
 //! Rows are never merged. A node takes the row with the higher ballot, and first removes the rows that it can't vouch
 //! for and that its sources don't have, since their tombstones may have been collected.
 
-use super::turn;
+use super::{
+    refill::slice::{self, Slice, SliceRange},
+    turn,
+};
 use crate::{
     anti_entropy::compare::{self, Difference, Part, Source},
     caspaxos::{Action, Item, Quorums},
@@ -111,6 +114,9 @@ impl Fetch<'_> {
                 None => self.intact_owners(service).await,
             };
             if !lost.is_empty() && !shared.registers.is_loss_accepted(partition) {
+                if self.fetch_lost_blocks(service).await? {
+                    continue;
+                }
                 return Err(not_ready("too few intact replicas of its registers are up"));
             }
             let part =
@@ -132,6 +138,42 @@ impl Fetch<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Rebuilds the registers of corrupt blocks from owners that have lost other blocks of the partition. Returns
+    /// `false` unless the other owners are a majority, and all are intact for the keys that this node has lost.
+    async fn fetch_lost_blocks(&self, service: usize) -> Result<bool, Failure> {
+        let Self { shared, topology, partition, slot, .. } = *self;
+        let acceptors = shared.master.acceptors();
+        let sources = self.other_owners();
+        let is_majority =
+            |n| Quorums::new(topology.slots(partition), n).can_promise(|node| node != shared.me);
+        let is_moving = topology.slots(partition).slots.iter().any(|it| it.phase != ring::Phase::Stable);
+        let Some(own) = acceptors.lost_blocks(partition).filter(|_| !is_moving) else { return Ok(false) };
+        if !topology.register_n_vals().filter(|n| *n > slot).all(is_majority) {
+            return Ok(false);
+        }
+
+        let range =
+            SliceRange { service, partition, first: partition.first(), last: partition.first(), slot };
+        for source in sources {
+            let part = Part { service, partition, slot: slot.max(lowest(source.slots)) };
+            // These requests are fenced, so the source no longer accepts ballots from before the loss.
+            let lost_there = || slice::ask(shared, topology, source, range, None);
+            let is_intact =
+                |slice: Slice| slice.lost.is_some_and(|lost| RowKey::intersection(&own, &lost).is_empty());
+            if !is_intact(lost_there().await?) {
+                return Ok(false);
+            }
+
+            let positions = (partition.first(), partition.last());
+            let pulled =
+                pull(shared, topology, Source { slots: 0, ..source }, part, positions, |_| true).await?;
+            if pulled.has_corrupt_rows || !is_intact(lost_there().await?) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn other_owners(&self) -> Vec<Source> {

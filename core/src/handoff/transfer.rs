@@ -14,11 +14,13 @@ use crate::{
     mutant::MoveMutant,
     reply::{Failure, Outcome, ReplyTo},
     ring::Phase,
-    store::{Admission, Store, scaled_rate},
+    store::{Admission, RowKey, Store, scaled_rate},
     topology::Topology,
-    vnode::master::{absorb_body, core_message},
+    vnode::{
+        master::{absorb_body, core_message},
+        service::items_table,
+    },
 };
-use crate::{store::RowKey, vnode::service::items_table};
 use bytes::Bytes;
 use futures_util::{
     StreamExt, TryStreamExt,

@@ -375,8 +375,9 @@ async fn open_store(
     config: &NodeConfig,
     data: &DataDir,
     settings: StoreConfig,
-    options: StoreOptions,
+    mut options: StoreOptions,
 ) -> Result<Arc<dyn Store>, StartError> {
+    options.discards_corrupt_files = config.mutants.has_loss(crate::mutant::LossMutant::DiscardDamagedFile);
     let backend = config.store.backend;
     let path = config.data_dir.join(backend.name_in_directory());
     let (disk, directory) = (env.disk(), config.data_dir.clone());

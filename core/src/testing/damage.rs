@@ -2,12 +2,13 @@
 
 use super::{DATA_DIR, RowKind, StoredRow, TestCluster};
 use crate::{
+    ring::Position,
     store::{
-        RowKey,
+        RangeQuery, RowKey,
         inspect::{Inspection, locate_block},
     },
     vnode::{
-        service::{hints_table, items_table},
+        service::{entries_table, hints_table, items_table},
         service_code,
     },
 };
@@ -37,6 +38,24 @@ impl TestCluster {
 
         block.skip(2).take(bits as usize).for_each(|offset| disk.flip_bit_at(path, offset));
         true
+    }
+
+    /// Returns the row keys of a service's first index entries on a running node, for [`TestCluster::corrupt_block_at`].
+    ///
+    /// # Panics
+    /// If the store fails.
+    pub async fn index_entries(&self, node: u32, service: &str, rows_max: usize) -> Vec<RowKey> {
+        let table = entries_table(service_code(service));
+        let query = RangeQuery {
+            table,
+            first: Position(0),
+            last: Position(u64::MAX),
+            after: None,
+            rows_max,
+            bytes_max: usize::MAX,
+        };
+        let slice = self.node(node).await.shared().durable.range(query).await;
+        slice.expect("the store is readable").rows.into_iter().map(|(at, _)| at).collect()
     }
 
     /// Stops a node, does what `rondel store accept-loss` does, and starts the node.

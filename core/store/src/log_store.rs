@@ -41,7 +41,7 @@ use queue::Queue;
 use rondel_env::{BoxFuture, Courtesy, Env, TaskHandle, is_shortage};
 use rondel_proto::id::Position;
 use std::{
-    fmt,
+    fmt, io,
     ops::Range,
     path::{Path, PathBuf},
     sync::{
@@ -477,7 +477,9 @@ impl Store for LogStore {
         rows: Vec<RowKey>,
         bytes_max: usize,
     ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
-        self.log.serving.read_within(rows, bytes_max)
+        let reads_items = rows.iter().any(|at| at.table.holds_rows());
+        self.log
+            .read_past_corruption(reads_items, move |log| log.serving.read_within(rows.clone(), bytes_max))
     }
 
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
@@ -557,7 +559,13 @@ impl Store for LogStore {
     }
 
     fn set_aside(&self) -> Vec<PathBuf> {
-        self.log.aside.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let mut paths = self.log.aside.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // An operator may have removed the files since.
+        let disk = self.log.serving.env.disk();
+        paths.retain(|path| {
+            !disk.open(path, false).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        });
+        paths
     }
 
     fn stats(&self) -> StoreStats {

@@ -9,7 +9,7 @@ use rondel_core::{
     mutant::{LossMutant, Mutants},
     testing::{Spoil, StoredRow},
 };
-use rondel_kv::ListOptions;
+use rondel_kv::{Content, GetOptions, ListOptions, PutOptions};
 use std::time::Duration;
 
 /// Enough for several blocks in each data file.
@@ -119,4 +119,41 @@ fn a_file_lost_on_all_owners_never_reads_as_not_found() {
             assert_eq!((absent_and_lost(&nodes).await, reporting_nodes(&nodes)), ((lost, 0), 0));
         });
     }
+}
+
+#[test]
+fn a_single_node_restores_lost_index_entries_from_its_rows() {
+    with_mutants(4, 1, Mutants::default(), |nodes| async move {
+        damage_all(&nodes, |_, _| ()).await;
+        let entries = nodes.index_entries(0, nodes.rows(0).await.unwrap()[0].service, 75).await;
+        stop(&nodes, 0).await;
+        assert!(nodes.corrupt_block_at(0, &entries[74], 2));
+
+        nodes.start(0);
+        assert!(listed(&nodes).await.is_none_or(|keys| keys == KEYS as usize));
+        nodes.control().sleep(REBUILT).await;
+        assert_eq!(nodes.running(0).unwrap().status().store.set_aside.len(), 1);
+        assert_eq!((lacks(&nodes, 0), listed(&nodes).await), (0, Some(KEYS as usize)));
+    });
+}
+
+#[test]
+fn owners_of_higher_slots_do_not_complete_keys_with_one_replica() {
+    with_mutants(5, 3, Mutants::default(), |nodes| async move {
+        let client = nodes.client(1).await;
+        for key in (0..40).map(key) {
+            let options = PutOptions { n_val: Some(1), ..PutOptions::default() };
+            client.put(&bucket(), Some(key.as_bytes()), Content::text("only"), options).await.unwrap();
+        }
+        stop(&nodes, 0).await;
+        spoil(&nodes, 0, 1, Spoil::Remove);
+        nodes.start(0);
+        nodes.control().sleep(REBUILT).await;
+
+        assert_eq!(reporting_nodes(&nodes), 1);
+        for key in (0..40).map(key) {
+            let options = GetOptions { n_val: Some(1), ..GetOptions::default() };
+            assert!(!matches!(client.get(&bucket(), key.as_bytes(), options).await, Ok(None)), "{key}");
+        }
+    });
 }

@@ -288,7 +288,7 @@ fn after_a_loss_everything_is_a_gap_and_what_is_left_of_the_log_is_kept() {
             let mut life = machine.open();
             let found = (opening == 0).then_some(Loss { from: 1, durable: 1 });
             assert_eq!(life.loss(), found, "opening {opening}");
-            assert!(life.files.gaps().unwrap().iter().all(|gaps| *gaps == ALL_GAPS));
+            assert!(life.files.gaps().unwrap().iter().all(|gaps| *gaps == FileLoss::ALL));
             life.append(&[(b'c' + opening, ROW)]);
             assert_eq!(life.rows().len(), usize::from(opening));
         }
@@ -318,7 +318,7 @@ fn a_loss_that_one_of_the_first_builds_has_found_is_mended() {
         for loss in [Some(Loss { from: 7, durable: 0 }), None] {
             let life = machine.open();
             assert_eq!((life.rows(), life.loss()), (vec![('a', ROW)], loss));
-            assert!(life.files.gaps().unwrap().iter().all(|gaps| *gaps == ALL_GAPS));
+            assert!(life.files.gaps().unwrap().iter().all(|gaps| *gaps == FileLoss::ALL));
         }
     });
 }
@@ -649,7 +649,7 @@ fn a_loss_is_found_again_after_an_opening_that_was_cut_off() {
             break;
         }
         let gaps = machine.open().files.gaps().unwrap();
-        assert!(gaps.iter().all(|gaps| *gaps == ALL_GAPS), "cut off after {operations} operations");
+        assert!(gaps.iter().all(|gaps| *gaps == FileLoss::ALL), "cut off after {operations} operations");
     }
 }
 
