@@ -269,11 +269,13 @@ tests:
     interval: 15s
     input_series:
       - { series: 'rondel_core_store_gap_ratio{job="rondel", instance="a"}', values: 0.25x600 }
+      - { series: 'rondel_core_lost_ranges{job="rondel", instance="a"}', values: 1x600 }
       - { series: 'rondel_core_store_damaged_rows{job="rondel", instance="b"}', values: 4x600 }
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 130m
         exp_samples:
+          - { labels: '{alertname="RondelDataLost", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelPartOfStoreLost", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelRowsDamaged", instance="b"}', value: 1 }
 

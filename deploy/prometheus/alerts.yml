@@ -163,6 +163,15 @@ groups:
           description: "The store of {{ $labels.instance }} stopped after an I/O error, and does not restart automatically."
           runbook: docs/operations.md#the-disk-reports-an-error
 
+      - alert: RondelDataLost
+        expr: rondel_core_lost_ranges > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Some keys have lost all replicas. Requests for them fail, and so do listings.
+          description: "{{ $labels.instance }} can't rebuild {{ $value }} ranges of the ring."
+          runbook: docs/operations.md#data-is-lost-on-all-owners
+
       - alert: RondelPartOfStoreLost
         expr: rondel_core_store_gap_ratio > 0
         for: 1h

@@ -87,12 +87,12 @@ fn what_no_other_member_has_can_be_given_up() {
     let data = dev.data("node1");
     flip_first_record(&data);
     dev.steer("start", "node1").ok();
-    dev.kv(&["get", "b", "key 7"]).fails(5, &["unsatisfied"]);
+    dev.kv(&["get", "b", "key 7"]).fails(5, &["have lost data"]);
     dev.kv(&["put", "b", "key 7", "new"]).fails(5, &["the row is corrupt"]);
     let admin = dev.address("node1", "admin");
     let doctor = ["--admin", &*admin];
-    finds(&doctor, "refilling", &["node1 is rebuilding part", "`rondel store accept-loss DIR`"]);
-    Prometheus::finds(&dev, &["RondelPartOfStoreLost"]);
+    finds(&doctor, "data-lost", &["node1 has lost data", "`rondel store accept-loss DIR`"]);
+    Prometheus::finds(&dev, &["RondelDataLost", "RondelPartOfStoreLost"]);
     dev.steer("stop", "node1").ok();
     assert!(store("accept-loss", &data, &[]).ok().contains("accepted: in 100.0 %"));
     assert!(store("accept-loss", &data, &[]).ok().contains("has lost no data"));

@@ -146,6 +146,9 @@ pub struct StoreStatus {
     /// The share of the ring, in millionths, that was lost with a file and is not rebuilt yet.
     #[serde(default)]
     pub lacking_ppm: u64,
+    /// The number of ranges that can't be rebuilt, because no owner has all their rows.
+    #[serde(default)]
+    pub lost_ranges: u64,
     /// Corrupt files that were moved out of the store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_aside: Vec<String>,

@@ -148,8 +148,8 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus]) -> Vec<Finding> {
             (Warning, "refilling"),
             "is rebuilding part of its store",
             "The data was corrupt or lost, and is being fetched from the other members.",
-            "wait, and start members that are down. Data without another replica cannot be rebuilt: stop the \
-             node, and accept its loss with `rondel store accept-loss DIR`",
+            "wait, and start members that are down. Only if `rondel doctor` also reports that the node has lost data, \
+             follow that finding, which leads to `rondel store accept-loss DIR`",
         ),
     ];
     let conditions = conditions.into_iter().filter(|(holds, ..)| *holds);

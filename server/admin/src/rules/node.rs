@@ -97,6 +97,19 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
         .into_iter()
         .map(|(rule, what, why, remedy)| Finding::new(rule, format!("{name}: {what}"), why, remedy))
         .collect();
+    if store.lost_ranges > 0 {
+        found.push(Finding::new(
+            (Critical, "data-lost"),
+            format!("{name} has lost data that no other member has"),
+            "Until the loss is accepted, requests for missing keys in the affected ranges fail, and so do listings.",
+            format!(
+                "start members that are down, and keep all `.damaged` files. If this persists: stop {name}, run \
+                 `rondel store accept-loss DIR` on its data directory, and start it; the lost keys then read as never \
+                 written. Do this on one node at a time, until `rondel doctor` reports no loss. Then bring the keys \
+                 back with `rondel backup restore BACKUPS`"
+            ),
+        ));
+    }
     if store.damaged_rows > 0 {
         found.push(Finding::new(
             (Warning, "rows-damaged"),
@@ -105,17 +118,22 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
                 more => format!("{name}: {} rows are corrupt on disk", HumanCount(more)),
             },
             "The other replicas serve these keys, and the node repairs its rows from them.",
-            "wait, and start members that are down. A row without another replica cannot be repaired: stop the \
-             node; `rondel store verify DIR` names the rows, and `rondel store accept-loss DIR` accepts their \
-             loss",
+            "wait, and start members that are down. If this persists while all members are up and none is \
+             rebuilding, no replica is intact: stop the node; `rondel store verify DIR` names the rows, and \
+             `rondel store accept-loss DIR` accepts their loss. Start the node, and bring them back with \
+             `rondel backup restore BACKUPS`",
         ));
     }
     for file in &store.set_aside {
         found.push(Finding::new(
             (Note, "file-set-aside"),
             format!("{name} has set aside a corrupt file: {file}"),
-            "Its rows are rebuilt from the other members.",
-            "delete it once the rebuild is complete",
+            "The node has copied the rows that it could read, and rebuilds any others from the other members.",
+            match store.lacking_ppm {
+                0 => "check the disk. If you have accepted a loss, move the file elsewhere: it may hold remains of the \
+                     lost rows. Otherwise delete it once the rebuild is complete on all members",
+                _ => "keep it: until the rebuild is complete, it may hold the last copy of some rows",
+            },
         ));
     }
     found

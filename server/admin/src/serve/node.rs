@@ -191,6 +191,7 @@ impl NodeAdmin {
         }
         told.node.forked_from =
             cluster.fork().map(|fork| fork.others.iter().map(|node| names.of(*node)).collect());
+        told.node.store.lost_ranges = cluster.lost_ranges().len() as u64;
         told.node.unconfirmed = cluster.is_rolled_back();
         told.node.awaits_confirmation = cluster.is_unconfirmed() && !told.node.unconfirmed;
         told.node.registers = registers::status(cluster, &names);
@@ -492,6 +493,7 @@ fn store(store: &StoreState) -> StoreStatus {
         cache_bytes: store.stats.cache_bytes,
         damaged_rows: store.stats.damaged_rows,
         lacking_ppm: store.stats.gap_ppm,
+        lost_ranges: 0,
         set_aside: store.set_aside.iter().map(|path| path.display().to_string()).collect(),
     }
 }
