@@ -203,6 +203,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::QUERY_IF_CURRENT, "query-serve", |request| async move {
         query::serve_if_current(&request.shared, request.service, request.body).await
     });
+    table.inline(core_message::QUERY_UNFIT, |request| {
+        query::serve_unfit(&request.shared, &request.topology, request.service, request.body)
+    });
     table.spawned(core_message::PIPE, "pipe-serve", |request| {
         pipe::owner::serve(request.shared, request.service, request.body, request.deadline)
     });

@@ -1,12 +1,15 @@
 //! Coverage planning: choosing the owners that answer for each partition in a coverage query.
 
+mod majority;
+
+pub(super) use majority::MajorityCovers;
+
 use super::{
     holders::Holders,
     late::{self, Lacking},
     missed::{self, AllKept},
 };
 use crate::{
-    caspaxos::Quorums,
     dispatch::{Reach, Shared},
     mutant::{Mutants, PipeMutant},
     reply::{Failure, FailureCode},
@@ -35,24 +38,6 @@ pub(super) struct Cover {
     pub(super) owners: Vec<(NodeId, u16)>,
     /// The first owner has every acknowledged write. Otherwise all are needed.
     pub(super) one_is_enough: bool,
-}
-
-/// Returns the owners that answer for the registers of a partition: all that can, and at least a majority.
-pub(super) fn majority_cover(
-    shared: &Shared,
-    topology: &Topology,
-    (service, n): (usize, u8),
-    partition: Partition,
-    unfit: &Unfit,
-) -> Result<Cover, Failure> {
-    let (quorums, reach) =
-        (Quorums::new(topology.slots(partition), n), shared.reach(shared.master.services[service].code));
-    let is_fit = |node: NodeId| reach.up(node) && !unfit.contains(&(node, partition.index()));
-    if !quorums.can_witness(is_fit) {
-        return Err(Failure::because(FailureCode::NotReady, "no majority of its replicas can answer"));
-    }
-    let owners = quorums.witnesses().into_iter().filter(|(node, _)| is_fit(*node)).collect();
-    Ok(Cover { owners, one_is_enough: false })
 }
 
 /// The state of the members, collected for a coverage query.
@@ -105,11 +90,14 @@ impl<'a> Covers<'a> {
         // Enough owners to intersect every majority write quorum.
         let n = self.n - self.slots_without_the_service(partition);
         let needed = n.saturating_sub(self.n / 2).max(1);
+        let unfit = self.unfit_owners(partition);
         if slots_of(&owners) < needed {
-            let why = format!("{} of the {needed} required owners can answer", slots_of(&owners));
+            let mut why = format!("{} of the {needed} required owners can answer", slots_of(&owners));
+            if unfit.iter().any(|owner| self.reach.lacking(*owner)) {
+                why.push_str("; its owners have lost data in this range: see `rondel doctor`");
+            }
             // An owner that timed out, or is still building its index, may answer next time.
-            let is_tried_again = self.unfit.iter().any(|(_, index)| *index == partition.index());
-            let code = if is_tried_again { FailureCode::NotReady } else { FailureCode::NotServing };
+            let code = if unfit.is_empty() { FailureCode::NotServing } else { FailureCode::NotReady };
             return Err(Failure::because(code, why));
         }
         let not_ready = |why: &dyn std::fmt::Display| Failure::because(FailureCode::NotReady, why);
@@ -119,13 +107,16 @@ impl<'a> Covers<'a> {
             None => return Err(not_ready(&"its owners are changing")),
         };
         let asked: Vec<NodeId> = owners.iter().map(|(node, _)| *node).collect();
-        // Only all other owners together are certain to have what an owner missed during an absence.
-        let all_are_asked = !self.unfit.iter().any(|(_, index)| *index == partition.index());
-        let is_whole = |node: NodeId| {
-            let is_told = all_are_asked || !kept.is_uncompared(node, partition);
-            is_told && !kept.is_owed_here(node, partition, &asked)
-        };
-        let whole = owners.iter().copied().filter(|(node, _)| is_whole(*node));
+        // Only all other owners together are certain to have what an owner missed during an absence. A rebuilding owner
+        // counts as down, because it refuses comparisons and its rows prove nothing.
+        let all_are_asked = unfit.iter().all(|owner| self.reach.lacking(*owner));
+        let is_compared = |node: NodeId| all_are_asked || !kept.is_uncompared(node, partition);
+        let compared: Vec<_> = owners.iter().copied().filter(|(node, _)| is_compared(*node)).collect();
+        if slots_of(&compared) < needed {
+            return Err(not_ready(&"anti-entropy has not compared its owners since they were last down"));
+        }
+
+        let whole = compared.into_iter().filter(|(node, _)| !kept.is_owed_here(*node, partition, &asked));
         if slots_of(&whole.collect::<Vec<_>>()) < needed {
             return Err(not_ready(&"hinted handoff to its owners is still in progress"));
         }
@@ -182,6 +173,13 @@ impl<'a> Covers<'a> {
         let behind = |node: NodeId| reach.behind(node) || reach.lacking(node);
         owners.sort_by_key(|(node, _)| (self.lacks(*node, partition), behind(*node), reach.demoted(*node)));
         owners
+    }
+
+    /// Returns the owners that are up, but have failed to answer for a partition.
+    fn unfit_owners(&self, partition: Partition) -> Vec<NodeId> {
+        let readers = self.topology.slots(partition).slots.iter().filter_map(|slot| slot.read_node());
+        let up = readers.map(|owner| owner.node).filter(|node| self.reach.up(*node));
+        up.filter(|node| self.unfit.contains(&(*node, partition.index()))).collect()
     }
 
     fn one_is_enough(&self, owners: &[(NodeId, u16)], partition: Partition) -> bool {

@@ -222,9 +222,10 @@ fn check(shared: &Shared, service: usize, parts: &[Part]) -> Result<Scope, Reply
     }
     match lacking.is_empty() {
         true => Ok(Scope { bits: topology.placement().bits, partitions }),
-        false => {
-            Err(Reply::Lacking { partitions: lacking, why: "an owner is still receiving its data".into() })
-        }
+        false => Err(Reply::Lacking {
+            partitions: lacking,
+            why: "its owners are receiving data or have lost data in this range: see `rondel doctor`".into(),
+        }),
     }
 }
 

@@ -35,13 +35,20 @@ impl Holders {
         if !(1..=PARTITIONS_MAX).contains(&partitions.len()) || partitions.iter().any(is_foreign) {
             return Self::all(topology);
         }
-        let (nodes, mut versions) = (topology.holders(partitions, shared.mutants), BytesMut::new());
-        for partition in partitions.iter().filter(|_| nodes.len() < topology.members.len()) {
-            versions.put_u64_le(partition.first().0);
-            versions.put_u32_le(topology.ver(*partition).0);
-        }
-        Self { nodes, versions: versions.freeze() }
+        let nodes = topology.holders(partitions, shared.mutants);
+        let named = if nodes.len() < topology.members.len() { partitions } else { &[] };
+        Self { nodes, versions: encode_versions(topology, named) }
     }
+}
+
+/// Encodes the first position and the `ver` of each partition, for [`check_versions`].
+pub(super) fn encode_versions(topology: &Topology, partitions: &[Partition]) -> Bytes {
+    let mut versions = BytesMut::new();
+    for partition in partitions {
+        versions.put_u64_le(partition.first().0);
+        versions.put_u32_le(topology.ver(*partition).0);
+    }
+    versions.freeze()
 }
 
 /// Refuses a query if this node knows a newer `ver` of one of its partitions.

@@ -6,7 +6,7 @@
 
 use super::{
     ask,
-    holders::{Holders, check_versions},
+    holders::{Holders, check_versions, encode_versions},
 };
 use crate::{
     dispatch::{Arc256, Shared, arc_of},
@@ -18,7 +18,11 @@ use crate::{
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 use rondel_proto::{Msg, Wire, id::NodeId, wire};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The timeout for a member's report. After a timeout, one owner is not enough.
 const ANSWER_MAX: Duration = Duration::from_millis(250);
@@ -73,6 +77,25 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, mut body: Bytes) -> Ou
     }
     check_versions(topology, body)?;
     Ok(lacking(shared, topology).encode())
+}
+
+/// Returns whether `node` confirms that it knows no newer version of these partitions than `topology` has.
+pub(super) async fn confirms_versions(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    service: usize,
+    node: NodeId,
+    partitions: &[Partition],
+    until: Instant,
+) -> bool {
+    let versions = encode_versions(topology, partitions);
+    if node == shared.me {
+        return shared.topology().is_some_and(|now| check_versions(&now, versions).is_ok());
+    }
+
+    // With epoch 0, a node that is behind answers too.
+    let body = Bytes::from([&0_u64.to_le_bytes()[..], &versions[..]].concat());
+    ask(shared, service, node, core_message::LATE, body, until).await.is_ok()
 }
 
 /// Collects the reports of `holders`. Returns `None` unless all of them respond.

@@ -8,8 +8,10 @@
 //! The continuation is the last entry of the previous page. It names no nodes, so any node can serve the next page,
 //! even after the ring has changed.
 
+mod unfit;
 mod within;
 
+pub(crate) use unfit::serve_unfit;
 pub(crate) use within::serve_if_current;
 
 use super::{
@@ -278,10 +280,14 @@ impl Asking<'_> {
         let gathered = scatter.gather(topology, |node, parts, until| async move {
             let partition = parts.first().map_or(0, |part| part.partition);
             let limit = share(self.limit, parts.len(), partitions);
-            match self.ask(node, parts, (limit, now_ms), until, false).await {
+            match self.ask(node, parts.clone(), (limit, now_ms), until, false).await {
                 Ok(Answer::Page { entries, end }) => Asked::Answered((entries, end)),
                 Ok(Answer::Overtaken { partition, ver }) => Asked::Overtaken(partition, ver),
-                Ok(Answer::Lacking { partition }) => Asked::Lacking(vec![partition], None),
+                Ok(Answer::Lacking { partition }) => {
+                    let mut unfit = self.unfit_among(node, parts, until).await.unwrap_or_default();
+                    unfit.push(partition);
+                    Asked::Lacking(unfit, None)
+                }
                 Err(failure) if self.entries > 0 && is_of_earlier_program(&failure) => {
                     Asked::Fatal(RequestError::Uncovered { partition, failure })
                 }
@@ -452,6 +458,35 @@ async fn answer(shared: &Arc<Shared>, service: usize, ask: &Ask) -> Outcome {
     Ok(answer.encode())
 }
 
+/// Returns a refusal for each part that this node can't answer for, in a query with replication factor `n`.
+fn refusals(
+    shared: &Shared,
+    topology: &Topology,
+    service: usize,
+    n: u8,
+    parts: &[Part],
+) -> impl Iterator<Item = Answer> {
+    let of = &shared.master.services[service];
+    let gaps = shared.store(of.storage).gaps();
+    let shards = shared.maintenance.indexed.shards(service);
+
+    parts.iter().filter_map(move |part| {
+        let lacking = Answer::Lacking { partition: part.partition };
+        let at = match part.check(topology, &gaps) {
+            Ok(at) => at,
+            Err(Mismatch::Overtaken(ver)) => {
+                return Some(Answer::Overtaken { partition: part.partition, ver });
+            }
+            Err(Mismatch::Lacking) => return Some(lacking),
+        };
+
+        let mut shards = shards.index_of(at.first())..=shards.index_of(at.last());
+        let is_indexed = shards.all(|shard| shared.maintenance.indexed.has(service, shard));
+        let abstains = of.holds_registers() && shared.master.acceptors().may_vote(topology, at, n).is_err();
+        (!is_indexed || abstains).then_some(lacking)
+    })
+}
+
 struct Serving<'a> {
     shared: &'a Arc<Shared>,
     service: usize,
@@ -483,26 +518,7 @@ impl<'a> Serving<'a> {
 
     /// Returns a refusal unless this node can answer for all requested partitions.
     fn check(&self, topology: &Topology) -> Option<Answer> {
-        let (store, shards) = (self.store(), self.shared.maintenance.indexed.shards(self.service));
-        let gaps = store.gaps();
-        for part in self.parts.values() {
-            let lacking = Answer::Lacking { partition: part.partition };
-            let at = match part.check(topology, &gaps) {
-                Ok(at) => at,
-                Err(Mismatch::Overtaken(ver)) => {
-                    return Some(Answer::Overtaken { partition: part.partition, ver });
-                }
-                Err(Mismatch::Lacking) => return Some(lacking),
-            };
-            let mut shards = shards.index_of(at.first())..=shards.index_of(at.last());
-            let whole = shards.all(|shard| self.shared.maintenance.indexed.has(self.service, shard));
-            let abstains = self.shared.master.services[self.service].holds_registers()
-                && self.shared.master.acceptors().may_vote(topology, at, self.ask.n).is_err();
-            if !whole || abstains {
-                return Some(lacking);
-            }
-        }
-        None
+        refusals(self.shared, topology, self.service, self.ask.n, &self.ask.partitions).next()
     }
 
     fn store(&self) -> &Arc<dyn crate::store::Store> {

@@ -68,6 +68,25 @@ struct Tried {
     unfit: Unfit,
     /// The timeout for one owner while another could answer instead.
     patience: Duration,
+    /// The last error of an owner's store. It is reported if the other owners are too few.
+    store_failure: Option<Failure>,
+}
+
+impl Tried {
+    /// Records an owner's failure, so that the next attempt does without that owner if the others suffice.
+    fn note(&mut self, owner: NodeId, partition: Partition, failure: &Failure, was_alone: bool) {
+        if failure.code == FailureCode::StoreFailed {
+            self.store_failure = Some(failure.clone());
+        }
+
+        let is_impaired = matches!(failure.code, FailureCode::StoreFailed | FailureCode::Expired);
+        if is_impaired || was_alone && newer_ver(failure).is_none() {
+            self.unfit.insert((owner, partition.index()));
+        } else {
+            // The remaining owners may not suffice, so the next attempt considers all of them again.
+            self.unfit.clear();
+        }
+    }
 }
 
 /// How a walk ended.
@@ -162,7 +181,7 @@ impl Scan {
         sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
     ) -> Result<Partition, RequestError> {
         let (mut given, env): (Cursor, _) = (None, &self.shared.env);
-        let mut tried = Tried { unfit: Unfit::new(), patience: PATIENCE };
+        let mut tried = Tried { unfit: Unfit::new(), patience: PATIENCE, store_failure: None };
         let (mut reached, mut passes_by) = (None, env.now() + PASSING_MAX);
         // Each retry resumes after the last row returned.
         loop {
@@ -215,16 +234,12 @@ impl Scan {
         if cover.is_err() {
             tried.unfit.clear();
         }
-        let Cover { owners, one_is_enough } = cover?;
-        if !one_is_enough {
-            return self.walk((topology, partition), &owners, PAGE_DEADLINE, given, sender).await;
-        }
+        let Cover { owners, one_is_enough } =
+            cover.map_err(|why| tried.store_failure.take().unwrap_or(why))?;
+
         let patience = if owners.len() > 1 { tried.patience } else { PAGE_DEADLINE };
-        let walked = self.walk((topology, partition), &owners[..1], patience, given, sender).await;
-        if matches!(&walked, Err(failure) if newer_ver(failure).is_none()) {
-            tried.unfit.insert((owners[0].0, partition.index()));
-        }
-        walked
+        let asked = if one_is_enough { &owners[..1] } else { &owners };
+        self.walk((topology, partition), asked, patience, tried, given, sender).await
     }
 
     /// Returns the node's current topology, unless a resolved fork has made the ring smaller: its partitions would overlap
@@ -245,6 +260,7 @@ impl Scan {
         partition: Located<'_>,
         owners: &[(NodeId, u16)],
         patience: Duration,
+        tried: &mut Tried,
         given: &mut Cursor,
         sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
     ) -> Result<Walked, Failure> {
@@ -263,7 +279,10 @@ impl Scan {
             }
             for index in 0..walks.len() {
                 while walks[index].rows.is_empty() && !walks[index].end {
-                    self.next_page(partition, &mut walks, index, patience).await?;
+                    let page = self.next_page(partition, &mut walks, index, patience).await;
+                    page.inspect_err(|failure| {
+                        tried.note(owners[index].0, partition.1, failure, owners.len() == 1)
+                    })?;
                 }
             }
             let rows = merge(&mut walks);
@@ -465,9 +484,10 @@ pub(crate) async fn serve(
     Ok(out.freeze())
 }
 
-/// Returns whether a failure is transient.
+/// Returns whether a retry, perhaps with other owners, may overcome a failure.
 fn may_pass(failure: &Failure) -> bool {
-    is_of_a_lost_node(failure) || matches!(failure.code, FailureCode::NotReady | FailureCode::Expired)
+    is_of_a_lost_node(failure)
+        || matches!(failure.code, FailureCode::NotReady | FailureCode::Expired | FailureCode::StoreFailed)
 }
 
 /// The reply length that marks an unreadable row.
@@ -479,7 +499,7 @@ fn lacks_any(store: &dyn Store, partition: Partition) -> bool {
 }
 
 fn lacking() -> Failure {
-    Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows")
+    Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows: see `rondel doctor`")
 }
 
 fn put_row(out: &mut BytesMut, position: Position, key: &[u8], reply: Option<&[u8]>) {

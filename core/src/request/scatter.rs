@@ -3,7 +3,7 @@
 
 use super::{
     RequestError,
-    cover::{Cover, Covers, LOOK_AGAIN, PASSING_MAX, Unfit, majority_cover},
+    cover::{Cover, Covers, LOOK_AGAIN, MajorityCovers, PASSING_MAX, Unfit},
 };
 use crate::{
     dispatch::Shared,
@@ -180,9 +180,8 @@ impl Scatter<'_> {
             None => topology.placement().iter().map(|(at, _)| at).collect(),
         };
         if self.shared.master.services[self.service].holds_registers() {
-            return plan_with(topology, &partitions, |partition| {
-                majority_cover(self.shared, topology, of, partition, unfit)
-            });
+            let covers = MajorityCovers::look(self.shared, topology, of, &partitions, unfit).await;
+            return plan_with(topology, &partitions, |partition| covers.of(partition));
         }
         let covers = Covers::look(self.shared, topology, of, &partitions, unfit).await;
         plan_with(topology, &partitions, |partition| covers.of(partition))

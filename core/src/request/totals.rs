@@ -89,7 +89,15 @@ impl<V: Vnode> Service<V> {
             let counted = Msg::<Counted>::from_bytes(answer.ok()?).ok()?.to_owned();
             (counted.0.len() == beginnings.len()).then_some((*node, counted.0))
         }));
-        let answers: Vec<(NodeId, _)> = answers.await.into_iter().flatten().collect();
+        let mut answers: Vec<(NodeId, _)> = answers.await.into_iter().flatten().collect();
+
+        // A rebuilding member reports too few rows. If it is the only one, the other replicas stand in for it.
+        let reach = shared.reach(shared.master.services[service].code);
+        let rebuilding = answers.iter().filter(|(node, _)| reach.lacking(*node)).count();
+        if rebuilding == 1 && answers.len() > 1 {
+            answers.retain(|(node, _)| !reach.lacking(*node));
+        }
+
         let (mut slots, mut heard) = (0_i128, 0_i128);
         for owner in topology.placement().iter().flat_map(|(_, slots)| &slots.slots) {
             slots += 1;

@@ -37,6 +37,8 @@ pub(crate) const TOTALS: u16 = 0xFF20;
 pub(crate) const QUERY_SINCE: u16 = 0xFF21;
 /// As `QUERY_SINCE`, but refused by an owner that may have missed writes. See `request::query::within`.
 pub(crate) const QUERY_IF_CURRENT: u16 = 0xFF22;
+/// The partitions for which a node refuses a `QUERY`. See `request::query::unfit`.
+pub(crate) const QUERY_UNFIT: u16 = 0xFF23;
 
 /// Change notifications for watched keys. See `request::watch`.
 pub(crate) const LISTEN: u16 = 0xFF30;
@@ -46,7 +48,7 @@ pub(crate) const PIPE: u16 = 0xFF60;
 /// A question for a responder. See `request::coverage`.
 pub(crate) const COVER: u16 = 0xFF61;
 
-pub(crate) const ALL: [(u16, &str); 19] = [
+pub(crate) const ALL: [(u16, &str); 20] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -63,6 +65,7 @@ pub(crate) const ALL: [(u16, &str); 19] = [
     (TOTALS, "totals"),
     (QUERY_SINCE, "query-since"),
     (QUERY_IF_CURRENT, "query-if-current"),
+    (QUERY_UNFIT, "query-unfit"),
     (LISTEN, "listen"),
     (PIPE, "pipe"),
     (COVER, "cover"),
