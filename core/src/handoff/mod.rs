@@ -9,7 +9,7 @@
 
 pub(crate) mod hinted;
 pub(crate) mod load;
-mod order;
+pub(crate) mod order;
 pub(crate) mod ownership;
 pub(crate) mod pacing;
 pub(crate) mod refill;

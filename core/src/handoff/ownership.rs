@@ -6,6 +6,7 @@
 //! there, the new owner compares again, which is cheap.
 
 use super::{
+    order::MoveOrder,
     registers,
     transfer::{Transfer, Why},
 };
@@ -126,11 +127,15 @@ impl Moving {
             for (slot, entry) in (0u8..).zip(&slots.slots) {
                 let at = (partition.index(), slot);
                 let step = self.step(topology, at, slots.ver, entry);
+                let order = || MoveOrder::new(slots, |slot| topology.target().get(&(at.0, slot)).copied());
                 if step == Some(StepKind::Open) {
-                    if room == 0 || !slots.is_stable() || !is_next_to_move(topology, partition, slot) {
+                    // Fills that wait for moves may take up all the room, so those moves need none.
+                    if room == 0 && slots.is_stable() || !order().may_open(slot.into()) {
                         continue;
                     }
-                    room -= usize::from(next_step.is_none());
+                    room = room.saturating_sub(usize::from(next_step.is_none()));
+                } else if step == Some(StepKind::Settle) && !order().may_take(slot.into()) {
+                    continue;
                 }
                 next_step = next_step.or(step.map(|kind| (slot, kind)));
                 if arriving(entry) && step.is_none() {
@@ -241,15 +246,6 @@ impl Moving {
             Fetched { at, ver, outcome }
         }));
     }
-}
-
-/// Whether a slot's planned move need not wait for another one of its partition.
-fn is_next_to_move(topology: &Topology, partition: Partition, slot: u8) -> bool {
-    let slots = (0u8..).zip(&topology.slots(partition).slots);
-    let (owners, targets): (Vec<_>, Vec<_>) = slots
-        .map(|(slot, entry)| (entry.owner.node, topology.target().get(&(partition.index(), slot)).copied()))
-        .unzip();
-    super::order::may_begin(&owners, &targets, slot.into())
 }
 
 /// Fetches all rows of a slot and makes them durable.

@@ -3,6 +3,12 @@
 //! A plan is a pure function of the cluster state, so every node computes the same one. The claim algorithm starts from
 //! the placement after all committed moves, so moves in progress are neither undone nor repeated.
 
+mod arrange;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use arrange::{PROTECTED_SLOTS, distinct_prefix};
+
 use crate::{
     ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, REPLICAS_MAX, SlotEntry, claim},
     sequence::{
@@ -48,6 +54,7 @@ pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError
     if state.topology.bits != bits {
         undo_swaps(&destined, &mut after);
     }
+    arrange::keep_replicas_apart(state, &destined, &mut after);
     let mut moves = differences(&destined, &after);
     moves.extend(left_by_the_lost(state, &after, &moves));
     // A partition's moves must be in slot order.
@@ -59,8 +66,7 @@ pub(crate) fn plan(state: &DecidedState, id: ChangeId) -> Result<Plan, PlanError
     Ok(Plan { id, basis, moves })
 }
 
-/// Restores the partitions whose owners would only trade slots. That evens out no node's share, and one node would hold
-/// two replicas while the slots move.
+/// Restores the partitions whose owners would only trade slots. That evens out no node's share.
 fn undo_swaps(before: &Placement, after: &mut Placement) {
     let owners = |slots: &PartitionSlots| {
         let mut owners: Vec<Occupant> = slots.owners(REPLICAS_MAX).collect();
@@ -102,7 +108,7 @@ fn placement_after(state: &DecidedState, destined: &Placement) -> Result<Placeme
             && !leavers.contains(&member.node)
     };
     let staying: Vec<&Member> = members.iter().filter(|member| stays(member)).collect();
-    check_members(&wishes, &staying, replicas)?;
+    check_members(state, &wishes, &staying, replicas)?;
     let mut previous = destined.clone();
     for wish in &wishes {
         if let Wish::Replace { old, new, .. } = wish
@@ -147,17 +153,37 @@ pub(crate) fn with_replicas(
     Ok(changes)
 }
 
-/// Refuses a plan that leaves no member, or fewer members than replicas after a voluntary leave. Otherwise a shortfall
-/// is accepted: it exists already, is unavoidable, or ends when others join.
-fn check_members(wishes: &[Wish], staying: &[&Member], replicas: u8) -> Result<(), PlanError> {
+/// Refuses a plan that leaves no member, or that voluntarily leaves fewer owners than replicas: by a leave, a replacement
+/// with an existing owner, or a capacity of 0. Otherwise a shortfall is accepted: it exists already, is unavoidable, or
+/// ends when others join.
+fn check_members(
+    state: &DecidedState,
+    wishes: &[Wish],
+    staying: &[&Member],
+    replicas: u8,
+) -> Result<(), PlanError> {
     if staying.is_empty() {
         return Err(PlanError::NobodyLeft);
     }
-    let chosen = wishes.iter().any(|wish| matches!(wish, Wish::Leave { forced: false, .. }));
-    match chosen && staying.len() < usize::from(replicas) {
-        true => Err(PlanError::TooFewMembers { members: staying.len(), replicas }),
+
+    let lost = lost_members(state);
+    let is_owner = |member: &&Member| {
+        member.status == MemberStatus::Valid && member.capacity > 0 && !lost.contains(&member.node)
+    };
+    let owners_before = state.topology.members.iter().filter(is_owner).count();
+    let owners = staying.iter().filter(|member| member.capacity > 0).count();
+
+    let has_leave = wishes.iter().any(|wish| matches!(wish, Wish::Leave { forced: false, .. }));
+    match (has_leave || owners < owners_before) && (1..usize::from(replicas)).contains(&owners) {
+        true => Err(PlanError::TooFewMembers { members: owners, replicas }),
         false => Ok(()),
     }
+}
+
+/// Returns the members whose forced removal is staged.
+fn lost_members(state: &DecidedState) -> BTreeSet<NodeId> {
+    let leavers = state.wishes().into_iter().filter_map(|stage| stage.wish.leaver());
+    leavers.filter_map(|(node, forced)| forced.then_some(node)).collect()
 }
 
 fn inherit(placement: &mut Placement, old: NodeId, heir: Occupant) {
@@ -183,18 +209,14 @@ fn differences(before: &Placement, after: &Placement) -> Vec<PlannedMove> {
 /// Returns moves for the remaining slots of forcibly removed members. Earlier plans assigned them to others, but they
 /// can no longer be handed off.
 fn left_by_the_lost(state: &DecidedState, after: &Placement, moves: &[PlannedMove]) -> Vec<PlannedMove> {
-    let wishes = state.wishes();
-    let lost: BTreeSet<NodeId> = wishes
-        .iter()
-        .filter_map(|stage| stage.wish.leaver())
-        .filter_map(|(node, forced)| forced.then_some(node))
-        .collect();
+    let lost = lost_members(state);
     let moved: BTreeSet<(u16, u8)> = moves.iter().map(|planned| (planned.partition, planned.slot)).collect();
     let now = state.topology.placement.iter().flat_map(|placement| &placement.partitions);
     let mut left = Vec::new();
     for (partition, (slots, then)) in (0u16..).zip(now.zip(&after.partitions)) {
         for (slot, (entry, heir)) in (0u8..).zip(slots.slots.iter().zip(&then.slots)) {
-            if lost.contains(&entry.owner.node) && !moved.contains(&(partition, slot)) {
+            let is_lost = entry.write_set().any(|holder| lost.contains(&holder.node));
+            if is_lost && !moved.contains(&(partition, slot)) {
                 left.push(PlannedMove { partition, slot, node: heir.owner.node });
             }
         }

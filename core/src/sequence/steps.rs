@@ -127,17 +127,29 @@ impl DecidedState {
         Ok(())
     }
 
-    /// Returns the steps that abort all handoffs to a member.
+    /// Returns the steps that end the handoffs to a member whose store is lost.
+    ///
+    /// A slot that has switched normally returns to its old owner. It settles instead, and is then filled, if the old
+    /// owner is to take another slot of the partition.
     pub(crate) fn moves_towards(&self, node: NodeId) -> Vec<Step> {
-        let is_towards = |entry: &SlotEntry| {
-            entry.phase == Phase::Dual && entry.next.is_some_and(|next| next.node == node)
+        let (Some(placement), Some(destined)) = (&self.topology.placement, self.destined()) else {
+            return Vec::new();
         };
-        let partitions = self.topology.placement.iter().flat_map(|placement| &placement.partitions);
+
         let mut steps = Vec::new();
-        for (partition, slots) in (0u16..).zip(partitions) {
-            for (slot, _) in (0u8..).zip(&slots.slots).filter(|(_, entry)| is_towards(entry)) {
+        for (partition, (slots, destined)) in
+            (0u16..).zip(placement.partitions.iter().zip(&destined.partitions))
+        {
+            for (slot, entry) in (0u8..).zip(&slots.slots).filter(|(_, entry)| entry.destined().node == node)
+            {
+                let owner_fills = slots.slots.iter().any(|other| other.next == Some(entry.owner));
+                let kind = match entry.phase {
+                    Phase::Dual => StepKind::Abort,
+                    Phase::Switch if owner_fills || destined.involves(entry.owner) => StepKind::Settle,
+                    _ => continue,
+                };
                 // Each raises the partition's `ver`, and only one slot of a partition is moved at a time.
-                steps.push(Step { partition, slot, ver: slots.ver, kind: StepKind::Abort });
+                steps.push(Step { partition, slot, ver: slots.ver, kind });
             }
         }
         steps
