@@ -71,7 +71,7 @@ services:
       - ./dashboards.yml:/etc/grafana/provisioning/dashboards/rondel.yml:ro
       - ../grafana/rondel.json:/etc/dashboards/rondel.json:ro
 
-# A member's address is part of the cluster state, so it must be fixed.
+# Fixed addresses let the members find each other after all of them have restarted.
 networks:
   nodes:
     ipam:

@@ -140,6 +140,7 @@ impl App {
         }
         let dir = settings.node.data_dir.clone();
         let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder);
+        let builder = builder.seeds(settings.seed.into_iter().collect());
         let builder = self.parts.into_iter().fold(builder, |node, part| part(node));
         let cluster = tokio::select! {
             biased;

@@ -23,7 +23,7 @@ const PORT: u16 = 7400;
 const DECIDED_FILE: &str = "decided";
 
 /// Each setting's name, value placeholder and help text.
-const SETTINGS: [(&str, &str, &str); 11] = [
+const SETTINGS: [(&str, &str, &str); 12] = [
     ("data", "DIR", "Data directory; created if it is missing [default: PROGRAM-data]"),
     ("name", "NAME", "Display name of this node [default: its address]"),
     ("listen", "IP", "Address to listen on for other nodes [default: 127.0.0.1]"),
@@ -31,6 +31,7 @@ const SETTINGS: [(&str, &str, &str); 11] = [
     ("advertise", "IP", "Address that other nodes connect to, if it differs from --listen"),
     ("found", "NODES", "Bootstrap a cluster with this many initial members [default: 1]"),
     ("join", "TOKEN", "Join the cluster that issued this token; @FILE reads it from a file"),
+    ("seed", "IP:PORT", "Current address of one member, after all members have changed their addresses"),
     ("zone", "ZONE", "Failure domain of this node, such as its rack"),
     ("http", "IP:PORT", "Metrics and health; `off` for none [default: 127.0.0.1, two ports above --port]"),
     ("log", "LEVEL", "error, warn, info, debug, or a filter as in RUST_LOG [default: info]"),
@@ -42,6 +43,7 @@ const SETTINGS: [(&str, &str, &str); 11] = [
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
     pub(crate) http: Option<SocketAddr>,
+    pub(crate) seed: Option<SocketAddr>,
     pub(crate) log: String,
     /// The positional arguments: a command, or the program's own arguments.
     pub(crate) words: Vec<String>,
@@ -74,7 +76,7 @@ impl<E: Into<BoxError>> From<E> for Unread {
 impl Settings {
     /// The settings of a program that reads no command line.
     pub(crate) fn of(node: NodeConfig) -> Self {
-        Self { node, http: None, log: "info".into(), words: Vec::new(), are_words_escaped: false }
+        Self { node, http: None, seed: None, log: "info".into(), words: Vec::new(), are_words_escaped: false }
     }
 
     /// Reads a command line. `own_args` names the arguments that the program has declared, for the help.
@@ -272,7 +274,7 @@ impl Layers {
             None => Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), after(2)?)),
         };
         let log = self.given("log").map_or("info", |(log, _)| log).to_owned();
-        Ok(Settings { http, log, ..Settings::of(node) })
+        Ok(Settings { http, seed: self.parsed("seed")?, log, ..Settings::of(node) })
     }
 }
 

@@ -20,7 +20,8 @@ pub struct NodeConfig {
     pub listen: SocketAddr,
     /// The UDP address for bulk transfers. Port 0 picks a free port.
     pub bulk_listen: SocketAddr,
-    /// The address at which other nodes reach `listen`. Defaults to `listen`.
+    /// The address at which other nodes reach `listen`. Defaults to `listen` when the node enters its cluster. A member
+    /// changes its addresses by starting with other values here and in `bulk_advertise`.
     pub advertise: Option<SocketAddr>,
     /// The address at which other nodes reach `bulk_listen`. Defaults to `bulk_listen`.
     pub bulk_advertise: Option<SocketAddr>,

@@ -73,6 +73,9 @@ impl Node {
 
     /// Sends the state machines' messages, handles identity clashes, and pulls log entries from a peer that is ahead.
     pub(super) fn carry_out(self: &Arc<Self>, wanted: HealthEffects) {
+        for node in wanted.started {
+            self.follow_gossiped_address(node);
+        }
         for (to, message) in wanted.messages {
             self.send_liveness(to, message);
         }

@@ -3,7 +3,7 @@
 //!
 //! Both protocols are pure state machines. This module drives them and publishes changes to the rest of the node.
 
-use super::status::is_passed;
+use super::{addresses::Location, status::is_passed};
 use crate::{
     dispatch::{PeerStatus, Shared},
     env::Rng,
@@ -53,6 +53,8 @@ pub(super) struct HealthEffects {
     pub(super) behind: Option<NodeId>,
     /// Nodes whose identity two processes use, each with the boot number of the other run.
     pub(super) clashes: Vec<(NodeId, u64)>,
+    /// Members of which gossip has brought a new run, whose addresses may differ.
+    pub(super) started: Vec<NodeId>,
 }
 
 impl Health {
@@ -225,6 +227,11 @@ impl Health {
         self.lock().gossip.iter().map(|(node, facts)| (node, facts.clone())).collect()
     }
 
+    /// Returns the addresses that a member's latest run gossips.
+    pub(super) fn location_of(&self, node: NodeId) -> Location {
+        self.lock().gossip.facts(node).map(|facts| Location::from_gossip(&facts.addrs)).unwrap_or_default()
+    }
+
     /// Returns the lineage, epoch and state hash that each member last gossiped.
     pub(super) fn decided_states(&self) -> Vec<(NodeId, Lineage, Epoch, Root)> {
         self.lock()
@@ -342,6 +349,7 @@ impl Machines {
                 shared.transport.verify(node);
                 shared.bulk.verify(node);
             }
+            wanted.started.push(node);
             peer.run = (facts.boot, facts.nonce);
             peer.up_since = Some(now);
         }

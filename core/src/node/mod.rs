@@ -7,6 +7,7 @@
 //! A node answers no request until it has verified that the data directory is its own, is intact and belongs to this
 //! cluster. It announces its services only after it has counted the hints that it holds.
 
+mod addresses;
 mod belated;
 mod config;
 pub(crate) mod control;
@@ -85,7 +86,6 @@ use crate::{
     sequence::{DecidedState, PropertySet, Root},
     table::{Entry, Keyed},
     topology::{Member, Topology},
-    transport::Peer,
     vnode::{NodeClock, Vnode, former},
 };
 use health::Health;
@@ -147,7 +147,8 @@ pub(crate) struct Node {
     /// The property sets of all services.
     catalog: watch::Sender<Arc<Vec<PropertySet>>>,
     links: Links,
-    /// The addresses of this node's client listeners.
+    addresses: Mutex<addresses::AddressBook>,
+    /// The addresses of this node's listeners, as it gossips them.
     advertised: Mutex<Vec<crate::membership::gossip::Address>>,
     /// Held while this node enables registers, so that concurrent first writes propose that once.
     enabling_registers: tokio::sync::Mutex<()>,
@@ -342,17 +343,9 @@ impl Node {
     /// Applies a newly committed cluster state.
     fn learnt(self: &Arc<Self>, state: &Arc<DecidedState>, root: Root) {
         let me = self.occupant();
-        let peers = |bulk: bool| -> Vec<Peer> {
-            let members = state.topology.members.iter().cloned().chain(state.formers());
-            let peer = |member: crate::sequence::Member| {
-                let addr = if bulk { &member.bulk_addr } else { &member.addr };
-                Some(Peer { node: member.node, addr: addr.parse().ok()?, fingerprint: member.fingerprint })
-            };
-            members.filter(|member| member.node != me.node).filter_map(peer).collect()
-        };
+        self.address_book().set_members(&self.shared, state);
         let hello = Hello { lineage: state.lineage, epoch: state.epoch, root: root.0, ..self.hello.clone() };
-        for (transport, bulk) in [(&self.shared.transport, false), (&self.shared.bulk, true)] {
-            transport.set_peers(&peers(bulk));
+        for transport in [&self.shared.transport, &self.shared.bulk] {
             transport.set_hello(hello.clone());
         }
         self.members.send_replace(Members {

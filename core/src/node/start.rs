@@ -1,7 +1,9 @@
 //! Node startup: opens the data directory and the store, bootstraps or joins a cluster, and starts the tasks.
 
 use super::{
-    Cluster, Node, NodeConfig, Origin, StartPhase, control,
+    Cluster, Node, NodeConfig, Origin, StartPhase,
+    addresses::{self, Location},
+    control,
     forks::{AskState, Forks},
     health::Health,
     inbound::Door,
@@ -70,6 +72,7 @@ pub struct Builder {
     formers: Vec<ErasedService>,
     upgrade_after: Duration,
     store_options: StoreOptions,
+    seeds: Vec<SocketAddr>,
     phase: watch::Sender<StartPhase>,
 }
 
@@ -104,10 +107,15 @@ pub enum StartError {
         /// The backend that created it.
         found: Backend,
     },
-    /// The node's advertised address differs from the one in the cluster state, so its peers could not reach it.
+    /// The node can't change its address: it still runs at the old one, or only the new one is a loopback address.
     #[error(
-        "the cluster knows this node, {name}, at {known}, and it was started at {told}, where the others would not look \
-         for it: start it at {known}. If this directory is a copy of that node's, leave it: a node runs once"
+        "the cluster knows this node, {name}, at {known}, and it was started at {told}, {}",
+        if told.ip().is_loopback() && !known.ip().is_loopback() {
+            "which other machines can't reach: start it at an address that the members reach"
+        } else {
+            "but it still answers at the old address. This directory is a copy, and a node runs once: to move the \
+             node, stop it before you copy its directory"
+        }
     )]
     Elsewhere {
         /// The node's name.
@@ -144,6 +152,7 @@ impl Cluster {
             formers: Vec::new(),
             upgrade_after: UPGRADE_AFTER,
             store_options: StoreOptions::default(),
+            seeds: Vec::new(),
             phase: watch::Sender::default(),
         }
     }
@@ -206,6 +215,14 @@ impl Builder {
         self
     }
 
+    /// Sets addresses for requests at which the node looks for members that it can't reach. A node needs one only if all
+    /// members that are up have changed their addresses, and it has too.
+    #[must_use]
+    pub fn seeds(mut self, seeds: Vec<SocketAddr>) -> Self {
+        self.seeds = seeds;
+        self
+    }
+
     /// Sets the recorder for the node's metrics. By default they are discarded.
     #[must_use]
     pub fn recorder(mut self, recorder: SharedRecorder) -> Self {
@@ -227,7 +244,8 @@ impl Builder {
     /// # Panics
     /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
     pub async fn start(self) -> Result<Cluster, StartError> {
-        let Self { env, mut config, recorder, services, formers, upgrade_after, store_options, phase } = self;
+        let Self { env, mut config, recorder, services, formers, upgrade_after, store_options, seeds, phase } =
+            self;
         if services.is_empty() {
             tracing::warn!("this node has no service, so the other members consider it down");
         }
@@ -292,7 +310,9 @@ impl Builder {
             config.lanes,
         );
         let liveness = Liveness::new(me.node, config.liveness.clone(), env.rng(), env.now());
+        let location = Location::advertised(&config);
         let facts = Facts {
+            addrs: location.to_gossip(),
             boot: data.boot_number(),
             nonce: data.start_nonce(),
             store: me.store,
@@ -340,7 +360,8 @@ impl Builder {
             members: watch::Sender::default(),
             catalog: watch::Sender::default(),
             links: Links::default(),
-            advertised: Mutex::default(),
+            addresses: Mutex::default(),
+            advertised: Mutex::new(location.to_gossip()),
             enabling_registers: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
         });
@@ -361,6 +382,7 @@ impl Builder {
         node.keep(env.spawn("liveness", node.clone().run_liveness()));
         node.keep(env.spawn("gossip", node.clone().run_gossip()));
         node.keep(env.spawn("missed", missed::run(node.shared.clone())));
+        node.spawn_address_tasks(location, seeds);
         Ok(Cluster(node))
     }
 }
@@ -507,7 +529,7 @@ async fn take_part(
     };
     if let Some((file, record)) = open {
         check_cluster(config, data, &record.state, &safeguards.current().earlier_lineages)?;
-        check_address(config, &record.state, me)?;
+        addresses::check_move(config, &record.state, me.node, [transport, bulk]).await?;
         took_part(env, data).await?;
         return Ok((Replica::new(record, data.start_nonce()), file));
     }
@@ -544,23 +566,6 @@ fn check_cluster(
         }),
         _ => Ok(()),
     }
-}
-
-/// Checks that the advertised addresses match the cluster state, since peers connect only to those.
-fn check_address(config: &NodeConfig, state: &DecidedState, me: Occupant) -> Result<(), StartError> {
-    let Some(member) = state.member(me.node).filter(|_| state.topology.members.len() > 1) else {
-        return Ok(());
-    };
-    let known = [&member.addr, &member.bulk_addr];
-    let told = [config.advertise, config.bulk_advertise];
-    for (known, told) in known.into_iter().zip(told) {
-        if let (Ok(known), Some(told)) = (known.parse::<SocketAddr>(), told)
-            && known != told
-        {
-            return Err(StartError::Elsewhere { name: member.name.clone(), known, told });
-        }
-    }
-    Ok(())
 }
 
 async fn took_part(env: &Env, data: &Arc<DataDir>) -> Result<(), StartError> {

@@ -188,7 +188,7 @@ async fn exchange(
     Ok((caller, (sender, receiver)))
 }
 
-fn certificate_of(connection: &Connection) -> Option<Fingerprint> {
+pub(super) fn certificate_of(connection: &Connection) -> Option<Fingerprint> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.first().map(|certificate| fingerprint(certificate))
 }

@@ -21,6 +21,7 @@ mod caller;
 mod config;
 mod congestion;
 mod greeting;
+mod identify;
 mod in_flight;
 mod lane;
 mod link;

@@ -86,11 +86,16 @@ impl Tls {
     /// # Errors
     /// As [`Tls::server`].
     pub(super) fn client(&self, expected: Fingerprint) -> Result<Arc<QuicClientConfig>, Error> {
+        self.client_for(Some(expected))
+    }
+
+    /// As [`Tls::client`]. With `None` it accepts any server that proves possession of its key.
+    pub(super) fn client_for(&self, expected: Option<Fingerprint>) -> Result<Arc<QuicClientConfig>, Error> {
         let mut config =
             rustls::ClientConfig::builder_with_details(self.dialling.clone(), self.clock.clone())
                 .with_protocol_versions(&[&rustls::version::TLS13])?
                 .dangerous()
-                .with_custom_certificate_verifier(self.verifier(Some(expected)))
+                .with_custom_certificate_verifier(self.verifier(expected))
                 .with_client_auth_cert(vec![self.certificate.clone()], self.key.clone_key())?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = rustls::client::Resumption::disabled();

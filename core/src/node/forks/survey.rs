@@ -110,7 +110,7 @@ impl Node {
         known: Root,
         member: &Member,
     ) -> Result<Surveyed, FailureCode> {
-        let addr = member.addr.parse().map_err(|_| FailureCode::Unreachable)?;
+        let addr = self.address_book().addr_of(member).ok_or(FailureCode::Unreachable)?;
         let visit = self.shared.transport.visit(addr, member.fingerprint);
         let reply = visit.ask(head::<AskState>(ANSWER_WITHIN), &[], AskState { known }.encode()).await;
         match reply.and_then(owned::<StateReply>) {

@@ -28,7 +28,7 @@ spec:
     - {name: admin, port: 8093, targetPort: admin}
 {{- range $number := until (int .Values.replicas) }}
 ---
-# A fixed address for each member: a pod's address changes on every start, but a member's must not.
+# A fixed address for each member: a pod's address changes on every start, and members that all move need a seed.
 apiVersion: v1
 kind: Service
 metadata:

@@ -139,6 +139,13 @@ pub const KEYS: &[Key] = &[
                 cluster yet.",
     },
     Key {
+        name: "cluster.seed",
+        kind: Kind::Address,
+        default: "",
+        about: "The current listen.cluster address of one member, through which this node finds the others. Only \
+            needed after all members have changed their addresses.",
+    },
+    Key {
         name: "cluster.founders",
         kind: Kind::Count { min: 1, max: 1024 },
         default: "1",

@@ -57,6 +57,8 @@ pub struct Config {
     advertise_pb: Option<String>,
     /// The cluster to join.
     pub(crate) join: Option<Join>,
+    /// The address at which this node looks for members that have moved.
+    pub(crate) seed: Option<SocketAddr>,
     /// The name of a new cluster.
     pub(crate) cluster_name: String,
     /// The number of initial members of a new cluster.
@@ -238,6 +240,7 @@ impl Config {
                 Some(path) => Join::File(PathBuf::from(path)),
                 None => Join::Token(text),
             }),
+            seed: maybe_address(&layers, "cluster.seed"),
             cluster_name: text(&layers, "cluster.name").unwrap_or_default(),
             founders: number(&layers, "cluster.founders"),
             founders_said: is_said(&layers, "cluster.founders"),
