@@ -1,5 +1,6 @@
 //! Simulation tests of whole nodes, with a counter table as the minimal application.
 
+mod addresses;
 mod attributes;
 mod away;
 mod counter;
@@ -10,6 +11,7 @@ mod first_owner;
 mod flat_cost;
 mod forks;
 mod hot_keys;
+mod impaired;
 mod indexes;
 mod layouts;
 mod messages;
