@@ -215,6 +215,23 @@ pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, at_once: bool
     }
 }
 
+/// How long the scrubber waits for a corrupt file to be replaced, before it reports the file and skips it.
+const REPLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// Verifies one slice. If its file is corrupt, verifies the slice again in the file's replacement.
+async fn scrub_past_corruption(serving: &Serving, at: ScrubPlace) -> Result<Scrubbed, StoreError> {
+    match serving.scrub(at.clone()).await {
+        Err(StoreError::Damaged(_)) => {}
+        result => return result,
+    }
+
+    let deadline = serving.env.now() + REPLACEMENT_WAIT_MAX;
+    while serving.view.has_corrupt_file() && serving.env.now() < deadline {
+        serving.env.sleep(LOOK_EVERY).await;
+    }
+    serving.scrub(at).await
+}
+
 async fn round(
     serving: &Arc<Serving>,
     bytes_per_s: u64,
@@ -225,7 +242,7 @@ async fn round(
     let mut place = Some(start);
     while let Some(at) = place.take() {
         let file = at.file;
-        let Scrubbed { rows, bytes, damaged: found, next } = match serving.scrub(at).await {
+        let Scrubbed { rows, bytes, damaged: found, next } = match scrub_past_corruption(serving, at).await {
             Ok(scrubbed) => scrubbed,
             Err(StoreError::Damaged(detail)) => {
                 tracing::error!(file, %detail, "cannot read the rest of a data file");

@@ -51,6 +51,10 @@ fn any_file_can_be_lost_and_what_the_log_has_of_it_is_there_at_once() {
             settle(&store, store.apply(vec![numbered(3, Some("new"))]).unwrap()).await;
             env = restart();
             assert_eq!(sim.disk(0).spoil(how, is_file(lost)).len(), 1);
+            // One cut may remove only free pages, and then every row is salvaged.
+            if how == Spoil::Cut {
+                (0..4).for_each(|_| drop(sim.disk(0).spoil(how, is_file(lost))));
+            }
             for opening in 0..2 {
                 let store = open(&env).await;
                 assert_eq!(store.recovery().loss, None);

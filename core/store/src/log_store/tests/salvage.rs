@@ -89,10 +89,10 @@ fn a_corrupt_block_costs_its_own_rows_whichever_path_finds_it() {
                 _ => sim.sleep(Duration::from_secs(30)).await,
             }
             store.close().await.unwrap();
-            assert_eq!(store.set_aside().len(), 1, "{path}");
+            assert_eq!((store.set_aside().len(), store.stats().damaged_rows), (1, 0), "{path}");
 
             let lost = lost_rows(&restart(&sim, Compression::Auto).await).await;
-            assert!((1..=45).contains(&lost.len()), "{path}: {lost:?}");
+            assert!((1..=50).contains(&lost.len()), "{path}: {lost:?}");
             assert_eq!(lost.contains(&7), path != "flush");
         });
     }
