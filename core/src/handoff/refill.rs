@@ -299,7 +299,10 @@ impl Refill {
 
     /// Returns whether the corrupt row is now repaired. Fails if an owner could not be queried.
     async fn repair_row(&self, topology: &Arc<Topology>, at: &RowKey) -> Result<bool, Failure> {
-        let mut is_whole = self.rewrite(topology, at, false).await;
+        let repaired_entry = reindex::repair_entry(&self.shared, at).await;
+        let mut is_whole = repaired_entry
+            .map_err(|error| Failure::because(FailureCode::StoreFailed, error))?
+            || self.rewrite(topology, at, false).await;
         let is_register =
             self.service_of(at).is_some_and(|it| self.shared.master.services[it].holds_registers());
         if !is_whole && is_register {

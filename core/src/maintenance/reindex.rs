@@ -14,6 +14,7 @@ use crate::{
     store::{RangeQuery, RowKey, Store, StoreError, TableId, Write},
     vnode::{
         ErasedService,
+        entries::item_of,
         service::{entries_table, facts_table, items_table},
         side::items_of,
     },
@@ -111,6 +112,23 @@ pub(crate) async fn restore_entries(
         }
     }
     Ok(())
+}
+
+/// Repairs a corrupt index entry of an uncompressed store. Returns `false` if `at` is no index entry.
+pub(crate) async fn repair_entry(shared: &Shared, at: &RowKey) -> Result<bool, StoreError> {
+    let has_entry = |service: &usize| entries_table(shared.master.services[*service].code) == at.table;
+    let Some(service) = indexed(shared).into_iter().find(has_entry) else { return Ok(false) };
+    let work =
+        Indexing::new(shared, service, shared.maintenance.indexed.shards(service).index_of(at.position));
+
+    // The entry no longer identifies its item, so the whole shard is indexed again.
+    if work.is_corrupt(at).await? {
+        work.index_items().await?;
+    }
+    if work.is_corrupt(at).await? {
+        work.store().apply(vec![Write { at: at.clone(), value: None }])?;
+    }
+    Ok(true)
 }
 
 /// Returns the services that have index entries. The entries are the same in all schema versions of a service.
@@ -223,6 +241,11 @@ impl<'a> Indexing<'a> {
             item.filter(|_| !stands).map(|item| (item, Some(at.key)))
         };
         Ok(items.into_iter().zip(entries).filter_map(stray).collect())
+    }
+
+    async fn is_corrupt(&self, entry: &RowKey) -> Result<bool, StoreError> {
+        let value = self.store().read(vec![entry.clone()]).await?.pop().flatten();
+        Ok(value.is_some_and(|value| item_of(&entry.key, &value).is_none()))
     }
 
     fn of(&self) -> &'a ErasedService {

@@ -610,7 +610,10 @@ impl<'a> Serving<'a> {
             for (at, value) in self.standing(at, within).await? {
                 match EntryRow::read(&at.key, &value) {
                     Some(row) => stream.rows.push_back((at.key, row)),
-                    None => damaged += 1,
+                    None => {
+                        damaged += 1;
+                        self.store().note_damaged(at);
+                    }
                 }
             }
             if damaged > 0 {

@@ -9,7 +9,7 @@ use rondel_core::{
     mutant::{LossMutant, Mutants},
     testing::{Spoil, StoredRow},
 };
-use rondel_kv::{Content, GetOptions, ListOptions, PutOptions};
+use rondel_kv::{ListOptions, PropsChange};
 use std::time::Duration;
 
 /// Enough for several blocks in each data file.
@@ -141,9 +141,10 @@ fn a_single_node_restores_lost_index_entries_from_its_rows() {
 fn owners_of_higher_slots_do_not_complete_keys_with_one_replica() {
     with_mutants(5, 3, Mutants::default(), |nodes| async move {
         let client = nodes.client(1).await;
-        for key in (0..40).map(key) {
-            let options = PutOptions { n_val: Some(1), ..PutOptions::default() };
-            client.put(&bucket(), Some(key.as_bytes()), Content::text("only"), options).await.unwrap();
+        let one_replica = PropsChange::from_json(&serde_json::json!({ "n_val": 1 })).unwrap();
+        client.set_bucket_props(&bucket(), &one_replica).await.unwrap();
+        for number in 0..40 {
+            write(&client, number, "only").await;
         }
         stop(&nodes, 0).await;
         spoil(&nodes, 0, 1, Spoil::Remove);
@@ -151,9 +152,8 @@ fn owners_of_higher_slots_do_not_complete_keys_with_one_replica() {
         nodes.control().sleep(REBUILT).await;
 
         assert_eq!(reporting_nodes(&nodes), 1);
-        for key in (0..40).map(key) {
-            let options = GetOptions { n_val: Some(1), ..GetOptions::default() };
-            assert!(!matches!(client.get(&bucket(), key.as_bytes(), options).await, Ok(None)), "{key}");
+        for number in 0..40 {
+            assert!(!matches!(read_one(&client, number).await, Ok(None)), "{number}");
         }
     });
 }
