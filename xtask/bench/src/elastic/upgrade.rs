@@ -1,8 +1,8 @@
 //! `cargo xtask upgrade`: tests a rolling upgrade from an earlier release, under load.
 //!
 //! Old and new nodes serve side by side. Only the clients that a stopping node disconnects may notice. Afterwards the
-//! test changes the membership, which earlier releases could not do. The cluster must refuse a consistent bucket type
-//! until its last node is upgraded.
+//! test changes the membership. If the earlier release has consistent bucket types, they must work at every stage.
+//! Otherwise the cluster must refuse one until its last node is upgraded.
 
 use super::{Loss, Script, play};
 use crate::bench::{
@@ -24,7 +24,6 @@ use xtask::{
 use xtask_load::riak::{Connection, Error};
 
 const NODES: u16 = 3;
-/// The bucket type that needs this release on every member.
 const CONSISTENT_TYPE: &str = "consistent";
 
 /// What to upgrade from.
@@ -106,6 +105,11 @@ impl Script {
     async fn upgrade(&mut self, new: &Path, program: &Path, cluster: &Cluster) -> anyhow::Result<()> {
         let begins = Instant::now();
         self.steady("the earlier release", 5).await?;
+        let had_consistent_types = has_consistent_types(&self.program).await?;
+        if had_consistent_types {
+            self.create_consistent_type(cluster).await?;
+        }
+
         install(new, program)?;
         for number in 1..=NODES {
             let node = format!("node{number}");
@@ -119,17 +123,19 @@ impl Script {
                 Ok(())
             })
             .await?;
-            if number < NODES {
+            if had_consistent_types {
+                let used = async |_: &mut Self| compare_and_set(&cluster.hosts, number).await;
+                self.step("the consistent type is used", used).await?;
+            } else if number < NODES {
                 let refused = async |_: &mut Self| expect_refusal(new, &cluster.admin, number).await;
                 self.step("a consistent type is refused", refused).await?;
             }
         }
+
         self.program = new.to_owned();
-        self.step("a consistent type is created and used", async |_| {
-            create_bucket_type(new, &cluster.admin, CONSISTENT_TYPE, &[CONSISTENT]).await?;
-            compare_and_set(&cluster.hosts).await
-        })
-        .await?;
+        if !had_consistent_types {
+            self.create_consistent_type(cluster).await?;
+        }
         self.step("node1 takes twice as much as the others", async |it| {
             it.change(&["cluster", "capacity", "node1", "200"]).await?;
             it.until_nothing_moves().await
@@ -137,6 +143,20 @@ impl Script {
         .await?;
         self.steady("this release", 5).await
     }
+
+    async fn create_consistent_type(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        self.step("a consistent type is created and used", async |it| {
+            create_bucket_type(&it.program, &cluster.admin, CONSISTENT_TYPE, &[CONSISTENT]).await?;
+            compare_and_set(&cluster.hosts, 0).await
+        })
+        .await
+    }
+}
+
+/// Whether a release has consistent bucket types. They came with the command `rondel lock`.
+async fn has_consistent_types(program: &Path) -> anyhow::Result<bool> {
+    let help = tokio::process::Command::new(program).args(["lock", "--help"]).output().await;
+    Ok(help.with_context(|| format!("cannot run {}", program.display()))?.status.success())
 }
 
 /// Checks that an upgraded node refuses a consistent type, and names exactly the nodes after the first `upgraded`.
@@ -153,18 +173,27 @@ async fn expect_refusal(program: &Path, admin: &str, upgraded: u16) -> anyhow::R
 }
 
 /// Checks through each node that a consistent key accepts the current context, and refuses a stale one.
-async fn compare_and_set(hosts: &[String]) -> anyhow::Result<()> {
+///
+/// Each round, counted from 0, writes new keys, and also reads those of the earlier rounds.
+async fn compare_and_set(hosts: &[String], round: u16) -> anyhow::Result<()> {
     for host in hosts {
+        let key = format!("{host}-{round}");
         let mut connection = Connection::when_ready(host, CONSISTENT_TYPE).await?;
-        let first = connection.put(host, "first".into(), None).await?;
-        connection.put(host, "second".into(), Some(first.clone())).await?;
-        let stale = connection.put(host, "third".into(), Some(first)).await;
+        let first = connection.put(&key, "first".into(), None).await?;
+        connection.put(&key, "second".into(), Some(first.clone())).await?;
+        let stale = connection.put(&key, "third".into(), Some(first)).await;
         ensure!(
             matches!(stale, Err(Error::ConditionFailed)),
             "{host} answered a stale context with {stale:?}"
         );
-        let value = connection.get(host).await?.map(|object| object.value);
-        ensure!(value.as_deref() == Some(b"second"), "{host} returned {value:?} instead of the last value");
+
+        for written in 0..=round {
+            let value = connection.get(&format!("{host}-{written}")).await?.map(|object| object.value);
+            ensure!(
+                value.as_deref() == Some(b"second"),
+                "{host} returned {value:?} instead of the last value"
+            );
+        }
     }
     Ok(())
 }
