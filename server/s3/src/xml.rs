@@ -125,7 +125,9 @@ impl<'a> Canonicalizer<'a> {
                 Event::Start(start) => start,
                 Event::End(_) => return Ok(()),
                 _ => {
-                    return Err(malformed(format_args!("<{parent}> must have only elements, and an end tag")));
+                    return Err(malformed(format_args!(
+                        "<{parent}> must have only elements, and an end tag"
+                    )));
                 }
             };
 

@@ -205,9 +205,13 @@ fn encoding(request: &Parts, is_v4_header: bool) -> S3Result<Encoding> {
     {
         return Ok(Encoding::Form);
     }
+
+    let decoded_length = text(&request.headers, "x-amz-decoded-content-length");
+    let has_framing = text(&request.headers, "x-amz-trailer").is_some()
+        || decoded_length.is_some() && decoded_length != text(&request.headers, "content-length");
     match text(&request.headers, CONTENT_SHA256).and_then(|hash| hash.strip_prefix("STREAMING-")) {
         Some(kind) if is_v4_header => Ok(Encoding::Chunked { is_signed: kind != "UNSIGNED-PAYLOAD-TRAILER" }),
-        None if text(&request.headers, "x-amz-trailer").is_none() => Ok(Encoding::Plain),
+        None if !has_framing => Ok(Encoding::Plain),
         // `s3s` would not decode the body, and the framing would be stored as data.
         _ => Err(s3_error!(
             InvalidRequest,
@@ -305,6 +309,13 @@ mod tests {
         let streaming = (CONTENT_SHA256, "STREAMING-UNSIGNED-PAYLOAD-TRAILER");
         assert_eq!(refusal("/b/k", &[streaming]), Some(InvalidRequest));
         assert_eq!(refusal("/b/k", &[streaming, V4]), None);
+    }
+
+    #[test]
+    fn chunk_framing_is_not_taken_for_data() {
+        let decoded = ("x-amz-decoded-content-length", "4");
+        assert_eq!(refusal("/b/k", &[decoded, ("content-length", "14")]), Some(InvalidRequest));
+        assert_eq!(refusal("/b/k", &[decoded, ("content-length", "4")]), None);
     }
 
     #[test]
