@@ -102,3 +102,21 @@ async fn presence_tells_a_watcher_who_enters_and_a_timer_removes_who_times_out()
     };
     timeout(TIMEOUT, timed_out).await.unwrap();
 }
+
+#[tokio::test]
+async fn scheduler_starts_a_job_in_successive_periods() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--data", "data", "--port", "0", "--http", "off"];
+    let mut scheduler = Program::start(env!("CARGO_BIN_EXE_released-scheduler"), dir.path(), &flags);
+    scheduler.write_line("every 1 backup").await;
+
+    let mut periods = Vec::new();
+    while periods.len() < 2 {
+        let line = scheduler.read_line().await;
+        match line.strip_prefix("start backup ") {
+            Some(period) => periods.push(period.parse::<u64>().unwrap()),
+            None => assert_eq!(line, "scheduled backup"),
+        }
+    }
+    assert!(periods[0] < periods[1], "{periods:?}");
+}
