@@ -2,6 +2,7 @@
 
 /// A deliberate violation of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Mutant {
     /// A put does not read its bucket again after its commit.
     SkipBucketRecheck,

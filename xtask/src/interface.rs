@@ -22,7 +22,7 @@ pub(crate) const LOCK: &str = "interface.lock";
 const HEADING: &str = "# The public items of all crates, as the releases have them. `cargo xtask tidy` compares: what stands here stays.";
 /// The folders of the crates that others build on, each with the name under which its items are listed, and where other
 /// crates find them from there. Core has had its parts in crates of their own only since the second release.
-const CRATES: [(&str, &str, Option<&str>); 17] = [
+const CRATES: [(&str, &str, Option<&str>); 24] = [
     ("access", "access", Some("")),
     ("buckets", "buckets", Some("")),
     ("client", "client", Some("")),
@@ -35,11 +35,18 @@ const CRATES: [(&str, &str, Option<&str>); 17] = [
     ("core/store", "core", Some("store::")),
     ("dt", "dt", Some("")),
     ("kv", "kv", Some("")),
+    ("kv/mapreduce", "mapreduce", Some("")),
+    ("kv/script", "script", Some("")),
+    ("kv/search", "search", Some("")),
+    ("kv/search/fulltext", "fulltext", Some("")),
     ("proto", "proto", Some("")),
     ("proto/macros", "proto", Some("")),
+    ("proto/pki", "pki", Some("")),
+    ("s3", "s3", Some("")),
     ("server", "server", Some("")),
     ("server/admin", "admin", Some("")),
     ("server/node", "node", Some("")),
+    ("server/s3", "s3-api", Some("")),
 ];
 
 /// A struct whose name has one of these endings holds options, and options get added.
