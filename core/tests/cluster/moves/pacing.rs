@@ -164,3 +164,34 @@ fn a_plan_estimates_the_bytes_that_then_move() {
         assert!(planned.abs_diff(moved) < moved / 5, "planned {planned}, moved {moved}");
     });
 }
+
+#[test]
+fn hinted_handoff_reads_only_one_message_ahead() {
+    let sim = Sim::new(4);
+    sim.run_until(async {
+        let application = |node: rondel_core::node::Builder| node.table::<Blob>(Storage::Durable);
+        let large_cache = |_, config: &mut NodeConfig| config.store.cache_bytes = 256 << 20;
+        let cluster = TestCluster::with_config(&sim, Shape::of(2), application, large_cache);
+        cluster.form().await;
+        cluster.kill(1);
+        sim.sleep(Duration::from_secs(15)).await;
+
+        // Four megabytes in one partition.
+        let keys = (0_u32..).map(|key| key.to_string());
+        for key in keys.filter(|key| Blob::position(key.as_bytes()).0 >> 56 == 0).take(100) {
+            cluster.node(0).await.table::<Blob>().update(key, Grow { by: BLOB_BYTES }).await.unwrap();
+        }
+        cluster.node(0).await.shutdown().await;
+        cluster.restart(0);
+        let holder = cluster.node(0).await;
+
+        // The holder's row cache shows how much it has read when the first item arrives.
+        cluster.start(1);
+        let received = || cluster.running(1).map_or(0, |node| node.status().store.stats.applied_bytes);
+        while received() < u64::from(BLOB_BYTES) {
+            sim.sleep(Duration::from_millis(1)).await;
+        }
+        let read = holder.status().store.stats.cache_bytes;
+        assert!((400_000..2_500_000).contains(&read), "{read}");
+    });
+}
