@@ -380,7 +380,7 @@ impl Buckets {
             self.prepare_placed_type(kind).await?;
         }
         if props.is_consistent() {
-            self.prepare_consistent_type(kind, props.n_val).await?;
+            self.prepare_consistent_type(kind).await?;
         }
         let to = |held: Option<&PropertySet>| match held.map(CommittedProps::read) {
             Some(CommittedProps { active: true, .. }) => Err(PropsError::Active(lossy(kind))),

@@ -31,14 +31,12 @@ impl Buckets {
     }
 
     /// Enables registers before a consistent type is committed. That excludes earlier releases, which would take the
-    /// type for an ordinary one.
-    pub(super) async fn prepare_consistent_type(&self, kind: &[u8], n_val: u8) -> Result<(), PropsError> {
+    /// type for an ordinary one. Its `n_val` can change until it is activated, and is recorded only then.
+    pub(super) async fn prepare_consistent_type(&self, kind: &[u8]) -> Result<(), PropsError> {
         if self.properties.current().get(&type_name(kind)).is_some_and(is_active) {
             return Err(PropsError::Active(lossy(kind)));
         }
-        // A greater `n_val` raises the replica count only when the type is committed.
-        let n = n_val.min(self.cluster.replicas().unwrap_or(u8::MAX));
-        Ok(self.cluster.enable_registers(n).await?)
+        Ok(self.cluster.prepare_registers().await?)
     }
 
     /// Enables registers with the `n_val` of a type, if it is consistent.

@@ -1,7 +1,7 @@
 //! Strongly consistent bucket types in backups: their fencing tokens, and the checks that precede their restore.
 
 use super::{Backups, Holds, RestoreError, RestoreMutant, Row, Setting};
-use rondel_buckets::{DEFAULT_TYPE, SERVICE, is_consistent};
+use rondel_buckets::{DEFAULT_TYPE, SERVICE, is_active, is_consistent};
 use rondel_core::{node::ChangeError, register::Register as _, sequence::PropertySet, vnode::Vnode as _};
 use rondel_dt::DtVnode;
 use rondel_kv::{ConsistentObject, KvVnode};
@@ -131,7 +131,13 @@ impl Backups {
         for setting in settings.iter().filter(|setting| setting.is_consistent_type()) {
             // A type that the cluster has keeps its own `n_val`.
             let current = cluster.properties_of(SERVICE).current();
-            let n_val = current.get(&setting.name).map_or(setting.n_val, |held| held.n_val);
+            let held = current.get(&setting.name);
+            if !is_active(&setting.to_set()) && !held.is_some_and(is_active) {
+                cluster.prepare_registers().await?;
+                continue;
+            }
+
+            let n_val = held.map_or(setting.n_val, |held| held.n_val);
             // A greater `n_val` raises the replica count only when the type is committed.
             cluster.enable_registers(n_val.min(cluster.replicas().unwrap_or(u8::MAX))).await?;
         }

@@ -53,11 +53,20 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError::Refused`] names the members that are down or run an earlier release.
     pub async fn enable_registers(&self, n: u8) -> Result<(), ChangeError> {
-        if self.0.has_enabled(n) {
+        if self.0.has_enabled(Some(n)) {
             return Ok(());
         }
         // Boxed, because every write polls this future and almost none gets here.
-        Box::pin(self.0.enable_registers(n)).await
+        Box::pin(self.0.enable_registers(Some(n))).await
+    }
+
+    /// As [`Cluster::enable_registers`], while the replication factor may still change. A factor is recorded permanently, and
+    /// every partition then needs a majority for it.
+    ///
+    /// # Errors
+    /// As [`Cluster::enable_registers`].
+    pub async fn prepare_registers(&self) -> Result<(), ChangeError> {
+        self.0.enable_registers(None).await
     }
 
     /// Returns a number above the tokens that this cluster has issued to keys that no longer have a row. A backup
@@ -98,9 +107,9 @@ impl Cluster {
 
 impl Node {
     /// Whether the cluster state lists the replication factor and all register types of this node.
-    fn has_enabled(&self, n: u8) -> bool {
+    fn has_enabled(&self, n: Option<u8>) -> bool {
         self.shared.topology().is_some_and(|topology| {
-            topology.registers().is_some_and(|settings| settings.has_n(n))
+            topology.registers().is_some_and(|settings| n.is_none_or(|n| settings.has_n(n)))
                 && self.register_codes().all(|code| topology.register_services().contains(&code))
         })
     }
@@ -111,24 +120,27 @@ impl Node {
 
     /// Commits two entries. The first makes restarted voters confirm themselves, and the second permits writes. Every
     /// member must have the first on disk before the second, or a lagging and a rolled-back voter could fork the log.
-    async fn enable_registers(self: &Arc<Self>, n: u8) -> Result<(), ChangeError> {
+    async fn enable_registers(self: &Arc<Self>, n: Option<u8>) -> Result<(), ChangeError> {
         let _one_at_a_time = self.enabling_registers.lock().await;
         let state = self.sequence.state().await;
-        if n == 0 || n > state.topology.replicas {
+        if let Some(n) = n.filter(|n| *n == 0 || *n > state.topology.replicas) {
             let replicas = state.topology.replicas;
             return Err(ChangeError::Refused(format!("n is {n}, and the cluster has {replicas} replicas")));
         }
         if self.has_enabled(n) {
             return Ok(());
         }
-        if state.registers().is_none_or(|settings| settings.n_vals == 0) {
+        if state.registers().is_none_or(|settings| settings.n_vals == 0)
+            && state.register_services().is_empty()
+        {
             self.all_have_persisted(state.epoch).await?;
             self.raise_format(FORMAT_OF_REGISTERS).await?;
             self.commit_here(Change::UseRegisters(UseRegisters::default())).await?;
             self.all_have_persisted(self.sequence.state().await.epoch).await?;
         }
         let since = self.sequence.state().await.epoch;
-        let (settings, services) = (RegisterSettings::of_n(n), self.register_codes().collect());
+        let settings = n.map(RegisterSettings::of_n).unwrap_or_default();
+        let services = self.register_codes().collect();
         self.commit_here(Change::UseRegisters(UseRegisters { settings, services })).await?;
         self.until_known(since).await;
         Ok(())
