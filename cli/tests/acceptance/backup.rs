@@ -1,6 +1,6 @@
 //! Backup and restore: a backup is taken during writes and a node failure, and restored into an empty cluster.
 
-use crate::harness::{Dev, RONDEL, Running, eventually, json, rondel};
+use crate::harness::{Dev, Ended, RONDEL, Running, eventually, json, rondel};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -32,6 +32,10 @@ fn are_the_same(found: &Objects, expected: &Objects) {
 fn backup(dev: &Dev, words: &[&str]) -> String {
     let dir = dev.dir();
     rondel(["backup"].into_iter().chain(words.iter().copied()).chain(["--dir", dir.to_str().unwrap()])).ok()
+}
+
+pub(crate) fn run_in(dev: &Dev, words: &[&str]) -> Ended {
+    rondel([words, &["--dir", dev.dir().to_str().unwrap()]].concat())
 }
 
 #[test]
@@ -164,4 +168,58 @@ fn a_backup_names_the_bucket_whose_only_replica_is_down_and_keeps_the_others() {
     dev.steer("start", "node3").ok();
     dev.settle();
     assert!(run(&["backup", "create", folder]).ok().contains(": full, 100 rows"));
+}
+
+#[test]
+fn a_restored_type_brings_its_hook_and_a_type_with_another_datatype_is_refused() {
+    let [old, new] = [1, 1].map(Dev::start);
+    let script = old.scratch("hook.js");
+    fs::write(&script, "(object) => object").unwrap();
+    let hook = run_in(&old, &["hook", "upload", script.to_str().unwrap()]).ok();
+    run_in(&old, &["bucket-type", "create", "people", &format!("precommit={}", hook.trim()), "--activate"])
+        .ok();
+    run_in(&old, &["bucket-type", "create", "counters", "datatype=counter", "--activate"]).ok();
+    run_in(&old, &["dt", "counter", "add", "hits", "page", "1"]).ok();
+    let folder = old.scratch("backups");
+    let folder = folder.to_str().unwrap();
+    backup(&old, &["create", folder]);
+
+    assert!(backup(&new, &["restore", folder, "--type", "people"]).contains(&format!("restored: {hook}")));
+    new.kv(&["put", "--type", "people", "b", "bob", "2"]).ok();
+
+    run_in(&new, &["bucket-type", "create", "counters", "datatype=set", "--activate"]).ok();
+    run_in(&new, &["backup", "restore", folder]).fails(1, &["`counters` has another datatype"]);
+}
+
+#[test]
+fn successive_restores_revive_no_credential_and_lower_no_token() {
+    let clusters = [Dev::with_s3(1, &[]), Dev::start(1), Dev::start(1)];
+    let source = &clusters[0];
+    let (key, _) = source.s3_key();
+    run_in(source, &["bucket-type", "create", "strong", "consistent=true", "--activate"]).ok();
+    let folder = source.scratch("backups");
+    let folder = folder.to_str().unwrap();
+    backup(source, &["create", folder]);
+
+    let mut last_token = 0;
+    for dev in &clusters {
+        let next_token = || {
+            let written =
+                json(&dev.kv(&["set", "--type", "strong", "locks", "leader", "me", "--format", "json"]).ok());
+            written["token"].to_string().trim_matches('"').parse::<u64>().unwrap()
+        };
+        backup(dev, &["restore", folder]);
+        assert!(next_token() > last_token);
+
+        run_in(dev, &["security", "del-key", &key]).ok();
+        let report = json(&backup(dev, &["restore", folder, "--replace", "--format", "json"]));
+        assert_eq!(report["revoked"], serde_json::json!([format!("access/key/{key}")]));
+        assert!(backup(dev, &["restore", folder, "--revive-users"]).contains("restored: access/key/"));
+
+        // A split puts this cluster's partition versions, and so its tokens, ahead of a new cluster's.
+        for words in [&["partitions", "128"][..], &["plan"], &["commit"]] {
+            dev.members(words).ok();
+        }
+        last_token = next_token();
+    }
 }

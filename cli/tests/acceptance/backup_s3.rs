@@ -1,10 +1,12 @@
 //! Backups of S3 buckets, kept in the S3 storage of a second cluster.
 
 use crate::{
-    harness::{Answer, Dev, Ended, Http, RONDEL, Running, eventually, json},
+    backup::run_in,
+    data_dir::flip_in,
+    harness::{Answer, Dev, Ended, Http, RONDEL, Running, eventually, json, rondel},
     s3_client::{S3, elements},
 };
-use std::process::Command;
+use std::{fs, process::Command};
 
 const URL: &str = "s3://vault/daily backups";
 const PART_BYTES: usize = 5 << 20;
@@ -183,4 +185,51 @@ fn s3_buckets_are_backed_up_incrementally_into_another_cluster_and_restored_with
     });
     let sizes = elements(&stored.get("", "list-type=2"), "Size");
     assert!((1 << 20..2 << 20).contains(&sizes.iter().map(|size| size.parse::<u64>().unwrap()).sum::<u64>()));
+}
+
+#[test]
+fn a_backup_skips_damaged_objects_and_an_earlier_one_repairs_them() {
+    let dev = Dev::with_s3(1, &[]);
+    let photos = Client::new(&dev, "photos");
+    let [cat, lock] = [(1 << 20) + 9_000, 9_000].map(noise);
+    let lock_path = "/types/strong/buckets/b/keys/k";
+    let http = |dev: &Dev| Http::connect(&dev.address("node1", "http"));
+    photos.put("", "", b"");
+    photos.put("cat", "", &cat);
+    photos.put("dog", "", b"intact");
+    run_in(&dev, &["bucket-type", "create", "strong", "consistent=true", "--activate"]).ok();
+    assert_eq!(http(&dev).ask("PUT", lock_path, &["content-type: x/y"], &lock).status, 204);
+    let folder = dev.scratch("backups");
+    let folder = folder.to_str().unwrap();
+    let first = json(&run_in(&dev, &["backup", "create", folder, "--format", "json"]).ok());
+
+    for verb in ["stop", "start", "stop"] {
+        dev.steer(verb, "node1").ok();
+    }
+    for value in [&cat, &lock] {
+        let log = fs::read_dir(dev.data("node1").join("store/log")).unwrap();
+        flip_in(log.map(|entry| entry.unwrap().path()), &value[value.len() - 500..][..32]);
+    }
+    dev.steer("start", "node1").ok();
+
+    // An incremental backup keeps the data of its base.
+    run_in(&dev, &["backup", "create", folder]).fails(1, &["skipped 1 damaged object"]);
+    let new = Dev::start(1);
+    run_in(&new, &["backup", "restore", folder, "--type", "strong"]).fails(1, &["skipped 1 damaged object"]);
+    assert!(http(&new).get(lock_path).body == lock);
+
+    run_in(&dev, &["backup", "create", folder, "--full", "--keep", "1s"])
+        .fails(1, &["skipped 2 damaged objects"]);
+    assert!(rondel(["backup", "list", folder]).ok().contains("full, except 2 damaged objects"));
+    assert!(rondel(["backup", "verify", folder]).ok().contains("s3/photos/cat (version null)"));
+
+    let restore = |flags: &[&str]| {
+        run_in(&dev, &[&["backup", "restore", folder, "--bucket", "s3/photos"], flags].concat())
+    };
+    photos.delete("dog");
+    restore(&["--key", "dog"]).ok();
+    assert_eq!(photos.get("dog", "").text(), "intact");
+    restore(&["--key", "cat"]).fails(1, &["skipped 1 damaged object"]);
+    assert!(restore(&["--at", first["name"].as_str().unwrap()]).ok().contains("restored: 1\n"));
+    assert!(photos.get("cat", "").body == cat);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use futures_util::{StreamExt as _, future::join_all};
-use rondel_core::testing::Link;
+use rondel_core::testing::{Link, RowKind};
 use rondel_s3::Versioning;
 
 #[test]
@@ -174,6 +174,50 @@ fn a_restore_keeps_ids_times_and_parts() {
         assert_eq!(restored.into_iter().map(Result::unwrap).collect::<Vec<_>>(), records);
         assert_eq!(copy.get_version("key", Some(versions[1].id())).await.unwrap(), data(1, 2_000));
     });
+}
+
+#[test]
+fn a_restore_repairs_a_version_that_has_lost_a_chunk_and_keeps_its_newer_tags() {
+    for mutant in [None, Some(Mutant::RestoreTrustsHead)] {
+        simulate(9, 3, &config(mutant), async |cluster, clients| {
+            let client @ Client { store, bucket } = &clients[0];
+            let bytes = data(0, 4 * CHUNK);
+            let version = client.put("key", &bytes).await.unwrap();
+            let record = store.record(bucket, "key", &version).await.unwrap();
+            let tags = vec![("state".to_owned(), "final".to_owned())];
+            store.annotate(bucket, "key", None, Some(tags.clone()), None).await.unwrap();
+            cluster.settle().await.unwrap();
+
+            for node in 0..3 {
+                let mut rows = cluster.rows(node).await.unwrap();
+                rows.retain(|row| row.service == "s3-chunks" && matches!(row.kind, RowKind::Item { .. }));
+                cluster
+                    .node(node)
+                    .await
+                    .forget_row(rows.iter().min_by_key(|row| row.position).unwrap())
+                    .unwrap();
+            }
+            cluster.control().sleep(Duration::from_secs(1)).await;
+
+            for is_written in [mutant.is_none(), false] {
+                assert_eq!(store.would_restore(bucket, "key", &record, false).await.unwrap(), is_written);
+                let restored = store.restore(bucket, "key", record.clone(), &mut body(&bytes), false).await;
+                assert_eq!(restored.unwrap(), is_written);
+            }
+            if mutant.is_some() {
+                return assert!(matches!(client.get("key").await, Err(Error::MissingData(_))));
+            }
+
+            cluster.control().sleep(COLLECTED).await;
+            assert_eq!(client.get("key").await.unwrap(), bytes);
+            // Of the damaged upload, only the index entry that `forget_row` has orphaned is left.
+            let report = store.sweep(false).await.unwrap();
+            assert_eq!((report.chunks, report.stray_chunks), (5, 1));
+            let repaired = store.version(bucket, "key", None).await.unwrap();
+            assert_eq!(repaired.serial(), version.serial());
+            assert_eq!(repaired.object.unwrap().attributes.tags, tags);
+        });
+    }
 }
 
 #[test]

@@ -2,8 +2,10 @@
 //! cluster.
 
 mod consistent;
+mod damage;
 mod links;
 mod locality;
+mod repeated;
 mod search;
 
 use bytes::Bytes;

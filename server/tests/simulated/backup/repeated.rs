@@ -1,0 +1,66 @@
+//! A cluster is refreshed from successive backups of another one, and changes its data in between.
+
+use super::{Node, all, bucket, counter, with_clusters};
+use rondel_dt::{Key, UpdateOptions};
+use rondel_kv::{Content, PutOptions, Restored};
+use rondel_server::backup::{Backups, RestoreMutant};
+
+#[test]
+fn a_later_backup_restores_whole_values_after_they_were_erased() {
+    for mutant in [None, Some(RestoreMutant::MergeOverRemovals)] {
+        with_clusters(70, async |[production, staging]| {
+            let source = Node::of(production, 0).await;
+            let mut target = Node::of(staging, 0).await;
+            target.backups = mutant.into_iter().fold(target.backups, Backups::with_mutant);
+            for (index, element) in ["a", "b", "c"].into_iter().enumerate() {
+                add_to_all(&Node::of(production, index).await, element).await;
+            }
+            target.restore(&all(&mut source.backups.rows(0)).await, false, true).await;
+
+            target.delete("b", "k").await;
+            for key in [counter(), set()] {
+                target.dt.delete(&key, UpdateOptions::default()).await.unwrap();
+            }
+            add_to_all(&source, "d").await;
+            let rows = all(&mut source.backups.rows(0)).await;
+            assert_eq!(target.restore(&rows, false, true).await, [Restored::Done; 3]);
+
+            let count = target.dt.counter(counter()).value().await.unwrap();
+            let (elements, _) = target.dt.set(set()).elements().await.unwrap();
+            assert_eq!((count, elements.len()), if mutant.is_none() { (40, 4) } else { (20, 1) });
+            assert_eq!(target.values("b", "k").await, ["a", "b", "c", "d"]);
+        });
+    }
+}
+
+#[test]
+fn replace_undoes_a_removal_although_both_sets_have_the_same_vector_and_size() {
+    with_clusters(71, async |[production, staging]| {
+        let source = Node::of(production, 0).await;
+        let target = Node::of(staging, 0).await;
+        source.dt.set(set()).add(["a", "b"]).await.unwrap();
+        target.restore(&all(&mut source.backups.rows(0)).await, false, true).await;
+        for (node, element) in [(&source, "a"), (&target, "b")] {
+            let (_, context) = node.dt.set(set()).elements().await.unwrap();
+            node.dt.set(set()).remove([element], &context).await.unwrap();
+        }
+        production.settle().await.unwrap();
+
+        let rows = all(&mut source.backups.rows(0)).await;
+        for (replace, outcome, element) in [(false, Restored::Stays, "a"), (true, Restored::Done, "b")] {
+            assert_eq!(target.restore(&rows, replace, true).await, [outcome]);
+            assert_eq!(Vec::from_iter(target.dt.set(set()).elements().await.unwrap().0), [element]);
+        }
+    });
+}
+
+/// Adds to a counter, to a set and to the siblings of an object.
+async fn add_to_all(node: &Node, element: &'static str) {
+    node.dt.counter(counter()).add(10).await.unwrap();
+    node.dt.set(set()).add([element]).await.unwrap();
+    node.kv.put(&bucket("b"), Some(b"k"), Content::text(element), PutOptions::default()).await.unwrap();
+}
+
+fn set() -> Key {
+    Key::new("default", "sets", "k").unwrap()
+}
