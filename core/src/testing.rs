@@ -5,6 +5,7 @@
 
 mod cluster;
 mod damage;
+mod data_dir;
 mod laws;
 pub mod nemesis;
 mod rows;

@@ -249,7 +249,7 @@ async fn served(
         let mut state = node.state();
         let removed = env.timeout(REMOVED_WITHIN, state.wait_for(|state| *state == NodeState::Stopped)).await;
         if removed.is_ok() {
-            tracing::info!("this node has left its cluster; its data directory can be deleted");
+            tracing::info!("this node has left its cluster");
         }
     }
     Some(outcome)

@@ -207,23 +207,28 @@ pub(crate) enum Aside {
     Discard,
 }
 
-/// Applies `what` to all quarantined items, and returns their number.
-pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result<u64, Failure> {
+/// Applies `what` to all quarantined items, and returns their number. `restore_register` writes back a register of a service,
+/// and returns whether it could. An item that can't be restored stays in quarantine, and is not counted.
+pub(crate) async fn deal_with_aside<F: Future<Output = Result<bool, Failure>>>(
+    shared: &Arc<Shared>,
+    what: Aside,
+    restore_register: impl Fn(usize, Copy) -> F,
+) -> Result<u64, Failure> {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
+    let mut services: Vec<_> = shared.master.services.iter().filter(|of| !of.is_former()).collect();
+    // Registers come last, because their values may refer to items.
+    services.sort_by_key(|of| of.holds_registers());
+
     let mut count = 0;
-    for (home, of) in shared.master.services.iter().enumerate().filter(|(_, of)| !of.is_former()) {
+    for of in services {
         let mut after = None;
         loop {
             let all = (Position(0), Position(u64::MAX));
             let (rows, next) = rows(shared, aside_table(of.code), all, after).await?;
-            count += rows.len() as u64;
             for (at, value) in rows {
-                if what == Aside::Keep {
-                    continue;
-                }
                 if what == Aside::Restore {
                     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
-                    let service = former::in_use(&shared.master.services, &topology, home);
+                    let service = former::in_use(&shared.master.services, &topology, of.home);
                     let Some((n, item)) = shared.master.services[service].layouts.taken_from_aside(&value)
                     else {
                         continue;
@@ -231,15 +236,21 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
                     let partition = topology.partition(at.position);
                     let part = Part { service, partition, slot: 0 };
                     let copy = Copy { position: at.position, key: at.key.clone(), n, item };
-                    match topology.is_mine(partition, copy.n) {
-                        true => {
-                            let own_slots = topology.my_slots(partition);
-                            transfer::absorb(shared, &topology, part, own_slots, copy, 0).await?;
+                    if of.holds_registers() {
+                        if !restore_register(service, copy).await? {
+                            continue;
                         }
-                        false => give_to_owners(shared, &topology, part, copy).await?,
+                    } else if topology.is_mine(partition, copy.n) {
+                        let own_slots = topology.my_slots(partition);
+                        transfer::absorb(shared, &topology, part, own_slots, copy, 0).await?;
+                    } else {
+                        give_to_owners(shared, &topology, part, &copy).await?;
                     }
                 }
-                shared.durable.apply(vec![Write { at, value: None }]).map_err(failed)?;
+                if what != Aside::Keep {
+                    shared.durable.apply(vec![Write { at, value: None }]).map_err(failed)?;
+                }
+                count += 1;
             }
             after = next;
             if after.is_none() {
@@ -252,14 +263,14 @@ pub(crate) async fn deal_with_aside(shared: &Arc<Shared>, what: Aside) -> Result
 
 /// Merges a replica into the rows of all its owners. A node that is no owner has no hint that would deliver it, and
 /// can't store it at all if the partition does not list the node.
-async fn give_to_owners(
+pub(crate) async fn give_to_owners(
     shared: &Arc<Shared>,
     topology: &Topology,
     part: Part,
-    copy: Copy,
+    copy: &Copy,
 ) -> Result<(), Failure> {
     let (slots, n) = (topology.slots(part.partition), usize::from(copy.n.max(1)));
-    let (key, body) = (copy.key, absorb_body(copy.n, &copy.item, None));
+    let body = absorb_body(copy.n, &copy.item, None);
     for owner in slots.slots.iter().take(n).flat_map(|slot| slot.write_set()) {
         let head = Head {
             flags: flags::REPAIR,
@@ -269,7 +280,7 @@ async fn give_to_owners(
             ..shared.head(part.service, core_message::ABSORB)
         };
         let deadline = shared.env.now() + ROW_DEADLINE;
-        let outgoing = Outgoing { head, key: key.clone(), body: body.clone(), deadline };
+        let outgoing = Outgoing { head, key: copy.key.clone(), body: body.clone(), deadline };
         shared.ask_bulk(owner.node, part.service, outgoing).await?;
     }
     Ok(())

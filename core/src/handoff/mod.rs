@@ -9,6 +9,7 @@
 
 pub(crate) mod hinted;
 pub(crate) mod load;
+pub(crate) mod lost_writes;
 pub(crate) mod order;
 pub(crate) mod ownership;
 pub(crate) mod pacing;

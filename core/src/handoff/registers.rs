@@ -5,6 +5,7 @@
 //! for and that its sources don't have, since their tombstones may have been collected.
 
 use super::{
+    lost_writes::DetachedRegister,
     refill::slice::{self, Slice, SliceRange},
     turn,
 };
@@ -231,7 +232,7 @@ impl Fetch<'_> {
             let slice = shared.durable.range(query).await;
             let slice = slice.map_err(store_failed)?;
             let upto = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
-            let mut suspects: Vec<(RowKey, u8, Digest)> = Vec::new();
+            let mut suspects: Vec<(DetachedRegister, Digest)> = Vec::new();
             for (at, bytes) in slice.rows {
                 let Ok(Row { n_val, body: Body::Item(item), .. }) = of.row(&at, &bytes, false) else {
                     shared.durable.note_damaged(at);
@@ -240,7 +241,8 @@ impl Fetch<'_> {
                 if n_val > self.slot && n_val <= self.intact_from && !lost.contains(&n_val) {
                     let digest =
                         (of.digest)(&at.key, &item).map_err(|_| Failure::new(FailureCode::Corrupt))?;
-                    suspects.push((at, n_val, digest));
+                    suspects
+                        .extend(DetachedRegister::decode(service, at, n_val, item).map(|row| (row, digest)));
                 }
             }
             for source in sources {
@@ -252,14 +254,13 @@ impl Fetch<'_> {
                 let missing =
                     compare::missing_there(shared, topology, *source, part, places, &digests).await?;
                 // A source's stray replica proves nothing.
-                let stays = |(index, (_, n, _)): &(usize, (RowKey, u8, Digest))| {
-                    *n <= lowest(source.slots) || missing.binary_search(index).is_ok()
+                let stays = |(index, (row, _)): &(usize, (DetachedRegister, Digest))| {
+                    row.n <= lowest(source.slots) || missing.binary_search(index).is_ok()
                 };
                 suspects =
                     suspects.into_iter().enumerate().filter(stays).map(|(_, suspect)| suspect).collect();
             }
-            let purge =
-                |(at, n, digest)| run_job(shared, topology, service, at, n, RegisterOp::Purge(digest));
+            let purge = |(row, digest)| purge_row(shared, topology, row, digest);
             stream::iter(suspects.into_iter().map(Ok)).try_for_each_concurrent(ROWS_AT_ONCE, purge).await?;
             if slice.end {
                 return Ok(());
@@ -267,6 +268,23 @@ impl Fetch<'_> {
             after = upto;
         }
     }
+}
+
+/// Removes a row that no source has. If an accepted loss may have dropped its write, the row is quarantined.
+async fn purge_row(
+    shared: &Arc<Shared>,
+    topology: &Topology,
+    row: DetachedRegister,
+    digest: Digest,
+) -> Result<(), Failure> {
+    if row.predates_loss(shared) {
+        // The read may need this transfer to finish, so a failure counts as a missing register.
+        let current = row.read_current(shared).await.ok().flatten();
+        if row.is_lost(shared, current.as_ref()) {
+            row.quarantine(shared).map_err(store_failed)?;
+        }
+    }
+    run_job(shared, topology, row.service, row.at, row.n, RegisterOp::Purge(digest)).await
 }
 
 /// The result of [`pull`].

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{
     caspaxos,
-    reply::{Failure, FailureCode, ReplyTo},
+    mutant::LossMutant,
+    reply::{Failure, FailureCode, Outcome, ReplyTo},
     request::{register, routing},
     ring::Partition,
     sequence::StatePull,
@@ -108,6 +109,29 @@ impl Node {
         !may && !topology.members.contains_key(&from.node)
     }
 
+    /// Returns the reply to a removed node's request if it could delete an item that a register still refers to. The sender
+    /// has deleted the item for a write of the register that the cluster may have lost.
+    fn ignore_tombstone(&self, service: usize, request: &RowRequest) -> Option<Outcome> {
+        let service = &self.shared.master.services[service];
+        if !service.is_referenced_by_registers
+            || self.shared.mutants.has_loss(LossMutant::ReturnWithTombstones)
+        {
+            return None;
+        }
+
+        match request.head.message {
+            // The sender then delivers the items of the batch one by one.
+            core_message::HAND_OVER => Some(Err(Failure::new(FailureCode::Unsupported))),
+            core_message::ABSORB => {
+                let item = Bytes::copy_from_slice(request.body.get(1..)?);
+                let digest = (service.digest)(&request.key, &item).ok()?;
+                let acknowledgement = Bytes::copy_from_slice(&digest.0.to_le_bytes());
+                service.is_tombstone(&item, self.shared.env.unix_ms()).then_some(Ok(acknowledgement))
+            }
+            _ => None,
+        }
+    }
+
     /// The refusal from which a removed node learns that it is no longer a member.
     fn no_member(&self) -> Failure {
         let known = self.shared.topology().map(|topology| (topology.lineage, topology.epoch));
@@ -171,6 +195,12 @@ impl Node {
             }
             Err(failure) => return request.reply.send(Err(failure)),
         };
+        if topology.formers().contains(&from)
+            && !topology.members.contains_key(&from)
+            && let Some(outcome) = self.ignore_tombstone(service, &request)
+        {
+            return request.reply.send(outcome);
+        }
         let coordinate = head.flags & flags::COORDINATE != 0;
         if coordinate && let Err(why) = self.shared.topology_for_requests() {
             // This node may have seen too few peers to know whether it is isolated.

@@ -9,7 +9,7 @@ use crate::{
     reply::FailureCode,
     sequence::{Change, ChangeId, DecidedState, MemberStatus},
     store::{RangeQuery, StoreError, TableId},
-    vnode::service::{hints_table, items_table},
+    vnode::service::{ErasedService, aside_table, hints_table, items_table},
 };
 use rondel_proto::id::Position;
 use std::{
@@ -25,6 +25,8 @@ const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(2);
 /// The timeout for a voter to commit this member's removal.
 const REMOVED_WITHIN: Duration = Duration::from_secs(3);
+/// The tables of a service that a handoff empties.
+const ROW_TABLES: [fn(u32) -> TableId; 2] = [items_table, hints_table];
 
 impl Node {
     pub(super) async fn run_leaving(self: Arc<Self>) {
@@ -49,6 +51,7 @@ impl Node {
                     while !self.is_removed(&state).await {
                         self.shared.env.sleep(LOOK_EVERY).await;
                     }
+                    self.report_remaining_data("left the cluster").await;
                     return self.has_left();
                 }
                 // Hand off rows that arrived late, unless their owner may be down.
@@ -60,8 +63,8 @@ impl Node {
         }
     }
 
-    /// Hands off this node's data after its forced removal. Returns when nothing is left, or the members have stopped
-    /// waiting for it.
+    /// Hands off this node's data after its forced removal. Returns when only registers are left, or the members have
+    /// stopped waiting for it.
     pub(super) async fn hand_over(self: &Arc<Self>) {
         let me = self.shared.me;
         if !self.life.works() {
@@ -86,7 +89,8 @@ impl Node {
                 }
                 self.shared.lifecycle.is_handing_over.store(true, Ordering::Relaxed);
                 self.shared.handoff.hints_due.notify_one();
-                if self.keeps_nothing().await.unwrap_or(false) {
+                if self.has_no_rows(|service| !service.holds_registers(), &ROW_TABLES).await.unwrap_or(false)
+                {
                     break;
                 }
             }
@@ -94,7 +98,21 @@ impl Node {
         }
         let id = ChangeId(self.shared.env.random_u128());
         self.try_to(id, Change::StrikeOff(me)).await;
-        tracing::info!(node = %me, "this node has handed off all its data; its data directory can be deleted");
+        self.report_remaining_data("this node has handed off its data").await;
+    }
+
+    /// Logs the end of a handoff, and whether the data directory may still have the last replica of a key.
+    async fn report_remaining_data(&self, event: &str) {
+        let node = self.shared.me;
+        if self.has_no_rows(|_| true, &[items_table, aside_table]).await.unwrap_or(false) {
+            tracing::info!(%node, "{event}; the data directory can be deleted");
+        } else {
+            tracing::warn!(
+                %node,
+                "{event}, but keeps consistent keys, S3 metadata or quarantined items. If the cluster has lost any of them, \
+                 stop this node and run `rondel repair salvage` on its data directory before you delete it"
+            );
+        }
     }
 
     fn has_nothing_to_own(&self, state: &DecidedState) -> bool {
@@ -124,9 +142,20 @@ impl Node {
 
     /// Whether all rows and hints have been handed off to their owners.
     async fn keeps_nothing(&self) -> Result<bool, StoreError> {
-        for service in self.shared.master.services.iter().filter(|service| !service.is_former()) {
-            for table in [items_table(service.code), hints_table(service.code)] {
-                if !self.is_empty(table, service.storage).await? {
+        self.has_no_rows(|_| true, &ROW_TABLES).await
+    }
+
+    /// Whether these tables of the selected services are empty.
+    async fn has_no_rows(
+        &self,
+        is_selected: fn(&ErasedService) -> bool,
+        tables: &[fn(u32) -> TableId],
+    ) -> Result<bool, StoreError> {
+        for service in
+            self.shared.master.services.iter().filter(|service| !service.is_former() && is_selected(service))
+        {
+            for table in tables {
+                if !self.is_empty(table(service.code), service.storage).await? {
                     return Ok(false);
                 }
             }
@@ -147,7 +176,6 @@ impl Node {
     }
 
     fn has_left(self: &Arc<Self>) {
-        tracing::info!(node = %self.shared.me, "left the cluster; the data directory can be deleted");
         let node = self.clone();
         self.shared.env.clone().spawn("left", async move { node.shutdown().await });
     }

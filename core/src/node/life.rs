@@ -129,8 +129,8 @@ impl Node {
         self.fail(
             "this node is no longer a member of its cluster: it was removed while it was unreachable. It \
              hands off the writes that only it has, as long as the other members wait for them; the rest \
-             is in its data directory. To let it join again, start it with an empty one and a new join \
-             token",
+             is in its data directory, which `rondel repair salvage` can read. To let it join again, start \
+             it with an empty one and a new join token",
         );
     }
 

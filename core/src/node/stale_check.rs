@@ -9,6 +9,7 @@ use crate::{
         tombstones,
     },
     mutant::HealMutant,
+    register::SalvageOutcome,
     reply::{Failure, FailureCode, Outcome},
     topology::Topology,
 };
@@ -53,7 +54,7 @@ impl Cluster {
     /// Returns the number of quarantined items on each member that answers.
     ///
     /// A member quarantines an item if its data directory predates a garbage collection and no other member has the
-    /// item.
+    /// item. It also quarantines a stray register whose write an accepted loss has dropped.
     #[doc(alias = "quarantine")]
     pub async fn set_aside(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: false }).await
@@ -224,16 +225,20 @@ impl Node {
         items
     }
 
-    async fn deal_with_aside(&self, ask: &AskAside) -> Result<SetAside, Failure> {
+    async fn deal_with_aside(self: &Arc<Self>, ask: &AskAside) -> Result<SetAside, Failure> {
         let what = match (ask.restore, ask.discard) {
             (true, _) => Aside::Restore,
             (false, true) => Aside::Discard,
             (false, false) => Aside::Keep,
         };
-        Ok(SetAside { items: stale_replica::deal_with_aside(&self.shared, what).await? })
+        let cluster = &Cluster(self.clone());
+        let restore_register = |service, copy| async move {
+            Ok(cluster.salvage_register(service, &copy).await? != Some(SalvageOutcome::Unreadable))
+        };
+        Ok(SetAside { items: stale_replica::deal_with_aside(&self.shared, what, restore_register).await? })
     }
 
-    pub(super) async fn on_aside(&self, ask: AskAside) -> Outcome {
+    pub(super) async fn on_aside(self: &Arc<Self>, ask: AskAside) -> Outcome {
         self.deal_with_aside(&ask).await.map(|answer| answer.encode())
     }
 }

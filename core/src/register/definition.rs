@@ -1,6 +1,8 @@
 //! The traits that define a register type and its atomic operations.
 
+use super::{LostWrite, RegisterError, SalvageOutcome};
 use crate::{
+    Cluster,
     caspaxos::{Alteration, Effect, OperationFn, Payload, Snapshot},
     ring::position_of,
     vnode::{Index, Listed, Refusal},
@@ -57,6 +59,26 @@ pub trait Register: Wire {
     fn migrate(earlier: &EarlierValue<'_>) -> Option<Self> {
         let _ = earlier;
         None
+    }
+
+    /// Writes back a value that an accepted loss has dropped: see [`Cluster::salvage`]. The default restores a value that has
+    /// no time to live and was not overwritten. Override it if values contain their token, or refer to other rows.
+    ///
+    /// The write **must** be conditional on [`LostWrite::current`].
+    ///
+    /// # Errors
+    /// After a [`RegisterError`], the salvage reads the register and calls this again.
+    fn salvage(
+        cluster: &Cluster,
+        lost: LostWrite<Self>,
+    ) -> impl Future<Output = Result<SalvageOutcome, RegisterError>> + Send {
+        let _ = cluster;
+        async move {
+            if lost.is_overwritten || lost.value.ttl().is_some() {
+                return Ok(SalvageOutcome::Superseded);
+            }
+            lost.replace_with(&lost.value).await
+        }
     }
 }
 

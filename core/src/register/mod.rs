@@ -36,10 +36,13 @@
 //! Add the type to the node with [`Builder::register`](crate::node::Builder::register).
 
 mod definition;
+mod salvage;
 mod service;
 
 pub use crate::request::register::RegisterError;
 pub use definition::{Alter, Draft, EarlierValue, Operations, Register};
+pub(crate) use salvage::SalvageFn;
+pub use salvage::{LostWrite, SalvageOutcome};
 pub(crate) use service::erased;
 
 use crate::{

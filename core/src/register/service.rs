@@ -1,6 +1,6 @@
 //! The service behind a register type. Its rows hold [`Item`]s, which only the acceptor changes.
 
-use super::{Operations, Register, definition};
+use super::{Operations, Register, definition, salvage};
 use crate::{
     caspaxos::{Item, message},
     ring::Partition,
@@ -20,6 +20,7 @@ pub(crate) fn erased<R: Register>() -> ErasedService {
     let mut service = ErasedService::new::<RegisterVnode<R>>((), Storage::Durable)
         .woken_by::<RegisterVnode<R>>(Some(timers));
     service.registers = Some(Operations::<R>::of_type().functions);
+    service.salvage = Some(salvage::erased::<R>);
     service
 }
 

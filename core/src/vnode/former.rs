@@ -51,6 +51,8 @@ impl ErasedService {
             has_short_handlers: today.has_short_handlers,
             by_first_owner: today.by_first_owner,
             registers: None,
+            salvage: None,
+            is_referenced_by_registers: today.is_referenced_by_registers,
             position: today.position,
             table: (today.list)(schema),
             list: Box::new(|_| Vec::new()),

@@ -36,6 +36,9 @@ pub trait Vnode: State + Sized {
     /// Core then runs the vnodes on the threads that serve requests, which saves context switches. A slow handler would
     /// delay all requests of its thread there, and the failure detector too.
     const SHORT_HANDLERS: bool = false;
+    /// Whether items are deleted because no register refers to them any more. Members then ignore the tombstones of a node that
+    /// was removed by force, since the registers may have gone back to earlier values without it.
+    const REFERENCED_BY_REGISTERS: bool = false;
     /// The configuration passed to every vnode of the service.
     type Config: Clone + Send + Sync + 'static;
 

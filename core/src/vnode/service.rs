@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     caspaxos::OperationFn,
+    register::SalvageFn,
     reply::{Failure, FailureCode},
     ring::Partition,
     store::{
@@ -117,6 +118,10 @@ pub(crate) struct ErasedService {
     pub(crate) by_first_owner: bool,
     /// The operations of a service of registers, by message id. Its rows change only through Paxos, and are never merged.
     pub(crate) registers: Option<FxHashMap<u16, OperationFn>>,
+    /// Writes back a lost value. Set only in a service of registers.
+    pub(crate) salvage: Option<SalvageFn>,
+    /// See [`Vnode::REFERENCED_BY_REGISTERS`].
+    pub(crate) is_referenced_by_registers: bool,
     pub(crate) position: fn(&[u8]) -> Position,
     /// Core's own messages carry items, so the item's schema is theirs.
     pub(crate) table: Vec<Listed>,
@@ -173,6 +178,8 @@ impl ErasedService {
             has_short_handlers: V::SHORT_HANDLERS,
             by_first_owner: false,
             registers: None,
+            salvage: None,
+            is_referenced_by_registers: V::REFERENCED_BY_REGISTERS,
             position: V::position,
             table: list(ItemSchema::of::<V::Item>()),
             list: Box::new(list),
@@ -232,6 +239,11 @@ impl ErasedService {
 
     pub(crate) fn holds_registers(&self) -> bool {
         self.registers.is_some()
+    }
+
+    /// Whether nothing of an item is left at `now_ms`, because it was deleted or has expired.
+    pub(crate) fn is_tombstone(&self, item: &Bytes, now_ms: u64) -> bool {
+        matches!((self.settled)(item, now_ms), Settled::Nothing)
     }
 
     /// Whether an acknowledged write is on disk.

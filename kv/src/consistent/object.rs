@@ -1,14 +1,18 @@
 //! The stored value of a key in a consistent bucket.
 
-use super::{backup::ConsistentRestore, write::ConsistentWrite};
+use super::{
+    backup::ConsistentRestore,
+    write::{self, ConsistentWrite},
+};
 use crate::{content::Content, context::Context, get::Fetched, index, object::Sibling};
 use rondel_core::{
+    Cluster,
     causal::{Actor, Dot, Hlc, Incarnation},
     proto::{
         Msg,
         id::{Position, RequestId},
     },
-    register::{Draft, Operations, Register},
+    register::{Draft, LostWrite, Operations, Register, RegisterError, SalvageOutcome},
     vnode::Index,
     wire,
 };
@@ -80,5 +84,9 @@ impl Register for ConsistentObject {
     fn index(key: &[u8], value: &Msg<Self>, out: &mut Index) {
         // The entries never expire by a wall clock: they go when the cluster deletes the value.
         index::content_entries(key, &value.sibling.content, None, out);
+    }
+
+    async fn salvage(cluster: &Cluster, lost: LostWrite<Self>) -> Result<SalvageOutcome, RegisterError> {
+        write::salvage(lost, cluster.env().unix_ms()).await
     }
 }

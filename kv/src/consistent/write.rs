@@ -18,7 +18,7 @@ use rondel_core::{
     causal::{Dot, Hlc},
     message,
     proto::{Msg, Wire, id::RequestId},
-    register::{Alter, Draft},
+    register::{Alter, Draft, LostWrite, SalvageOutcome},
     request::RequestError,
     vnode::Refusal,
     wire,
@@ -198,6 +198,33 @@ impl Client {
             );
         }
         Ok(props)
+    }
+}
+
+/// Repeats a write that an accepted loss has dropped. The object gets a new dot, which holds its new fencing token.
+pub(super) async fn salvage(
+    lost: LostWrite<ConsistentObject>,
+    now_ms: u64,
+) -> Result<SalvageOutcome, RegisterError> {
+    let sibling = lost.value.sibling;
+    let ttl_ms = sibling.content.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms));
+    if lost.is_overwritten || ttl_ms == Some(0) {
+        return Ok(SalvageOutcome::Superseded);
+    }
+
+    let write = ConsistentWrite {
+        content: sibling.content,
+        ttl_ms,
+        request: sibling.request,
+        expected: lost
+            .current
+            .map_or(Expected::Absent, |current| Expected::Version(current.value.sibling.dot)),
+        preconditions: Preconditions::default(),
+        return_body: false,
+    };
+    match lost.registers.alter(&lost.key, &write).await? {
+        WriteReply::Written(..) => Ok(SalvageOutcome::Restored),
+        _ => Err(RegisterError::Conflict),
     }
 }
 

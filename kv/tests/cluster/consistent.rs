@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 use rondel_core::{
     node::{Builder, NodeConfig},
     proto::id::RequestId,
+    sequence::Wish,
     testing::{Shape, Sim, TestCluster},
 };
 use rondel_kv::{
@@ -276,6 +277,54 @@ fn only_a_valid_new_type_enables_registers_and_a_node_without_them_says_so() {
             matches!(&refused, Err(PutError::Request(RequestError::Refused(why))) if why.contains("ConsistentObject")),
             "{refused:?}"
         );
+    });
+}
+
+#[test]
+fn the_n_val_of_a_type_that_was_never_activated_needs_no_majority() {
+    with_consistent_type(12, async |cluster, [a, _, _]| {
+        for n_val in [1, 3] {
+            a.create_type(b"draft", &change(json!({ "consistent": true, "n_val": n_val }))).await.unwrap();
+        }
+        a.activate_type(b"draft").await.unwrap();
+
+        let node = cluster.node(2).await.node();
+        cluster.give_up(2);
+        cluster.control().sleep(Duration::from_secs(15)).await;
+        assert!(cluster.node(0).await.register_status().unavailable.is_empty());
+        cluster.stage(Wish::Leave { node, forced: true }).await.unwrap();
+        cluster.commit().await.unwrap();
+    });
+}
+
+#[test]
+fn a_salvaged_object_has_a_higher_token_and_can_be_replaced() {
+    with_consistent_type(13, async |cluster, [a, _, c]| {
+        put(&a, "old", None).await.unwrap();
+        cluster.settle().await.unwrap();
+        cluster.isolate(2);
+        cluster.control().sleep(Duration::from_secs(15)).await;
+        put(&a, "new", get(&a).await.as_ref()).await.unwrap();
+        let lost = get(&a).await.unwrap();
+
+        let ids = [cluster.node(0).await.node(), cluster.node(1).await.node()];
+        cluster.give_up(0);
+        cluster.give_up(1);
+        let survivor = cluster.node(2).await;
+        survivor.recover().await.unwrap();
+        for node in ids {
+            survivor.stage(Wish::Leave { node, forced: true }).await.unwrap();
+        }
+        cluster.commit().await.unwrap_err();
+        survivor.commit_accepting_loss(None).await.unwrap();
+        cluster.settle().await.unwrap();
+        assert_eq!(texts(get(&c).await.as_ref()), ["old"]);
+
+        survivor.salvage(vec![cluster.copy_data_dir(0, 2)]).await.unwrap();
+        let salvaged = get(&c).await.unwrap();
+        assert_eq!(texts(Some(&salvaged)), ["new"]);
+        assert!(token(&salvaged) > token(&lost));
+        put(&c, "next", Some(&salvaged)).await.unwrap();
     });
 }
 

@@ -11,14 +11,20 @@
 //!   moving here, however briefly. The `ver` of the last scan is stored beside the marks. The loss of a data file,
 //!   which may have held marks and hints, triggers a scan too.
 //!
+//! A register can't be sent to its owners. It is deleted once they all hold it, or a majority has answered for it. If an
+//! accepted loss has dropped its write, it is quarantined. A node that was removed by force keeps all its registers.
+//!
 //! Scans are postponed while this node streams slots out: see [`pacing`].
 
 use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk};
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Reach,
-    handoff::pacing::{self, SliceSize},
-    mutant::Mutant,
+    handoff::{
+        lost_writes::DetachedRegister,
+        pacing::{self, SliceSize},
+    },
+    mutant::{LossMutant, Mutant},
     reply::ReplyTo,
     ring::{Occupant, Partition, SlotEntry},
     store::{RowKey, StoreError, Write, row::Row},
@@ -37,6 +43,11 @@ use std::{collections::BTreeMap, future::ready};
 impl HintWalk {
     /// Finds stray replicas, and deletes those that all their owners hold. Returns `false` if scans were postponed.
     pub(super) async fn strays(&self) -> Result<bool, StoreError> {
+        let is_member = self.topology.members.values().any(|member| member.occupant == self.topology.me());
+        if self.holds_registers() && !is_member && !self.drops_registers() {
+            return Ok(true);
+        }
+
         let mut is_complete = true;
         let partitions: Vec<Partition> = self.topology.placement().iter().map(|(at, _)| at).collect();
         let is_foreign = |partition: &Partition| self.topology.my_slots(*partition) == 0;
@@ -110,6 +121,12 @@ impl HintWalk {
             let reach = self.reach();
             copies.retain(|(_, copy)| self.may_go(&reach, partition, copy));
             let held = &self.held_by_owners(partition, (after.as_ref(), upto.as_ref()), &copies).await;
+            if self.holds_registers() {
+                // An owner that has not answered may be rebuilding, and a read of each register would stall the walk.
+                copies.retain(|(_, copy)| {
+                    self.owners_of(partition, copy).iter().all(|owner| held.contains_key(owner))
+                });
+            }
             let is_held = |(_, copy): &(RowKey, Copy)| {
                 self.owners_of(partition, copy).iter().all(|owner| holds(held, owner, copy))
             };
@@ -172,7 +189,7 @@ impl HintWalk {
         places: (Option<&RowPlace>, Option<&RowPlace>),
         copies: &[(RowKey, Copy)],
     ) -> OwnerDigests {
-        if copies.is_empty() || self.holds_registers() {
+        if copies.is_empty() {
             return OwnerDigests::new();
         }
         let digests: &Vec<Digest> = &copies.iter().map(|(_, copy)| copy.digest).collect();
@@ -254,10 +271,23 @@ impl HintWalk {
         self.shared.master.services[self.service].holds_registers()
     }
 
-    /// Returns the nodes that must hold a replica before it is deleted here. A register needs none: its owners have
-    /// fetched it before its slot settled.
+    fn drops_registers(&self) -> bool {
+        self.holds_registers() && self.shared.mutants.has_loss(LossMutant::DropStrayRegisters)
+    }
+
+    /// Quarantines a stray register if the cluster has lost its write. Returns `None` if the row must stay.
+    async fn preserve_if_lost(&self, at: &RowKey, copy: &Copy) -> Option<()> {
+        let row = DetachedRegister::decode(self.service, at.clone(), copy.n, copy.item.clone())?;
+        let current = row.read_current(&self.shared).await.ok()?;
+        if row.is_lost(&self.shared, current.as_ref()) {
+            row.quarantine(&self.shared).ok()?;
+        }
+        Some(())
+    }
+
+    /// Returns the nodes that must hold a replica before it is deleted here.
     fn owners_of(&self, partition: Partition, copy: &Copy) -> Vec<Occupant> {
-        if self.holds_registers() {
+        if self.drops_registers() {
             return Vec::new();
         }
         let slots = self.topology.slots(partition).slots.iter().take(usize::from(copy.n));
@@ -274,12 +304,18 @@ impl HintWalk {
     /// Sends a replica to the owners that lack it, and deletes it locally.
     async fn retire_copy(&self, partition: Partition, at: RowKey, copy: Copy, held: &OwnerDigests) -> bool {
         let licensed = self.is_licensed();
-        let owners = if licensed { self.owners_of(partition, &copy) } else { Vec::new() };
-        for owner in owners.into_iter().filter(|owner| !holds(held, owner, &copy)) {
-            if self.push(partition, owner, &at, &copy).await.is_none() {
-                return false;
+        let mut lacking = if licensed { self.owners_of(partition, &copy) } else { Vec::new() };
+        lacking.retain(|owner| !holds(held, owner, &copy));
+        if !self.holds_registers() {
+            for owner in lacking {
+                if self.push(partition, owner, &at, &copy).await.is_none() {
+                    return false;
+                }
             }
+        } else if !lacking.is_empty() && self.preserve_if_lost(&at, &copy).await.is_none() {
+            return false;
         }
+
         let (reply, answer) = ReplyTo::channel();
         self.shared.master.remove_stray(StrayRemoval {
             service: self.service,

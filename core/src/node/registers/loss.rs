@@ -3,18 +3,19 @@
 
 use crate::{
     caspaxos::Quorums,
+    handoff::lost_writes::{LOSS_VERSIONS_MIN, VERSIONS_SKIPPED},
     node::{ChangeError, Cluster, Node},
     reply::{Failure, FailureCode},
     ring::{Bits, Placement},
-    sequence::{Change, DecidedState, FORMAT_OF_SCALE, RaiseVersions},
+    sequence::{Change, DecidedState, FORMAT_OF_SCALE, PropertySet, RaiseVersions},
     topology::Topology,
 };
 use futures_util::future::join_all;
 use rondel_proto::{id::NodeId, message, wire};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// How far an accepted loss raises a partition's version. Its tokens jump by 2⁴⁰, beyond any that lost writes had.
-const VERSIONS_SKIPPED: u32 = 256;
+/// The service and the name of the property set that holds [`Cluster::register_loss_number`].
+const LOSS_NUMBER: (&str, &str) = ("rondel-registers", "loss");
 
 /// Asks a member in which partitions it has lost registers.
 #[message(id = 54, reply = LossReport, crate = rondel_proto, released = none)]
@@ -75,6 +76,8 @@ impl Cluster {
         if partitions.is_empty() {
             return Ok(partitions);
         }
+        // This entry comes first, so that a node which can read an outdated register also knows of the loss.
+        self.record_register_loss().await?;
         let raise = RaiseVersions { partitions: partitions.clone(), by: VERSIONS_SKIPPED };
         node.commit_here(Change::raising(raise, bits, state.format)).await?;
         node.until_known(state.epoch).await;
@@ -95,6 +98,29 @@ impl Cluster {
             Some(failure) => Err(unconfirmed(failure)),
             None => Ok(partitions),
         }
+    }
+
+    /// Returns a number that grows before each accepted loss, and before each [salvage](Cluster::salvage) that follows one.
+    /// It starts at 0. A service that deletes data because no register refers to it should pause when the number grows.
+    #[must_use]
+    pub fn register_loss_number(&self) -> u64 {
+        let (service, name) = LOSS_NUMBER;
+        self.properties_of(service).current().get(name).and_then(PropertySet::number).unwrap_or(0)
+    }
+
+    /// Raises the loss number if a loss has ever been accepted, even by an earlier release.
+    pub(in crate::node) async fn renew_register_loss(&self, topology: &Topology) -> Result<(), ChangeError> {
+        let has_loss = topology.placement().partitions.iter().any(|slots| slots.ver.0 >= LOSS_VERSIONS_MIN);
+        if has_loss && self.uses_registers() { self.record_register_loss().await } else { Ok(()) }
+    }
+
+    async fn record_register_loss(&self) -> Result<(), ChangeError> {
+        let (service, name) = LOSS_NUMBER;
+        let raised = |held: Option<&PropertySet>| {
+            let number = held.and_then(PropertySet::number).unwrap_or(0) + 1;
+            Ok(Some(PropertySet::new(1, number.to_le_bytes().to_vec())))
+        };
+        self.properties_of(service).change(name, raised).await
     }
 }
 

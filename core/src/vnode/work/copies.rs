@@ -28,7 +28,7 @@ pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, 
 pub(in crate::vnode) fn set_aside(family: &mut KeyRows, target: &Target<'_>, keep: bool) -> Reply {
     if let Some((item, n)) = family.held.item() {
         let aside = RowKey { table: aside_table(target.service.code), ..target.at.clone() };
-        family.beside.push((aside, keep.then(|| target.service.layouts.aside(n, item))));
+        family.beside.extend(keep.then(|| (aside, Some(target.service.layouts.aside(n, item)))));
         family.after = After::Gone;
     }
     Reply::written(Bytes::new(), false)

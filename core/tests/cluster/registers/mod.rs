@@ -7,6 +7,7 @@ mod losses;
 mod moves;
 mod requests;
 mod rules;
+mod salvage;
 mod splits;
 mod voters;
 
