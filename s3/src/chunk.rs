@@ -126,6 +126,7 @@ impl State for ChunkVnode {
 
 impl Vnode for ChunkVnode {
     const NAME: &'static str = "s3-chunks";
+    const REFERENCED_BY_REGISTERS: bool = true;
 
     type Config = ();
 

@@ -36,7 +36,7 @@ mod write;
 pub use bucket::{Bucket, BucketSummary, Owner, Versioning};
 pub use check::{CheckPage, Defect};
 pub use error::Error;
-pub use gc::{Collected, Status, SweepReport};
+pub use gc::{Collected, LostFound, Status, SweepReport};
 pub use head::{Conditions, VERSIONS_MAX};
 pub use lifecycle::{Expiry, LifecycleRule};
 pub use listing::{ListRequest, Listing, ObjectSummary, VersionSummary};

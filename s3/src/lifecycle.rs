@@ -111,7 +111,7 @@ pub(crate) fn apply(
 
 impl Store {
     /// Applies the lifecycle rules of all buckets now, and returns the number of keys that they have changed. The cluster
-    /// also does this twice a day.
+    /// also does this twice a day. No rule applies while garbage collection is [paused](Store::is_gc_paused).
     ///
     /// # Errors
     /// The first error. Other buckets are processed regardless.
@@ -163,7 +163,7 @@ impl Store {
             current.lifecycle.iter().filter(|rule| key.starts_with(&rule.prefix)).cloned().collect();
         let mut expired = head.clone();
         apply(&mut expired, &key, &rules, current.versioning, self.env().unix_ms(), 0);
-        if expired == head {
+        if expired == head || self.is_gc_paused() {
             return Ok(false);
         }
         self.edit_head(&head_key, Change::Expire { rules, versioning: current.versioning }).await?;

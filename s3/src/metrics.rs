@@ -34,7 +34,7 @@ impl Metrics {
             );
             describe_gauge!(
                 SWEEP_STOPPED,
-                "1 if the last sweep found too many unreferenced chunks to delete them"
+                "1 if the sweep deletes nothing, because metadata may have been lost"
             );
             Self {
                 chunks_collected: counter!(CHUNKS_DELETED, "by" => "collector"),

@@ -14,6 +14,8 @@ pub enum Mutant {
     TrustGarbageEntry,
     /// The sweep deletes the pieces of uploads that are still open.
     SweepOpenUploads,
+    /// Garbage collection does not pause after an accepted loss of registers.
+    SweepAfterLoss,
     /// A listing leaves out the index entries on which the replicas disagree.
     DropDisputedEntries,
 }

@@ -111,7 +111,7 @@ impl Store {
         Ok(pieces.map_err(|_| Error::MissingData("its list of parts is corrupt".into()))?.to_owned())
     }
 
-    async fn download(
+    pub(crate) async fn download(
         &self,
         head: HeadKey,
         version: &Version,

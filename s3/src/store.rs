@@ -87,7 +87,7 @@ pub(crate) struct Shared {
     pub(crate) bucket_cache: BucketCache,
     pub(crate) gc: gc::State,
     pub(crate) metrics: Metrics,
-    properties: Properties,
+    pub(crate) properties: Properties,
     pub(crate) memory: Budget,
 }
 
@@ -104,7 +104,14 @@ impl Store {
     /// If the node was built without [`add_services`].
     #[must_use]
     pub fn start(cluster: &Cluster, config: Config) -> Self {
-        let store = Self(Arc::new(Shared {
+        let store = Self::without_gc(cluster, config);
+        gc::start(&store, cluster.properties_of(PROPERTIES));
+        store
+    }
+
+    /// Returns a handle that runs no background work.
+    pub(crate) fn without_gc(cluster: &Cluster, config: Config) -> Self {
+        Self(Arc::new(Shared {
             cluster: cluster.clone(),
             chunks: cluster.service(),
             bucket_cache: BucketCache::default(),
@@ -113,9 +120,7 @@ impl Store {
             properties: cluster.properties_of(PROPERTIES),
             memory: Budget::new(config.memory_bytes),
             config,
-        }));
-        gc::start(&store, cluster.properties_of(PROPERTIES));
-        store
+        }))
     }
 
     /// Enables S3 in the cluster, with three replicas or as many as the cluster has. This can't be undone.

@@ -50,6 +50,10 @@ impl Store {
         let now_ms = self.env().unix_ms();
         let stale_ms = now_ms.saturating_sub(PUT_AGE_MAX_MS);
         let abort = |key: HeadKey| async move {
+            // A lost write may have committed the put.
+            if self.is_gc_paused() {
+                return Ok(0);
+            }
             self.edit_head(&key, Change::AbortPutsBefore(stale_ms)).await.map(|_| 0)
         };
         let aborted = self.for_each_due(Field::Puts, stale_ms, abort).await;
@@ -122,7 +126,7 @@ impl Store {
     }
 
     /// Writes tombstones for the chunks of an upload that its head does not need, and returns their number. It leaves an
-    /// upload alone that has a garbage entry later than `due_ms`.
+    /// upload alone that has a garbage entry later than `due_ms`, or has none while garbage collection is paused.
     pub(super) async fn delete_unneeded(
         &self,
         key: &HeadKey,
@@ -138,6 +142,9 @@ impl Store {
             // The head is read after the chunks were seen. An earlier read may predate the upload.
             let head = self.read_head(key).await?;
             if head.garbage.iter().any(|entry| entry.upload == upload && entry.since_ms > due_ms) {
+                return Ok(deleted);
+            }
+            if self.is_gc_paused() && head.garbage.iter().all(|entry| entry.upload != upload) {
                 return Ok(deleted);
             }
             let needed = self.needed(key, &head, upload).await?;

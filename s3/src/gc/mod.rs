@@ -4,9 +4,12 @@
 //! harm if two nodes believe that they are this owner.
 
 mod collector;
+mod lost_found;
+mod pause;
 mod sweep;
 
 pub use collector::Collected;
+pub use lost_found::LostFound;
 pub use sweep::SweepReport;
 
 use crate::{Store, chunk::ChunkVnode, head::HeadKey};
@@ -109,7 +112,6 @@ impl Store {
         if !self.is_leader() {
             // The leader's sweeps supersede this node's last one.
             self.progress().status.last_sweep = None;
-            self.0.metrics.sweep_stopped.set(0);
             return false;
         }
         let expired = self.apply_lifecycle().await.map(drop);
@@ -148,7 +150,11 @@ pub(crate) fn start(store: &Store, mut properties: Properties) {
         };
         let publish = async {
             while let Some(store) = alive(&shared) {
-                store.0.metrics.gc_lag_seconds.set(store.status().gc_lag);
+                let status = store.status();
+                let is_stopped =
+                    store.is_gc_paused() || status.last_sweep.is_some_and(|sweep| sweep.is_stopped);
+                store.0.metrics.gc_lag_seconds.set(status.gc_lag);
+                store.0.metrics.sweep_stopped.set(u8::from(is_stopped));
                 drop(store);
                 env.sleep(COLLECT_INTERVAL).await;
             }

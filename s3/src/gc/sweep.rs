@@ -10,7 +10,7 @@ use crate::{
     listing::successor,
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rondel_core::request::IndexQuery;
+use rondel_core::request::{IndexEntry, IndexQuery};
 use std::collections::BTreeSet;
 
 /// The sweep stops if more than one in this many chunks is unreferenced, and more than [`STRAYS_ALWAYS_DELETED`].
@@ -33,19 +33,35 @@ pub struct SweepReport {
     pub orphaned_keys: u64,
     /// The number of chunks that the sweep has deleted.
     pub deleted_chunks: u64,
-    /// Whether the sweep has deleted nothing, because it found so much that heads or buckets have probably been lost.
+    /// Whether the sweep has deleted nothing, because heads or buckets may have been lost.
     pub is_stopped: bool,
 }
 
 impl Store {
     /// Deletes the chunks that no head refers to, and the keys of deleted buckets. Unless it is `forced`, it stops instead
-    /// if they are suspiciously many. The cluster also sweeps twice a day.
+    /// if they are suspiciously many, or garbage collection is [paused](Store::is_gc_paused). The cluster also sweeps twice a day.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn sweep(&self, forced: bool) -> Result<SweepReport, Error> {
+        if forced {
+            self.resume_gc().await?;
+        }
+
         let mut report = SweepReport::default();
-        let strays = self.find_strays(&mut report).await?;
+        let mut strays = Vec::new();
+        let mut after = None;
+        loop {
+            let (found, next) = self.find_strays(after, &mut report).await?;
+            strays.extend(found);
+            strays.dedup();
+            strays.truncate(STRAY_UPLOADS_MAX);
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+
         report.is_stopped = report.stray_chunks > STRAYS_ALWAYS_DELETED.max(report.chunks / SUSPICIOUS_SHARE);
         let deleted_buckets = self.find_deleted_buckets().await?;
         for bucket in &deleted_buckets {
@@ -54,11 +70,11 @@ impl Store {
             report.orphaned_keys += keys as u64;
             report.is_stopped |= keys > ORPHANS_ALWAYS_DELETED;
         }
-        report.is_stopped &= !forced;
+        report.is_stopped = report.is_stopped && !forced || self.is_gc_paused();
         if report.is_stopped {
             tracing::error!(
                 ?report,
-                "the S3 sweep has found too much unreferenced data, and has deleted none of it"
+                "the S3 sweep has deleted nothing, because metadata may have been lost: run `rondel doctor`"
             );
         } else {
             for (key, upload) in strays {
@@ -75,36 +91,32 @@ impl Store {
         Ok(report)
     }
 
-    /// Counts all chunks, and returns the uploads that have unreferenced ones.
-    async fn find_strays(&self, report: &mut SweepReport) -> Result<Vec<(HeadKey, UploadId)>, Error> {
-        let (mut strays, mut after) = (Vec::new(), None);
-        loop {
-            let mut page = self.list_chunks(None, after).await?;
-            report.chunks += page.entries.len() as u64;
-            let mut uploads: Vec<(HeadKey, UploadId, Vec<ChunkKey>)> = Vec::new();
-            for entry in &page.entries {
-                let (chunk, key) = ChunkKey::of_entry(entry)?;
-                match uploads.last_mut() {
-                    Some((last, upload, chunks)) if *last == key && *upload == chunk.upload => {
-                        chunks.push(chunk)
-                    }
-                    _ => uploads.push((key, chunk.upload, vec![chunk])),
-                }
-            }
-            let counts =
-                stream::iter(uploads).map(|(key, upload, chunks)| self.count_strays(key, upload, chunks));
-            let mut counts = counts.buffered(READS_AT_ONCE).boxed();
-            while let Some((upload, count)) = counts.try_next().await? {
-                report.stray_chunks += count;
-                if count > 0 && strays.len() < STRAY_UPLOADS_MAX && strays.last() != Some(&upload) {
-                    strays.push(upload);
-                }
-            }
-            after = page.entries.pop();
-            if !page.more {
-                return Ok(strays);
+    /// Counts a page of chunks. Returns the uploads that have unreferenced ones, and where the next page begins.
+    pub(super) async fn find_strays(
+        &self,
+        after: Option<IndexEntry>,
+        report: &mut SweepReport,
+    ) -> Result<(Vec<(HeadKey, UploadId)>, Option<IndexEntry>), Error> {
+        let mut page = self.list_chunks(None, after).await?;
+        report.chunks += page.entries.len() as u64;
+        let mut uploads: Vec<(HeadKey, UploadId, Vec<ChunkKey>)> = Vec::new();
+        for entry in &page.entries {
+            let (chunk, key) = ChunkKey::of_entry(entry)?;
+            match uploads.last_mut() {
+                Some((last, upload, chunks)) if *last == key && *upload == chunk.upload => chunks.push(chunk),
+                _ => uploads.push((key, chunk.upload, vec![chunk])),
             }
         }
+
+        let counts =
+            stream::iter(uploads).map(|(key, upload, chunks)| self.count_strays(key, upload, chunks));
+        let mut counts = counts.buffered(READS_AT_ONCE).boxed();
+        let mut strays = Vec::new();
+        while let Some((upload, count)) = counts.try_next().await? {
+            report.stray_chunks += count;
+            strays.extend((count > 0).then_some(upload));
+        }
+        Ok((strays, page.entries.pop().filter(|_| page.more)))
     }
 
     async fn count_strays(
@@ -127,7 +139,7 @@ impl Store {
     }
 
     /// Returns the ids of the buckets that have keys but don't exist.
-    async fn find_deleted_buckets(&self) -> Result<BTreeSet<u64>, Error> {
+    pub(super) async fn find_deleted_buckets(&self) -> Result<BTreeSet<u64>, Error> {
         let mut ids = BTreeSet::new();
         for field in [Field::Objects, Field::Uploads] {
             let mut query = IndexQuery { field: field.name(), limit: 1, ..IndexQuery::default() };

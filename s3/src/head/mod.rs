@@ -4,15 +4,17 @@ mod conditions;
 mod index;
 mod operations;
 mod repair;
+mod salvage;
 
 pub use conditions::Conditions;
 pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix};
 pub(crate) use operations::{Change, Edit, NewVersion, Outcome, Source};
 
-use crate::{Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId};
+use crate::{Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId};
 use rondel_core::{
+    Cluster,
     proto::Msg,
-    register::{Operations, Register},
+    register::{LostWrite, Operations, Register, RegisterError, SalvageOutcome},
     vnode::Index,
     wire,
 };
@@ -154,6 +156,10 @@ impl Register for Head {
         if let Some(key) = HeadKey::decode(key) {
             index::add_entries(&key, &head.to_owned(), out);
         }
+    }
+
+    async fn salvage(cluster: &Cluster, lost: LostWrite<Self>) -> Result<SalvageOutcome, RegisterError> {
+        Store::without_gc(cluster, Config::default()).salvage_head(lost).await
     }
 }
 

@@ -6,6 +6,7 @@ mod buckets;
 mod faults;
 mod gc;
 mod listings;
+mod losses;
 mod objects;
 mod split;
 

@@ -1,0 +1,170 @@
+//! Objects after an accepted loss of their heads: returning nodes, the pause of garbage collection, and salvage.
+
+use super::*;
+use rondel_core::{
+    mutant::{LossMutant, Mutants},
+    sequence::Wish,
+};
+use rondel_s3::{Expiry, LifecycleRule};
+
+/// Long enough for failure detection and gossip.
+const DETECTED: Duration = Duration::from_secs(15);
+const KEYS: [&str; 3] = ["a", "b", "c"];
+
+fn old() -> Vec<u8> {
+    data(1, 2 * CHUNK)
+}
+
+fn new() -> Vec<u8> {
+    data(2, 2 * CHUNK + 7)
+}
+
+/// While node 2 is cut off, all keys are overwritten and collected, and the bucket `late` is created. Then the cluster is recovered on
+/// node 2 alone, and node 0 returns to hand off its data. The scenario gets a client on node 2.
+fn after_return<T>(
+    mutants: Mutants,
+    mutant: Option<Mutant>,
+    scenario: impl AsyncFnOnce(&TestCluster, Client) -> T,
+) -> T {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::with_config(&sim, Shape::of(3), rondel_s3::add_services, move |_, config| {
+        config.mutants = mutants
+    });
+    sim.run_until(async {
+        cluster.form().await;
+        let store = Store::start(&cluster.node(0).await, config(mutant));
+        store.enable().await.unwrap();
+        let writer = in_new_bucket(&store, "photos").await;
+        for key in KEYS {
+            writer.put(key, &old()).await.unwrap();
+        }
+        cluster.settle().await.unwrap();
+
+        cluster.isolate(2);
+        cluster.control().sleep(DETECTED).await;
+        for key in KEYS {
+            writer.put(key, &new()).await.unwrap();
+        }
+        in_new_bucket(&store, "late").await.put("inline", b"small").await.unwrap();
+        assert_eq!(store.collect_garbage(true).await.unwrap().chunks, 6);
+
+        let lost = [cluster.node(0).await.node(), cluster.node(1).await.node()];
+        cluster.give_up(0);
+        cluster.give_up(1);
+        cluster.heal();
+        let survivor = cluster.node(2).await;
+        survivor.recover().await.unwrap();
+        for node in lost {
+            survivor.stage(Wish::Leave { node, forced: true }).await.unwrap();
+        }
+        cluster.commit().await.unwrap_err();
+        survivor.commit_accepting_loss(None).await.unwrap();
+        cluster.settle().await.unwrap();
+
+        cluster.start(0);
+        cluster.control().sleep(DETECTED * 2).await;
+        cluster.node(0).await.handed_over().await;
+        cluster.give_up(0);
+        scenario(&cluster, Client { store: Store::start(&survivor, config(mutant)), bucket: writer.bucket })
+            .await
+    })
+}
+
+async fn in_new_bucket(store: &Store, name: &str) -> Client {
+    Client {
+        store: store.clone(),
+        bucket: store.create_bucket(name, owner(), BTreeMap::new()).await.unwrap(),
+    }
+}
+
+async fn salvage(cluster: &TestCluster, node: u32) -> rondel_core::node::Salvaged {
+    cluster.node(2).await.salvage(vec![cluster.copy_data_dir(node, 2)]).await.unwrap()
+}
+
+#[test]
+fn a_returning_node_does_not_delete_the_chunks_of_recovered_heads() {
+    let read = |mutants| after_return(mutants, None, async |_, client| client.get("a").await);
+    assert_eq!(read(Mutants::default()).unwrap(), old());
+    assert!(matches!(read(Mutants::only_loss(LossMutant::ReturnWithTombstones)), Err(Error::MissingData(_))));
+}
+
+#[test]
+fn a_salvage_restores_lost_objects_and_buckets_and_keeps_later_writes() {
+    after_return(Mutants::default(), None, async |cluster, client| {
+        let sweep = client.store.sweep(false).await.unwrap();
+        assert_eq!((sweep.is_stopped, sweep.stray_chunks, sweep.deleted_chunks), (true, 9, 0));
+        client.put("c", b"later").await.unwrap();
+
+        let report = salvage(cluster, 0).await;
+        assert_eq!((report.restored, report.superseded, report.unreadable), (4, 1, 0));
+        assert_eq!(salvage(cluster, 0).await.restored, 0);
+
+        client.store.collect_garbage(true).await.unwrap();
+        assert_eq!(client.store.sweep(true).await.unwrap().deleted_chunks, 3);
+        assert!(!client.store.is_gc_paused());
+        assert_eq!(client.get("a").await.unwrap(), new());
+        assert_eq!(client.get("c").await.unwrap(), b"later");
+        let late = Client { bucket: client.store.bucket("late").await.unwrap(), ..client };
+        assert_eq!(late.get("inline").await.unwrap(), b"small");
+    });
+}
+
+#[test]
+fn a_salvage_keeps_the_old_version_if_the_lost_one_was_swept() {
+    after_return(Mutants::default(), Some(Mutant::SweepAfterLoss), async |cluster, client| {
+        assert_eq!(client.store.sweep(false).await.unwrap().deleted_chunks, 9);
+
+        // Node 1 has not returned, so it still has the tombstones of the old chunks.
+        assert_eq!(salvage(cluster, 1).await.unreadable, 3);
+        assert_eq!(client.get("a").await.unwrap(), old());
+    });
+}
+
+#[test]
+fn chunks_without_a_head_are_copied_to_lost_and_found() {
+    after_return(Mutants::default(), None, async |_, client| {
+        let found = in_new_bucket(&client.store, "found").await;
+        assert_eq!(client.store.copy_unreferenced(&found.bucket).await.unwrap().objects, 3);
+        client.store.sweep(true).await.unwrap();
+
+        let names = found.store.list_keys(&found.bucket, &everything()).await.unwrap().items;
+        assert_eq!(names.len(), KEYS.len());
+        for (name, key) in names.iter().zip(KEYS) {
+            assert!(name.starts_with(&format!("photos/{key}/")), "{name}");
+            assert_eq!(found.get(name).await.unwrap(), new());
+        }
+    });
+}
+
+#[test]
+fn objects_without_a_bucket_are_kept_and_copied_to_lost_and_found() {
+    after_return(Mutants::default(), None, async |cluster, client| {
+        // The new bucket has the name of the lost one, but another id.
+        let found = in_new_bucket(&client.store, "late").await;
+        salvage(cluster, 0).await;
+        assert_eq!(client.store.sweep(false).await.unwrap().orphaned_keys, 1);
+
+        assert_eq!(client.store.copy_unreferenced(&found.bucket).await.unwrap().objects, 1);
+        let names = found.store.list_keys(&found.bucket, &everything()).await.unwrap().items;
+        assert_eq!(found.get(&names[0]).await.unwrap(), b"small");
+    });
+}
+
+#[test]
+fn lifecycle_rules_and_the_abort_of_old_puts_wait_for_a_forced_sweep() {
+    after_return(Mutants::default(), None, async |cluster, mut client| {
+        let rule = LifecycleRule { expiry: Some(Expiry::Days(1)), ..LifecycleRule::default() };
+        client.configure(|bucket| bucket.lifecycle = vec![rule.clone()]).await;
+        let size = old().len() as u64;
+        let open =
+            client.store.stage(&client.bucket, "d", size, &mut body(&old()), WriteOptions::default()).await;
+        advance_clocks(cluster, DAY * 3);
+
+        assert_eq!(client.store.apply_lifecycle().await.unwrap(), 0);
+        client.store.collect_garbage(true).await.unwrap();
+        client.store.commit(open.unwrap(), Attributes::default()).await.unwrap();
+
+        client.store.sweep(true).await.unwrap();
+        assert_eq!(client.store.apply_lifecycle().await.unwrap(), 3);
+    });
+}
