@@ -1,15 +1,18 @@
-//! `rondel repair`: shows and triggers anti-entropy, and manages quarantined items.
+//! `rondel repair`: shows and triggers anti-entropy, manages quarantined items, and salvages removed nodes.
 
-use super::cluster;
+use super::{cluster, s3::post_long};
 use crate::{
-    failure::{Kind, failure_of},
+    failure::{Kind, failure, failure_of},
     output::Output,
     rt,
     targets::AdminHosts,
 };
 use clap::{Args, Subcommand};
-use rondel_admin::api::repair::{AsideFate, RepairScope, Repairs, SetAside};
-use std::time::{Duration, Instant};
+use rondel_admin::api::repair::{AsideFate, RepairScope, Repairs, SalvageReport, SalvageRequest, SetAside};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 /// Polling interval while waiting for anti-entropy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -23,6 +26,18 @@ pub(crate) enum Command {
     Now(Start),
     /// Show the quarantined items: those from a stale data directory that may have been deleted since
     SetAside(Aside),
+    /// Copy the writes that only removed nodes have from their data directories. Deleted keys may return
+    Salvage(Salvage),
+}
+
+/// The directories to salvage.
+#[derive(Args, Debug)]
+pub(crate) struct Salvage {
+    /// The data directories of all removed nodes, on the machine of the member that --admin names
+    #[arg(required = true, value_name = "DIRECTORY")]
+    directories: Vec<PathBuf>,
+    #[command(flatten)]
+    hosts: AdminHosts,
 }
 
 /// What to show.
@@ -67,6 +82,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&repairs)?)
             }
             Command::Now(start) => now(&start, output).await,
+            Command::Salvage(options) => salvage(&options, output).await,
             Command::SetAside(aside) => {
                 let items: SetAside = match (aside.restore, aside.discard) {
                     (false, false) => cluster::get(&aside.hosts, "/v1/repair/set-aside").await?,
@@ -80,6 +96,21 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             }
         }
     })
+}
+
+async fn salvage(options: &Salvage, output: Output) -> anyhow::Result<()> {
+    let directories = options.directories.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
+    let report: SalvageReport =
+        post_long(&options.hosts, "/v1/repair/salvage", &SalvageRequest::new(directories)).await?;
+
+    output.report_outcome(&report)?;
+    if report.unreadable > 0 {
+        return Err(failure(
+            "some data is corrupt or incomplete, and was not salvaged",
+            "run the command again with the directories of all removed nodes, or restore a backup",
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if `--restore` or `--discard` did not reach every member.

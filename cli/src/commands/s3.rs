@@ -12,7 +12,10 @@ use clap::Subcommand;
 use indicatif::HumanBytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rondel_admin::api::{
-    s3::{BucketNames, CheckPage, Enabled, GcReport, GcRequest, Overview, SetOwner},
+    s3::{
+        BucketNames, CheckPage, Enabled, GcReport, GcRequest, LostFoundReport, LostFoundRequest, Overview,
+        SetOwner,
+    },
     status::Status,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -46,9 +49,16 @@ pub(crate) enum Command {
         /// Collect replaced and deleted objects before s3.keep_replaced_s has passed; their running downloads may fail
         #[arg(long)]
         now: bool,
-        /// Delete unreferenced data even if there is so much that metadata may have been lost
+        /// Delete unreferenced data even if metadata may have been lost, and end the pause after an accepted loss
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        hosts: AdminHosts,
+    },
+    /// Copy the data that belongs to no object or bucket into a bucket, before `gc --force` deletes it
+    LostFound {
+        /// An existing bucket, which receives the data of all users
+        bucket: String,
         #[command(flatten)]
         hosts: AdminHosts,
     },
@@ -89,6 +99,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Status(hosts) => status(&hosts, output).await,
             Command::Check { bucket, hosts } => check(&hosts, bucket, output).await,
             Command::Gc { now, force, hosts } => collect(&hosts, GcRequest::new(now, force), output).await,
+            Command::LostFound { bucket, hosts } => copy_unreferenced(&hosts, bucket, output).await,
             Command::SetOwner { bucket, user, hosts } => {
                 let done: SetOwner = change(&hosts, "/v1/s3/set-owner", &SetOwner::new(bucket, user)).await?;
                 Ok(output.report(&done)?)
@@ -177,19 +188,40 @@ async fn check_bucket(hosts: &AdminHosts, bucket: String, output: Output) -> any
     Ok(summary.defects)
 }
 
-async fn collect(hosts: &AdminHosts, request: GcRequest, output: Output) -> anyhow::Result<()> {
-    const PATH: &str = "/v1/s3/gc";
+/// Posts a request whose work may take days.
+pub(super) async fn post_long<T: DeserializeOwned>(
+    hosts: &AdminHosts,
+    path: &str,
+    request: &impl Serialize,
+) -> anyhow::Result<T> {
     let post = async |host: &str| {
         require_answer(host).await?;
         let client = admin_client::from_environment()?.with_timeout(WORK_TIMEOUT);
-        client.post(host, PATH, &request).await.map_err(admin_client::explain)
+        client.post(host, path, request).await.map_err(admin_client::explain)
     };
-    let report: GcReport = first(hosts, PATH, post).await?;
+    first(hosts, path, post).await
+}
+
+async fn copy_unreferenced(hosts: &AdminHosts, bucket: String, output: Output) -> anyhow::Result<()> {
+    let report: LostFoundReport =
+        post_long(hosts, "/v1/s3/lost-found", &LostFoundRequest::new(bucket)).await?;
+    output.report_outcome(&report)?;
+    if report.unreadable > 0 {
+        return Err(failure(
+            format!("the data of {} can't be read", counted(report.unreadable, "object")),
+            "the node's log names them; if members are down, start them and run the command again",
+        ));
+    }
+    Ok(())
+}
+
+async fn collect(hosts: &AdminHosts, request: GcRequest, output: Output) -> anyhow::Result<()> {
+    let report: GcReport = post_long(hosts, "/v1/s3/gc", &request).await?;
     output.report_outcome(&report)?;
     if report.sweep.is_stopped {
         return Err(failure(
-            "the sweep has deleted nothing: it found so much unreferenced data that metadata may have been lost",
-            "restore any missing buckets and objects from a backup, then add --force",
+            "the sweep has deleted nothing: metadata may have been lost, so unreferenced data may be needed",
+            "save the data as `rondel doctor` advises, then add --force",
         ));
     }
     Ok(())

@@ -52,8 +52,13 @@ fn write_loss(loss: &RegisterLoss, out: &mut dyn Write) -> io::Result<()> {
         format!("consistent bucket types: {}", visible(types.as_bytes())),
         "Each key continues with the newest value that a remaining replica has.".to_owned(),
         "Recent writes may be missing, and deleted values may return.".to_owned(),
+        "Keep the data directories of removed nodes: `rondel repair salvage` copies missing writes from them.".to_owned(),
     ];
-    lines.iter().try_for_each(|line| writeln!(out, "{}", wrapped(line, "  ")))
+    let s3_advice = loss.bucket_types.iter().any(|name| name == "s3").then(|| {
+        "`rondel s3 check` lists the S3 objects that are damaged afterwards. The sweep and the lifecycle rules pause: see \
+         `rondel doctor`.".to_owned()
+    });
+    lines.iter().chain(&s3_advice).try_for_each(|line| writeln!(out, "{}", wrapped(line, "  ")))
 }
 
 #[cfg(test)]

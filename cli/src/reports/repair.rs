@@ -2,11 +2,20 @@
 
 use crate::output::{Report, Table, counted};
 use indicatif::HumanBytes;
-use rondel_admin::api::repair::{Repairs, SetAside};
+use rondel_admin::api::repair::{Repairs, SalvageReport, SetAside};
 use std::{
     collections::BTreeSet,
     io::{self, Write},
 };
+
+impl Report for SalvageReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Self { merged, restored, superseded, unreadable, .. } = self;
+        writeln!(out, "objects, CRDTs and S3 chunks: {merged} merged")?;
+        writeln!(out, "consistent keys and S3 metadata: {restored} restored, {superseded} superseded")?;
+        writeln!(out, "unreadable: {unreadable}")
+    }
+}
 
 impl Report for SetAside {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {

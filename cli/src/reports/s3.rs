@@ -3,7 +3,9 @@
 use super::quotas::write_owners;
 use crate::output::{Report, Table, counted, one_line};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_admin::api::s3::{Bucket, Defect, Enabled, GcReport, NodeReport, Overview, SetOwner, Sweep};
+use rondel_admin::api::s3::{
+    Bucket, Defect, Enabled, GcReport, LostFoundReport, NodeReport, Overview, SetOwner, Sweep,
+};
 use std::io::{self, Write};
 
 impl Report for Enabled {
@@ -101,6 +103,17 @@ impl Report for GcReport {
         writeln!(out, "lifecycle rules: changed {}", counted(self.expired_keys, "key"))?;
         writeln!(out, "collector: deleted {}", counted(self.collected_chunks, "chunk"))?;
         writeln!(out, "sweep: {}", sweep(&self.sweep))
+    }
+}
+
+impl Report for LostFoundReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(
+            out,
+            "copied {}; {} unreadable",
+            counted(self.objects, "object"),
+            HumanCount(self.unreadable)
+        )
     }
 }
 

@@ -55,6 +55,35 @@ pub struct RepairScope {
     pub partition: Option<u16>,
 }
 
+/// The body of `POST /v1/repair/salvage`, whose response is a [`SalvageReport`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SalvageRequest {
+    /// The data directories of removed nodes, on the machine of the node that receives the request.
+    pub directories: Vec<std::path::PathBuf>,
+}
+
+impl SalvageRequest {
+    /// Returns the request to salvage these directories.
+    pub fn new(directories: Vec<std::path::PathBuf>) -> Self {
+        Self { directories }
+    }
+}
+
+/// What a salvage has copied into the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SalvageReport {
+    /// The objects, CRDTs and S3 chunks that were merged into their replicas.
+    pub merged: u64,
+    /// The consistent keys, S3 keys and S3 buckets that have their lost value again.
+    pub restored: u64,
+    /// The lost values that have expired, or have been overwritten since the loss.
+    pub superseded: u64,
+    /// The corrupt rows and lost ranges of the directories, and the S3 keys whose data is missing.
+    pub unreadable: u64,
+}
+
 /// The body of `POST /v1/repair/set-aside`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AsideFate {

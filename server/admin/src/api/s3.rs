@@ -68,6 +68,8 @@ pub struct NodeReport {
     pub last_sweep: Option<Sweep>,
     /// The number of reads since the node's start that found a chunk missing.
     pub missing_chunks: u64,
+    /// Whether the sweep and the lifecycle rules are paused, because a loss of metadata was accepted.
+    pub is_gc_paused: bool,
 }
 
 /// The result of a sweep for unreferenced data.
@@ -83,7 +85,7 @@ pub struct Sweep {
     pub orphaned_keys: u64,
     /// The number of chunks that the sweep has deleted.
     pub deleted_chunks: u64,
-    /// Whether the sweep has deleted nothing, because it found suspiciously much.
+    /// Whether the sweep has deleted nothing, because it is paused or found suspiciously much.
     pub is_stopped: bool,
 }
 
@@ -165,6 +167,31 @@ pub struct GcReport {
     pub collected_chunks: u64,
     /// The result of the sweep.
     pub sweep: Sweep,
+}
+
+/// The body of `POST /v1/s3/lost-found`, whose response is a [`LostFoundReport`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LostFoundRequest {
+    /// The name of the bucket that receives the copies.
+    pub bucket: String,
+}
+
+impl LostFoundRequest {
+    /// Returns the request to copy unreferenced data into a bucket.
+    pub fn new(bucket: impl Into<String>) -> Self {
+        Self { bucket: bucket.into() }
+    }
+}
+
+/// The result of copying unreferenced data into a bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LostFoundReport {
+    /// The number of objects that were written.
+    pub objects: u64,
+    /// The number of objects that were not written, because their data is damaged.
+    pub unreadable: u64,
 }
 
 /// The body and the response of `POST /v1/s3/set-owner`.

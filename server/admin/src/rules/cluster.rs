@@ -58,7 +58,7 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         found.push(Finding::new(
             (Warning, "items-set-aside"),
             format!("quarantined items: {items}"),
-            "They were found only in a stale data directory: either they were deleted, or they were never replicated.",
+            "Their owners lack them: either they were deleted, or they were never replicated, or their loss was accepted.",
             "`rondel repair set-aside` shows where they are; add `--restore` or `--discard`",
         ));
     }

@@ -26,7 +26,8 @@ pub(super) fn findings(status: &Status) -> Vec<Finding> {
                 partition_ranges(&lost)
             ),
             "`rondel cluster accept-loss --dry-run` shows what is lost, and `rondel cluster accept-loss` makes the keys \
-             available again: recent writes may be missing, and deleted values may return",
+             available again: recent writes may be missing, and deleted values may return. Then run \
+             `rondel repair salvage DIRECTORY` on the data directories of removed nodes, if you have any",
         ));
     }
     // The answering node's view, which agrees with its list of the members that are down.

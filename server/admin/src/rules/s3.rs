@@ -12,12 +12,28 @@ use std::time::Duration;
 /// A collector that is further behind is reported. A node's restart or a large deletion causes a shorter lag.
 const LAG_MAX: Duration = Duration::from_secs(600);
 
+/// The steps that save what can be saved after a loss of metadata.
+const AFTER_LOSS: &str = "run `rondel repair salvage DIRECTORY` on the data directories of removed nodes, if you have any; list \
+                          damaged objects with `rondel s3 check`, and restore them from a backup; copy the remaining data into \
+                          a new bucket with `rondel s3 lost-found BUCKET`; then run `rondel s3 gc --force`";
+
 pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     let of_report = |report: &NodeReport| {
         let found = [chunks_missing(report), sweep_stopped(report), collector_behind(report)];
         found.map(|finding| Some(finding?.about(&report.node)))
     };
-    nodes.iter().filter_map(|node| node.s3.as_ref()).flat_map(of_report).flatten().collect()
+    let reports = || nodes.iter().filter_map(|node| node.s3.as_ref());
+    let paused = reports().any(|report| report.is_gc_paused).then(gc_paused);
+    reports().flat_map(of_report).flatten().chain(paused).collect()
+}
+
+fn gc_paused() -> Finding {
+    Finding::new(
+        (Warning, "s3-gc-paused"),
+        "S3 objects may be outdated, missing or damaged, because a loss of their metadata was accepted",
+        "The sweep and the lifecycle rules are paused, since unreferenced data may be the last copy of an object.",
+        AFTER_LOSS,
+    )
 }
 
 fn chunks_missing(NodeReport { node, missing_chunks, .. }: &NodeReport) -> Option<Finding> {
@@ -28,15 +44,15 @@ fn chunks_missing(NodeReport { node, missing_chunks, .. }: &NodeReport) -> Optio
             format!("{node} has found data of S3 objects missing, in {} {reads}", HumanCount(*missing_chunks)),
             "No replica has a chunk that an object refers to, so downloads of that object fail.",
             format!(
-                "list the objects with `rondel s3 check`, and upload them again or restore them from a backup; then \
-                 restart {node} to reset its count"
+                "list the objects with `rondel s3 check`, and upload them again or run \
+                 `rondel backup restore DIRECTORY --bucket s3/BUCKET --key KEY`; then restart {node} to reset its count"
             ),
         )
     })
 }
 
-fn sweep_stopped(NodeReport { node, last_sweep, .. }: &NodeReport) -> Option<Finding> {
-    let sweep = last_sweep.filter(|sweep| sweep.is_stopped)?;
+fn sweep_stopped(NodeReport { node, last_sweep, is_gc_paused, .. }: &NodeReport) -> Option<Finding> {
+    let sweep = last_sweep.filter(|sweep| sweep.is_stopped && !is_gc_paused)?;
     Some(Finding::new(
         (Warning, "s3-sweep-stopped"),
         format!("the S3 sweep on {node} has found too much unreferenced data, and has deleted none of it"),
@@ -46,7 +62,7 @@ fn sweep_stopped(NodeReport { node, last_sweep, .. }: &NodeReport) -> Option<Fin
             HumanCount(sweep.chunks),
             HumanCount(sweep.orphaned_keys)
         ),
-        "restore any missing buckets and objects from a backup, then free the space with `rondel s3 gc --force`",
+        AFTER_LOSS,
     ))
 }
 
@@ -86,6 +102,10 @@ mod tests {
             ),
             (json!({ "gc_lag_ms": 600_001 }), Some((Warning, "s3-collector-behind"))),
             (json!({ "last_sweep": { "is_stopped": true } }), Some((Warning, "s3-sweep-stopped"))),
+            (
+                json!({ "is_gc_paused": true, "last_sweep": { "is_stopped": true } }),
+                Some((Warning, "s3-gc-paused")),
+            ),
             (json!({ "missing_chunks": 1 }), Some((Critical, "s3-chunks-missing"))),
         ] {
             let node = NodeStatus { s3: serde_json::from_value(report.clone()).unwrap(), ..sample().node };

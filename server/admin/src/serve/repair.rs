@@ -1,19 +1,21 @@
-//! Admin routes for anti-entropy and quarantined items.
+//! Admin routes for anti-entropy, quarantined items and salvage.
 
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, Names, running},
     node::NodeAdmin,
 };
-use crate::api::repair::{AsideFate, Member, Partition, RepairScope, Repairs, SetAside};
+use crate::api::repair::{
+    AsideFate, Member, Partition, RepairScope, Repairs, SalvageReport, SalvageRequest, SetAside,
+};
 use axum::{
     Json,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
     routing::{get, post},
 };
-use rondel_access::Permission::{Operate, View};
-use rondel_core::node::{self, Cluster};
+use rondel_access::Permission::{Administer, Operate, View};
+use rondel_core::node::{self, Cluster, SalvageError, Salvaged};
 use rondel_proto::id::NodeId;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,6 +26,7 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
         .route(Operate, "/v1/repair/now", post(now))
         .route(View, "/v1/repair/set-aside", get(set_aside))
         .route(Operate, "/v1/repair/set-aside", post(deal_with_aside))
+        .route(Administer, "/v1/repair/salvage", post(salvage))
 }
 
 async fn status(State(node): State<Arc<NodeAdmin>>) -> Answer<Repairs> {
@@ -64,6 +67,31 @@ async fn deal_with_aside(
         false => cluster.discard_set_aside().await,
     };
     Ok(Json(aside(cluster, &items, true)))
+}
+
+async fn salvage(
+    State(node): State<Arc<NodeAdmin>>,
+    request: Result<Json<SalvageRequest>, JsonRejection>,
+) -> Answer<SalvageReport> {
+    let cluster = running(&node)?;
+    let Json(SalvageRequest { directories }) = request?;
+
+    let refusal = |error: SalvageError| ErrorResponse {
+        // After a 503 the client would try another node, whose machine may not have the directories.
+        status: StatusCode::CONFLICT,
+        message: format!("{}: {error}", cluster.name()),
+        advice: match error {
+            SalvageError::Directory { .. } => {
+                "stop the removed node, and mount or copy its data directory where this member can read and write it"
+            }
+            _ => {
+                "start the members that are down, resolve what `rondel doctor` reports, and run the command again"
+            }
+        },
+    };
+    let Salvaged { merged, restored, superseded, unreadable, .. } =
+        cluster.salvage(directories).await.map_err(refusal)?;
+    Ok(Json(SalvageReport { merged, restored, superseded, unreadable }))
 }
 
 fn aside(cluster: &Cluster, items: &BTreeMap<NodeId, u64>, settled: bool) -> SetAside {

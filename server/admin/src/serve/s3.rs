@@ -10,8 +10,8 @@ use super::{
 };
 use crate::api::{
     s3::{
-        Bucket, BucketNames, CheckPage, Defect, Enabled, GcReport, GcRequest, NodeReport, Overview, SetOwner,
-        Sweep, UserAccess,
+        Bucket, BucketNames, CheckPage, Defect, Enabled, GcReport, GcRequest, LostFoundReport,
+        LostFoundRequest, NodeReport, Overview, SetOwner, Sweep, UserAccess,
     },
     status::NodeStatus,
 };
@@ -53,6 +53,7 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/s3/buckets", get(bucket_names))
         .route(Administer, "/v1/s3/check", get(check))
         .route(Operate, "/v1/s3/gc", post(collect))
+        .route(Administer, "/v1/s3/lost-found", post(copy_unreferenced))
         .route(Administer, "/v1/s3/set-owner", post(set_owner))
         .with_state(Node { authorizer: authorizer.clone(), node })
 }
@@ -67,6 +68,7 @@ pub(super) fn report(node: &str, store: &Store) -> NodeReport {
         gc_error: status.gc_error,
         last_sweep: status.last_sweep.map(sweep),
         missing_chunks: status.missing_chunks,
+        is_gc_paused: store.is_gc_paused(),
     }
 }
 
@@ -205,6 +207,20 @@ async fn collect(
         status_rpc::of_others::<bool, _>(cluster, RepeatSweep {}).await;
     }
     node.audit(&who, "s3-gc", "s3".into(), json!({ "now": now, "force": force, "report": report }));
+    Ok(Json(report))
+}
+
+async fn copy_unreferenced(
+    State(node): State<Node>,
+    Extension(who): Extension<Who>,
+    request: JsonBody<LostFoundRequest>,
+) -> Answer<LostFoundReport> {
+    let store = store(&node)?;
+    let Json(LostFoundRequest { bucket }) = request?;
+
+    let copied = store.copy_unreferenced(&find_bucket(store, &bucket).await?).await?;
+    let report = LostFoundReport { objects: copied.objects, unreadable: copied.unreadable };
+    node.audit(&who, "s3-lost-found", bucket, json!(report));
     Ok(Json(report))
 }
 
