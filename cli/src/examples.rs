@@ -48,6 +48,7 @@ rondel transfers --limit 16
 rondel repair status
 rondel repair now
 rondel repair set-aside --restore
+rondel repair salvage /var/lib/rondel/old-node1
 rondel kv get greetings hello
 rondel kv get photos cat.jpg --output cat.jpg
 rondel kv set greetings hello 'Hello, ring'
@@ -90,6 +91,7 @@ rondel s3 status
 rondel s3 check
 rondel s3 check photos --format json
 rondel s3 gc --now
+rondel s3 lost-found recovered
 rondel s3 set-owner photos ann
 rondel mapreduce orders --field total --reduce reduce_sum
 rondel mapreduce orders --map @map.js --reduce Riak.reduceMax

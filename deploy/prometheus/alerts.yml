@@ -284,7 +284,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: S3 objects or buckets may have been lost, and their data still takes disk space.
-          description: "The sweep of {{ $labels.job }} found too much unreferenced data, and has deleted none of it."
+          description: "The sweep of {{ $labels.job }} deletes nothing: a loss was accepted, or too much data is unreferenced."
           runbook: docs/s3.md#when-the-sweep-stops
 
       # The collector waits while a partition has no majority.

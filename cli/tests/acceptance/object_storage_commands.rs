@@ -36,6 +36,8 @@ fn an_owners_quota_refuses_uploads_until_a_delete_and_the_dev_key_survives_a_res
     let checked = json(&run(&dev, "s3 check full --format json").ok());
     assert_eq!(checked, json!({ "bucket": "full", "versions": 1, "bytes": 1_500_000, "defects": 0 }));
     run(&dev, "s3 check absent").fails(4, &["there is no S3 bucket `absent`"]);
+    assert_eq!(run(&dev, "s3 lost-found empty").ok(), "copied 0 objects; 0 unreadable\n");
+    run(&dev, "repair salvage absent").fails(1, &["not a data directory"]);
     run(&dev, "bucket-type create s3").fails(1, &["reserved"]);
 
     run(&dev, "quota set --user dev bytes=1MB").ok();
