@@ -6,7 +6,7 @@ use rondel_core::{
     proto::Msg,
     table::{Entry, Keyed, Update},
     testing::{RowKind, Shape, Sim, TestCluster},
-    vnode::{Ctx, Refusal, Registry, Storage},
+    vnode::{Ctx, Refusal, Registry, Storage, Vnode as _},
     wire,
 };
 use std::{
@@ -178,7 +178,7 @@ fn hinted_handoff_reads_only_one_message_ahead() {
 
         // Four megabytes in one partition.
         let keys = (0_u32..).map(|key| key.to_string());
-        for key in keys.filter(|key| Blob::position(key.as_bytes()).0 >> 56 == 0).take(100) {
+        for key in keys.filter(|key| Keyed::<Blob>::position(key.as_bytes()).0 >> 56 == 0).take(100) {
             cluster.node(0).await.table::<Blob>().update(key, Grow { by: BLOB_BYTES }).await.unwrap();
         }
         cluster.node(0).await.shutdown().await;
