@@ -21,10 +21,13 @@ use rondel_core::{
         Msg,
         id::{Actor, Incarnation},
     },
-    request::{Options, RequestError},
+    request::{Need, Options, RequestError},
     vnode::{Ctx, Handle, Held, Merged, Refusal, Registry},
 };
-use std::sync::LazyLock;
+use std::{sync::LazyLock, time::Duration};
+
+/// How long a restore waits for all replicas before it settles for a quorum.
+const ALL_REPLICAS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outcome of restoring a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,7 +187,13 @@ impl Client {
             props => props?,
         };
 
-        let read = self.read(&bucket, key, &GetOptions::default()).await.map_err(read_failed)?;
+        // A tombstone on any replica would cover the backup's dots, even if a quorum has collected it.
+        let of_all =
+            GetOptions { r: Some(Need::All), timeout: Some(ALL_REPLICAS_TIMEOUT), ..GetOptions::default() };
+        let read = match self.read(&bucket, key, &of_all).await {
+            Ok(read) => read,
+            Err(_) => self.read(&bucket, key, &GetOptions::default()).await.map_err(read_failed)?,
+        };
         let (held, has_value) = (read.object(), read.fetched(true).is_some_and(|found| !found.is_deleted()));
         let stays = has_value && !replace;
         let outcome = if stays && !values.is_empty() { Restored::Stays } else { outcome };

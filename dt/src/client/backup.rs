@@ -10,8 +10,12 @@ use bytes::Bytes;
 use rondel_core::{
     causal::{Dot, Entries as _, VersionVector},
     proto::Msg,
-    request::{Options, RequestError, Rows},
+    request::{Need, Options, RequestError, Rows},
 };
+use std::time::Duration;
+
+/// How long a restore waits for all replicas before it settles for a quorum.
+const ALL_REPLICAS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running backup scan. Each value comes with its row key.
 #[derive(Debug)]
@@ -119,7 +123,14 @@ impl Client {
     ) -> Result<Option<bool>, UpdateError> {
         let backup = decode(value)?;
         let has_value = !backup.facts.is_empty();
-        let held = self.service.read(self.row(key)).options(reads).await?.item;
+
+        // A removal on any replica would cover the backup's dots, even if a quorum has collected it.
+        let of_all = Options { need: Need::All, deadline: ALL_REPLICAS_TIMEOUT, ..reads };
+        let held = match self.service.read(self.row(key)).options(of_all).await {
+            Ok(found) => found.item,
+            Err(_) => self.service.read(self.row(key)).options(reads).await?.item,
+        };
+
         let stays = !replace && held.as_ref().is_some_and(|held| !held.facts.is_empty());
         let keeps_history = held.as_ref().is_none_or(|held| {
             // An earlier attempt may have reached only some replicas, so the backup's own value is written again.

@@ -54,6 +54,33 @@ fn replace_undoes_a_removal_although_both_sets_have_the_same_vector_and_size() {
     });
 }
 
+#[test]
+fn a_repeated_restore_supersedes_tombstones_that_only_one_replica_still_has() {
+    for holder in [1, 2] {
+        with_clusters(73, async |[production, staging]| {
+            let source = Node::of(production, 0).await;
+            let target = Node::of(staging, 0).await;
+            add_to_all(&source, "a").await;
+            let rows = all(&mut source.backups.rows(0)).await;
+            target.restore(&rows, false, true).await;
+            target.delete("b", "k").await;
+            target.dt.delete(&counter(), UpdateOptions::default()).await.unwrap();
+            staging.settle().await.unwrap();
+
+            for node in [0, 3 - holder].map(|index| staging.nodes()[index]) {
+                for row in staging.rows(node).await.unwrap() {
+                    staging.node(node).await.forget_row(&row).unwrap();
+                }
+            }
+            target.restore(&rows, false, true).await;
+
+            let reader = Node::of(staging, holder).await;
+            assert_eq!(reader.values("b", "k").await, ["a"]);
+            assert_eq!(reader.dt.counter(counter()).value().await.unwrap(), 10);
+        });
+    }
+}
+
 /// Adds to a counter, to a set and to the siblings of an object.
 async fn add_to_all(node: &Node, element: &'static str) {
     node.dt.counter(counter()).add(10).await.unwrap();
