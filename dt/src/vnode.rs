@@ -88,6 +88,7 @@ fn says_nothing(item: &Msg<Facts>) -> bool {
 
 impl Vnode for DtVnode {
     const NAME: &'static str = "datatypes";
+    const N_VALS_DECLARED_BY: Option<&'static str> = Some(rondel_buckets::SERVICE);
     type Config = ();
 
     fn open((): &(), _: Partition) -> Result<Self, BoxError> {

@@ -103,6 +103,7 @@ impl State for KvVnode {
 impl Vnode for KvVnode {
     const NAME: &'static str = SERVICE;
     const SHORT_HANDLERS: bool = true;
+    const N_VALS_DECLARED_BY: Option<&'static str> = Some(SERVICE);
     type Config = VnodeConfig;
 
     fn open(config: &VnodeConfig, _: Partition) -> Result<Self, BoxError> {

@@ -26,6 +26,7 @@ use crate::{
     reply::{Failure, FailureCode, ReplyTo},
     request::missed::{self, AllKept},
     ring::{Occupant, Partition},
+    sequence::PropertySet,
     store::{Gap, RowKey, StoreError, row::Row, until_durable},
     topology::Topology,
     vnode::{
@@ -42,6 +43,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::sync::watch;
 
 /// Polling interval for lost ranges, and for owners that were down.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -55,9 +57,10 @@ const DAMAGED_MAX: usize = 4096;
 const REPAIRED_AT_ONCE: usize = 64;
 
 /// Rebuilds lost ranges and corrupt rows for the lifetime of the node.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<Shared>, catalog: watch::Receiver<Arc<Vec<PropertySet>>>) {
     let mut refill = Refill {
         shared,
+        catalog,
         walked: BTreeMap::new(),
         known: BTreeSet::new(),
         lost: BTreeSet::new(),
@@ -79,6 +82,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 struct Refill {
     shared: Arc<Shared>,
+    /// The property sets of all services.
+    catalog: watch::Receiver<Arc<Vec<PropertySet>>>,
     /// Completed scans, by the first position of their piece. Bounded by the lost ranges and their owners.
     walked: BTreeMap<(Gap, Position), Scans>,
     /// The ranges whose registers have been marked as lost.
@@ -185,7 +190,13 @@ impl Refill {
         for service in self.shared.master.mergeable(topology) {
             let of = &self.shared.master.services[service];
             if of.storage == Storage::Durable {
-                n_vals.insert(service, self.shared.durable.n_vals(items_table(of.code))?);
+                let is_declaration = |set: &&PropertySet| {
+                    let namespace = set.name.split_once('/').map(|(namespace, _)| namespace);
+                    !set.is_removed() && of.n_vals_declared_by.is_some_and(|by| namespace == Some(by))
+                };
+                let mut factors = BTreeSet::from_iter(self.shared.durable.n_vals(items_table(of.code))?);
+                factors.extend(self.catalog.borrow().iter().filter(is_declaration).map(|set| set.n_val));
+                n_vals.insert(service, factors.into_iter().collect());
             }
         }
         Some(n_vals)

@@ -282,7 +282,7 @@ impl Node {
         let (env, shared) = (&self.shared.env, &self.shared);
         self.life.works.store(true, Ordering::Relaxed);
         self.keep(env.spawn("hints", hinted::run(shared.clone())));
-        self.keep(env.spawn("refill", refill::run(shared.clone())));
+        self.keep(env.spawn("refill", refill::run(shared.clone(), self.catalog.subscribe())));
         self.keep(env.spawn("moving", ownership::run(shared.clone())));
         self.keep(env.spawn("exchange", exchange::run(shared.clone())));
         self.keep(env.spawn("settling", tombstones::run(shared.clone(), self.links.neighbours.clone())));

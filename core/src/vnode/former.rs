@@ -53,6 +53,7 @@ impl ErasedService {
             registers: None,
             salvage: None,
             is_referenced_by_registers: today.is_referenced_by_registers,
+            n_vals_declared_by: today.n_vals_declared_by,
             position: today.position,
             table: (today.list)(schema),
             list: Box::new(|_| Vec::new()),

@@ -122,6 +122,8 @@ pub(crate) struct ErasedService {
     pub(crate) salvage: Option<SalvageFn>,
     /// See [`Vnode::REFERENCED_BY_REGISTERS`].
     pub(crate) is_referenced_by_registers: bool,
+    /// See [`Vnode::N_VALS_DECLARED_BY`].
+    pub(crate) n_vals_declared_by: Option<&'static str>,
     pub(crate) position: fn(&[u8]) -> Position,
     /// Core's own messages carry items, so the item's schema is theirs.
     pub(crate) table: Vec<Listed>,
@@ -180,6 +182,7 @@ impl ErasedService {
             registers: None,
             salvage: None,
             is_referenced_by_registers: V::REFERENCED_BY_REGISTERS,
+            n_vals_declared_by: V::N_VALS_DECLARED_BY,
             position: V::position,
             table: list(ItemSchema::of::<V::Item>()),
             list: Box::new(list),

@@ -157,3 +157,25 @@ fn owners_of_higher_slots_do_not_complete_keys_with_one_replica() {
         }
     });
 }
+
+#[test]
+fn the_only_key_with_one_replica_is_reported_as_lost() {
+    with_mutants(6, 3, Mutants::default(), |nodes| async move {
+        let one_replica = PropsChange::from_json(&serde_json::json!({ "n_val": 1 })).unwrap();
+        nodes.client(0).await.set_bucket_props(&bucket(), &one_replica).await.unwrap();
+        write(&nodes.client(0).await, 0, "only").await;
+        nodes.come_to_rest().await;
+
+        for node in nodes.nodes() {
+            if let Some(row) = nodes.rows(node).await.unwrap().first() {
+                stop(&nodes, node).await;
+                assert!(nodes.corrupt_block(node, row, 2));
+                nodes.start(node);
+            }
+        }
+        nodes.control().sleep(REBUILT).await;
+
+        assert_eq!(reporting_nodes(&nodes), 1);
+        assert!(read_one(&nodes.client(0).await, 0).await.is_err());
+    });
+}

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, ops::Range};
 pub(super) type Scans = BTreeMap<Occupant, Vec<Range<RowKey>>>;
 
 /// Returns the first key range of `table` in a piece that neither this node nor any of the scanned owners has.
-/// `n_vals` are the replication factors of this node's items in the table, in ascending order.
+/// `n_vals` are the replication factors that the table's items may have, in ascending order.
 pub(super) fn first_loss(
     store: &dyn Store,
     topology: &Topology,
@@ -23,7 +23,7 @@ pub(super) fn first_loss(
     scans: &Scans,
 ) -> Option<Range<RowKey>> {
     let slots = topology.slots(piece.partition);
-    // The lost items may have any replication factor that the remaining ones have. The owners of higher slots never had
+    // The lost items may have any of these replication factors. The owners of higher slots never had
     // those with the lowest.
     let n_val = n_vals.iter().copied().find(|n| *n > piece.lowest_slot()).unwrap_or(topology.replicas());
 
