@@ -27,7 +27,7 @@ use crate::{
     mutant::{LossMutant, Mutant},
     reply::ReplyTo,
     ring::{Occupant, Partition, SlotEntry},
-    store::{RowKey, StoreError, Write, row::Row},
+    store::{RowKey, RowReader, StoreError, Write, row::Row},
     vnode::{
         Digest,
         master::StrayRemoval,
@@ -62,10 +62,18 @@ impl HintWalk {
             let (notes, marks): (Vec<_>, Vec<_>) =
                 slice.into_iter().partition(|(_, value)| value.first() == Some(&SEEN));
             seen.extend(notes.into_iter().map(|(at, value)| (at.position, value)));
-            stream::iter(marks)
-                .map(Ok)
-                .try_for_each_concurrent(DELIVERIES_MAX, |(mark, _)| self.retire_marked(mark))
-                .await?;
+
+            let table = items_table(self.code());
+            let keys: Vec<RowKey> = marks.into_iter().map(|(mark, _)| RowKey { table, ..mark }).collect();
+            let mut items = RowReader::new(&**self.store(), &keys);
+            let mut unread = keys.iter();
+            while let Some(rows) = items.next_slice().await? {
+                let marked: Vec<_> = rows.into_iter().zip(unread.by_ref().cloned()).collect();
+                stream::iter(marked)
+                    .map(Ok)
+                    .try_for_each_concurrent(DELIVERIES_MAX, |(row, at)| self.retire_marked(at, row))
+                    .await?;
+            }
         }
         for partition in partitions {
             if pacing::cleanup_waits(&self.shared) {
@@ -226,9 +234,9 @@ impl HintWalk {
         Ok(())
     }
 
-    async fn retire_marked(&self, mark: RowKey) -> Result<(), StoreError> {
-        let at = RowKey { table: items_table(self.code()), ..mark.clone() };
-        let gone = match self.row(&at).await? {
+    async fn retire_marked(&self, at: RowKey, row: Option<Bytes>) -> Result<(), StoreError> {
+        let mark = RowKey { table: strays_table(self.code()), ..at.clone() };
+        let gone = match row {
             Some(bytes) => self.retire(self.topology.partition(at.position), at, bytes).await,
             None => true,
         };
