@@ -7,13 +7,13 @@
 
 mod check;
 mod client;
+mod combined;
 mod history;
 mod linked;
 mod log;
 mod operator;
 mod pairs;
 mod plan;
-mod recovery;
 mod ring;
 mod run;
 mod scale;
@@ -24,7 +24,7 @@ mod theme;
 mod value;
 
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use plan::Plan;
 use rondel_core::mutant::{HealMutant, Mutant, Mutants, RegisterMutant};
 use run::Report;
@@ -72,14 +72,17 @@ pub(crate) struct Options {
     /// In each run there are several clusters, with links between them
     #[arg(long, conflicts_with = "pairs")]
     links: bool,
-    /// Each run combines backups, restores, voter rollback and recovery
-    #[arg(long, conflicts_with_all = ["pairs", "links"])]
-    recovery: bool,
+    /// Each run uses all services together, under faults and operator procedures
+    #[arg(long, alias = "recovery", conflicts_with_all = ["pairs", "links"])]
+    combined: bool,
+    /// Play these episodes instead of those that the seed draws
+    #[arg(long, requires = "combined", value_delimiter = ',')]
+    episodes: Vec<combined::Episode>,
     /// Each run checks that registers are linearizable
-    #[arg(long, conflicts_with_all = ["pairs", "links", "recovery"])]
+    #[arg(long, conflicts_with_all = ["pairs", "links", "combined"])]
     strong: bool,
     /// Measure each node's traffic in clusters of several sizes, and fail unless it is flat
-    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "recovery", "strong", "mutant", "mutants"])]
+    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "combined", "strong", "mutant", "mutants"])]
     scale: bool,
     #[command(flatten)]
     sizes: scale::Sizes,
@@ -98,29 +101,23 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// The function that turns a seed into a plan.
-    fn draw(&self) -> fn(u64) -> Plan {
-        self.draw_for(self.mutant.as_deref())
-    }
-
-    /// Like `draw`, but for a mutant, which may change the workload.
-    fn draw_for(&self, mutant: Option<&str>) -> fn(u64) -> Plan {
-        match (self.pairs, self.links, self.recovery) {
-            (true, ..) => pairs::draw,
-            (_, true, _) => linked::draw,
-            (.., true) if mutant == Some(recovery::OLD_RESTORE) => recovery::draw_with_old_restore,
-            (.., true) => recovery::draw,
-            _ if self.strong => strong::draw,
-            _ => Plan::draw,
+    /// Returns the plan of a seed, which also has the switch of a mutant outside core.
+    fn draw(&self, seed: u64, mutant: Option<&str>) -> Plan {
+        match (self.pairs, self.links, self.combined) {
+            (true, ..) => pairs::draw(seed),
+            (_, true, _) => linked::draw(seed),
+            (.., true) => combined::draw(seed, &self.episodes, mutant),
+            _ if self.strong => strong::draw(seed),
+            _ => Plan::draw(seed),
         }
     }
 
     /// The flag that selects this kind of run, without its dashes.
     fn kind(&self) -> Option<&'static str> {
-        match (self.pairs, self.links, self.recovery) {
+        match (self.pairs, self.links, self.combined) {
             (true, ..) => Some("pairs"),
             (_, true, _) => Some("links"),
-            (.., true) => Some("recovery"),
+            (.., true) => Some("combined"),
             _ if self.strong => Some("strong"),
             _ => None,
         }
@@ -128,8 +125,8 @@ impl Options {
 
     /// The mutants that this kind of run must catch, by name.
     fn known_mutants(&self) -> Vec<(&'static str, Mutants)> {
-        if self.recovery {
-            recovery::MUTANTS.map(|(mutant, name)| (name, Mutants::only_recovery(mutant))).into()
+        if self.combined {
+            combined::all_mutants().into_iter().map(|(name, mutants, _)| (name, mutants)).collect()
         } else if self.strong {
             RegisterMutant::ALL.map(|(mutant, name)| (name, Mutants::only_register(mutant))).into()
         } else if self.links {
@@ -178,7 +175,7 @@ fn mutants_of(name: &str, options: &Options) -> anyhow::Result<Mutants> {
 }
 
 fn one(options: &Options, seed: u64, mutants: Mutants) -> anyhow::Result<()> {
-    let mut plan = options.draw()(seed);
+    let mut plan = options.draw(seed, options.mutant.as_deref());
     if let Some(path) = &options.schedule {
         let text = fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))?;
         plan.schedule = text.parse()?;
@@ -203,7 +200,7 @@ fn one(options: &Options, seed: u64, mutants: Mutants) -> anyhow::Result<()> {
         return Ok(());
     }
     explain(&plan, &timed.report, options);
-    if mutants != Mutants::default() && !run::run(&plan, Mutants::default(), None).violations.is_empty() {
+    if run::fails_without_mutant(&plan, mutants) {
         println!("  and it fails without the mutant too");
     }
     if options.shrink {
@@ -222,7 +219,7 @@ fn many(options: &Options, mutants: Mutants) -> anyhow::Result<()> {
         runs,
         seconds: options.seconds,
         failures_max: options.failures,
-        draw: options.draw(),
+        draw: &|seed| options.draw(seed, options.mutant.as_deref()),
     };
     let swept = sweep::sweep(&limits, mutants, &|progress| println!("{progress}"));
     println!("{swept}");
@@ -267,7 +264,7 @@ fn all_mutants(options: &Options) -> anyhow::Result<()> {
             println!("{name}: skipped, since only a scripted test catches it");
             continue;
         }
-        let draw = options.draw_for(Some(name));
+        let draw = &|seed| options.draw(seed, Some(name));
         let limits = sweep::Limits { from: 0, runs: MUTANT_RUNS, seconds: None, failures_max: 1, draw };
         let swept = sweep::sweep(&limits, mutants, &|_| ());
         match swept.failed.first() {
@@ -300,7 +297,9 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     let mutant = options.mutant.as_ref().map(|name| format!(" --mutant {name}")).unwrap_or_default();
     println!("  trace {}", blake3::Hash::from_bytes(report.trace_hash).to_hex());
     let kind = options.kind().map(|kind| format!(" --{kind}")).unwrap_or_default();
-    println!("  again: cargo xtask sim{kind} --seed {}{mutant} --log FILE", plan.seed);
+    let episodes = options.episodes.iter().filter_map(ValueEnum::to_possible_value);
+    let episodes = episodes.fold(String::new(), |text, episode| text + " --episodes " + episode.get_name());
+    println!("  again: cargo xtask sim{kind}{episodes} --seed {}{mutant} --log FILE", plan.seed);
 }
 
 /// Shrinks a failing plan by removing faults one at a time while it still fails.

@@ -1,21 +1,21 @@
 //! The plan that a seed generates: cluster, network, faults and client workload.
 
 use super::{
+    combined::Scenario,
     linked::LinkedPlan,
     operator::{self, Change, Kind},
     pairs::Pair,
-    recovery::Recovery,
     ring::RingChanges,
     run::REAP_AFTER,
     strong, theme,
 };
 use rondel_core::{
     env::Rng,
+    mutant::Mutants,
     ring::Bits,
-    store::{Compression, StoreOptions},
     testing::{
         Link, Shape,
-        nemesis::{Draw, FaultKind, Schedule},
+        nemesis::{Draw, Schedule},
     },
 };
 use std::{fmt, time::Duration};
@@ -77,8 +77,8 @@ pub(crate) struct Plan {
     pub(crate) pair: Option<Pair>,
     /// The clusters, in a run with several.
     pub(crate) linked: Option<LinkedPlan>,
-    /// The episodes, in a run about backups and recovery.
-    pub(crate) recovery: Option<Recovery>,
+    /// The episodes, in a run of the whole product.
+    pub(crate) combined: Option<Scenario>,
     /// The clients and rounds, in a run on registers.
     pub(crate) strong: Option<strong::Workload>,
 }
@@ -92,13 +92,11 @@ pub(crate) struct Mix {
 }
 
 impl Plan {
-    /// Returns the options of the stores. They are uncompressed if a fault has to find items on disk by their bytes.
-    pub(crate) fn store_options(&self) -> StoreOptions {
-        let mut options = StoreOptions::default();
-        if self.schedule.0.iter().any(|fault| matches!(fault.kind, FaultKind::RotItems { .. })) {
-            options.compression = Compression::Off;
-        }
-        options
+    /// Returns the plan with which to repeat a run without its mutant, or `None` if it has no mutant.
+    pub(crate) fn without_mutant(&self, mutants: Mutants) -> Option<Self> {
+        let mut plan = self.clone();
+        let service_mutant = plan.combined.as_mut().and_then(|scenario| scenario.mutant.take());
+        (service_mutant.is_some() || mutants != Mutants::default()).then_some(plan)
     }
 
     /// Generates the plan of a seed.
@@ -144,7 +142,7 @@ impl Plan {
             theme: "",
             pair: None,
             linked: None,
-            recovery: None,
+            combined: None,
             strong: None,
             homes: nodes,
             one_for_all: [0.0, 0.0, 0.3][rng.index(3)],
@@ -240,8 +238,8 @@ fn link(rng: &mut Rng) -> Link {
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, shape, clients, keys_hot, keys_cold, .. } = self;
-        if let Some(recovery) = &self.recovery {
-            return write!(out, "seed {seed}: {recovery}");
+        if let Some(scenario) = &self.combined {
+            return write!(out, "seed {seed}: {scenario}");
         }
         if let Some(linked) = &self.linked {
             return write!(out, "seed {seed}: {linked}");

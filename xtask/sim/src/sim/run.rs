@@ -3,11 +3,12 @@
 use super::{
     check::{self, Evidence, FinalRow, Violation},
     client::{Record, Worker, bucket, key_bytes, read_all, write_through},
+    combined,
     history::{Key, Operation, SiblingId, ids},
     linked, operator,
     pairs::{self, Answers, Course},
     plan::{FAULTS, Plan},
-    recovery, strong,
+    strong,
     tally::{self, Tally},
     value,
 };
@@ -81,8 +82,8 @@ pub(crate) fn run(plan: &Plan, mutants: Mutants, log: Option<Box<dyn io::Write +
     let record = Record::default();
     let course = Arc::<Mutex<Course>>::default();
     let played = catch_unwind(AssertUnwindSafe(|| {
-        if let Some(recovery) = &plan.recovery {
-            return sim.run_until(recovery::play(&sim, recovery, mutants, &course));
+        if let Some(scenario) = &plan.combined {
+            return sim.run_until(combined::play(&sim, scenario, mutants, &course));
         }
         if let Some(workload) = &plan.strong {
             return sim.run_until(strong::play(&sim, plan, workload, mutants, &course));
@@ -110,6 +111,12 @@ pub(crate) fn run(plan: &Plan, mutants: Mutants, log: Option<Box<dyn io::Write +
     Report { violations, operations: record.take(), trace_hash, elapsed, course }
 }
 
+/// Whether a run with a mutant also fails without it.
+pub(crate) fn fails_without_mutant(plan: &Plan, mutants: Mutants) -> bool {
+    plan.without_mutant(mutants)
+        .is_some_and(|plan| !run(&plan, Mutants::default(), None).violations.is_empty())
+}
+
 fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a word").to_owned()
@@ -133,15 +140,14 @@ impl Run {
     fn new(sim: &Sim, plan: &Plan, mutants: Mutants, record: &Record) -> Self {
         let Plan { cache_bytes, page_cache_bytes, backlog_bytes, segment_bytes, .. } = *plan;
         let Plan { value_bytes_min, garbage_bytes_min, data_types, .. } = *plan;
-        let (reaps, store_options) = (plan.reaps(), plan.store_options());
+        let reaps = plan.reaps();
         // Anti-entropy would mask a mutant's damage.
         let exchanges = mutants == Mutants::default();
         let cluster = TestCluster::with_config(
             sim,
             plan.shape,
             move |builder| {
-                let builder =
-                    builder.store_options(store_options).service::<KvVnode>(VnodeConfig { mutants });
+                let builder = builder.service::<KvVnode>(VnodeConfig { mutants });
                 if data_types { builder.service::<DtVnode>(()) } else { builder }
             },
             move |_, config| {

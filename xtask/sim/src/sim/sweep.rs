@@ -3,7 +3,7 @@
 use super::{
     pairs::Table,
     plan::Plan,
-    run::{Report, run},
+    run::{Report, fails_without_mutant, run},
 };
 use rondel_core::mutant::Mutants;
 use std::{
@@ -22,14 +22,14 @@ use xtask_history::Counts;
 const PROGRESS_EVERY: u64 = 50;
 
 /// How far a sweep goes.
-pub(super) struct Limits {
+pub(super) struct Limits<'a> {
     pub(super) from: u64,
     pub(super) runs: u64,
     pub(super) seconds: Option<u64>,
     /// No new run starts after this many failures.
     pub(super) failures_max: usize,
     /// Turns a seed into a plan.
-    pub(super) draw: fn(u64) -> Plan,
+    pub(super) draw: &'a (dyn Fn(u64) -> Plan + Sync),
 }
 
 /// A run and what it cost.
@@ -129,7 +129,7 @@ fn cpu_time() -> Duration {
 
 /// Runs seed after seed. With a mutant, a seed counts as failed only if it does not fail without.
 pub(super) fn sweep(
-    limits: &Limits,
+    limits: &Limits<'_>,
     mutants: Mutants,
     progress: &(dyn Fn(&SweepReport) + Sync),
 ) -> SweepReport {
@@ -149,8 +149,7 @@ pub(super) fn sweep(
             }
             let plan = (limits.draw)(limits.from.wrapping_add(index));
             let timed = timed(&plan, mutants, None);
-            let sound = || run(&plan, Mutants::default(), None).violations.is_empty();
-            let counts = timed.report.violations.is_empty() || mutants == Mutants::default() || sound();
+            let counts = timed.report.violations.is_empty() || !fails_without_mutant(&plan, mutants);
             let mut swept = swept.lock().unwrap_or_else(PoisonError::into_inner);
             swept.add(plan, timed, counts);
             if swept.runs.is_multiple_of(PROGRESS_EVERY) {

@@ -63,10 +63,10 @@ impl UpdateOutcome {
 
 /// The contents of a map.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct MapContents {
-    counted: i128,
-    made: BTreeSet<u32>,
-    left: BTreeSet<u32>,
+pub(super) struct MapContents {
+    pub(super) counted: i128,
+    pub(super) made: BTreeSet<u32>,
+    pub(super) left: BTreeSet<u32>,
 }
 
 impl Tally {
@@ -191,11 +191,11 @@ fn map(node: &Cluster, number: u64, options: Options) -> MapKey {
 }
 
 /// An update's increment. It differs from the next update's, and is sometimes negative.
-fn amount(update: u32) -> i64 {
+pub(super) fn amount(update: u32) -> i64 {
     i64::from(update % 11) - 2
 }
 
-fn change(update: u32) -> MapChange {
+pub(super) fn change(update: u32) -> MapChange {
     let name = update.to_string();
     let made = Change::Gset(vec![name.clone().into()]);
     MapChange::new().count("counted", amount(update)).update("made", made).add("left", [name])
@@ -214,7 +214,7 @@ async fn read(cluster: &TestCluster, node: u32, number: u64) -> Option<MapConten
     None
 }
 
-fn said(fields: BTreeMap<Field, Value>) -> MapContents {
+pub(super) fn said(fields: BTreeMap<Field, Value>) -> MapContents {
     let numbers = |name, kind| match fields.get(&Field::new(name, kind)) {
         Some(Value::Set(set) | Value::Gset(set)) => {
             set.iter().filter_map(|it| std::str::from_utf8(it).ok()?.parse().ok()).collect()

@@ -85,11 +85,10 @@ pub(in crate::sim) async fn play(
 
 fn cluster(control: &Control, plan: &Plan, has_anti_entropy: bool, mutants: Mutants) -> TestCluster {
     let Plan { cache_bytes, backlog_bytes, segment_bytes, value_bytes_min, garbage_bytes_min, .. } = *plan;
-    let store_options = plan.store_options();
     TestCluster::with_config(
         control,
         plan.shape,
-        move |builder| builder.store_options(store_options).register::<Cell>(),
+        move |builder| builder.register::<Cell>(),
         move |_, config| {
             config.mutants = mutants;
             if has_anti_entropy {

@@ -29,12 +29,12 @@ const PERSISTED_AFTER: Duration = Duration::from_secs(80);
 
 /// A period of faults, which begins and ends with a settled cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Round {
+pub(crate) struct Round {
     /// The round's start in the plan's schedule. The other times are relative to it.
     offset: Duration,
     /// The calm period between the disk snapshot of a rollback and the other faults.
     pub(super) lead_in: Duration,
-    pub(super) changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
 }
 
 impl Round {
@@ -63,7 +63,7 @@ pub(super) fn victim(kind: Kind) -> Option<u32> {
     }
 }
 
-pub(super) fn is_rollback(fault: &Fault) -> bool {
+pub(crate) fn is_rollback(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::RollBack { .. })
 }
 
@@ -73,27 +73,34 @@ pub(super) fn draw(nodes: u32, n: u8, rng: &mut Rng) -> (Schedule, Vec<Round>) {
     let (mut schedule, mut rounds) = (Schedule::default(), Vec::new());
     for index in 0..ROUNDS {
         let offset = ROUND_SPACING * index;
-        let mut changes = members.draw_changes(rng);
-        let mut faults = members.draw_faults(&changes, rng);
-        let lead_in = make_rollbacks_detectable(&mut faults, &changes);
-        changes.iter_mut().for_each(|change| change.at += lead_in);
-        members.apply(&changes);
-        schedule.0.extend(faults.into_iter().map(|fault| Fault { at: offset + fault.at, ..fault }));
-        rounds.push(Round { offset, lead_in, changes });
+        let (faults, round) = members.draw_round(offset, rng);
+        schedule.0.extend(faults.0.into_iter().map(|fault| Fault { at: offset + fault.at, ..fault }));
+        rounds.push(round);
     }
     schedule.0.sort_by_key(|fault| fault.at);
     (schedule, rounds)
 }
 
 /// The members at the start of a round.
-struct Members {
-    current: Vec<u32>,
+pub(crate) struct Members {
+    pub(crate) current: Vec<u32>,
     /// The number of the next node that joins.
-    next: u32,
-    n: usize,
+    pub(crate) next: u32,
+    /// The replication factor.
+    pub(crate) n: usize,
 }
 
 impl Members {
+    /// Draws a round and its faults, whose times are relative to the round's start, and applies its membership changes.
+    pub(crate) fn draw_round(&mut self, offset: Duration, rng: &mut Rng) -> (Schedule, Round) {
+        let mut changes = self.draw_changes(rng);
+        let mut faults = self.draw_faults(&changes, rng);
+        let lead_in = make_rollbacks_detectable(&mut faults, &changes);
+        changes.iter_mut().for_each(|change| change.at += lead_in);
+        self.apply(&changes);
+        (Schedule(faults), Round { offset, lead_in, changes })
+    }
+
     fn draw_changes(&self, rng: &mut Rng) -> Vec<Change> {
         let (old, new) = (self.current[rng.index(self.current.len())], self.next);
         let (has_enough, has_spare) = (self.current.len() >= self.n, self.current.len() > self.n);

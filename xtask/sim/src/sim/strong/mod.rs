@@ -4,10 +4,10 @@
 //! [`caretaker`] changes the membership and brings failed nodes back. The cluster settles after each round, so the
 //! second may destroy other stores than the first. At the end the [`driver`] checks each key's history.
 
-mod caretaker;
+pub(super) mod caretaker;
 mod client;
 mod driver;
-mod faults;
+pub(super) mod faults;
 mod register;
 
 pub(super) use driver::play;
@@ -95,7 +95,11 @@ impl fmt::Display for Workload {
 }
 
 /// Returns the output of `future`, or `None` if it takes longer than `limit` of virtual time.
-async fn within<T>(control: &Control, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn within<T>(
+    control: &Control,
+    limit: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     tokio::select! {
         biased;
         output = future => Some(output),

@@ -3,10 +3,10 @@
 //! Each episode commits *markers*, which are property sets with unique names. A node's markers show which branch of the
 //! state it follows. In the end all nodes must have the same markers, and may lack only those of a dropped branch.
 
-use super::{
-    driver::Driver,
-    model::PLAIN,
-    site::{CheckResult, DETECTION, Node, eventually, failed},
+use crate::sim::combined::{
+    driver::{Driver, plain},
+    node::Node,
+    site::{CheckResult, DETECTION, eventually, failed},
 };
 use rondel_core::{Cluster, node::ChangeError, sequence::PropertySet};
 use rondel_kv::{Content, PutOptions};
@@ -17,7 +17,7 @@ const MARKERS: &str = "markers";
 
 type Markers = BTreeSet<String>;
 
-impl Driver<'_> {
+impl Driver {
     /// The rolled-back voter and the voters that have missed a decision form a majority, and must not decide.
     pub(super) async fn witnessed_rollback(&mut self) -> CheckResult {
         let (majority, witnesses) = self.split_voters().await?;
@@ -50,6 +50,7 @@ impl Driver<'_> {
             self.restart_if_told(voter).await;
         }
         self.site.start(&self.site.all_but(&[&witnesses[..], &[voter]].concat()));
+        self.settle_after_rollback().await?;
         self.agree(&decided, &Markers::new()).await
     }
 
@@ -81,10 +82,12 @@ impl Driver<'_> {
             if self.rng.chance(0.5) { (majority[1], first, second) } else { (stale[0], second, first) };
         let operator = self.any_node().await?;
         self.resolve(&operator, keeper, &dropped).await?;
+        self.settle_after_rollback().await?;
         self.agree(&kept, &dropped).await
     }
 
-    pub(super) async fn recover(&mut self, lost_are_ahead: bool) -> CheckResult {
+    pub(super) async fn recover(&mut self) -> CheckResult {
+        let lost_are_ahead = self.rng.chance(0.5);
         let (lost, _) = self.split_voters().await?;
         let (survivors, mut dropped) = (self.site.all_but(&lost), Markers::new());
         let mut kept = self.decide(&survivors).await?;
@@ -111,6 +114,10 @@ impl Driver<'_> {
                 self.site.cluster.restart(number);
             }
             eventually(&self.control, async || {
+                if self.site.cluster.refusal(number).is_some_and(|why| why.contains("Start this node again"))
+                {
+                    self.site.cluster.restart(number);
+                }
                 let node = self.site.cluster.running(number).filter(|_| self.site.cluster.is_serving(number));
                 match node.is_some_and(|node| node.status().lineage == operator.cluster.status().lineage) {
                     true => Ok(()),
@@ -121,7 +128,24 @@ impl Driver<'_> {
             })
             .await?;
         }
-        self.agree(&kept, &dropped).await
+        self.agree(&kept, &dropped).await?;
+
+        // With registers, the nodes of a dropped branch distrust their stores. They still have every write.
+        if lost_are_ahead && self.run.scenario.has_registers {
+            self.accept_lost_ranges().await?;
+            self.accept_lost_registers().await?;
+        }
+        Ok(())
+    }
+
+    /// A rolled-back node can't rebuild the bucket with one replica, and reports its ranges as lost. No client has written
+    /// to that bucket since the snapshot, so the ledger still holds once the operator has accepted the loss.
+    async fn settle_after_rollback(&self) -> CheckResult {
+        if !self.run.scenario.has_registers {
+            self.control.sleep(DETECTION).await;
+            self.accept_lost_ranges().await?;
+        }
+        self.site.settle().await
     }
 
     /// Restarts a node that has withdrawn because the others know a later run of it, as its message advises.
@@ -181,9 +205,9 @@ impl Driver<'_> {
             cluster.restart(number);
             self.control.sleep(self.rng.between(DETECTION / 100, DETECTION)).await;
         }
-        let Some(node) = cluster.running(number).map(Node::of) else { return Ok(()) };
+        let Some(node) = self.site.running(number) else { return Ok(()) };
         let content = Content::text("unacknowledged");
-        match node.kv.put(&PLAIN.bucket(), Some(b"probe"), content, PutOptions::default()).await {
+        match node.kv.put(&plain(), Some(b"probe"), content, PutOptions::default()).await {
             Ok(_) => Err(format!("node {number} has withdrawn, and acknowledges a write")),
             Err(_) => Ok(()),
         }
@@ -207,10 +231,9 @@ impl Driver<'_> {
 
     /// Waits until all nodes vote and have one state, with all of `kept` and none of `dropped`, and can change it.
     async fn agree(&mut self, kept: &Markers, dropped: &Markers) -> CheckResult {
-        self.site.settle().await?;
         let mut nodes = Vec::new();
         for number in self.site.cluster.nodes() {
-            nodes.push((number, self.site.node(number).await?.cluster));
+            nodes.push((number, self.site.node(number).await?.cluster.clone()));
         }
         eventually(&self.control, async || {
             let first = state_of(&nodes[0].1);

@@ -1,0 +1,310 @@
+//! A client of one workload: sends requests, records them in the ledger, and checks each response.
+
+use super::{
+    ledger::{Freshness, Key, Semantics, Version, Versions, Write, WriteOutcome},
+    node::Node,
+    site::{CheckResult, LIVENESS_MAX, Site, eventually, lock},
+    workloads::{Failure, KEYS, Quorum, Reading, Update, Workload, group_of},
+};
+use crate::sim::{plan::small, strong::within};
+use rondel_core::env::Rng;
+use std::{sync::Arc, time::Duration};
+use tokio::sync::oneshot;
+use xtask_history::{Operation, Outcome, Request};
+
+/// A put that is acknowledged faster has had only one coordinator: a second is tried after a fault, and none is shorter.
+const SINGLE_ATTEMPT_MAX: Duration = Duration::from_millis(100);
+
+/// A violation, or else the response to a request.
+pub(super) type Checked<T = ()> = CheckResult<Result<T, Failure>>;
+
+/// What clients ask for during an episode, and what they may expect.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Contract {
+    pub(super) quorum: Quorum,
+    pub(super) freshness: Freshness,
+    /// Whether a value may be reported as damaged.
+    pub(super) allows_damage: bool,
+}
+
+impl Contract {
+    /// Holds while at most one node is impaired.
+    pub(super) const DEFAULT: Self =
+        Self { quorum: Quorum::Default, freshness: Freshness::Current, allows_damage: false };
+    /// Holds under all faults but a rollback, which takes a moment to detect.
+    pub(super) const OWNERS: Self = Self { quorum: Quorum::Owners, ..Self::DEFAULT };
+    /// Holds under all faults.
+    pub(super) const SLOPPY: Self =
+        Self { quorum: Quorum::TwoNodes, freshness: Freshness::Sloppy, ..Self::DEFAULT };
+    pub(super) const ALL_OWNERS: Self = Self { quorum: Quorum::AllOwners, ..Self::DEFAULT };
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Client<'a> {
+    pub(super) site: &'a Site,
+    pub(super) workload: &'a Arc<dyn Workload>,
+    pub(super) node: &'a Arc<Node>,
+    pub(super) contract: Contract,
+}
+
+impl Site {
+    /// Returns a client of each workload.
+    pub(super) fn clients<'a>(
+        &'a self,
+        node: &'a Arc<Node>,
+        contract: Contract,
+    ) -> impl Iterator<Item = Client<'a>> {
+        self.run.workloads.iter().map(move |workload| Client { site: self, workload, node, contract })
+    }
+}
+
+impl Client<'_> {
+    /// Performs a random operation.
+    pub(super) async fn step(&self, key: Key, rng: &mut Rng) -> Checked {
+        let group = self.groups()[rng.index(self.groups().len())];
+        match rng.below(10) {
+            0 => Ok(self.read(small(rng, KEYS)).await?.map(drop)),
+            1 => self.list(group).await,
+            2 => self.send("maintenance", async |workload, node| workload.maintain(&node).await).await,
+            3 => {
+                // A listing right after a write finds the change still on its way to replicas and indexes.
+                let changed = self.change(key, rng).await?;
+                Ok(changed.and(self.list(group).await?))
+            }
+            _ => self.change(key, rng).await,
+        }
+    }
+
+    /// Puts or deletes a key.
+    pub(super) async fn change(&self, key: Key, rng: &mut Rng) -> Checked {
+        let profile = self.workload.profile();
+        if profile.has_blind_puts && rng.chance(0.2) {
+            return self.put(key, None).await;
+        }
+        // The delete of a counter does not reset the share of an actor that increments it concurrently.
+        let deletes = profile.semantics != Semantics::Accumulating && rng.chance(0.25);
+        match self.read(key).await? {
+            Ok(read) if deletes && !read.versions.is_empty() => self.delete(key, read).await,
+            Ok(read) => self.put(key, Some(read)).await,
+            Err(failure) => Ok(Err(failure)),
+        }
+    }
+
+    /// Replaces all versions of a key.
+    pub(super) async fn overwrite(&self, key: Key) -> Checked {
+        match self.read(key).await? {
+            Ok(read) => self.put(key, Some(read)).await,
+            Err(Failure::Damaged(_)) => self.put(key, None).await,
+            Err(failure) => Ok(Err(failure)),
+        }
+    }
+
+    pub(super) async fn put(&self, key: Key, read: Option<Reading>) -> Checked {
+        self.write(Update { key, version: Some(self.site.run.next_version()), read }).await
+    }
+
+    pub(super) async fn delete(&self, key: Key, read: Reading) -> Checked {
+        self.write(Update { key, version: None, read: Some(read) }).await
+    }
+
+    pub(super) async fn read(&self, key: Key) -> Checked<Reading> {
+        let Contract { quorum, freshness, .. } = self.contract;
+        let what = format!("a read of key {key}");
+        let began = self.now();
+        let response =
+            self.send(&what, async move |workload, node| workload.read(&node, key, quorum).await).await?;
+
+        if let Ok(Reading { versions, .. }) = &response {
+            let checked =
+                self.site.record(self.workload, key, |it| it.check_read(versions, began, freshness));
+            checked.map_err(|problem| self.describe(&what, &problem))?;
+            if freshness != Freshness::Checkpoint {
+                self.add_to_history(key, began, Request::Get, Outcome::Read(register_value(versions)));
+            }
+        }
+        Ok(response)
+    }
+
+    pub(super) async fn list(&self, group: Option<u32>) -> Checked {
+        let what = group.map_or_else(|| "a listing".into(), |group| format!("a query for group {group}"));
+        let began = self.now();
+        let keys =
+            match self.send(&what, async move |workload, node| workload.list(&node, group).await).await? {
+                Ok(keys) => keys,
+                Err(failure) => return Ok(Err(failure)),
+            };
+
+        let matches = |version: Version| group.is_none_or(|group| group == group_of(version));
+        for key in 0..KEYS {
+            let checked = match keys.iter().filter(|listed| **listed == key).count() {
+                2.. => Err("it is included twice".into()),
+                count => self.site.record(self.workload, key, |record| {
+                    record.check_listed(count == 1, matches, began, self.contract.freshness)
+                }),
+            };
+            checked.map_err(|problem| self.describe(&what, &format!("key {key}: {problem}")))?;
+        }
+        Ok(Ok(()))
+    }
+
+    /// Returns the arguments of all listings that the workload has.
+    pub(super) fn groups(&self) -> &'static [Option<u32>] {
+        if self.workload.profile().has_queries { &[None, Some(0), Some(1)] } else { &[None] }
+    }
+
+    /// Turns a failure into a violation, unless a concurrent write has caused it.
+    pub(super) fn require(&self, what: &str, response: Result<(), Failure>) -> CheckResult {
+        match response {
+            Ok(()) | Err(Failure::Conflict) => Ok(()),
+            Err(failure) => Err(self.describe(what, &format!("it must succeed, and gives {failure:?}"))),
+        }
+    }
+
+    /// Repeats a request until it succeeds. A wrong response is not retried.
+    pub(super) async fn retry<T>(&self, request: impl AsyncFn() -> Checked<T>) -> CheckResult<T> {
+        eventually(&self.site.run.control, async || match request().await {
+            Ok(Ok(response)) => Ok(Ok(response)),
+            Ok(Err(failure)) => {
+                Err(self.describe("a request", &format!("it keeps failing with {failure:?}")))
+            }
+            Err(violation) => Ok(Err(violation)),
+        })
+        .await?
+    }
+
+    /// Checks all keys and a listing of a settled cluster, and sets each key's checkpoint. No other client may run.
+    pub(super) async fn checkpoint(&self) -> CheckResult {
+        // Listings take most of a run's time, so the node's number selects one.
+        let group = self.groups()[self.node.number as usize % self.groups().len()];
+        self.retry(async || self.list(group).await).await?;
+
+        for key in 0..KEYS {
+            let mut read = self.retry(async || self.read(key).await).await?;
+            if self.site.record(self.workload, key, |record| record.is_uncertain()) {
+                // A write on all owners supersedes the writes with unknown outcomes.
+                let thorough = Self { contract: Contract::ALL_OWNERS, ..*self };
+                self.retry(async || thorough.overwrite(key).await).await?;
+                read = self.retry(async || thorough.read(key).await).await?;
+            }
+            let checked = self.site.record(self.workload, key, |record| {
+                record.check_linearizable().map(|()| record.set_checkpoint(read.versions))
+            });
+            checked.map_err(|problem| self.describe(&format!("the check of key {key}"), &problem))?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, update: Update) -> Checked {
+        let Update { key, version, .. } = update;
+        let semantics = self.workload.profile().semantics;
+        let request = register_request(&update);
+        let only_adds = semantics == Semantics::Accumulating && version.is_some();
+        let replaces = update.read.as_ref().filter(|_| !only_adds).map(|read| read.versions.clone());
+        let began = self.now();
+        let (index, earlier_token) = self.site.record(self.workload, key, |record| {
+            record.writes.push(Write {
+                version,
+                replaces: replaces.unwrap_or_default(),
+                began,
+                outcome: WriteOutcome::Unknown,
+                may_be_repeated: semantics == Semantics::Siblings,
+            });
+            (record.writes.len() - 1, record.highest_token)
+        });
+
+        let quorum = self.contract.quorum;
+        let what = format!("a write of {version:?} to key {key}");
+        let response =
+            self.send(&what, async move |workload, node| workload.write(&node, update, quorum).await).await?;
+        let token = response.clone().ok().flatten();
+        if let Some(token) = token.filter(|token| *token <= earlier_token) {
+            return Err(self.describe(&what, &format!("its fencing token {token} follows {earlier_token}")));
+        }
+
+        let (outcome, in_history) = match &response {
+            // S3 also acknowledges the delete of an absent key, so the response does not say whether it had an effect.
+            Ok(_) if version.is_none() => (WriteOutcome::Acknowledged(self.now()), Outcome::Unknown),
+            Ok(_) => (WriteOutcome::Acknowledged(self.now()), Outcome::Written(0)),
+            Err(Failure::Unknown(_)) => (WriteOutcome::Unknown, Outcome::Unknown),
+            Err(Failure::Conflict) => (WriteOutcome::Refused, Outcome::Conflict),
+            Err(_) => (WriteOutcome::Refused, Outcome::Failed),
+        };
+        self.add_to_history(key, began, request, in_history);
+        self.site.record(self.workload, key, |record| {
+            record.highest_token = record.highest_token.max(token.unwrap_or(0));
+            let write = &mut record.writes[index];
+            write.outcome = outcome;
+            write.may_be_repeated &=
+                outcome == WriteOutcome::Unknown || self.now() - began >= SINGLE_ATTEMPT_MAX;
+        });
+        Ok(response.map(drop))
+    }
+
+    /// Runs a request as a task of the node, so that it dies with the node.
+    async fn send<T, F>(
+        &self,
+        what: &str,
+        request: impl FnOnce(Arc<dyn Workload>, Arc<Node>) -> F,
+    ) -> Checked<T>
+    where
+        T: std::fmt::Debug + Send + 'static,
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let run = &self.site.run;
+        let request = request(self.workload.clone(), self.node.clone());
+        let (respond, response) = oneshot::channel();
+        self.node.cluster.env().spawn("client", async move { drop(respond.send(request.await)) });
+        let response = within(&run.control, LIVENESS_MAX, response).await;
+        let response = response.ok_or_else(|| self.describe(what, "the node never responds"))?;
+        let response = response.unwrap_or_else(|_| Err(Failure::Unknown("the node has died".into())));
+
+        run.control.note(&self.describe(what, &format!("{response:?}")));
+        let mut answers = lock(&run.answers);
+        answers.asked += 1;
+        answers.answered += usize::from(matches!(response, Ok(_) | Err(Failure::Conflict)));
+        match response {
+            Err(Failure::Wrong(problem)) => Err(self.describe(what, &problem)),
+            Err(Failure::Damaged(problem)) if !self.contract.allows_damage => {
+                Err(self.describe(what, &problem))
+            }
+            response => Ok(response),
+        }
+    }
+
+    fn add_to_history(&self, key: Key, invoked: Duration, request: Request, outcome: Outcome) {
+        if self.workload.profile().semantics == Semantics::Linearizable {
+            let operation = Operation {
+                client: self.node.number,
+                invoked,
+                completed: self.now(),
+                request,
+                ttl: None,
+                outcome,
+            };
+            self.site.record(self.workload, key, |record| record.history.push(operation));
+        }
+    }
+
+    fn describe(&self, request: &str, result: &str) -> String {
+        let bucket = self.workload.profile().name;
+        format!("at {:.3?}, {request} in `{bucket}` through node {}: {result}", self.now(), self.node.number)
+    }
+
+    fn now(&self) -> Duration {
+        self.site.run.control.elapsed()
+    }
+}
+
+fn register_value(versions: &Versions) -> Option<xtask_history::Version> {
+    versions.first().map(|version| xtask_history::Version { value: (*version).into(), count: 0, token: 0 })
+}
+
+fn register_request(update: &Update) -> Request {
+    let expected = update.read.as_ref().map(|read| register_value(&read.versions));
+    match (update.version.map(u64::from), expected) {
+        (Some(value), None) => Request::Set(value),
+        (Some(value), Some(None)) => Request::Create(value),
+        (Some(value), Some(Some(expected))) => Request::Replace { expected, value },
+        (None, expected) => expected.flatten().map_or(Request::Delete, Request::Remove),
+    }
+}

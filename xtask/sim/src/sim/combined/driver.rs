@@ -1,0 +1,305 @@
+//! Performs the episodes of a run in order, runs clients during them, and checks the cluster after each.
+
+use super::{
+    Scenario,
+    backup::Backup,
+    client::{Client, Contract},
+    ledger::Semantics,
+    node::Node,
+    site::{CheckResult, Run, Site, eventually, failed, lock},
+    workloads::{KEYS, PLAIN, Workload},
+};
+use crate::sim::{check::Violation, pairs::Course, plan::small};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::{try_join, try_join_all},
+    stream::FuturesUnordered,
+};
+use rondel_core::{
+    env::Rng,
+    mutant::Mutants,
+    testing::{Control, Sim},
+};
+use rondel_kv::{Bucket, PropsChange};
+use std::{
+    cell::Cell,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+/// Separates the timestamps of consecutive writes, by which last-write-wins orders them.
+const WRITE_PAUSE: Duration = Duration::from_millis(5);
+/// The longest pause between the requests of a background client.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// A background client pauses while this many of its requests are in flight.
+const REQUESTS_MAX: usize = 3;
+/// Longer than any run, so that no value expires.
+const LONG_TTL: Duration = Duration::from_hours(24);
+
+/// The state of a run.
+pub(super) struct Driver {
+    pub(super) run: Arc<Run>,
+    pub(super) control: Control,
+    pub(super) rng: Rng,
+    /// The cluster on which episodes act.
+    pub(super) site: Arc<Site>,
+    /// The last complete backup.
+    pub(super) backup: Option<Backup>,
+    /// The number of the next node that joins.
+    pub(super) next_node: u32,
+}
+
+/// Performs a run, and returns its first violation, if any.
+pub(in crate::sim) async fn play(
+    sim: &Sim,
+    scenario: &Scenario,
+    mutants: Mutants,
+    course: &Mutex<Course>,
+) -> Vec<Violation> {
+    let run = Arc::new(Run::new(sim.control(), scenario, mutants));
+    let mut driver = Driver {
+        run: run.clone(),
+        control: sim.control(),
+        rng: sim.rng("combined"),
+        site: Site::form(&run, scenario.shape, 0).await,
+        backup: None,
+        next_node: scenario.shape.nodes,
+    };
+    let outcome = driver.play(scenario).await;
+    lock(course).answers = *lock(&run.answers);
+    outcome.err().map(Violation).into_iter().collect()
+}
+
+impl Driver {
+    async fn play(&mut self, scenario: &Scenario) -> CheckResult {
+        self.prepare().await.map_err(|violation| format!("at the start: {violation}"))?;
+        for (index, episode) in scenario.episodes.iter().enumerate() {
+            self.control.note(&format!("episode {index}: {episode:?}"));
+            let context = |when| move |violation| format!("{when} episode {index}, {episode:?}: {violation}");
+            self.use_healthy_cluster().await.map_err(context("before"))?;
+            Box::pin(self.perform(*episode)).await.map_err(context("in"))?;
+            self.checkpoint().await.map_err(context("after"))?;
+        }
+        self.audit().await.map_err(|violation| format!("at the end: {violation}"))
+    }
+
+    async fn prepare(&mut self) -> CheckResult {
+        let node = self.any_node().await?;
+        for workload in &self.run.workloads {
+            workload.create(&node).await?;
+        }
+        self.use_healthy_cluster().await?;
+        self.back_up().await
+    }
+
+    async fn audit(&mut self) -> CheckResult {
+        // Writes show the fencing tokens that the last episode has left.
+        self.write(&self.site.cluster.nodes(), 1).await?;
+        for number in self.site.cluster.nodes() {
+            check(&self.site, &self.site.node(number).await?).await?;
+        }
+        for workload in &self.run.workloads {
+            workload.audit(&self.site).await?;
+        }
+        Ok(())
+    }
+
+    /// Changes properties and keys of the settled cluster, and sets a checkpoint.
+    pub(super) async fn use_healthy_cluster(&mut self) -> CheckResult {
+        if self.rng.chance(0.5) {
+            self.change_ttl().await?;
+        }
+        self.write(&self.site.cluster.nodes(), 1).await?;
+        self.checkpoint().await
+    }
+
+    /// Waits until the cluster has settled, checks it, and makes the ledger exact.
+    pub(super) async fn checkpoint(&mut self) -> CheckResult {
+        self.site.settle().await?;
+        let node = self.any_node().await?;
+        check(&self.site, &node).await
+    }
+
+    /// Performs `procedure` while clients send random requests through all nodes.
+    pub(super) async fn with_clients(
+        &mut self,
+        contract: Contract,
+        procedure: impl AsyncFnOnce(&mut Self) -> CheckResult,
+    ) -> CheckResult {
+        let site = self.site.clone();
+        let is_over = Cell::new(false);
+        // Fewer replicas have no overlapping quorums, and skewed clocks reorder the writes of last-write-wins.
+        let workloads = site.run.workloads.iter().filter(|workload| {
+            let profile = workload.profile();
+            profile.n_val == 3 && profile.semantics != Semantics::LastWriteWins
+        });
+        let clients: Vec<_> =
+            workloads.map(|it| keep_busy(&site, it, contract, self.rng.fork(), &is_over)).collect();
+
+        let procedure = async {
+            let outcome = procedure(self).await;
+            is_over.set(true);
+            outcome
+        };
+        try_join(procedure, try_join_all(clients)).await.map(drop)
+    }
+
+    /// Writes and deletes keys with at least `n_val_min` replicas through `nodes`. If these are all nodes, every request
+    /// must succeed. Otherwise a workload stops at its first failure.
+    pub(super) async fn write(&mut self, nodes: &[u32], n_val_min: u8) -> CheckResult {
+        let site = &*self.site;
+        let burst = async |workload, mut rng: Rng| {
+            for _ in 0..KEYS {
+                let node = site.node(nodes[rng.index(nodes.len())]).await?;
+                let client = Client { site, workload, node: &node, contract: Contract::DEFAULT };
+                match client.change(small(&mut rng, KEYS), &mut rng).await? {
+                    Err(_) if nodes != site.cluster.nodes() => break,
+                    response => client.require("a write", response)?,
+                }
+                site.run.control.sleep(WRITE_PAUSE).await;
+            }
+            CheckResult::Ok(())
+        };
+        let workloads = site.run.workloads.iter().filter(|workload| workload.profile().n_val >= n_val_min);
+        try_join_all(workloads.map(|workload| burst(workload, self.rng.fork()))).await.map(drop)
+    }
+
+    /// Checks that all keys with three replicas can be read, written and listed through one of `nodes`, without a retry.
+    pub(super) async fn expect_availability(&mut self, nodes: &[u32]) -> CheckResult {
+        let node = self.node_among(nodes).await?;
+        let clients =
+            self.site.clients(&node, Contract::DEFAULT).filter(|it| it.workload.profile().n_val == 3);
+        let probes = clients.map(async |client| {
+            for group in client.groups() {
+                client.require("a listing", client.list(*group).await?)?;
+            }
+            // Half of the keys keep their values, so that the writes do not mask a loss.
+            for key in 0..KEYS / 2 {
+                client.require("a write", client.overwrite(key).await?)?;
+                client.require("a read", client.read(KEYS / 2 + key).await?.map(drop))?;
+            }
+            CheckResult::Ok(())
+        });
+        try_join_all(probes).await.map(drop)
+    }
+
+    /// Reads and lists all keys at once through one of `nodes`. The requests may fail.
+    pub(super) async fn read_everything(&mut self, nodes: &[u32], contract: Contract) -> CheckResult {
+        let node = self.node_among(nodes).await?;
+        let requests = self.site.clients(&node, contract).map(async |client| {
+            let reads = try_join_all((0..KEYS).map(|key| client.read(key)));
+            let listings = try_join_all(client.groups().iter().map(|group| client.list(*group)));
+            try_join(reads, listings).await
+        });
+        try_join_all(requests).await.map(drop)
+    }
+
+    /// Sets or resets the TTL of the plain bucket.
+    pub(super) async fn change_ttl(&mut self) -> CheckResult {
+        let node = self.any_node().await?;
+        let ttl = self.rng.chance(0.6).then(|| LONG_TTL * (1 + small(&mut self.rng, 5)));
+        eventually(&self.control, async || {
+            let buckets = node.kv.buckets();
+            let Some(ttl) = ttl else {
+                return buckets.reset_bucket_props(&plain()).await.map_err(failed("a reset"));
+            };
+            let mut change = PropsChange::default();
+            change.set_text("ttl", &ttl.as_secs().to_string()).map_err(failed("parsing a TTL"))?;
+            buckets.set_bucket_props(&plain(), &change).await.map_err(failed("setting a TTL"))
+        })
+        .await?;
+        self.site.ledger().ttl = ttl;
+        Ok(())
+    }
+
+    pub(super) async fn any_node(&mut self) -> CheckResult<Arc<Node>> {
+        self.node_among(&self.site.cluster.nodes()).await
+    }
+
+    pub(super) async fn node_among(&mut self, nodes: &[u32]) -> CheckResult<Arc<Node>> {
+        let number = self.pick(nodes);
+        self.site.node(number).await
+    }
+
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.index(choices.len())]
+    }
+
+    /// Returns the members in a random order.
+    pub(super) fn shuffled_nodes(&mut self) -> Vec<u32> {
+        let mut nodes = self.site.cluster.nodes();
+        self.rng.shuffle(&mut nodes);
+        nodes
+    }
+
+    /// Returns the number of a node that has never been a member.
+    pub(super) fn new_node(&mut self) -> u32 {
+        self.next_node += 1;
+        self.next_node - 1
+    }
+
+    /// Returns a text that is used nowhere else in the run.
+    pub(super) fn unique(&self, prefix: &str) -> String {
+        format!("{prefix}-{}", self.run.next_version())
+    }
+
+    /// Sleeps for a random time of at most `max`.
+    pub(super) async fn pause(&mut self, max: Duration) {
+        self.control.sleep(self.rng.between(Duration::ZERO, max)).await;
+    }
+}
+
+/// Compares a settled cluster with its ledger, and sets a checkpoint.
+pub(super) async fn check(site: &Site, node: &Arc<Node>) -> CheckResult {
+    try_join_all(site.clients(node, Contract::DEFAULT).map(async |client| client.checkpoint().await)).await?;
+    match (ttl_at(node)?, site.ledger().ttl) {
+        (found, expected) if found == expected => Ok(()),
+        (found, expected) => Err(format!("the plain bucket has the TTL {found:?}, not {expected:?}")),
+    }
+}
+
+/// Returns the TTL of the plain bucket.
+pub(super) fn ttl_at(node: &Node) -> CheckResult<Option<Duration>> {
+    Ok(node.kv.buckets().props(&plain()).map_err(failed("a read of properties"))?.ttl)
+}
+
+pub(super) fn plain() -> Bucket {
+    Bucket::new(PLAIN).expect("the name is not empty")
+}
+
+/// Sends random requests until `is_over`. Often two clients race on one key.
+async fn keep_busy(
+    site: &Site,
+    workload: &Arc<dyn Workload>,
+    contract: Contract,
+    mut rng: Rng,
+    is_over: &Cell<bool>,
+) -> CheckResult {
+    // Two keys stay untouched, so that later writes do not mask a loss.
+    let first_key = small(&mut rng, 3);
+    let step = async |key, mut rng: Rng| {
+        let mut serving = site.cluster.nodes();
+        serving.retain(|number| site.cluster.is_serving(*number));
+        let Some(node) = rng.choose(&serving).and_then(|number| site.running(*number)) else { return Ok(()) };
+        Client { site, workload, node: &node, contract }.step(key, &mut rng).await.map(drop)
+    };
+
+    // A request that waits for a paused or isolated node must not hold up the next ones.
+    let mut running = FuturesUnordered::new();
+    while !is_over.get() {
+        let key = first_key + small(&mut rng, KEYS - 2);
+        let racers = if rng.chance(0.3) { 2 } else { 1 };
+        if running.len() < REQUESTS_MAX {
+            running.extend((0..racers).map(|_| step(key, rng.fork())));
+        }
+        let mut pause = site.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX));
+        loop {
+            tokio::select! {
+                biased;
+                Some(checked) = running.next() => checked?,
+                () = &mut pause => break,
+            }
+        }
+    }
+    running.try_collect().await
+}

@@ -1,0 +1,131 @@
+//! The episode in which two nodes are lost with the only replicas of recent writes, and the operator accepts the loss.
+//!
+//! Nothing may then delete what could be a last copy. So if the removed nodes return and are salvaged, every acknowledged
+//! write is back. Otherwise a restore repairs the S3 objects whose old data had been collected.
+
+use crate::sim::{
+    combined::{
+        client::Contract,
+        driver::Driver,
+        ledger::Freshness,
+        node::Node,
+        site::{CheckResult, DETECTION, LIVENESS_MAX, eventually, failed},
+        workloads::{KEYS, s3::damaged_keys},
+    },
+    strong::within,
+};
+use rondel_core::{proto::id::NodeId, sequence::Wish};
+use std::{sync::Arc, time::Duration};
+
+const AFTER_LOSS: Contract =
+    Contract { freshness: Freshness::Checkpoint, allows_damage: true, ..Contract::DEFAULT };
+/// Long enough for anti-entropy to bring the checkpoint's registers to the owners that were outside their majorities.
+const ANTI_ENTROPY: Duration = Duration::from_secs(30);
+
+impl Driver {
+    pub(super) async fn lose_majority(&mut self) -> CheckResult {
+        self.back_up().await?;
+        self.control.sleep(ANTI_ENTROPY).await;
+        let nodes = self.shuffled_nodes();
+        let stale = nodes[0];
+        let lost = [nodes[1], nodes[2]];
+        let lost_ids =
+            [self.site.node(lost[0]).await?.cluster.node(), self.site.node(lost[1]).await?.cluster.node()];
+
+        self.site.kill(&[stale]);
+        self.control.sleep(DETECTION).await;
+        self.expect_availability(&lost).await?;
+        let collected = self.node_among(&lost).await?.s3.collect_garbage(true).await;
+        collected.map_err(failed("garbage collection"))?;
+
+        lost.iter().for_each(|node| self.site.cluster.give_up(*node));
+        self.site.start(&[stale]);
+        self.control.sleep(DETECTION).await;
+        let operator = self.site.node(stale).await?;
+        self.remove_by_force(&operator, lost_ids).await?;
+        self.read_everything(&[stale], AFTER_LOSS).await?;
+        eventually(&self.control, async || operator.s3.sweep(false).await.map_err(failed("a sweep"))).await?;
+
+        if self.rng.chance(0.7) {
+            self.salvage(&operator, lost).await?;
+        } else {
+            self.restore_after_loss(&operator, lost_ids).await?;
+        }
+        self.checkpoint().await?;
+
+        while self.site.cluster.nodes().len() < 3 {
+            self.join().await?;
+        }
+        if nodes.len() < 5 { self.commit().await } else { Ok(()) }
+    }
+
+    async fn remove_by_force(&self, operator: &Node, lost: [NodeId; 2]) -> CheckResult {
+        let cluster = &operator.cluster;
+        let voters = cluster.members().borrow().voters.clone();
+        if lost.iter().filter(|node| voters.contains(node)).count() * 2 > voters.len() {
+            cluster.recover().await.map_err(failed("the recovery"))?;
+        } else {
+            cluster.confirm_voters().await.map_err(failed("confirming the voters"))?;
+        }
+
+        for node in lost {
+            let stage =
+                async || cluster.stage(Wish::Leave { node, forced: true }).await.map_err(failed("a removal"));
+            eventually(&self.control, stage).await?;
+        }
+        let plan = cluster.plan().await.map_err(failed("planning the removal"))?;
+        cluster.commit_accepting_loss(Some(plan.id)).await.map_err(failed("accepting the loss"))?;
+        self.site.settle().await
+    }
+
+    /// Lets the removed nodes hand over their data, and then salvages their registers.
+    async fn salvage(&mut self, operator: &Node, removed: [u32; 2]) -> CheckResult {
+        let cluster = self.site.cluster.clone();
+        let damaged_before = eventually(&self.control, async || damaged_keys(operator).await).await?;
+        for number in removed {
+            cluster.start(number);
+            let withdrawn = async || {
+                let node = cluster.running(number).filter(|_| cluster.refusal(number).is_some());
+                node.ok_or_else(|| format!("node {number} does not learn of its removal"))
+            };
+            let node = eventually(&self.control, withdrawn).await?;
+            let handed_over = within(&self.control, LIVENESS_MAX, node.handed_over()).await;
+            handed_over.ok_or_else(|| format!("node {number} does not hand over its data"))?;
+            self.control.sleep(DETECTION).await;
+            cluster.kill(number);
+        }
+        self.site.settle().await?;
+        self.read_everything(&cluster.nodes(), AFTER_LOSS).await?;
+        let damaged = eventually(&self.control, async || damaged_keys(operator).await).await?;
+        if let Some(key) = damaged.iter().find(|key| !damaged_before.contains(key)) {
+            return Err(format!("the return of removed nodes has damaged the S3 object {key}"));
+        }
+
+        // The chunks that were handed over have no heads yet.
+        operator.s3.sweep(false).await.map_err(failed("a sweep"))?;
+        for number in removed {
+            let directory = cluster.copy_data_dir(number, operator.number);
+            operator.cluster.salvage(vec![directory]).await.map_err(failed("a salvage"))?;
+        }
+        Ok(())
+    }
+
+    /// Gives up the removed nodes' data, and continues with what the survivors and the last backup have.
+    async fn restore_after_loss(&self, operator: &Arc<Node>, removed: [NodeId; 2]) -> CheckResult {
+        for node in removed {
+            operator.cluster.forget_removed(node).await.map_err(failed("forgetting a removed node"))?;
+        }
+        // Lost hints leave the owners different until anti-entropy has run.
+        self.control.sleep(ANTI_ENTROPY).await;
+        self.last_backup().restore(&self.site, operator, true).await?;
+
+        let contract = Contract { freshness: Freshness::Checkpoint, ..Contract::ALL_OWNERS };
+        for client in self.site.clients(operator, contract) {
+            for key in 0..KEYS {
+                let read = client.retry(async || client.read(key).await).await?;
+                self.site.record(client.workload, key, |record| record.set_checkpoint(read.versions));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! The episodes of a run: faults, and the operator's procedures for them.
+
+mod backups;
+mod consensus;
+mod damage;
+mod faults;
+mod impaired;
+mod links;
+mod majority_loss;
+mod racks;
+
+use super::{client::Contract, driver::Driver, site::CheckResult};
+use clap::ValueEnum;
+
+/// One step of a run. It begins at a checkpoint, and ends with all members running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(in crate::sim) enum Episode {
+    /// Random faults of networks, processes, clocks and disks, during a membership change
+    Faults,
+    /// The ring is split, its fallbacks are bounded, or a capacity changes
+    ChangeRing,
+    /// Members restart with other addresses
+    ChangeAddresses,
+    /// One node slowly rebuilds a data file and its search index
+    Rebuild,
+    /// One node is down while another joins
+    JoinWithNodeDown,
+    /// One rack fails, and the other fails before the first returns
+    RacksFailInTurn,
+    /// Bits flip in data files, on one node or on all
+    CorruptBlocks,
+    /// All nodes lose the same data file; the operator accepts the loss, and restores
+    LoseRange,
+    /// All replicas of an S3 chunk are lost, and a restore repairs the object
+    LoseChunk,
+    /// A voter starts from an older disk while a member is up that knew a later run of it
+    WitnessedRollback,
+    /// A voter starts from an older disk, and no member that is up can tell
+    UnwitnessedRollback,
+    /// Most voters are lost, the rest recover, and the lost ones return
+    Recover,
+    /// Two nodes with the only replicas of recent writes are removed by force, and may return
+    LoseMajority,
+    /// A backup is made under load, while a node is down or has just returned
+    Backup,
+    /// The last backup is restored into the running cluster
+    RestoreInPlace,
+    /// The cluster is lost, and the run continues on a new one that is restored from the last backup
+    RestoreIntoNew,
+    /// A second cluster is restored, erased, and restored from a later backup
+    RefreshStaging,
+    /// A second cluster is restored and linked to the running one; must be the last episode
+    RestoreAndLink,
+}
+
+impl Driver {
+    pub(super) async fn perform(&mut self, episode: Episode) -> CheckResult {
+        let under_faults = self.pick(&[Contract::OWNERS, Contract::SLOPPY]);
+        match episode {
+            Episode::Faults => self.inject_faults(under_faults).await,
+            Episode::ChangeRing => self.with_clients(Contract::DEFAULT, Self::change_ring).await,
+            Episode::ChangeAddresses => self.with_clients(under_faults, Self::change_addresses).await,
+            Episode::Rebuild => self.rebuild().await,
+            Episode::JoinWithNodeDown => {
+                self.with_clients(Contract::DEFAULT, Self::join_with_node_down).await
+            }
+            Episode::RacksFailInTurn => self.fail_racks_in_turn().await,
+            Episode::CorruptBlocks => self.corrupt_blocks().await,
+            Episode::LoseRange => self.lose_range().await,
+            Episode::LoseChunk => self.lose_chunk().await,
+            Episode::WitnessedRollback => self.witnessed_rollback().await,
+            Episode::UnwitnessedRollback => self.unwitnessed_rollback().await,
+            Episode::Recover => self.with_clients(under_faults, Self::recover).await,
+            Episode::LoseMajority => self.lose_majority().await,
+            Episode::Backup => self.with_clients(Contract::DEFAULT, Self::back_up_during_outage).await,
+            Episode::RestoreInPlace => self.restore_in_place().await,
+            Episode::RestoreIntoNew => self.fail_over().await,
+            Episode::RefreshStaging => self.refresh_staging().await,
+            Episode::RestoreAndLink => self.restore_and_link().await,
+        }
+    }
+}

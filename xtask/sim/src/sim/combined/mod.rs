@@ -1,0 +1,138 @@
+//! Runs of the whole product: all services on one cluster, under faults and operator procedures.
+//!
+//! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
+//! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
+//! every key. The first violation ends the run.
+
+mod backup;
+mod client;
+mod driver;
+mod episodes;
+mod ledger;
+mod mutants;
+mod node;
+mod site;
+mod workloads;
+
+pub(super) use driver::play;
+pub(super) use episodes::Episode;
+pub(super) use mutants::{ServiceMutant, all_mutants};
+
+use super::plan::Plan;
+use clap::ValueEnum as _;
+use rondel_core::{
+    env::Rng,
+    ring::Bits,
+    testing::{Shape, nemesis::Schedule},
+};
+use std::fmt;
+
+/// The number of episodes that a seed draws.
+const EPISODES: usize = 3;
+
+/// What a seed draws for a combined run.
+#[derive(Debug, Clone)]
+pub(crate) struct Scenario {
+    shape: Shape,
+    /// Whether the cluster has consistent keys and S3. Restarted voters follow other rules without registers, so some
+    /// runs have buckets with one and two replicas instead.
+    has_registers: bool,
+    /// Whether the grace period is so short that tombstones are collected within the run.
+    collects_tombstones: bool,
+    pub(super) mutant: Option<ServiceMutant>,
+    episodes: Vec<Episode>,
+}
+
+/// Returns the combined run of a seed. Any `chosen` episodes replace those that the seed draws.
+pub(super) fn draw(seed: u64, chosen: &[Episode], mutant: Option<&str>) -> Plan {
+    let mut rng = Rng::from_seed(seed ^ 0x4E_C0_7E_47);
+    let mut scenario = loop {
+        let scenario = Scenario::without_episodes(&mut rng);
+        if chosen.iter().all(|episode| scenario.allows(*episode)) {
+            break scenario;
+        }
+    };
+    scenario.mutant = mutant.and_then(ServiceMutant::named);
+
+    scenario.episodes = chosen.to_vec();
+    while chosen.is_empty() && scenario.episodes.len() < EPISODES {
+        // Random faults are the most varied episode, so they get a greater share.
+        let all = Episode::value_variants();
+        let episode = if rng.chance(0.15) { Episode::Faults } else { all[rng.index(all.len())] };
+        if episode != Episode::RestoreAndLink && scenario.allows(episode) {
+            scenario.episodes.push(episode);
+        }
+    }
+    if chosen.is_empty() && (scenario.collects_tombstones || rng.chance(0.15)) {
+        scenario.episodes.push(Episode::RestoreAndLink);
+    }
+
+    Plan {
+        shape: scenario.shape,
+        schedule: Schedule::default(),
+        changes: Vec::new(),
+        combined: Some(scenario),
+        ..Plan::draw(seed)
+    }
+}
+
+impl Scenario {
+    fn without_episodes(rng: &mut Rng) -> Self {
+        let nodes = [3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 6][rng.index(12)];
+        let bits = Bits::of_count(if rng.chance(0.8) { 8 } else { 16 }).unwrap_or(Bits::DEFAULT);
+        Self {
+            shape: Shape { nodes, bits, replicas: 3 },
+            has_registers: rng.chance(0.8),
+            collects_tombstones: rng.chance(0.1),
+            mutant: None,
+            episodes: Vec::new(),
+        }
+    }
+
+    /// Whether `episode` stays inside the fault model if it follows the episodes so far.
+    fn allows(&self, episode: Episode) -> bool {
+        use Episode::*;
+        let changes_members = |episode: &Episode| matches!(episode, Faults | JoinWithNodeDown | LoseMajority);
+        match episode {
+            Backup | RestoreInPlace | RestoreIntoNew | RefreshStaging | RestoreAndLink | Recover => true,
+            ChangeAddresses | ChangeRing => true,
+            // Each rack needs a replica of every key, and two nodes.
+            RacksFailInTurn => self.shape.nodes >= 4 && !self.episodes.iter().any(changes_members),
+            // A disk from before a collection has keys set aside for the operator.
+            WitnessedRollback => !self.collects_tombstones,
+            // With registers, restarted voters can't fork the state unless an operator wrongly confirms them.
+            UnwitnessedRollback => !self.collects_tombstones && !self.has_registers,
+            // These destroy replicas, or keep a node away for longer than a short grace period.
+            Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseRange | LoseChunk | LoseMajority => {
+                self.has_registers && !self.collects_tombstones
+            }
+        }
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} nodes, {} partitions", self.shape.nodes, self.shape.bits.count())?;
+        if !self.has_registers {
+            write!(out, ", no registers")?;
+        }
+        if self.collects_tombstones {
+            write!(out, ", tombstones are collected")?;
+        }
+        self.episodes.iter().try_for_each(|episode| write!(out, "; {episode:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hundred_seeds_draw_every_episode() {
+        let drawn: Vec<_> =
+            (0..100).flat_map(|seed| draw(seed, &[], None).combined.unwrap().episodes).collect();
+        for episode in Episode::value_variants() {
+            assert!(drawn.contains(episode), "{episode:?}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The mutants that combined runs must detect.
+
+use rondel_core::mutant::{LossMutant, Mutants, RecoveryMutant};
+use rondel_s3::mutant::Mutant as S3Mutant;
+use rondel_server::backup::RestoreMutant;
+
+/// A mutant whose switch is outside core's configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::sim) enum ServiceMutant {
+    /// Restores write under new dots, as earlier releases did.
+    RestoreWithoutHistory,
+    Restore(RestoreMutant),
+    S3(S3Mutant),
+}
+
+impl ServiceMutant {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        all_mutants().into_iter().find(|(known, ..)| *known == name)?.2
+    }
+}
+
+/// Returns the name and the switches of each mutant.
+pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<ServiceMutant>)> {
+    let recovery = |name, mutant| (name, Mutants::only_recovery(mutant), None);
+    let loss = |name, mutant| (name, Mutants::only_loss(mutant), None);
+    let s3 = |name, mutant| (name, Mutants::default(), Some(ServiceMutant::S3(mutant)));
+    let restore = |name, mutant| (name, Mutants::default(), Some(ServiceMutant::Restore(mutant)));
+    vec![
+        loss("discard-damaged-file", LossMutant::DiscardDamagedFile),
+        loss("rebuild-from-lost-range", LossMutant::RebuildFromLostRange),
+        loss("drop-stray-registers", LossMutant::DropStrayRegisters),
+        loss("return-with-tombstones", LossMutant::ReturnWithTombstones),
+        s3("sweep-after-loss", S3Mutant::SweepAfterLoss),
+        s3("restore-trusts-head", S3Mutant::RestoreTrustsHead),
+        restore("restore-merges-over-removals", RestoreMutant::MergeOverRemovals),
+        restore("restore-spends-token-margin", RestoreMutant::FullMarginInPlace),
+        s3("sweep-open-uploads", S3Mutant::SweepOpenUploads),
+        recovery("vote-when-rolled-back", RecoveryMutant::VoteWhenRolledBack),
+        recovery("compare-no-hashes", RecoveryMutant::CompareNoHashes),
+        recovery("stay-behind", RecoveryMutant::StayBehind),
+        recovery("trust-silent-members", RecoveryMutant::TrustSilentMembers),
+        recovery("link-unchecked", RecoveryMutant::LinkUnchecked),
+        (
+            "restore-without-history",
+            Mutants::only_recovery(RecoveryMutant::LinkUnchecked),
+            Some(ServiceMutant::RestoreWithoutHistory),
+        ),
+    ]
+}

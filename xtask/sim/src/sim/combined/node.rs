@@ -1,0 +1,60 @@
+//! The services of one node, assembled as `rondel-node` does.
+
+use super::ServiceMutant;
+use metrics::NoopRecorder;
+use rondel_core::{Cluster, mutant::Mutants, node::Builder};
+use rondel_dt::DtVnode;
+use rondel_kv::{ConsistentObject, KvVnode, VnodeConfig};
+use rondel_search::Search;
+use rondel_server::{backup::Backups, links::CarriesBuckets, services::ServiceRegistry};
+use std::{sync::Arc, time::Duration};
+
+/// The clients of one process of a node.
+pub(super) struct Node {
+    pub(super) number: u32,
+    pub(super) cluster: Cluster,
+    pub(super) kv: rondel_kv::Client,
+    pub(super) dt: rondel_dt::Client,
+    pub(super) s3: rondel_s3::Store,
+    pub(super) search: Search,
+    pub(super) backups: Backups,
+}
+
+impl Node {
+    pub(super) fn add_vnodes(builder: Builder, mutants: Mutants) -> Builder {
+        let builder = builder.service::<KvVnode>(VnodeConfig { mutants }).service::<DtVnode>(());
+        rondel_s3::add_services(builder.register::<ConsistentObject>())
+    }
+
+    /// Starts the services' background work. Call it once per process.
+    pub(super) fn start(number: u32, cluster: Cluster, mutant: Option<ServiceMutant>) -> Self {
+        let kv = rondel_kv::Client::new(&cluster, rondel_kv::Config::default());
+        let dt = rondel_dt::Client::new(&cluster, rondel_dt::Config::default());
+        let s3 = rondel_s3::Store::start(&cluster, s3_config(mutant));
+        let search_config = rondel_search::Config { recorder: Arc::new(NoopRecorder), disk_reserve_bytes: 0 };
+        let search = Search::start(&cluster, search_config);
+
+        let registry = ServiceRegistry::new(&cluster, kv.clone()).with_s3(s3.clone());
+        cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
+        let mut backups = Backups::from_registry(&registry);
+        if let Some(ServiceMutant::Restore(mutant)) = mutant {
+            backups = backups.with_mutant(mutant);
+        }
+        Self { number, cluster, kv, dt, s3, search, backups }
+    }
+}
+
+/// Gives small objects several chunks and parts, and makes the collector race with readers and writers.
+fn s3_config(mutant: Option<ServiceMutant>) -> rondel_s3::Config {
+    rondel_s3::Config {
+        chunk_bytes: 512,
+        inline_bytes: 256,
+        part_bytes_min: 100,
+        keep_replaced: Duration::from_secs(1),
+        mutant: match mutant {
+            Some(ServiceMutant::S3(mutant)) => Some(mutant),
+            _ => None,
+        },
+        ..rondel_s3::Config::default()
+    }
+}

@@ -1,0 +1,239 @@
+//! One simulated cluster with its ledger.
+
+use super::{
+    Scenario,
+    ledger::{Key, KeyRecord, Ledger, Version},
+    node::Node,
+    workloads::{self, Workload},
+};
+use crate::sim::{pairs::Answers, run::REAP_AFTER};
+use rondel_core::{
+    mutant::Mutants,
+    testing::{Control, Shape, TestCluster, ip},
+};
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+/// Long enough for the failure detector to notice a node that is down or cut off.
+pub(super) const DETECTION: Duration = Duration::from_secs(12);
+/// Ends a wait for something that must happen eventually. Far above the longest retry period.
+pub(super) const LIVENESS_MAX: Duration = Duration::from_secs(300);
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// How soon after a node's start its services start.
+const SUPERVISE_EVERY: Duration = Duration::from_millis(100);
+/// Must stay below the grace period of tombstones.
+const DEADLINE_MAX: Duration = Duration::from_secs(10);
+
+/// The first violation of an episode.
+pub(super) type CheckResult<T = ()> = Result<T, String>;
+
+/// What all clusters of a run share.
+pub(super) struct Run {
+    pub(super) control: Control,
+    pub(super) scenario: Scenario,
+    pub(super) workloads: Vec<Arc<dyn Workload>>,
+    pub(super) answers: Mutex<Answers>,
+    /// The changes to each node's configuration, which apply at its next start.
+    pub(super) overrides: Mutex<BTreeMap<u32, Overrides>>,
+    mutants: Mutants,
+    last_version: AtomicU32,
+}
+
+/// The settings of a node that episodes change.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Overrides {
+    /// Added to the ports of both listeners.
+    pub(super) port_offset: u16,
+    pub(super) refill_bytes_per_s: Option<u64>,
+}
+
+/// A cluster and its expected contents.
+pub(super) struct Site {
+    pub(super) run: Arc<Run>,
+    pub(super) cluster: TestCluster,
+    ledger: Mutex<Ledger>,
+    /// The services of each running node, with the count of starts that identifies its process.
+    nodes: Mutex<BTreeMap<u32, (u64, Arc<Node>)>>,
+}
+
+impl Run {
+    pub(super) fn new(control: Control, scenario: &Scenario, mutants: Mutants) -> Self {
+        Self {
+            control,
+            scenario: scenario.clone(),
+            workloads: workloads::all(scenario.has_registers),
+            answers: Mutex::default(),
+            overrides: Mutex::default(),
+            mutants,
+            last_version: AtomicU32::new(0),
+        }
+    }
+
+    pub(super) fn next_version(&self) -> Version {
+        self.last_version.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns every key of every workload.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Arc<dyn Workload>, Key)> {
+        self.workloads.iter().flat_map(|workload| (0..workloads::KEYS).map(move |key| (workload, key)))
+    }
+}
+
+impl Site {
+    /// Forms an empty cluster whose nodes are numbered from `first`. Four or more are in two racks, by parity.
+    pub(super) async fn form(run: &Arc<Run>, shape: Shape, first: u32) -> Arc<Self> {
+        let mutants = run.mutants;
+        let shared = run.clone();
+        let cluster = TestCluster::with_config(
+            &run.control,
+            shape,
+            move |builder| Node::add_vnodes(builder, mutants),
+            move |node, config| {
+                config.mutants = mutants;
+                config.exchange_every = Duration::from_secs(10);
+                // The scrubber must find unread corruption within the run.
+                config.store.scrub_pause = Duration::from_secs(30);
+                // Each start reads a whole segment.
+                config.store.log.segment_bytes = 256 << 10;
+                if shape.nodes >= 4 {
+                    config.zone = format!("rack-{}", node % 2);
+                }
+                if shared.scenario.collects_tombstones {
+                    config.reap_after = REAP_AFTER;
+                    config.deadline_max = DEADLINE_MAX;
+                }
+
+                let overrides = lock(&shared.overrides).get(&node).copied().unwrap_or_default();
+                config.listen = (ip(node), config.listen.port() + overrides.port_offset).into();
+                config.bulk_listen = (ip(node), config.bulk_listen.port() + overrides.port_offset).into();
+                config.advertise = Some(config.listen);
+                config.bulk_advertise = Some(config.bulk_listen);
+                if let Some(limit) = overrides.refill_bytes_per_s {
+                    config.store.refill_bytes_per_s = limit;
+                }
+            },
+        )
+        .numbered_from(first);
+        cluster.form().await;
+
+        let site =
+            Arc::new(Self { run: run.clone(), cluster, ledger: Mutex::default(), nodes: Mutex::default() });
+        run.control.spawn("supervisor", supervise(run.control.clone(), Arc::downgrade(&site)));
+        site
+    }
+
+    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.ledger)
+    }
+
+    /// Gives `access` the ledger's record of a key.
+    pub(super) fn record<T>(
+        &self,
+        workload: &Arc<dyn Workload>,
+        key: Key,
+        access: impl FnOnce(&mut KeyRecord) -> T,
+    ) -> T {
+        let profile = workload.profile();
+        access(
+            self.ledger()
+                .keys
+                .entry((profile.name, key))
+                .or_insert_with(|| KeyRecord::new(profile.semantics)),
+        )
+    }
+
+    /// Returns the services of a node if it is running, and starts them in a new process.
+    pub(super) fn running(&self, number: u32) -> Option<Arc<Node>> {
+        let mut nodes = lock(&self.nodes);
+        let Some(cluster) = self.cluster.running(number) else {
+            nodes.remove(&number);
+            return None;
+        };
+        let starts = self.run.control.starts(number);
+        if nodes.get(&number).is_none_or(|(known, _)| *known != starts) {
+            nodes.insert(number, (starts, Arc::new(Node::start(number, cluster, self.run.scenario.mutant))));
+        }
+        Some(nodes[&number].1.clone())
+    }
+
+    /// Returns the services of a node, once it serves.
+    pub(super) async fn node(&self, number: u32) -> CheckResult<Arc<Node>> {
+        eventually(&self.run.control, async || {
+            let node = self.running(number).filter(|_| self.cluster.is_serving(number));
+            node.ok_or_else(|| format!("node {number} does not serve: {:?}", self.cluster.refusal(number)))
+        })
+        .await
+    }
+
+    pub(super) async fn first_node(&self) -> CheckResult<Arc<Node>> {
+        self.node(self.cluster.nodes()[0]).await
+    }
+
+    pub(super) fn kill(&self, nodes: &[u32]) {
+        nodes.iter().for_each(|node| self.cluster.kill(*node));
+    }
+
+    /// Shuts nodes down in order, which flushes their rows to the data files.
+    pub(super) async fn stop(&self, nodes: &[u32]) {
+        for number in nodes {
+            if let Some(node) = self.cluster.running(*number) {
+                node.shutdown().await;
+            }
+            self.cluster.kill(*number);
+        }
+    }
+
+    pub(super) fn start(&self, nodes: &[u32]) {
+        nodes.iter().for_each(|node| self.cluster.start(*node));
+    }
+
+    /// Returns the nodes that are not among `nodes`.
+    pub(super) fn all_but(&self, nodes: &[u32]) -> Vec<u32> {
+        self.cluster.nodes().into_iter().filter(|node| !nodes.contains(node)).collect()
+    }
+
+    pub(super) async fn settle(&self) -> CheckResult {
+        self.cluster.settle().await.map_err(|unsettled| unsettled.to_string())
+    }
+}
+
+/// Starts the services in each new process, whichever fault or procedure has started it.
+async fn supervise(control: Control, site: Weak<Site>) {
+    while let Some(site) = site.upgrade() {
+        for number in site.cluster.nodes() {
+            site.running(number);
+        }
+        drop(site);
+        control.sleep(SUPERVISE_EVERY).await;
+    }
+}
+
+/// Repeats `attempt` until it succeeds. Returns its last error if it never does.
+pub(super) async fn eventually<T>(
+    control: &Control,
+    mut attempt: impl AsyncFnMut() -> CheckResult<T>,
+) -> CheckResult<T> {
+    let until = control.elapsed() + LIVENESS_MAX;
+    loop {
+        match attempt().await {
+            Err(_) if control.elapsed() < until => control.sleep(POLL_EVERY).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Turns the error of an operation that must succeed into a violation.
+pub(super) fn failed<E: Display>(operation: &'static str) -> impl Fn(E) -> String {
+    move |error| format!("{operation} fails: {error}")
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

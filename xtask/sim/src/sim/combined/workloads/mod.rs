@@ -1,0 +1,175 @@
+//! The workloads: how each service stores, reads and lists versions.
+//!
+//! A service joins the combined runs with a [`Workload`] in [`all`], and its vnodes and client in [`Node`]. The clients,
+//! the ledger and all episodes then cover it.
+
+mod maps;
+mod objects;
+pub(super) mod s3;
+mod search;
+
+use super::{
+    backup::Backup,
+    ledger::{Key, Semantics, Version, Versions},
+    node::Node,
+    site::{CheckResult, Site},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use objects::Objects;
+use rondel_core::request::{Need, RequestError};
+use std::sync::Arc;
+
+/// Keys of each workload. Few, so that overwrites, deletes and restores meet on the same key.
+pub(super) const KEYS: u32 = 6;
+/// The bucket of ordinary objects, which has no properties of its own at first.
+pub(super) const PLAIN: &str = "plain";
+
+/// One service's part in a run. Requests run as tasks of `node`, and die with it.
+#[async_trait]
+pub(super) trait Workload: Send + Sync {
+    fn profile(&self) -> Profile;
+
+    /// Creates the bucket, and what it depends on, in an empty cluster.
+    async fn create(&self, node: &Node) -> CheckResult;
+
+    /// Reads a key. Must verify that each value is exactly that of its version.
+    async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure>;
+
+    /// Performs a put or a delete, and returns its fencing token, if any.
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Option<u64>, Failure>;
+
+    /// Returns the keys that have a version in this [group](group_of), or any version.
+    async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure>;
+
+    /// Returns the versions of a key in a backup.
+    fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure>;
+
+    /// Runs maintenance that an operator may start at any time.
+    async fn maintain(&self, _node: &Node) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Checks the service's own invariants at the end of a run. It may destroy the workload's data.
+    fn audit<'a>(&'a self, _site: &'a Site) -> LocalBoxFuture<'a, CheckResult> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// What clients and the ledger need to know of a workload.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Profile {
+    /// The name of the workload and of its bucket.
+    pub(super) name: &'static str,
+    pub(super) semantics: Semantics,
+    pub(super) n_val: u8,
+    /// Whether a put needs no preceding read.
+    pub(super) has_blind_puts: bool,
+    /// Whether a listing can select a group.
+    pub(super) has_queries: bool,
+}
+
+/// The result of a read.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Reading {
+    pub(super) versions: Versions,
+    /// What a write needs to replace these versions: a causal context or an ETag.
+    pub(super) context: Option<Bytes>,
+}
+
+/// A put or a delete.
+#[derive(Debug, Clone)]
+pub(super) struct Update {
+    pub(super) key: Key,
+    /// The version to put; `None` for a delete.
+    pub(super) version: Option<Version>,
+    /// The preceding read; `None` for a blind put.
+    pub(super) read: Option<Reading>,
+}
+
+/// The replicas that a request for an eventually consistent key waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Quorum {
+    Default,
+    /// A sloppy quorum whose writes reach two nodes, and so survive the loss of one.
+    TwoNodes,
+    /// A majority of the owners, so that reads and writes overlap.
+    Owners,
+    AllOwners,
+}
+
+/// Why a request has no result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// A concurrent write has made the request's condition false.
+    Conflict,
+    /// The request has failed without an effect.
+    Refused(String),
+    /// The request has failed, and may have had an effect.
+    Unknown(String),
+    /// The service reports that the value's data is lost.
+    Damaged(String),
+    /// No state of the cluster justifies the response.
+    Wrong(String),
+}
+
+/// Returns the workloads of a run. S3 is last, since its audit advances the clocks.
+pub(super) fn all(has_registers: bool) -> Vec<Arc<dyn Workload>> {
+    let mut all: Vec<Arc<dyn Workload>> = vec![
+        Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3)),
+        Arc::new(Objects::new("lww", Semantics::LastWriteWins, 3)),
+        Arc::new(maps::Maps),
+        Arc::new(search::Documents::new()),
+    ];
+    if has_registers {
+        all.push(Arc::new(Objects::new("consistent", Semantics::Linearizable, 3)));
+        all.push(Arc::new(s3::S3Objects::default()));
+    } else {
+        all.push(Arc::new(Objects::new("two", Semantics::Siblings, 2)));
+        all.push(Arc::new(Objects::new("one", Semantics::Siblings, 1)));
+    }
+    all
+}
+
+/// Returns the group under which indexes list a version: 0 or 1.
+pub(super) fn group_of(version: Version) -> u32 {
+    version % 2
+}
+
+fn parse_key(name: &[u8]) -> Result<Key, Failure> {
+    let key = str::from_utf8(name).ok().and_then(|name| name.parse().ok()).filter(|key| *key < KEYS);
+    key.ok_or_else(|| Failure::Wrong(format!("no client has written the key `{}`", name.escape_ascii())))
+}
+
+impl Quorum {
+    /// Returns PR or PW.
+    fn owners(self) -> Option<Need> {
+        match self {
+            Self::Default | Self::TwoNodes => None,
+            Self::Owners => Some(Need::Quorum),
+            Self::AllOwners => Some(Need::All),
+        }
+    }
+
+    /// Returns the `node_confirms` of a write.
+    fn nodes(self) -> Option<u8> {
+        (self == Self::TwoNodes).then_some(2)
+    }
+}
+
+impl Failure {
+    fn refused(error: impl ToString) -> Self {
+        Self::Refused(error.to_string())
+    }
+
+    fn wrong(error: impl ToString) -> Self {
+        Self::Wrong(error.to_string())
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        if error.nothing_was_done() { Self::refused(error) } else { Self::Unknown(error.to_string()) }
+    }
+}

@@ -1,0 +1,188 @@
+//! The workload of key-value objects with a secondary index: with siblings, last-write-wins or consistent.
+
+use super::{Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
+use crate::sim::combined::{
+    backup::Backup,
+    ledger::{Key, Semantics, Version, Versions},
+    node::Node,
+    site::{CheckResult, failed, lock},
+};
+use async_trait::async_trait;
+use futures_util::TryStreamExt as _;
+use rondel_core::proto::Msg;
+use rondel_kv::{
+    Bucket, Content, Context, DeleteError, DeleteOptions, GetOptions, ListOptions, Object, PropsChange,
+    PutError, PutOptions, QueryOptions, Sibling, Terms, view,
+};
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, sync::Mutex};
+
+const INDEX: &[u8] = b"group_int";
+const CONSISTENT_TYPE: &str = "strong";
+/// How far an expiry time may be from the put's start plus the TTL: the clock skew of two nodes, and a timeout.
+const EXPIRY_TOLERANCE_MS: u64 = 22 * 60_000;
+
+pub(super) struct Objects {
+    profile: Profile,
+    pub(super) bucket: Bucket,
+    /// The expiry time of each version that was written under a TTL.
+    expiries_ms: Mutex<BTreeMap<Version, u64>>,
+}
+
+impl Objects {
+    pub(super) fn new(name: &'static str, semantics: Semantics, n_val: u8) -> Self {
+        let is_consistent = semantics == Semantics::Linearizable;
+        let bucket = if is_consistent { Bucket::typed(CONSISTENT_TYPE, name) } else { Bucket::new(name) };
+        Self {
+            profile: Profile { name, semantics, n_val, has_blind_puts: !is_consistent, has_queries: true },
+            bucket: bucket.expect("the name is not empty"),
+            expiries_ms: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn set_props(&self, node: &Node, props: Value) -> CheckResult {
+        let changed = node.kv.buckets().set_bucket_props(&self.bucket, &props_change(&props)).await;
+        changed.map_err(failed("a change of properties"))
+    }
+
+    fn versions(&self, siblings: &[Sibling]) -> Result<Versions, Failure> {
+        siblings.iter().filter(|sibling| !sibling.is_deleted()).map(|it| self.version(&it.content)).collect()
+    }
+
+    fn version(&self, found: &Content) -> Result<Version, Failure> {
+        let json: Value = serde_json::from_slice(&found.value).map_err(Failure::wrong)?;
+        let version = serde_json::from_value(json["version_i"].clone()).map_err(Failure::wrong)?;
+        if *found != (Content { expires_at_ms: found.expires_at_ms, ..content(version) }) {
+            return Err(Failure::Wrong(format!("version {version} has the content {found:?}")));
+        }
+        match (found.expires_at_ms, lock(&self.expiries_ms).get(&version)) {
+            (None, None) => Ok(version),
+            (Some(found), Some(expected)) if found.abs_diff(*expected) <= EXPIRY_TOLERANCE_MS => Ok(version),
+            (found, expected) => {
+                Err(Failure::Wrong(format!("version {version} expires at {found:?}, not {expected:?}")))
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Workload for Objects {
+    fn profile(&self) -> Profile {
+        self.profile
+    }
+
+    async fn create(&self, node: &Node) -> CheckResult {
+        match (self.profile.semantics, self.profile.n_val) {
+            (Semantics::Linearizable, _) => {
+                // The operator corrects the type before activating it. The discarded `n_val` must leave no trace.
+                let buckets = node.kv.buckets();
+                for n_val in [1, self.profile.n_val] {
+                    let props = props_change(&json!({ "consistent": true, "n_val": n_val }));
+                    buckets
+                        .create_type(self.bucket.kind(), &props)
+                        .await
+                        .map_err(failed("creating a type"))?;
+                }
+                buckets.activate_type(self.bucket.kind()).await.map_err(failed("activating a type"))
+            }
+            (Semantics::LastWriteWins, _) => {
+                self.set_props(node, json!({ "allow_mult": false, "last_write_wins": true })).await
+            }
+            (_, 3) => Ok(()),
+            (_, n_val) => self.set_props(node, json!({ "n_val": n_val })).await,
+        }
+    }
+
+    async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure> {
+        let n_val = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.n_val;
+        if n_val != self.profile.n_val {
+            return Err(Failure::Wrong(format!("the bucket has n_val {n_val}")));
+        }
+        let options = GetOptions { r: quorum.owners(), pr: quorum.owners(), ..GetOptions::default() };
+        let found = node.kv.get(&self.bucket, key.to_string().as_bytes(), options).await;
+        let Some(found) = found.map_err(Failure::refused)? else { return Ok(Reading::default()) };
+        Ok(Reading { versions: self.versions(&found.siblings)?, context: Some(found.context.to_bytes()) })
+    }
+
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Option<u64>, Failure> {
+        let key = update.key.to_string().into_bytes();
+        let context = update.read.and_then(|read| read.context);
+        let context = context.map(|bytes| Context::from_bytes(&bytes)).transpose().map_err(Failure::wrong)?;
+        let Some(version) = update.version else {
+            let options = DeleteOptions {
+                context,
+                w: quorum.owners(),
+                pw: quorum.owners(),
+                ..DeleteOptions::default()
+            };
+            return match node.kv.delete_on_nodes(&self.bucket, &key, options, quorum.nodes()).await {
+                Ok(_) => Ok(None),
+                Err(DeleteError::Read(error)) => Err(Failure::refused(error)),
+                Err(DeleteError::Write(error)) => Err(error.into()),
+            };
+        };
+
+        if let Some(ttl) = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.ttl {
+            lock(&self.expiries_ms).insert(version, node.cluster.env().unix_ms() + ttl.as_secs() * 1_000);
+        }
+        let options = PutOptions {
+            context: context.unwrap_or_default(),
+            w: quorum.owners(),
+            pw: quorum.owners(),
+            node_confirms: quorum.nodes(),
+            return_body: self.profile.semantics == Semantics::Linearizable,
+            ..PutOptions::default()
+        };
+        let stored = node.kv.put(&self.bucket, Some(&key), content(version), options).await?;
+        Ok(stored.object.and_then(|object| object.context.token()))
+    }
+
+    async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure> {
+        let Some(group) = group else {
+            let names = node.kv.list_keys(&self.bucket, ListOptions::default()).try_concat().await;
+            return names.map_err(Failure::refused)?.iter().map(|name| parse_key(name)).collect();
+        };
+        let term = Terms::Is(group.to_string().into_bytes().into());
+        let page = node.kv.query(&self.bucket, INDEX, &term, QueryOptions::default()).await;
+        page.map_err(Failure::refused)?.matches.iter().map(|found| parse_key(&found.key)).collect()
+    }
+
+    fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
+        let Some(item) = backup.item(self.profile.name, key) else { return Ok(Versions::new()) };
+        if self.profile.semantics == Semantics::Linearizable {
+            // A fencing token precedes the content.
+            let content =
+                Msg::<Content>::from_bytes(item.slice(size_of::<u64>()..)).map_err(Failure::wrong)?;
+            return Ok([self.version(&content.to_owned())?].into());
+        }
+        let mut siblings = view(&Msg::<Object>::from_bytes(item).map_err(Failure::wrong)?, 0);
+        if self.profile.semantics == Semantics::LastWriteWins {
+            siblings.truncate(1);
+        }
+        self.versions(&siblings)
+    }
+}
+
+impl From<PutError> for Failure {
+    fn from(error: PutError) -> Self {
+        match error {
+            PutError::MatchFound | PutError::Modified | PutError::NotFound => Self::Conflict,
+            PutError::Request(error) => error.into(),
+            other => Self::wrong(other),
+        }
+    }
+}
+
+fn content(version: Version) -> Content {
+    let group = group_of(version);
+    let json = json!({ "version_i": version, "group_i": group, "body_t": format!("all v{version}") });
+    Content {
+        content_type: Some(b"application/json".to_vec()),
+        indexes: vec![(INDEX.to_vec(), Some(group.to_string().into_bytes()))],
+        ..Content::text(json.to_string())
+    }
+}
+
+fn props_change(props: &Value) -> PropsChange {
+    PropsChange::from_json(props).expect("the workloads' properties are valid")
+}
