@@ -18,7 +18,7 @@ const SINGLE_SEEDS: u64 = 50;
 /// A quarter of the pairs of faults. The soak runs each pair three times.
 const PAIR_SEEDS: u64 = 34;
 const LINK_SEEDS: u64 = 20;
-const RECOVERY_SEEDS: u64 = 12;
+const COMBINED_SEEDS: u64 = 8;
 const STRONG_SEEDS: u64 = 16;
 
 /// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.
@@ -90,7 +90,7 @@ fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         (Kind::Single, first + test::SEEDS..first + SINGLE_SEEDS),
         (Kind::Pairs, first..first + PAIR_SEEDS),
         (Kind::Links, first..first + LINK_SEEDS),
-        (Kind::Recovery, first..first + RECOVERY_SEEDS),
+        (Kind::Combined, first..first + COMBINED_SEEDS),
         (Kind::Strong, first..first + STRONG_SEEDS),
     ] {
         steps.push(test::simulation(&format!("seeds-{}", kind.name()), built, kind.sweep(seeds))?);

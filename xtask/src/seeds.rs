@@ -25,21 +25,21 @@ pub(crate) enum Kind {
     Pairs,
     /// Several clusters with replication between them.
     Links,
-    /// Backups, restores, voter rollback and recovery.
-    Recovery,
+    /// All services together, under faults and operator procedures.
+    Combined,
     /// Linearizability of registers under faults and membership changes.
     Strong,
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [Self::Single, Self::Pairs, Self::Links, Self::Recovery, Self::Strong];
+    const ALL: [Self; 5] = [Self::Single, Self::Pairs, Self::Links, Self::Combined, Self::Strong];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Single => "single",
             Self::Pairs => "pairs",
             Self::Links => "links",
-            Self::Recovery => "recovery",
+            Self::Combined => "combined",
             Self::Strong => "strong",
         }
     }

@@ -17,7 +17,7 @@ const SWEEPS: [(Kind, u64, u64); 5] = [
     (Kind::Single, SINGLE_SEEDS, 100),
     (Kind::Pairs, 408, 68),
     (Kind::Links, 100, 20),
-    (Kind::Recovery, 300, 100),
+    (Kind::Combined, 300, 50),
     (Kind::Strong, 500, 100),
 ];
 
@@ -33,10 +33,6 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     bench_tests.args(BENCH_PACKAGES.iter().flat_map(|package| ["--package", package]));
     let mut schema_upgrades = tests(&["--test=cluster", "upgrades::rolls::"])?;
     schema_upgrades.env("ROLLS", SCHEMA_UPGRADE_SEEDS);
-    let mut search = tests(&["--test=cluster", "faults::a_search_reflects"])?;
-    search.env("SEARCH_SEEDS", "100");
-    let mut s3 = tests(&["--test=storage", "faults::objects_and_listings_reflect"])?;
-    s3.env("S3_SEEDS", "100");
     let mut steps = vec![
         Step::new("deny", cargo(["deny", "--locked", "check", "bans", "licenses", "sources"])?),
         Step::new("deny-advisories", cargo(["deny", "--locked", "check", "advisories"])?),
@@ -46,9 +42,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("crashes-real", tests(&["--test=killed", "--", "--ignored", "what_a_process_killed"])?)
             .expecting(TestCount::Exactly(1)),
         Step::new("schema-upgrades", schema_upgrades).expecting(TestCount::AtLeastOne),
-        Step::new("search", search).expecting(TestCount::Exactly(1)),
-        Step::new("s3", s3).expecting(TestCount::Exactly(1)),
         Step::new("mutants", optimized_sim(&["sim".into(), "--mutants".into()])?),
+        Step::new("mutants-combined", optimized_sim(&["sim", "--combined", "--mutants"].map(String::from))?),
         Step::new("mutants-strong", optimized_sim(&["sim", "--strong", "--mutants"].map(String::from))?),
     ];
     for (kind, seeds, per_step) in SWEEPS {
