@@ -141,15 +141,10 @@ impl Salvage {
         Ok(self.report)
     }
 
-    async fn copy_table(
-        &mut self,
-        directory: usize,
-        index: usize,
-        table: TableId,
-    ) -> Result<(), SalvageError> {
+    async fn copy_table(&mut self, number: usize, index: usize, table: TableId) -> Result<(), SalvageError> {
         let shared = &self.cluster.0.shared;
         let service = &shared.master.services[index];
-        let directory = &self.directories[directory];
+        let directory = &self.directories[number];
         let mut query = RangeQuery {
             table,
             first: Position(0),
@@ -166,7 +161,8 @@ impl Salvage {
                 match directory.decode(index, service, at, bytes) {
                     None => self.report.unreadable += 1,
                     Some(copy) if service.is_tombstone(&copy.item, shared.env.unix_ms()) => {}
-                    Some(copy) if service.holds_registers() && self.has_newer(index, &copy).await? => {}
+                    Some(copy)
+                        if service.holds_registers() && self.is_outranked(number, index, &copy).await? => {}
                     Some(copy) => copies.push(copy),
                 }
             }
@@ -187,21 +183,23 @@ impl Salvage {
         }
     }
 
-    /// Whether any of the directories has a later write of this register.
-    async fn has_newer(&self, index: usize, copy: &Copy) -> Result<bool, SalvageError> {
+    /// Whether another directory has a later write of this register, or one before `source` has the same write.
+    async fn is_outranked(&self, source: usize, index: usize, copy: &Copy) -> Result<bool, SalvageError> {
         let master = &self.cluster.0.shared.master;
         let at = master.row(index, copy.position, copy.key.clone());
         let token =
             |copy: &Copy| Msg::<Item>::from_bytes(copy.item.clone()).map_or(0, |item| item.token.to_native());
 
-        for directory in &self.directories {
+        for (number, directory) in self.directories.iter().enumerate() {
             let mut rows =
                 directory.store.read(vec![at.clone()]).await.map_err(|error| directory.error(error))?;
             let other = rows
                 .pop()
                 .flatten()
                 .and_then(|row| directory.decode(index, &master.services[index], &at, &row));
-            if other.is_some_and(|other| token(&other) > token(copy)) {
+            if other.is_some_and(|other| {
+                token(&other) > token(copy) || number < source && token(&other) == token(copy)
+            }) {
                 return Ok(true);
             }
         }

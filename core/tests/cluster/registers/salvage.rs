@@ -62,11 +62,12 @@ fn a_salvage_takes_the_newest_of_several_directories_and_keeps_later_writes() {
         lose(cluster, [a, b], c).await;
 
         let directories = vec![older, cluster.copy_data_dir(b, c)];
-        assert_eq!(operator.salvage(directories.clone()).await.unwrap().restored, 1);
+        assert_eq!(operator.salvage(directories).await.unwrap().restored, 1);
         assert_eq!(get(cluster, c).await, Ok(Some(3)));
 
         numbers(cluster, c).await.delete(KEY).await.unwrap();
-        assert_eq!(operator.salvage(directories).await.unwrap().superseded, 1);
+        let identical = vec![cluster.copy_data_dir(a, c), cluster.copy_data_dir(b, c)];
+        assert_eq!(operator.salvage(identical).await.unwrap().superseded, 1);
         assert_eq!(get(cluster, c).await, Ok(None));
     });
 }

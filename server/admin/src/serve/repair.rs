@@ -84,9 +84,7 @@ async fn salvage(
             SalvageError::Directory { .. } => {
                 "stop the removed node, and mount or copy its data directory where this member can read and write it"
             }
-            _ => {
-                "start the members that are down, resolve what `rondel doctor` reports, and run the command again"
-            }
+            _ => "stop the removed nodes, start all members, and run the command again on a member",
         },
     };
     let Salvaged { merged, restored, superseded, unreadable, .. } =
