@@ -89,7 +89,14 @@ async fn is_empty(store: &Arc<dyn Store>, service: &ErasedService) -> Result<boo
     for table in [items_table(service.code), aside_table(service.code)] {
         let (first, last) = (Position(0), Position(u64::MAX));
         let query = RangeQuery { table, first, last, after: None, rows_max: 1, bytes_max: 1 };
-        if !store.range(query).await?.rows.is_empty() {
+        let mut slice = store.range(query.clone()).await;
+        // A read of items fails once for each data file in which it discovers lost rows.
+        for _ in 0..store.files() {
+            if matches!(slice, Err(StoreError::Damaged(_))) {
+                slice = store.range(query.clone()).await;
+            }
+        }
+        if !slice?.rows.is_empty() {
             return Ok(false);
         }
     }
