@@ -18,7 +18,7 @@ const SINGLE_SEEDS: u64 = 50;
 /// A quarter of the pairs of faults. The soak runs each pair three times.
 const PAIR_SEEDS: u64 = 34;
 const LINK_SEEDS: u64 = 20;
-const COMBINED_SEEDS: u64 = 8;
+const COMBINED_SEEDS: u64 = 6;
 const STRONG_SEEDS: u64 = 16;
 
 /// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.

@@ -33,6 +33,8 @@ const WRITE_PAUSE: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// A background client pauses while this many of its requests are in flight.
 const REQUESTS_MAX: usize = 3;
+/// The virtual time after which a run counts as hung.
+const RUN_MAX: Duration = Duration::from_hours(3);
 /// Longer than any run, so that no value expires.
 const LONG_TTL: Duration = Duration::from_hours(24);
 
@@ -56,6 +58,7 @@ pub(in crate::sim) async fn play(
     mutants: Mutants,
     course: &Mutex<Course>,
 ) -> Vec<Violation> {
+    sim.set_time_max(RUN_MAX);
     let run = Arc::new(Run::new(sim.control(), scenario, mutants));
     let mut driver = Driver {
         run: run.clone(),

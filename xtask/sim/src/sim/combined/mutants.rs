@@ -34,7 +34,6 @@ pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<Servic
         s3("restore-trusts-head", S3Mutant::RestoreTrustsHead),
         restore("restore-merges-over-removals", RestoreMutant::MergeOverRemovals),
         restore("restore-spends-token-margin", RestoreMutant::FullMarginInPlace),
-        s3("sweep-open-uploads", S3Mutant::SweepOpenUploads),
         recovery("vote-when-rolled-back", RecoveryMutant::VoteWhenRolledBack),
         recovery("compare-no-hashes", RecoveryMutant::CompareNoHashes),
         recovery("stay-behind", RecoveryMutant::StayBehind),

@@ -168,7 +168,7 @@ impl Driver {
 }
 
 /// Deletes all keys, and sets a checkpoint.
-async fn erase(site: &Site) -> CheckResult {
+pub(super) async fn erase(site: &Site) -> CheckResult {
     let node = site.first_node().await?;
     for client in site.clients(&node, Contract::DEFAULT) {
         for key in 0..KEYS {

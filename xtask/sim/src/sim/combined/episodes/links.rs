@@ -1,6 +1,6 @@
 //! The episode in which a restored cluster is linked to the surviving one, which must not change by that.
 
-use super::backups::SECOND_CLUSTER;
+use super::backups::{SECOND_CLUSTER, erase};
 use crate::sim::{
     combined::{
         driver::{Driver, check, ttl_at},
@@ -25,6 +25,8 @@ impl Driver {
             self.write(&self.site.cluster.nodes(), 1).await?;
         }
         if self.run.scenario.collects_tombstones && self.rng.chance(0.7) {
+            // Once the tombstones are collected, a link would resurrect the keys of the backup.
+            erase(&self.site).await?;
             self.control.sleep(COLLECTION).await;
         }
         let nodes = self.pick(&[3, 4]);

@@ -59,7 +59,7 @@ impl Driver {
         if nodes.len() < 5 { self.commit().await } else { Ok(()) }
     }
 
-    async fn remove_by_force(&self, operator: &Node, lost: [NodeId; 2]) -> CheckResult {
+    async fn remove_by_force(&mut self, operator: &Node, lost: [NodeId; 2]) -> CheckResult {
         let cluster = &operator.cluster;
         let voters = cluster.members().borrow().voters.clone();
         if lost.iter().filter(|node| voters.contains(node)).count() * 2 > voters.len() {
@@ -74,7 +74,12 @@ impl Driver {
             eventually(&self.control, stage).await?;
         }
         let plan = cluster.plan().await.map_err(failed("planning the removal"))?;
-        cluster.commit_accepting_loss(Some(plan.id)).await.map_err(failed("accepting the loss"))?;
+        match cluster.commit_accepting_loss(Some(plan.id)).await {
+            Err(error) if error.to_string().contains("cluster accept-loss") => {
+                self.accept_lost_registers().await?
+            }
+            committed => _ = committed.map_err(failed("committing the removal"))?,
+        }
         self.site.settle().await
     }
 

@@ -61,9 +61,7 @@ impl Driver {
             Episode::ChangeRing => self.with_clients(Contract::DEFAULT, Self::change_ring).await,
             Episode::ChangeAddresses => self.with_clients(under_faults, Self::change_addresses).await,
             Episode::Rebuild => self.rebuild().await,
-            Episode::JoinWithNodeDown => {
-                self.with_clients(Contract::DEFAULT, Self::join_with_node_down).await
-            }
+            Episode::JoinWithNodeDown => self.join_with_node_down().await,
             Episode::RacksFailInTurn => self.fail_racks_in_turn().await,
             Episode::CorruptBlocks => self.corrupt_blocks().await,
             Episode::LoseRange => self.lose_range().await,
