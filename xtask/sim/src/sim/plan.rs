@@ -13,6 +13,7 @@ use rondel_core::{
     env::Rng,
     mutant::Mutants,
     ring::Bits,
+    store::StoreOptions,
     testing::{
         Link, Shape,
         nemesis::{Draw, Schedule},
@@ -66,6 +67,7 @@ pub(crate) struct Plan {
     pub(crate) garbage_bytes_min: u64,
     /// The page cache size of the data files.
     pub(crate) page_cache_bytes: usize,
+    pub(crate) store_options: StoreOptions,
     pub(crate) schedule: Schedule,
     /// How the members change meanwhile.
     pub(crate) changes: Vec<Change>,
@@ -139,6 +141,7 @@ impl Plan {
             value_bytes_min: 64,
             garbage_bytes_min: 256 << 20,
             page_cache_bytes: 1 << 20,
+            store_options: StoreOptions::default(),
             theme: "",
             pair: None,
             linked: None,

@@ -141,13 +141,15 @@ impl Run {
         let Plan { cache_bytes, page_cache_bytes, backlog_bytes, segment_bytes, .. } = *plan;
         let Plan { value_bytes_min, garbage_bytes_min, data_types, .. } = *plan;
         let reaps = plan.reaps();
+        let store_options = plan.store_options;
         // Anti-entropy would mask a mutant's damage.
         let exchanges = mutants == Mutants::default();
         let cluster = TestCluster::with_config(
             sim,
             plan.shape,
             move |builder| {
-                let builder = builder.service::<KvVnode>(VnodeConfig { mutants });
+                let builder =
+                    builder.store_options(store_options).service::<KvVnode>(VnodeConfig { mutants });
                 if data_types { builder.service::<DtVnode>(()) } else { builder }
             },
             move |_, config| {
