@@ -10,6 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// How soon a waiting task notices that the limit was raised.
+const RECHECK_EVERY: Duration = Duration::from_secs(5);
+
 /// A rate limit for background work, in bytes per second. Clones share one budget.
 #[derive(Debug, Clone)]
 pub struct Pace(Arc<Budget>);
@@ -43,15 +46,21 @@ impl Pace {
 
     /// Changes the limit for all clones.
     pub fn set(&self, bytes_per_s: u64) {
-        self.0.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
+        // The debt of a very low limit could outlast that limit by hours.
+        if self.0.bytes_per_s.swap(bytes_per_s, Ordering::Relaxed) < bytes_per_s {
+            *self.0.paid_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
     }
 
     /// Charges `bytes`, and waits until earlier charges are paid off.
     #[doc(hidden)]
     pub async fn take(&self, env: &Env, bytes: u64) {
-        let wait = self.charge(env, bytes);
-        if !wait.is_zero() {
-            env.sleep(wait).await;
+        let limit = self.bytes_per_s();
+        let mut wait = self.charge(env, bytes);
+        while !wait.is_zero() && self.bytes_per_s() <= limit {
+            let step = wait.min(RECHECK_EVERY);
+            env.sleep(step).await;
+            wait -= step;
         }
     }
 
