@@ -42,7 +42,7 @@ const CASES: &[Case] = &[
         |data| rows(data).for_each(|file| remove(&file)),
         &["missing or was emptied", PUT_BACK],
     ),
-    ("with all rows cut", |data| rows(data).for_each(|file| cut(&file)), &["is corrupt", PUT_BACK]),
+    ("with all rows cut", |data| rows(data).for_each(|file| cut_to_header(&file)), &["is corrupt", PUT_BACK]),
     ("with strange rows only", |data| rows(data).for_each(|file| garble(&file)), &["is corrupt", PUT_BACK]),
     ("with emptied rows", |data| rows(data).for_each(|file| empty(&file)), &["is corrupt", "it is empty"]),
     (
@@ -387,6 +387,11 @@ fn remove(path: &Path) {
 fn cut(path: &Path) {
     let file = File::options().write(true).open(path).unwrap();
     file.set_len(file.metadata().unwrap().len() / 2).unwrap();
+}
+
+/// Truncates a data file to its first page. Halving it may remove only unused pages, and then salvage loses nothing.
+fn cut_to_header(path: &Path) {
+    File::options().write(true).open(path).unwrap().set_len(4096).unwrap();
 }
 
 fn empty(path: &Path) {
