@@ -33,6 +33,8 @@ fn objects_are_read_back_and_one_conditional_put_wins_while_a_node_is_down() {
         format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", stored.header("etag"))
     };
     let parts = part(1, &one, &large) + &part(2, &two, b"end");
+    // A query fails rather than miss writes for which the dead node held hints.
+    dev.settle();
     dev.steer("kill", "node3").ok();
     let completion = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
     ok(two.send("POST", &format!("/docs/parts?uploadId={upload}"), &[], completion.as_bytes()));
