@@ -57,7 +57,13 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 /// Returns the cluster's status, including the stopped nodes of a local cluster.
 pub(super) async fn status_of(hosts: &AdminHosts) -> anyhow::Result<Status> {
     let mut status = status(&hosts.resolve()?).await?;
-    hosts.stopped()?.iter().for_each(|name| status.mark_down(name));
+    for name in hosts.stopped()? {
+        // A node that `rondel dev` has stopped may have been started by hand.
+        if !status.reports().any(|node| node.name == name) {
+            status.mark_down(&name);
+        }
+    }
+
     status.evaluate_rules();
     Ok(status)
 }

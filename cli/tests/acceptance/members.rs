@@ -1,6 +1,6 @@
-//! Membership commands: adding and decommissioning a node.
+//! Membership commands: adding, moving and decommissioning a node.
 
-use crate::harness::{Dev, json};
+use crate::harness::{Dev, Node, eventually, free_addresses, json, member};
 use serde_json::Value;
 
 #[test]
@@ -41,4 +41,21 @@ fn names(dev: &Dev) -> Vec<String> {
     let members = json(&dev.members(&["members", "--format", "json"]).ok());
     let name = |member: &Value| member["name"].as_str().unwrap().to_owned();
     members["members"].as_array().unwrap().iter().map(name).collect()
+}
+
+#[test]
+fn a_node_that_moves_to_another_host_keeps_its_name_and_is_shown_as_up() {
+    let dev = Dev::start(3);
+    dev.steer("stop", "node3").ok();
+
+    let [address, bulk_address] = free_addresses();
+    let moved = Node::start(&dev.data("node3"), &["--cluster", &address, "--bulk", &bulk_address]);
+    moved.serves();
+
+    assert_eq!(moved.status()["node"]["name"], "node3");
+    eventually("a member that is up at its new address", || {
+        let status = dev.status();
+        let node = member(&status, "node3");
+        (node["state"] == "up" && node["address"] == address).then_some(())
+    });
 }

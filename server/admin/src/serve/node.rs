@@ -382,7 +382,8 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
     Status {
         node: NodeStatus {
             id: status.node.to_string(),
-            name: status.name.clone(),
+            // A node that has moved to another host keeps the name under which it joined.
+            name: names.get(&status.node).copied().unwrap_or(&status.name).clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
             serving,
