@@ -148,6 +148,16 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_node_is_to_be_stopped_and_salvaged() {
+        let mut status = sound();
+        status.node.serving = false;
+        status.node.reason = Some("this node is no longer a member of its cluster".into());
+
+        assert_eq!(rules(&status), ["does-not-serve"]);
+        assert!(findings(&status)[0].remedy.contains("`rondel repair salvage DIRECTORY`"));
+    }
+
+    #[test]
     fn the_worst_comes_first_and_each_has_a_remedy() {
         let mut status = sample();
         status.members[0].behind = true;

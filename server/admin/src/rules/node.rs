@@ -37,7 +37,12 @@ pub(super) fn findings(
     let mut found = Vec::new();
     if !node.serving && !has_withdrawn {
         let why = node.reason.as_ref().map_or("It is starting.".to_owned(), |reason| sentence(reason));
-        let remedy = "wait, and check the other members; its log has details";
+        let remedy = if why.contains("no longer a member") {
+            "wait until its log reports the end of the handoff, and stop it. If the cluster has lost consistent keys \
+             or S3 metadata, run `rondel repair salvage DIRECTORY` on its data directory"
+        } else {
+            "wait, and check the other members; its log has details"
+        };
         found.push(Finding::new((Critical, "does-not-serve"), format!("{name} is not ready"), why, remedy));
     }
     if node.unconfirmed && !has_withdrawn {
@@ -117,7 +122,7 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
                 1 => format!("{name}: a row is corrupt on disk"),
                 more => format!("{name}: {} rows are corrupt on disk", HumanCount(more)),
             },
-            "The other replicas serve these keys, and the node repairs its rows from them.",
+            "If other replicas are intact, they serve these keys, and the node repairs its rows from them.",
             "wait, and start members that are down. If this persists while all members are up and none is \
              rebuilding, no replica is intact: stop the node; `rondel store verify DIR` names the rows, and \
              `rondel store accept-loss DIR` accepts their loss. Start the node, and bring them back with \

@@ -14,8 +14,9 @@ const LAG_MAX: Duration = Duration::from_secs(600);
 
 /// The steps that save what can be saved after a loss of metadata.
 const AFTER_LOSS: &str = "run `rondel repair salvage DIRECTORY` on the data directories of removed nodes, if you have any; list \
-                          damaged objects with `rondel s3 check`, and restore them from a backup; copy the remaining data into \
-                          a new bucket with `rondel s3 lost-found BUCKET`; then run `rondel s3 gc --force`";
+                          damaged objects with `rondel s3 check`, and restore them from a backup; create a private bucket \
+                          with an S3 client, and copy the remaining data into it with `rondel s3 lost-found BUCKET`; once that has \
+                          succeeded, run `rondel s3 gc --force`";
 
 pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     let of_report = |report: &NodeReport| {
