@@ -6,12 +6,10 @@ use crate::sim::combined::{
     site::{CheckResult, DETECTION, eventually, failed, lock},
 };
 use rondel_core::{sequence::Wish, testing::Spoil};
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 /// A rate limit at which the few rows of a run take as long as a large disk's.
 const SLOW_BYTES_PER_S: u64 = 64;
-/// More than a node stores in a run.
-const STORE_BYTES_MAX: u64 = 128 << 10;
 /// The default limit of transfers.
 const FAST_BYTES_PER_S: u64 = 64 << 20;
 
@@ -46,12 +44,7 @@ impl Driver {
     }
 
     pub(super) async fn join_with_node_down(&mut self) -> CheckResult {
-        self.with_clients(Contract::DEFAULT, Self::join_slowly).await?;
-
-        // What the scrubber has read under the low limit is paid off at that rate, also after the limit is raised.
-        let paid_off = self.control.elapsed() + Duration::from_secs(STORE_BYTES_MAX / SLOW_BYTES_PER_S);
-        while self.site.settle().await.is_err() && self.control.elapsed() < paid_off {}
-        Ok(())
+        self.with_clients(Contract::DEFAULT, Self::join_slowly).await
     }
 
     async fn join_slowly(&mut self) -> CheckResult {
