@@ -126,7 +126,9 @@ impl Gaps {
         }
         let files = self.read();
         let parts = |(file, gaps): (usize, &FileGaps)| {
-            let (bits, losses, count) = (gaps.loss.parts, gaps.losses, files.len());
+            let bits = gaps.loss.parts;
+            let losses = gaps.losses;
+            let count = files.len();
             (0..1 << PART_BITS)
                 .filter(move |part| bits >> part & 1 == 1)
                 .map(move |part| gap(file, part, losses, count))
