@@ -188,12 +188,20 @@ impl Client {
         };
 
         // A tombstone on any replica would cover the backup's dots, even if a quorum has collected it.
-        let of_all =
-            GetOptions { r: Some(Need::All), timeout: Some(ALL_REPLICAS_TIMEOUT), ..GetOptions::default() };
-        let read = match self.read(&bucket, key, &of_all).await {
+        let of_all = GetOptions {
+            r: Some(Need::All),
+            pr: Some(Need::All),
+            timeout: Some(ALL_REPLICAS_TIMEOUT),
+            ..GetOptions::default()
+        };
+        let read = self.read(&bucket, key, &of_all).await;
+        let may_miss_tombstone = read.is_err() && self.cluster.collected_until_ms() > 0;
+        let history = if may_miss_tombstone && !values.is_empty() { History::Rewrite } else { history };
+        let read = match read {
             Ok(read) => read,
             Err(_) => self.read(&bucket, key, &GetOptions::default()).await.map_err(read_failed)?,
         };
+
         let (held, has_value) = (read.object(), read.fetched(true).is_some_and(|found| !found.is_deleted()));
         let stays = has_value && !replace;
         let outcome = if stays && !values.is_empty() { Restored::Stays } else { outcome };

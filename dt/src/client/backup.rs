@@ -125,8 +125,10 @@ impl Client {
         let has_value = !backup.facts.is_empty();
 
         // A removal on any replica would cover the backup's dots, even if a quorum has collected it.
-        let of_all = Options { need: Need::All, deadline: ALL_REPLICAS_TIMEOUT, ..reads };
-        let held = match self.service.read(self.row(key)).options(of_all).await {
+        let of_all = Options { need: Need::All, owners: Need::All, deadline: ALL_REPLICAS_TIMEOUT, ..reads };
+        let read = self.service.read(self.row(key)).options(of_all).await;
+        let may_miss_removal = read.is_err() && self.cluster.collected_until_ms() > 0;
+        let held = match read {
             Ok(found) => found.item,
             Err(_) => self.service.read(self.row(key)).options(reads).await?.item,
         };
@@ -139,7 +141,7 @@ impl Client {
             let is_newer = has_value && !stays && backup.vector.descends(&held.vector);
             (is_repeated || is_newer) && (ignores_removals || facts::merge_yields_incoming(held, &backup))
         });
-        if is_trial || !keeps_history {
+        if is_trial || !keeps_history || (may_miss_removal && has_value) {
             return self.supersede(key, (&backup, held), (replace, is_trial), writes).await;
         }
         let merge = MergeBackup { facts: backup.to_owned(), replace };

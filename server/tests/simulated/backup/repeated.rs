@@ -1,9 +1,11 @@
 //! A cluster is refreshed from successive backups of another one, and changes its data in between.
 
-use super::{Node, all, bucket, counter, with_clusters};
+use super::{Node, all, bucket, counter, with_clusters, with_configured_clusters};
+use rondel_core::{node::NodeConfig, testing::TestCluster};
 use rondel_dt::{Key, UpdateOptions};
 use rondel_kv::{Content, PutOptions, Restored};
 use rondel_server::backup::{Backups, RestoreMutant};
+use std::time::Duration;
 
 #[test]
 fn a_later_backup_restores_whole_values_after_they_were_erased() {
@@ -56,8 +58,12 @@ fn replace_undoes_a_removal_although_both_sets_have_the_same_vector_and_size() {
 
 #[test]
 fn a_repeated_restore_supersedes_tombstones_that_only_one_replica_still_has() {
-    for holder in [1, 2] {
-        with_clusters(73, async |[production, staging]| {
+    let short_grace = |config: &mut NodeConfig| config.reap_after = Duration::from_secs(60);
+    for (holder, is_down) in [(1, false), (2, false), (2, true)] {
+        with_configured_clusters(73, short_grace, async |[production, staging]| {
+            if is_down {
+                collect_a_tombstone(staging).await;
+            }
             let source = Node::of(production, 0).await;
             let target = Node::of(staging, 0).await;
             add_to_all(&source, "a").await;
@@ -72,12 +78,28 @@ fn a_repeated_restore_supersedes_tombstones_that_only_one_replica_still_has() {
                     staging.node(node).await.forget_row(&row).unwrap();
                 }
             }
+            if is_down {
+                staging.isolate(staging.nodes()[holder]);
+                staging.control().sleep(Duration::from_secs(20)).await;
+            }
             target.restore(&rows, false, true).await;
+            staging.heal();
+            staging.settle().await.unwrap();
 
             let reader = Node::of(staging, holder).await;
             assert_eq!(reader.values("b", "k").await, ["a"]);
             assert_eq!(reader.dt.counter(counter()).value().await.unwrap(), 10);
         });
+    }
+}
+
+async fn collect_a_tombstone(cluster: &TestCluster) {
+    let node = Node::of(cluster, 0).await;
+    node.kv.put(&bucket("b"), Some(b"old"), Content::text("x"), PutOptions::default()).await.unwrap();
+    node.delete("b", "old").await;
+
+    while cluster.node(cluster.nodes()[0]).await.collected_until_ms() == 0 {
+        cluster.control().sleep(Duration::from_secs(10)).await;
     }
 }
 
