@@ -3,6 +3,7 @@
 //! A removal leaves no tombstone. So a credential counts as revoked if a cluster once had it and lacks it now. A cluster once
 //! had the credentials of its own backups, and those that its *receipts* list: settings in which each restore records the
 //! fingerprints of what it has brought. The evidence comes from the target cluster and from the directory's later backups.
+//! Earlier releases wrote no receipts: a cluster without any that has one of the backup's credentials once had all of them.
 
 use super::{
     Restore,
@@ -32,7 +33,7 @@ struct LaterState {
     sets: BTreeMap<String, Setting>,
     /// The fingerprints in its receipts.
     received: BTreeSet<String>,
-    /// Whether the backup was made of this cluster.
+    /// Whether this cluster once had all of the backup's credentials.
     is_source: bool,
 }
 
@@ -57,7 +58,9 @@ impl Restore<'_> {
                 lineages.insert(manifest.lineage);
             }
         }
-        Ok(review(sets, &later, &LaterState::new(&self.current.sets, self.is_in_place)))
+
+        let had_all = self.is_in_place || was_restored_without_receipts(self.sets, &self.current.sets);
+        Ok(review(sets, &later, &LaterState::new(&self.current.sets, had_all)))
     }
 }
 
@@ -76,12 +79,26 @@ pub(super) fn receipts<'a>(
     fingerprints.extend(handled.chain(present).filter_map(fingerprint));
     let new: Vec<&String> = fingerprints.difference(&target.received).collect();
 
-    let receipt = |entries: &[&String]| {
-        let properties = serde_json::json!(entries).to_string();
-        let name = format!("{RECEIPT_PREFIX}{}", short_hash(&properties));
-        Setting { service: ACCESS.to_owned(), name, n_val: 1, properties }
-    };
     new.chunks(RECEIPT_ENTRIES_MAX).map(receipt).collect()
+}
+
+/// Returns the empty receipt that must precede the first credential, so that an interrupted restore is not taken for the
+/// complete restore of an earlier release.
+pub(super) fn opening_receipt(missing: &[Setting], current: &[Setting]) -> Option<Setting> {
+    let has_credentials = missing.iter().any(|set| fingerprint(set).is_some());
+    (has_credentials && !current.iter().any(is_receipt)).then(|| receipt(&[]))
+}
+
+fn receipt(fingerprints: &[&String]) -> Setting {
+    let properties = serde_json::json!(fingerprints).to_string();
+    let name = format!("{RECEIPT_PREFIX}{}", short_hash(&properties));
+    Setting { service: ACCESS.to_owned(), name, n_val: 1, properties }
+}
+
+fn was_restored_without_receipts(backup: &[Setting], current: &[Setting]) -> bool {
+    let held: BTreeSet<String> = current.iter().filter_map(fingerprint).collect();
+    !current.iter().any(is_receipt)
+        && backup.iter().filter_map(fingerprint).any(|entry| held.contains(&entry))
 }
 
 /// Applies the revocations of the `later` backups, which are newest first, and those of the target cluster.
@@ -197,6 +214,18 @@ mod tests {
 
         let successor = receipts(&current, &[], std::iter::empty());
         assert_eq!(revoked(&successor, false), ["key/K", "role/web"]);
+    }
+
+    #[test]
+    fn the_restore_of_an_earlier_release_is_told_from_an_interrupted_one() {
+        assert!(!was_restored_without_receipts(&backup(), &[set("role/ann", json!({ "id": 7 }))]));
+
+        let mut current = backup()[1..2].to_vec();
+        assert!(was_restored_without_receipts(&backup(), &current));
+
+        current.extend(opening_receipt(&backup(), &[]));
+        assert!(!was_restored_without_receipts(&backup(), &current));
+        assert_eq!(opening_receipt(&backup(), &current), None);
     }
 
     #[test]

@@ -32,6 +32,10 @@ impl Restore<'_> {
             report.settings = missing.iter().map(full_name).collect();
             return Ok(missing);
         }
+
+        if let Some(receipt) = credentials::opening_receipt(&missing, &self.current.sets) {
+            self.adopt(vec![receipt]).await?;
+        }
         for batch in missing.chunks(BATCH_SETTINGS) {
             report.settings.extend(self.adopt(batch.to_vec()).await?);
         }
