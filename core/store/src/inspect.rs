@@ -68,6 +68,17 @@ pub struct Inspection {
     _lock: Box<dyn Send + Sync>,
 }
 
+/// The result of [`Inspection::discard_corrupt_rows`].
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct DiscardReport {
+    /// The corrupt rows that were removed.
+    pub rows: u64,
+    /// The data files with a corrupt block that the node had not found yet. Their loss is not accepted: the node must first
+    /// try to rebuild it.
+    pub corrupt_files: u64,
+}
+
 /// The role of a file in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
@@ -214,6 +225,14 @@ impl Inspection {
     /// # Errors
     /// [`InspectError`]. Rows removed before the error stay removed.
     pub async fn remove_damaged(&self, env: &Env) -> Result<u64, InspectError> {
+        Ok(self.discard_corrupt_rows(env).await?.rows)
+    }
+
+    /// As [`Inspection::remove_damaged`], and also reports the corruption that remains.
+    ///
+    /// # Errors
+    /// [`InspectError`]. Rows removed before the error stay removed.
+    pub async fn discard_corrupt_rows(&self, env: &Env) -> Result<DiscardReport, InspectError> {
         if self.backend != Backend::Log {
             return Err(InspectError::NoLog { path: self.data_dir.clone() });
         }

@@ -29,7 +29,8 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let accepted = rt::single_threaded()?.block_on(async {
         let env = Env::production();
         let lacking_ppm = store.accept_loss(&env).await?;
-        Ok(LossReport { lacking_ppm, damaged_rows: store.remove_damaged(&env).await? })
+        let discarded = store.discard_corrupt_rows(&env).await?;
+        Ok(LossReport { lacking_ppm, damaged_rows: discarded.rows, corrupt_files: discarded.corrupt_files })
     });
     output.report(&advised(accepted)?)?;
     Ok(())
@@ -41,12 +42,20 @@ struct LossReport {
     lacking_ppm: u64,
     /// Corrupt rows that were removed.
     damaged_rows: u64,
+    /// Data files whose corruption the node had not found yet.
+    corrupt_files: u64,
 }
 
 impl Report for LossReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Self { lacking_ppm, damaged_rows } = *self;
-        if lacking_ppm == 0 && damaged_rows == 0 {
+        let Self { lacking_ppm, damaged_rows, corrupt_files } = *self;
+        if corrupt_files > 0 {
+            writeln!(
+                out,
+                "not accepted: new corruption in {corrupt_files} of the data files. Start the node, so that it repairs \
+                 what it can, and repeat this command if `rondel doctor` reports data-lost"
+            )?;
+        } else if lacking_ppm == 0 && damaged_rows == 0 {
             return writeln!(out, "the store has lost no data: nothing was changed");
         }
         if lacking_ppm > 0 {

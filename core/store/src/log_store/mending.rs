@@ -10,6 +10,7 @@ use crate::{
     RowKey, Store as _, StoreError, Write,
     files::StoreFiles,
     gaps::FileLoss,
+    inspect::DiscardReport,
     key,
     row::{Notes, Row},
     scrub::{ScrubPlace, Scrubbed},
@@ -27,15 +28,16 @@ use std::{
 const REPLACEMENT_POLL: Duration = Duration::from_millis(20);
 
 impl LogStore {
-    /// Accepts the loss in all corrupt rows: removes unreadable rows, and marks partial rows as complete. Returns their
-    /// number.
-    pub(crate) async fn give_up_damaged(&self) -> Result<u64, StoreError> {
-        let (mut place, mut given_up) = (Some(ScrubPlace::default()), 0);
+    /// Accepts the loss in all corrupt rows: removes unreadable rows, and marks partial rows as complete.
+    pub(crate) async fn give_up_damaged(&self) -> Result<DiscardReport, StoreError> {
+        let mut place = Some(ScrubPlace::default());
+        let mut report = DiscardReport::default();
         while let Some(at) = place.take() {
             let file = at.file();
             let Scrubbed { damaged, next, .. } = match self.log.serving.scrub(at).await {
                 // Salvage finds what this file has lost. The node must first try to rebuild that.
                 Err(StoreError::Damaged(_)) => {
+                    report.corrupt_files += 1;
                     place = Some(ScrubPlace::of_file(file + 1));
                     continue;
                 }
@@ -51,11 +53,11 @@ impl LogStore {
                 value: held.and_then(|row| as_whole(&at, &row)),
                 at,
             };
-            given_up += rows.len() as u64;
+            report.rows += rows.len() as u64;
             let written = self.apply(rows.into_iter().zip(held).map(left).collect())?;
             until_durable(self, written).await?;
         }
-        Ok(given_up)
+        Ok(report)
     }
 }
 

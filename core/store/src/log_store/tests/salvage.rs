@@ -99,6 +99,20 @@ fn a_corrupt_block_costs_its_own_rows_whichever_path_finds_it() {
 }
 
 #[test]
+fn discarding_rows_reports_a_corrupt_block_that_no_read_has_found() {
+    let sim = Sim::new(1);
+    sim.run_until(async {
+        load(&sim, Compression::Auto).await;
+        destroy_block(&sim, 7);
+
+        let store = restart(&sim, Compression::Auto).await;
+        let report = store.give_up_damaged().await.unwrap();
+        assert_eq!((report.rows, report.corrupt_files), (0, 1));
+        assert!(lost_rows(&store).await.contains(&7));
+    });
+}
+
+#[test]
 fn a_destroyed_page_costs_its_own_rows_and_a_second_one_adds_to_them() {
     for compression in LAYOUTS {
         let sim = Sim::new(2);
