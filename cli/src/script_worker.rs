@@ -110,8 +110,8 @@ pub(crate) fn run() -> io::Result<()> {
 fn restrict(is_background: bool) -> io::Result<()> {
     crate::memory::in_small_pages();
     if is_background {
-        // A worker that keeps the usual priority is merely less polite.
-        let _ = rustix::process::nice(10);
+        // The value is absolute: a worker inherits the niceness of the job thread that starts it, and would starve at the sum.
+        let _ = rustix::process::setpriority_process(None, 10);
     }
     // Under memory pressure the kernel must kill a worker, and not its node. Only Linux has these two files.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
