@@ -10,7 +10,7 @@ use crate::{
     Access, AccessError,
     directory::{created_s, role_name},
 };
-use rondel_core::{node::PropertySets, sequence::PropertySet};
+use rondel_core::{consensus::PropertySet, node::PropertySets};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,

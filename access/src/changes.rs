@@ -13,7 +13,7 @@ use crate::{
     permission::Permission,
 };
 use ipnet::IpNet;
-use rondel_core::{node::ChangeError, sequence::PropertySet};
+use rondel_core::{consensus::PropertySet, node::ChangeError};
 use std::collections::BTreeMap;
 
 /// The longest name of a user or a group.

@@ -12,7 +12,7 @@ use crate::{
     who::{Credential, Session},
 };
 use ipnet::IpNet;
-use rondel_core::{node::PropertySets, sequence::PropertySet};
+use rondel_core::{consensus::PropertySet, node::PropertySets};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use std::{

@@ -8,8 +8,8 @@ use crate::{
     who::{KeyHolder, Kind},
 };
 use rondel_core::{
+    consensus::PropertySet,
     node::{ChangeError, PropertySets},
-    sequence::PropertySet,
 };
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use crate::{
     directory::{GUEST, roles},
     grants::Target,
 };
-use rondel_core::{node::PropertySets, sequence::PropertySet};
+use rondel_core::{consensus::PropertySet, node::PropertySets};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

@@ -23,8 +23,8 @@ use bytes::Bytes;
 use copies::ReplicaCountRange;
 use rondel_core::{
     Cluster,
+    consensus::PropertySet,
     node::{NodeConfig, Origin, Properties, PropertySets},
-    sequence::PropertySet,
 };
 use serde_json::{Value, json};
 use std::{

@@ -60,6 +60,8 @@ mod handoff;
 // Hidden modules stay public because existing programs import them. The documented modules re-export what builders
 // need.
 #[doc(hidden)]
+pub mod consensus;
+#[doc(hidden)]
 pub mod liveness;
 pub mod local;
 mod maintenance;
@@ -81,8 +83,6 @@ mod replication;
 pub mod reply;
 pub mod request;
 pub mod ring;
-#[doc(hidden)]
-pub mod sequence;
 pub mod staleness;
 pub mod table;
 #[cfg(feature = "testing")]
@@ -93,8 +93,10 @@ pub mod topology;
 pub mod transport;
 pub mod vnode;
 
+/// The earlier name of [`consensus`], for programs that use it.
+#[doc(hidden)]
+pub use consensus as sequence;
 pub use node::Cluster;
 pub use rondel_env as env;
-pub use rondel_proto as proto;
-pub use rondel_proto::{Mergeable, message, table, vnode, wire};
+pub use rondel_proto::{self as proto, Mergeable, message, table, vnode, wire};
 pub use rondel_store::{self as store, durable};

@@ -14,11 +14,13 @@ use crate::{
 };
 use rondel_proto::{Message, Msg};
 
-pub use crate::request::{
-    coverage::{CoverageHandle, CoverageOptions, Covered},
-    local::{Following, ListedRow, LocalRow, LocalRows, RowPage},
+pub use crate::{
+    request::{
+        coverage::{CoverageHandle, CoverageOptions, Covered},
+        local::{Following, ListedRow, LocalRow, LocalRows, RowPage},
+    },
+    vnode::notify::followers::Follower,
 };
-pub use crate::vnode::followers::Follower;
 
 /// Answers coverage queries from the data of one node. It runs on a [job thread](crate::pipe::JobThreads).
 #[doc(alias = "coverage query")]

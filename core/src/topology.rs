@@ -4,10 +4,12 @@
 
 mod holders;
 
-use crate::ring::{
-    Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
+use crate::{
+    consensus::{DecidedState, PropertySet, RegisterSettings},
+    ring::{
+        Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
+    },
 };
-use crate::sequence::{DecidedState, PropertySet, RegisterSettings};
 use rondel_proto::id::{Epoch, Lineage, NodeId, Position, StoreId, Ver};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,14 +1,14 @@
 //! Malformed peer input: every message of core is rejected or decoded, and the state machines survive its contents.
 
 use rondel_core::{
+    consensus::{
+        Accept, AcceptReply, Ballot, Catchup, ChangeId, Decided, DecidedReply, DeltaRecord,
+        Entry as SequenceEntry, Prepare, PrepareReply, Refused, Root, StatePull, StatePullReply,
+    },
     env::Rng,
     liveness::{Ack, AckFor, Claim, Config, Generation, Liveness, Message, Ping, PingFor, Rumour},
     membership::gossip::{Address, Answer, Delta, Digest, Entry, Facts, Gossip, Stamp},
     ring::Occupant,
-    sequence::{
-        Accept, AcceptReply, Ballot, Catchup, ChangeId, Decided, DecidedReply, DeltaRecord,
-        Entry as SequenceEntry, Prepare, PrepareReply, Refused, Root, StatePull, StatePullReply,
-    },
     testing::Sim,
 };
 use rondel_proto::{

@@ -7,11 +7,11 @@ use crate::{
 use metrics::{NoopRecorder, Recorder};
 use rondel_core::{
     Cluster,
+    consensus::PropertySet,
     env::Env,
     node::{Builder, ChangeError, Properties},
     register::Registers,
     request::{Service, Total},
-    sequence::PropertySet,
 };
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -28,9 +28,9 @@ use old_writes::OldWrites;
 use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set, unescaped};
 use rondel_core::{
     Cluster,
+    consensus::PropertySet,
     node::{ChangeError, LinkStatus, LinkWay, Properties},
     request::RequestError,
-    sequence::PropertySet,
     vnode::Vnode as _,
 };
 use rondel_dt::{DtVnode, UpdateError};

@@ -7,7 +7,7 @@ use rondel_kv::NAME_BYTES_MAX;
 /// request within a fraction of a second.
 pub(crate) const ITEMS_MAX: usize = 250_000;
 /// The longest change of properties: as much as the cluster stores for one bucket or bucket type.
-pub(crate) const PROPS_BYTES_MAX: usize = rondel_core::sequence::PROPERTY_SET_BYTES_MAX;
+pub(crate) const PROPS_BYTES_MAX: usize = rondel_core::consensus::PROPERTY_SET_BYTES_MAX;
 /// The longest causal context. A context of an object is always shorter.
 const CONTEXT_BYTES_MAX: usize = 2 << 20;
 

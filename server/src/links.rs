@@ -17,8 +17,8 @@ use rondel_buckets::{
 };
 use rondel_core::{
     Cluster,
+    consensus::PropertySet,
     node::{Carries, Travels},
-    sequence::PropertySet,
     vnode::Vnode as _,
 };
 use rondel_dt::DtVnode;

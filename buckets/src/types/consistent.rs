@@ -8,7 +8,7 @@ use crate::{
     error::PropsError,
     props::{CONSISTENT, Props, PropsChange},
 };
-use rondel_core::sequence::PropertySet;
+use rondel_core::consensus::PropertySet;
 use serde_json::json;
 
 /// Whether a bucket type's property set makes it strongly consistent. The set's `n_val` is then that of its registers.

@@ -4,7 +4,7 @@
 use super::{Buckets, CommittedProps, Kind, Types, bucket_name, type_name};
 use crate::{bucket::Bucket, error::PropsError};
 use bytes::Bytes;
-use rondel_core::sequence::PropertySet;
+use rondel_core::consensus::PropertySet;
 
 /// A bucket type or bucket whose `n_val` was raised, so that some objects may be under-replicated.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,13 +15,13 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_core::{
+    consensus::{FORMAT_OF_SCALE, PropertySet},
     node::ChangeError,
     proto::{
         id::Position,
         position::{Placement, group_prefix, key_position},
     },
     request::IndexQuery,
-    sequence::{FORMAT_OF_SCALE, PropertySet},
 };
 use serde_json::{Value, json};
 use std::{borrow::Cow, sync::Arc};

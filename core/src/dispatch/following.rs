@@ -1,7 +1,7 @@
 //! Topology updates: lets a request wait for a newer cluster state that a peer has revealed.
 
 use super::Shared;
-use crate::{ring::Partition, sequence::Step, topology::Topology};
+use crate::{consensus::Step, ring::Partition, topology::Topology};
 use rondel_proto::id::{NodeId, Ver};
 use std::{
     sync::Arc,

@@ -58,8 +58,9 @@ use crate::{
     topology::Topology,
     transport::Transport,
     vnode::{
-        Storage, former,
+        Storage,
         master::{RowRequest, VnodeMaster, core_message},
+        schema::former,
     },
 };
 use bytes::Bytes;
@@ -279,7 +280,7 @@ impl Shared {
         }
     }
 
-    /// Returns the index of the service's schema version that is in use: see [`former`](crate::vnode::former).
+    /// Returns the index of the service's schema version that is in use: see [`former`](crate::vnode::schema::former).
     pub(crate) fn in_use(&self, service: usize) -> usize {
         let services = &self.master.services;
         // Fast path: most services have a single schema version.

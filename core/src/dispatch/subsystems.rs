@@ -9,9 +9,9 @@ use super::{
     score::{HedgeBudget, Score},
 };
 use crate::{
+    consensus::Step,
     env::Pace,
     mutant::{HealMutant, Mutants},
-    sequence::Step,
     topology::Topology,
     vnode::{HintLedger, Missed, Uptime},
 };

@@ -6,7 +6,7 @@
 
 use crate::vnode::{
     Digest,
-    audience::{GONE, NAMED_BYTES_MAX, NAMED_COST_BYTES, UNKNOWN, Written},
+    notify::audience::{GONE, NAMED_BYTES_MAX, NAMED_COST_BYTES, UNKNOWN, Written},
 };
 use bytes::Bytes;
 use rondel_proto::id::NodeId;

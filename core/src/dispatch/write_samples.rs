@@ -13,7 +13,7 @@ use crate::{
     quorum::Ask,
     reply::{Outcome, ReplyTo},
     staleness::{Arrival, Lag, Sample, Selection, Summary},
-    vnode::{CONTROL, hot_keys::one_in, service_code, stamp::stamp_of},
+    vnode::{CONTROL, load::hot_keys::one_in, service_code, time::stamp::stamp_of},
 };
 use rondel_proto::{Message, Msg, Wire, frame::Head, id::NodeId, message};
 use std::{
@@ -38,7 +38,7 @@ const PREFIX_BYTES_MAX: usize = 128;
 const CLOCK_READS_MAX: usize = 4;
 const CLOCK_TIMEOUT_US: u32 = 2_000_000;
 
-/// Asks an owner for the time on its [`StampClock`](crate::vnode::stamp::StampClock).
+/// Asks an owner for the time on its [`StampClock`](crate::vnode::time::stamp::StampClock).
 #[message(id = 73, reply = u64, crate = rondel_proto, released = none)]
 pub(crate) struct AskClock {}
 

@@ -19,7 +19,7 @@ use crate::{
         row::{Body, Row},
     },
     topology::Topology,
-    vnode::{fence::Fence, former, service::items_table},
+    vnode::{fence::Fence, schema::former, service::items_table},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{

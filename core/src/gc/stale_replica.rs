@@ -24,9 +24,10 @@ use crate::{
     },
     topology::Topology,
     vnode::{
-        Absorbed, Digest, Storage, former,
-        job::hint_rows,
+        Absorbed, Digest, Storage,
+        lane::job::hint_rows,
         master::{HintRemoval, absorb_body, core_message},
+        schema::former,
         service::{aside_table, items_table},
     },
 };

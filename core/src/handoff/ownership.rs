@@ -12,13 +12,13 @@ use super::{
 };
 use crate::{
     anti_entropy::compare::{Part, Source},
+    consensus::{Step, StepKind},
     dispatch::Shared,
     maintenance::reindex,
     mutant::MoveMutant,
     reply::{Failure, FailureCode},
     request::missed,
     ring::{Occupant, Partition, Phase, SlotEntry},
-    sequence::{Step, StepKind},
     store::Gap,
     topology::Topology,
 };

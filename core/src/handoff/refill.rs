@@ -16,6 +16,7 @@ pub(crate) mod slice;
 
 use crate::{
     anti_entropy::compare::{Part, Source},
+    consensus::PropertySet,
     dispatch::Shared,
     handoff::{
         hinted::look_again,
@@ -26,7 +27,6 @@ use crate::{
     reply::{Failure, FailureCode, ReplyTo},
     request::missed::{self, AllKept},
     ring::{Occupant, Partition},
-    sequence::PropertySet,
     store::{Gap, RowKey, StoreError, row::Row, until_durable},
     topology::Topology,
     vnode::{

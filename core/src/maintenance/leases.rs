@@ -15,7 +15,7 @@ use crate::{
     topology::Topology,
     vnode::{
         entries::{DueRow, behind, wakes_ms, wakes_until},
-        wake::PARTS,
+        time::wake::PARTS,
     },
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};

@@ -15,8 +15,8 @@ use crate::{
     vnode::{
         ErasedService,
         entries::item_of,
+        lane::batch::items_of,
         service::{entries_table, facts_table, items_table},
-        side::items_of,
     },
 };
 use bytes::Bytes;

@@ -22,7 +22,7 @@ use crate::{
     topology::Topology,
     vnode::{
         entries::{DueRow, behind, wakes_ms, wakes_until},
-        wake::{PARTS, Wake},
+        time::wake::{PARTS, Wake},
     },
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};

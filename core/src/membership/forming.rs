@@ -16,11 +16,11 @@ use super::{
     token::{JoinToken, is_addr},
 };
 use crate::{
-    ring::{Bits, ClaimError, Claimant, Occupant, REPLICAS_MAX, claim},
-    sequence::{
+    consensus::{
         ChangeId, DecidedState, Delta, FORMAT_OF_SCALE, MEMBERS_MAX, Member, MemberStatus, Presence,
         Proposal, Record, TakePlace, Topology,
     },
+    ring::{Bits, ClaimError, Claimant, Occupant, REPLICAS_MAX, claim},
 };
 use rondel_proto::id::Lineage;
 

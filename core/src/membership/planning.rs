@@ -10,11 +10,11 @@ mod tests;
 pub(crate) use arrange::{PROTECTED_SLOTS, distinct_prefix};
 
 use crate::{
-    ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, REPLICAS_MAX, SlotEntry, claim},
-    sequence::{
+    consensus::{
         AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_CHANGES, Member, MemberStatus, Plan,
         PlannedMove, Refusal, Stage, Wish,
     },
+    ring::{ClaimError, Claimant, Occupant, PartitionSlots, Placement, REPLICAS_MAX, SlotEntry, claim},
 };
 use rondel_proto::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

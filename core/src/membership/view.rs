@@ -4,8 +4,8 @@
 //! A view is immutable and shows exactly one epoch. Each new state gets a new view.
 
 use crate::{
+    consensus::{DecidedState, Member, MemberStatus},
     ring::{Occupant, Partition, PartitionSlots, Placement, RingMember},
-    sequence::{DecidedState, Member, MemberStatus},
 };
 use rondel_proto::id::{Epoch, NodeId, Position};
 use std::{collections::BTreeMap, sync::Arc};
@@ -112,11 +112,11 @@ impl View {
 mod tests {
     use super::*;
     use crate::{
-        ring::SlotEntry,
-        sequence::{
+        consensus::{
             ChangeId, Delta,
             state_tests::{genesis, member},
         },
+        ring::SlotEntry,
     };
     use rondel_proto::id::{StoreId, Ver};
 

@@ -1,8 +1,8 @@
 //! Node configuration.
 
 use crate::{
-    liveness, membership::JoinToken, mutant::Mutants, request::DEADLINE_MAX, ring::Bits,
-    sequence::PropertySet, store::StoreConfig,
+    consensus::PropertySet, liveness, membership::JoinToken, mutant::Mutants, request::DEADLINE_MAX,
+    ring::Bits, store::StoreConfig,
 };
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Commits the [garbage collection horizon](crate::gc::horizon) to the consensus log.
 
 use super::{ChangeError, Cluster, Node};
-use crate::{gc::horizon, sequence::PropertySet, topology::GC_HORIZON};
+use crate::{consensus::PropertySet, gc::horizon, topology::GC_HORIZON};
 use std::sync::{Arc, atomic::Ordering};
 
 impl Cluster {

@@ -7,75 +7,54 @@
 //! A node answers no request until it has verified that the data directory is its own, is intact and belongs to this
 //! cluster. It announces its services only after it has counted the hints that it holds.
 
-mod addresses;
-mod belated;
 mod config;
-pub(crate) mod control;
-mod draining;
-mod events;
-mod forks;
+mod consensus;
 mod gc_horizon;
-mod handlers;
-mod health;
-mod hot_keys;
-mod inbound;
-mod joining;
-mod layouts;
-mod leaving;
-mod life;
+mod lifecycle;
 mod links;
-mod members;
-mod polling;
+mod membership;
+pub(crate) mod peers;
 mod properties;
-mod proposing;
-mod recovering;
 mod registers;
-mod reluctance;
-mod repairs;
-mod report;
-mod ring_changes;
-mod ring_view;
-mod rollback;
-mod routes;
-mod safeguards;
+mod reports;
 mod salvage;
-mod sequence;
-mod stale_check;
-mod staleness;
-mod start;
-mod status;
 mod upgrades;
-mod uptime;
-mod voting;
 
 pub use crate::{
     dispatch::NodeState,
     replication::{Carries, Travels},
-    vnode::hot_keys::Traffic,
+    vnode::load::hot_keys::Traffic,
 };
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
-pub use events::{MemberEvent, MemberEvents};
-pub use forks::{DroppedBranch, Fork, ForkResolution};
-pub use hot_keys::{HotKey, HotSpots};
-pub use joining::JoinError;
+pub use consensus::{
+    driver::ChangeError,
+    forks::{DroppedBranch, Fork, ForkResolution},
+    recovering::Recovered,
+};
+pub use lifecycle::start::{Builder, StartError};
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
-pub use members::{Members, PlanView, PlannedMember, Transfer, Transfers};
+pub use membership::{
+    events::{MemberEvent, MemberEvents},
+    joining::JoinError,
+    members::{Members, PlanView, PlannedMember, Transfer, Transfers},
+    ring_changes::FallbackBound,
+};
 pub use properties::{Properties, PropertySets};
-pub use recovering::Recovered;
 pub use registers::RegisterStatus;
-pub use repairs::{MemberRepair, PartitionRepair, Repairs};
-pub use ring_changes::FallbackBound;
-pub use ring_view::{RingView, ServedSlot, SlotView};
-pub use routes::{RouteMember, Routes};
+pub use reports::{
+    hot_keys::{HotKey, HotSpots},
+    repairs::{MemberRepair, PartitionRepair, Repairs},
+    ring_view::{RingView, ServedSlot, SlotView},
+    routes::{RouteMember, Routes},
+    staleness::{Observation, Probe},
+    status::{MemberState, MemberStatus, NodeStatus, StartPhase, StoreState, is_disk_failure},
+};
 pub use salvage::{SalvageError, Salvaged};
-pub use sequence::ChangeError;
-pub use staleness::{Observation, Probe};
-pub use start::{Builder, StartError};
-pub use status::{MemberState, MemberStatus, NodeStatus, StartPhase, StoreState, is_disk_failure};
 pub use upgrades::Upgrade;
 
 use crate::{
     causal::{Horizon, later_than},
+    consensus::{DecidedState, PropertySet, Root},
     dispatch::Shared,
     env::{TaskHandle, WorkLost},
     membership::{
@@ -85,18 +64,16 @@ use crate::{
     },
     request::{Service, Table},
     ring::Occupant,
-    sequence::{DecidedState, PropertySet, Root},
     table::{Entry, Keyed},
     topology::{Member, Topology},
-    vnode::{NodeClock, Vnode, former},
+    vnode::{NodeClock, Vnode, schema::former},
 };
-use health::Health;
-use life::Life;
+use consensus::driver::Sequence;
+use lifecycle::life::Life;
 use links::Links;
-use reluctance::Reluctance;
+use peers::{health::Health, reluctance::Reluctance};
+use reports::status::{DIRECTORY_FAILED, STORE_STOPPED};
 use rondel_proto::{hello::Hello, id::NodeId};
-use sequence::Sequence;
-use status::{DIRECTORY_FAILED, STORE_STOPPED};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -135,9 +112,9 @@ pub(crate) struct Node {
     health: Health,
     reluctance: Reluctance,
     sequence: Sequence,
-    safeguards: safeguards::SafeguardsFile,
-    franchise: voting::Franchise,
-    forks: forks::Forks,
+    safeguards: consensus::safeguards::SafeguardsFile,
+    franchise: consensus::voting::Franchise,
+    forks: consensus::forks::Forks,
     data: Arc<DataDir>,
     clock: Arc<NodeClock>,
     name: String,
@@ -149,7 +126,7 @@ pub(crate) struct Node {
     /// The property sets of all services.
     catalog: watch::Sender<Arc<Vec<PropertySet>>>,
     links: Links,
-    addresses: Mutex<addresses::AddressBook>,
+    addresses: Mutex<membership::addresses::AddressBook>,
     /// The addresses of this node's listeners, as it gossips them.
     advertised: Mutex<Vec<crate::membership::gossip::Address>>,
     /// Held while this node enables registers, so that concurrent first writes propose that once.
@@ -439,7 +416,7 @@ impl Node {
                 return;
             }
             self.shared.env.sleep(ALIVE_PERIOD).await;
-            uptime::keep(&self.shared);
+            lifecycle::uptime::keep(&self.shared);
         }
     }
 
@@ -518,7 +495,7 @@ impl Node {
         }
         self.shared.transport.close(Duration::from_secs(2)).await;
         self.shared.bulk.close(Duration::from_millis(100)).await;
-        uptime::keep(&self.shared);
+        lifecycle::uptime::keep(&self.shared);
         if let Err(error) = self.shared.durable.close().await {
             tracing::error!(%error, "the store did not close cleanly; what was acknowledged is durable all the same");
         }
@@ -536,7 +513,7 @@ fn cut(why: &str) -> String {
 
 fn topology_of(state: &Arc<DecidedState>, root: Root, me: Occupant) -> Option<Topology> {
     let placement = state.topology.placement.clone()?;
-    let member = |member: &crate::sequence::Member| {
+    let member = |member: &crate::consensus::Member| {
         let addr = member.addr.parse().ok()?;
         let bulk_addr = member.bulk_addr.parse().ok()?;
         let of = Member {
@@ -546,7 +523,7 @@ fn topology_of(state: &Arc<DecidedState>, root: Root, me: Occupant) -> Option<To
             bulk_addr,
             fingerprint: member.fingerprint,
             zone: member.zone.clone(),
-            valid: member.status == crate::sequence::MemberStatus::Valid,
+            valid: member.status == crate::consensus::MemberStatus::Valid,
         };
         Some((member.node, of))
     };

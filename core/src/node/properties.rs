@@ -5,11 +5,11 @@
 
 use super::{ChangeError, Cluster, Node, NodeConfig};
 use crate::{
-    membership::planning,
-    sequence::{
+    consensus::{
         AnyDelta, CHANGED_MEANWHILE, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES,
         KeyRouting, OTHER_BASIS, PropertySet, Refused, Seen,
     },
+    membership::planning,
     vnode::Vnode,
 };
 use futures_util::future::join_all;
@@ -118,14 +118,14 @@ impl Properties {
     /// for no set. It is called again after a concurrent change, so that no update is lost.
     ///
     /// If the set's `n_val` exceeds the cluster's slots per partition, and there are at least three, their number is
-    /// raised as by [`Wish::SetReplicas`](crate::sequence::Wish).
+    /// raised as by [`Wish::SetReplicas`](crate::consensus::Wish).
     ///
     /// On return, every member that is up and has answered within three seconds knows the change.
     ///
     /// # Errors
     /// The error of `to`, or a [`ChangeError`]: `Refused` if the set exceeds
-    /// [`PROPERTY_SET_BYTES_MAX`](crate::sequence::PROPERTY_SET_BYTES_MAX) bytes, or all sets together exceed
-    /// [`CATALOG_BYTES_MAX`](crate::sequence::CATALOG_BYTES_MAX).
+    /// [`PROPERTY_SET_BYTES_MAX`](crate::consensus::PROPERTY_SET_BYTES_MAX) bytes, or all sets together exceed
+    /// [`CATALOG_BYTES_MAX`](crate::consensus::CATALOG_BYTES_MAX).
     pub async fn change<E: From<ChangeError>>(
         &self,
         name: &str,
@@ -191,7 +191,7 @@ fn full_name(service: &str, name: &str) -> String {
 }
 
 /// Whether `n_val` requires more slots per partition. A cluster that was bootstrapped with one or two keeps that
-/// number: see [`Wish::SetReplicas`](crate::sequence::Wish).
+/// number: see [`Wish::SetReplicas`](crate::consensus::Wish).
 fn has_too_few_slots(state: &DecidedState, n_val: u8) -> bool {
     let replicas = state.topology.replicas;
     state.is_formed() && replicas >= 3 && n_val > replicas

@@ -4,11 +4,11 @@
 //! The commit is irreversible. It therefore waits for members that are down, which may return with the previous build,
 //! and for a period after the last restart of any member, in which an operator can still downgrade.
 
-use super::{ChangeError, Cluster, Node, layouts};
+use super::{ChangeError, Cluster, Node, lifecycle::schema_check};
 use crate::{
+    consensus::{AnyDelta, Change, ChangeId, FORMAT_OF_LAYOUTS, UseLayout},
     maintenance::migrate,
     mutant::UpgradeMutant,
-    sequence::{AnyDelta, Change, ChangeId, FORMAT_OF_LAYOUTS, UseLayout},
     topology::Topology,
     vnode::master::core_message,
 };
@@ -213,7 +213,7 @@ impl Node {
                     continue;
                 }
                 if of.is_durable()
-                    && let Err(error) = layouts::forget_others(&shared.env, &self.data, of).await
+                    && let Err(error) = schema_check::forget_others(&shared.env, &self.data, of).await
                 {
                     tracing::warn!(%error, "cannot retire earlier schema versions; retrying");
                     continue;

@@ -6,7 +6,7 @@ use crate::{
     ring::Partition,
     vnode::{
         BoxError, Digest, ErasedService, Index, Listed, Merged, Registry, Settled, State, Storage, Vnode,
-        wake::Wake,
+        time::wake::Wake,
     },
 };
 use rondel_proto::{Msg, id::Position};

@@ -1,7 +1,7 @@
 //! Messages of cross-cluster replication. The requester is not a member of this cluster, so each request proves that it knows
 //! the link's secret.
 
-use crate::{membership::token::JoinSecret, sequence::PropertySet};
+use crate::{consensus::PropertySet, membership::token::JoinSecret};
 use rondel_proto::{
     id::{Lineage, Position},
     message, wire,

@@ -21,7 +21,7 @@ mod window;
 
 pub use scope::Travels;
 
-use crate::sequence::PropertySet;
+use crate::consensus::PropertySet;
 use futures_util::future::BoxFuture;
 use std::{
     future::ready,

@@ -2,8 +2,8 @@
 
 use super::message::LinkDoor;
 use crate::{
+    consensus::PropertySet,
     membership::token::JoinSecret,
-    sequence::PropertySet,
     topology::{Member, Topology},
 };
 use rondel_proto::{Msg, Wire as _, id::Lineage, wire};

@@ -19,7 +19,7 @@ use crate::{
     topology::Topology,
     vnode::{
         fence::Fence,
-        job::{Job, Op},
+        lane::job::{Job, Op},
     },
 };
 use std::{sync::Arc, time::Duration};

@@ -8,7 +8,7 @@ use crate::{
     },
     vnode::{
         Vnode,
-        followers::{Follower, Followers},
+        notify::followers::{Follower, Followers},
         service::{ErasedService, items_table},
     },
 };

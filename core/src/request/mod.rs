@@ -38,8 +38,7 @@ pub(crate) mod totals;
 pub(crate) mod watch;
 pub(crate) mod write;
 
-pub use crate::quorum::Achieved;
-pub use crate::store::Total;
+pub use crate::{quorum::Achieved, store::Total};
 pub use calls::{Asked, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use query::{Candidate, CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX};
@@ -56,7 +55,7 @@ use crate::{
     reply::Failure,
     table::{Entry, Keyed, Read},
     topology::Topology,
-    vnode::{Handle, Scan, Vnode, former},
+    vnode::{Handle, Scan, Vnode, schema::former},
 };
 use bytes::Bytes;
 use rondel_proto::{

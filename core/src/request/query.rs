@@ -31,9 +31,9 @@ use crate::{
     vnode::{
         Vnode,
         entries::{EntryRow, bound, place},
+        lane::batch::items_of,
         master::core_message,
         service::entries_table,
-        side::items_of,
     },
 };
 use bytes::Bytes;

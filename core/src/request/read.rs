@@ -22,7 +22,7 @@ use crate::{
     ring::{ActiveList, Use},
     store::RowKey,
     topology::Topology,
-    vnode::{Digest, Lack, Settled, fence::newer_ver, fetch, former, master::core_message},
+    vnode::{Digest, Lack, Settled, fence::newer_ver, fetch, master::core_message, schema::former},
 };
 use bytes::{Buf, Bytes};
 use consult::{Consulted, Trust};

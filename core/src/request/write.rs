@@ -22,10 +22,10 @@ use crate::{
     topology::Topology,
     vnode::{
         fence::{Fence, newer_ver},
-        former,
-        hot_keys::Access,
-        job::{Executed, Job, Op},
+        lane::job::{Executed, Job, Op},
+        load::hot_keys::Access,
         master::{absorb_body, core_message},
+        schema::former,
     },
 };
 use bytes::Bytes;

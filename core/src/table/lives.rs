@@ -13,7 +13,7 @@ use crate::{
     vnode::{
         BoxError, Index, Listed, Merged, Refusal, Registry, Settled, State, Storage, Vnode,
         ctx::{Call, Content, Ctx, DotSource, RowCell},
-        layouts::{ItemLayouts, ItemSchema},
+        schema::layouts::{ItemLayouts, ItemSchema},
         service::{ErasedService, ErasedVnode},
     },
 };

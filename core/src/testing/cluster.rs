@@ -7,12 +7,12 @@
 use super::{Control, CrashMode, ip, rows::RowKind};
 use crate::{
     Cluster,
+    consensus::Wish,
     membership::JoinToken,
     node::{
         Builder, ChangeError, Founding, MemberState, NodeConfig, NodeState, Origin, PlanView, StartError,
     },
     ring::{Bits, Position},
-    sequence::Wish,
     store::StoreError,
 };
 use rondel_proto::id::NodeId;

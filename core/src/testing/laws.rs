@@ -7,7 +7,7 @@ use crate::{
     table::{Entry, Keyed},
     vnode::{
         Digest, Index, Merged, State,
-        layouts::{ItemLayouts, ItemSchema},
+        schema::layouts::{ItemLayouts, ItemSchema},
     },
 };
 use bytes::Bytes;

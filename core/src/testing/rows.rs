@@ -11,8 +11,8 @@ use crate::{
     },
     vnode::{
         entries::item_of,
+        lane::batch::has_entry,
         service::{entries_table, hints_table, items_table},
-        side::has_entry,
     },
 };
 use bytes::Bytes;

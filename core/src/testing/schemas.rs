@@ -4,12 +4,12 @@
 //! compare them in a test, which then catches a change to a released message or item before a node does.
 
 use crate::{
+    consensus::{Record, file::DecidedUpdate},
     membership::data_dir,
-    node::control,
+    node::peers::control,
     register::{self, Register},
-    sequence::{Record, file::DecidedUpdate},
     table::{Entry, Keyed, lives},
-    vnode::{ErasedService, Listed, Storage, Vnode, layouts::LayoutBook},
+    vnode::{ErasedService, Listed, Storage, Vnode, schema::layouts::LayoutBook},
 };
 use rondel_proto::Schema;
 use std::fmt::Write as _;

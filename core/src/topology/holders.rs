@@ -5,9 +5,9 @@
 
 use super::Topology;
 use crate::{
+    consensus::DecidedState,
     mutant::{Mutants, RingMutant},
     ring::{Arcs, Partition},
-    sequence::DecidedState,
 };
 use rondel_proto::id::{Epoch, NodeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};

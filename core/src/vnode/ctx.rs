@@ -1,10 +1,10 @@
 //! The handler context: the key, its row and, on a coordinator, a source of dots.
 
 use super::{
-    clock::NodeClock,
     handle::Refusal,
     service::ErasedService,
     state::{Held, Merged, State},
+    time::clock::NodeClock,
 };
 use crate::{
     mutant::{Mutant, Mutants},

@@ -39,7 +39,7 @@ pub trait Vnode: State + Sized {
     /// Whether items are deleted because no register refers to them any more. Members then ignore the tombstones of a node that
     /// was removed by force, since the registers may have gone back to earlier values without it.
     const REFERENCED_BY_REGISTERS: bool = false;
-    /// The service whose [property sets](crate::sequence::PropertySet) state the replication factors of the items, if any.
+    /// The service whose [property sets](crate::consensus::PropertySet) state the replication factors of the items, if any.
     /// Without it, a node that has lost rows infers their factors from its remaining items, and may overlook a loss.
     const N_VALS_DECLARED_BY: Option<&'static str> = None;
     /// The configuration passed to every vnode of the service.

@@ -5,23 +5,26 @@ pub(crate) mod core_message;
 
 use super::{
     acceptors::Acceptors,
-    audience::Audience,
-    context::LaneContext,
     ctx::Content,
-    demand::Demand,
     fence::Fence,
     fetch::{self, FetchOptions},
-    followers::Followers,
-    former,
-    histories::Histories,
-    hot_keys::{Access, TrafficCounter},
-    job::{Job, Op},
-    lane::Lane,
-    lane_host::LaneHost,
-    mailbox::Mailbox,
+    gc::histories::Histories,
+    lane::{
+        Lane,
+        context::LaneContext,
+        host::LaneHost,
+        job::{Job, Op},
+        mailbox::Mailbox,
+    },
+    load::{
+        demand::Demand,
+        hot_keys::{Access, TrafficCounter},
+    },
+    notify::{audience::Audience, followers::Followers},
+    schema::former,
     service::{ErasedService, items_table},
-    stamp::StampClock,
     state::Digest,
+    time::stamp::StampClock,
     work::register::{self, RegisterOp},
 };
 use crate::{
@@ -408,7 +411,7 @@ impl VnodeMaster {
     /// Removes a stray replica, under the condition of docs/protocols.md §4.
     pub(crate) fn remove_stray(&self, removal: StrayRemoval) {
         let StrayRemoval { service, partition, at, digest, n, ver, replicas, deadline, reply } = removal;
-        let hints = super::job::hint_rows(&self.services[service], &at, replicas);
+        let hints = super::lane::job::hint_rows(&self.services[service], &at, replicas);
         let op = Op::RemoveStray { digest, hints };
         self.submit(Job {
             service,
@@ -440,7 +443,7 @@ impl VnodeMaster {
     /// Garbage-collects an item. See [`Op::Settle`].
     pub(crate) fn settle(&self, settling: Settling) {
         let Settling { service, partition, at, digest, age, fence, replicas, deadline, reply } = settling;
-        let hints = super::job::hint_rows(&self.services[service], &at, replicas);
+        let hints = super::lane::job::hint_rows(&self.services[service], &at, replicas);
         let op = Op::Settle { digest, age, hints };
         let request_id = RequestId::default();
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });

@@ -4,10 +4,10 @@ use super::{
     ctx::{Absorbed, Call, Ctx, DotSource, RowCell, merge},
     entries::Index,
     handle::{BoxError, Handler, Listed, Registry, ScanFn, Storage, Vnode, service_code},
-    layouts::{Convert, ItemLayouts, ItemSchema},
     master::core_message,
+    schema::layouts::{Convert, ItemLayouts, ItemSchema},
     state::{Digest, Settled, State},
-    wake::Wake,
+    time::wake::Wake,
 };
 use crate::{
     caspaxos::OperationFn,
@@ -61,7 +61,7 @@ pub(crate) fn aside_table(code: u32) -> TableId {
     TableId(code | 5)
 }
 
-/// Late write markers. See [`super::belated`].
+/// Late write markers. See [`super::time::late_writes`].
 pub(crate) fn belated_table(code: u32) -> TableId {
     TableId(code | 6)
 }
@@ -98,7 +98,7 @@ type ListFn = Box<dyn Fn(ItemSchema) -> Vec<Listed> + Send + Sync>;
 
 /// A service of a node: what the lanes need of it, with its types erased.
 ///
-/// During a rolling schema upgrade, a service has two instances that share its rows. See [`super::former`].
+/// During a rolling schema upgrade, a service has two instances that share its rows. See [`super::schema::former`].
 pub(crate) struct ErasedService {
     pub(crate) name: &'static str,
     /// The service code, which names its tables and advertises it to other nodes.

@@ -4,7 +4,7 @@
 //! with the local one. Convergence therefore rests on one law, which one property test can check: [`State::merge`] is
 //! commutative, associative and idempotent.
 
-use super::{entries::Index, layouts::Layouts};
+use super::{entries::Index, schema::layouts::Layouts};
 use rondel_proto::{
     Msg, Wire,
     id::{Actor, Dot, RequestId},

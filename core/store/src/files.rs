@@ -9,9 +9,9 @@
 use super::{
     OpenError, StoreConfig, StoreError, TableId,
     gaps::FileLoss,
+    hash_tree::Sums,
     key::position_bits,
     redb_file::Writing,
-    sums::Sums,
     tables::{self, FileSetup, KeptTotals, Layout, Rows, Snapshot, Tables, Value},
     totals::ByClass,
 };

@@ -16,6 +16,7 @@ pub mod durable;
 mod files;
 mod filter;
 mod gaps;
+mod hash_tree;
 pub mod inspect;
 mod key;
 mod log;
@@ -36,12 +37,12 @@ mod scrub;
 mod serving;
 mod space;
 mod stored;
-mod sums;
 mod tables;
 mod totals;
 mod view;
 
 pub use gaps::Gap;
+pub use hash_tree::{CellSums, SumChange, cell_of, range_of_cell};
 #[doc(hidden)]
 pub use log::Mutant;
 pub use log::{LogConfig, Loss, Recovery};
@@ -51,7 +52,6 @@ pub use meters::{StoreMeters, ValueLogStats};
 pub use options::{Compression, StoreOptions};
 pub use redb_store::RedbStore;
 pub use row_reader::RowReader;
-pub use sums::{CellSums, SumChange, cell_of, range_of_cell};
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, weigh};
 
 use bytes::Bytes;

@@ -16,6 +16,7 @@ use super::{
     StoreError, StoreOptions, StoreStats, TableId, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
+    hash_tree::{CellSums, SumChange},
     log::{
         Recovery,
         locations::Locations,
@@ -30,7 +31,6 @@ use super::{
     scrub,
     serving::Serving,
     space::bytes_of,
-    sums::{CellSums, SumChange},
     tables::Layout,
     totals::{ByClass, Counts},
     view::Taking,

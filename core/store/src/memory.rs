@@ -3,9 +3,9 @@
 
 use super::{
     Admission, Lsn, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreError, StoreStats, TableId, Write,
+    hash_tree::{CellSums, SumChange, Sums},
     key,
     row::Share,
-    sums::{CellSums, SumChange, Sums},
 };
 use bytes::Bytes;
 use rondel_env::BoxFuture;

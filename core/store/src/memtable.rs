@@ -5,8 +5,8 @@ mod key_map;
 use super::{
     Lsn,
     files::{file_of, first_key_of_file},
+    hash_tree::Sums,
     stored::{Encoded, Stored, encode_value},
-    sums::Sums,
     totals::Totals,
 };
 use bytes::Bytes;

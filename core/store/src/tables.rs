@@ -19,10 +19,10 @@ use super::{
     OpenError, StoreError,
     filter::KeptFilter,
     gaps::FileLoss,
+    hash_tree::{KeptSums, SumChange},
     memtable::Entry,
     redb_file::{Flaw, RedbFile, Untouched, Writing},
     stored::{Encoded, InFile},
-    sums::{KeptSums, SumChange},
     totals::Families,
 };
 use bytes::Bytes;

@@ -2,14 +2,14 @@
 //!
 //! A key prefix (family) is the start that a group of keys shares, such as a bucket's. Each data file updates its
 //! totals in the same transaction as its rows. Writers supply the deltas for memtables, as they do for
-//! [`sums`](super::sums).
+//! [`sums`](super::hash_tree).
 
 use super::{
     TableId,
+    hash_tree::SumChange,
     key::{PREFIX_BYTES, table_and_position},
     row::{Share, class_of_found},
     stored::InFile,
-    sums::SumChange,
 };
 use bytes::Bytes;
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};

@@ -4,8 +4,8 @@
 use crate::counter::{Add, Count, Total};
 use futures_util::future::join_all;
 use rondel_core::{
+    consensus::Wish,
     mutant::{HealMutant, Mutant, Mutants, RecoveryMutant},
-    sequence::Wish,
     testing::{Shape, Sim, TestCluster},
     vnode::Storage,
 };

@@ -5,10 +5,10 @@
 
 use crate::counter::{Add, Count, Total};
 use rondel_core::{
+    consensus::{PropertySet, Wish},
     mutant::{Mutants, RecoveryMutant},
     node::ChangeError,
     request::Need,
-    sequence::{PropertySet, Wish},
     testing::{Shape, Sim, TestCluster},
     vnode::Storage,
 };

@@ -2,8 +2,8 @@
 
 use crate::counter::Count;
 use rondel_core::{
+    consensus::{PROPERTY_SET_BYTES_MAX, PropertySet},
     node::ChangeError,
-    sequence::{PROPERTY_SET_BYTES_MAX, PropertySet},
     table::{Entry, Keyed},
     testing::{Shape, Sim, TestCluster},
     vnode::{Registry, Storage},

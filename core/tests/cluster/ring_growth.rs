@@ -4,8 +4,8 @@
 
 use crate::counter::{Add, Count, Total};
 use rondel_core::{
+    consensus::RingChange,
     node::ChangeError,
-    sequence::RingChange,
     testing::{CrashMode, Shape, Sim, TestCluster},
     vnode::Storage,
 };

@@ -5,8 +5,8 @@
 use crate::counter::{Add, Count};
 use futures_util::future::join_all;
 use rondel_core::{
+    consensus::PropertySet,
     node::ChangeError,
-    sequence::PropertySet,
     table::Keyed,
     testing::{RowKind, Shape, Sim, TestCluster},
     vnode::Storage,

@@ -13,7 +13,7 @@ pub use attachments::Attachment;
 
 use crate::error::Error;
 use rondel_buckets::{Buckets, Props};
-use rondel_core::{Cluster, node::Properties, ring::REPLICAS_MAX, sequence::PropertySet};
+use rondel_core::{Cluster, consensus::PropertySet, node::Properties, ring::REPLICAS_MAX};
 use rondel_fulltext::Schema;
 use std::fmt;
 use stored::{INDEX_PREFIX, SCHEMA_PREFIX, StoredIndex};

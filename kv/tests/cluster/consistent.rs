@@ -3,9 +3,9 @@
 use crate::harness::{all, texts, with_nodes};
 use futures_util::future::join_all;
 use rondel_core::{
+    consensus::Wish,
     node::{Builder, NodeConfig},
     proto::id::RequestId,
-    sequence::Wish,
     testing::{Shape, Sim, TestCluster},
 };
 use rondel_kv::{

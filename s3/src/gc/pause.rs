@@ -4,7 +4,7 @@
 //! do, and the collector keeps following them.
 
 use crate::{Error, Store, mutant::Mutant};
-use rondel_core::{node::ChangeError, sequence::PropertySet};
+use rondel_core::{consensus::PropertySet, node::ChangeError};
 
 /// The property set with the number of the last loss after which an operator has forced a sweep.
 const REVIEWED_LOSS: &str = "reviewed-loss";

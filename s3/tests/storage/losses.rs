@@ -2,8 +2,8 @@
 
 use super::*;
 use rondel_core::{
+    consensus::Wish,
     mutant::{LossMutant, Mutants},
-    sequence::Wish,
 };
 use rondel_s3::{Expiry, LifecycleRule};
 

@@ -2,7 +2,7 @@
 
 use super::{Backups, Holds, RestoreError, RestoreMutant, Row, Setting};
 use rondel_buckets::{DEFAULT_TYPE, SERVICE, is_active, is_consistent};
-use rondel_core::{node::ChangeError, register::Register as _, sequence::PropertySet, vnode::Vnode as _};
+use rondel_core::{consensus::PropertySet, node::ChangeError, register::Register as _, vnode::Vnode as _};
 use rondel_dt::DtVnode;
 use rondel_kv::{ConsistentObject, KvVnode};
 use serde_json::Value;

@@ -5,10 +5,10 @@
 
 use rondel_core::{
     Cluster,
+    consensus::PropertySet,
     env::Env,
     node::{ChangeError, Properties},
     request::{DEADLINE_MAX, RequestError},
-    sequence::PropertySet,
 };
 use std::sync::Arc;
 use tokio::sync::Mutex;

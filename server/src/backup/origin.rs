@@ -1,6 +1,6 @@
 //! Restore history: the backups of other clusters that were restored into this one. `link accept` reads it.
 
-use rondel_core::{Cluster, node::ChangeError, sequence::PropertySet};
+use rondel_core::{Cluster, consensus::PropertySet, node::ChangeError};
 use serde::{Deserialize, Serialize};
 
 const SERVICE: &str = "backup";

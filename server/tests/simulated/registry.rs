@@ -8,8 +8,8 @@ use bytes::{Bytes, BytesMut};
 use rondel_access::Target;
 use rondel_core::{
     Cluster,
+    consensus::PropertySet,
     node::{Builder, Carries as _, ChangeError},
-    sequence::PropertySet,
     testing::{Shape, Sim, TestCluster},
 };
 use rondel_dt::{DtVnode, Key};

@@ -15,7 +15,7 @@ const PURE: [&str; 12] = [
     "core/src/ring",
     "core/src/causal",
     "core/src/quorum",
-    "core/src/sequence",
+    "core/src/consensus",
     "core/src/staleness",
     "core/src/liveness",
     "core/src/membership/gossip.rs",

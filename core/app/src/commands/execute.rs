@@ -4,9 +4,9 @@ use super::{ClusterCommand, Command, registers, report};
 use crate::{Result, program::Program};
 use rondel_core::{
     Cluster,
+    consensus::{ChangeId, Member, RingChange, Wish},
     node::{ChangeError, MemberState, PlanView},
     proto::id::NodeId,
-    sequence::{ChangeId, Member, RingChange, Wish},
 };
 
 /// Returns the output of `command`. Output and errors may still name commands of `rondel`.

@@ -11,7 +11,7 @@ pub(crate) use execute::execute;
 
 use crate::program::Program;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, value_parser};
-use rondel_core::sequence::{ChangeId, RingChange};
+use rondel_core::consensus::{ChangeId, RingChange};
 
 /// The first word of all commands that are not shortcuts.
 pub(crate) const GROUP: &str = "cluster";

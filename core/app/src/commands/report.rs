@@ -7,9 +7,9 @@ use crate::{
 };
 use rondel_core::{
     Cluster,
+    consensus::Wish,
     node::{ForkResolution, MemberState, PlanView, Recovered},
     proto::id::NodeId,
-    sequence::Wish,
 };
 use std::{collections::BTreeMap, fmt::Write as _};
 

@@ -20,9 +20,9 @@ use crate::{
     vnode::{
         Digest, Settled,
         fence::Fence,
+        lane::batch::hint_key,
         master::Settling,
         service::{ErasedService, items_table},
-        side::hint_key,
     },
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -6,7 +6,7 @@ use crate::{
     vnode::{
         fence::Fence,
         fixture::{N, cluster, row_of_key, write, write_to_owner},
-        side::hint_key,
+        lane::batch::hint_key,
     },
 };
 

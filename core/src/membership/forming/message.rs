@@ -1,8 +1,8 @@
 //! Join protocol messages, between a joining node and a member.
 
 use crate::{
+    consensus::DecidedState,
     membership::token::{JoinSecret, JoinToken},
-    sequence::DecidedState,
 };
 use rondel_proto::{
     id::{Lineage, NodeId, StoreId},

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
+    consensus::{Effect, MemberStatus, Replica, Report},
     membership::token::{Door, JoinSecret},
-    sequence::{Effect, MemberStatus, Replica, Report},
     testing::test_disk::{TestDisk, test_env},
 };
 use rondel_proto::id::{NodeId, StoreId};

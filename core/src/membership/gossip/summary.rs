@@ -8,7 +8,7 @@
 //! the sender's count and the latest that it has heard, [`BATCH_COUNTS_MAX`] in all.
 
 use super::{Answer, BATCHES_UNKNOWN, Digest, Facts, FactsTooLong, Gossip, Stamp};
-use crate::sequence::FORMAT_OF_SCALE;
+use crate::consensus::FORMAT_OF_SCALE;
 use rondel_proto::{
     id::{NodeId, StoreId},
     message, wire,

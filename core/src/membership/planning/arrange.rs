@@ -10,8 +10,8 @@
 
 use super::{lost_members, zones_after};
 use crate::{
+    consensus::DecidedState,
     ring::{Occupant, Phase, Placement, SlotEntry},
-    sequence::DecidedState,
 };
 use rondel_proto::id::NodeId;
 use std::collections::BTreeSet;

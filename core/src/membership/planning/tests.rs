@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::{
-    env::Rng,
-    handoff::order::MoveOrder,
-    ring::Phase,
-    sequence::{
+    consensus::{
         FORMAT_OF_SCALE, Step, StepKind, TakePlace,
         state_tests::{genesis, member},
     },
+    env::Rng,
+    handoff::order::MoveOrder,
+    ring::Phase,
 };
 
 struct Schedule {

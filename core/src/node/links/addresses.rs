@@ -5,6 +5,7 @@
 
 use super::{EARLIER_LINEAGES, answering::refused, set_of};
 use crate::{
+    consensus::PropertySet,
     node::{ChangeError, Cluster, Node},
     replication::{
         message::{LinkAddresses, LinkDoor},
@@ -12,7 +13,6 @@ use crate::{
         sink::Other,
     },
     reply::{Failure, FailureCode, Outcome},
-    sequence::PropertySet,
     transport::PeerInfo,
 };
 use rondel_proto::{Message as _, Wire as _, id::Lineage};

@@ -2,6 +2,7 @@
 
 use super::OFFERED_FOR;
 use crate::{
+    consensus::PropertySet,
     membership::token::JoinSecret,
     node::{ChangeError, Node},
     replication::{
@@ -12,7 +13,6 @@ use crate::{
         source,
     },
     reply::{Failure, FailureCode, Outcome},
-    sequence::PropertySet,
     transport::PeerInfo,
 };
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use super::{EARLIER_LINEAGES, ENDED_LINKS, LinkError, answering::refused};
 use crate::{
     membership::JoinToken,
     mutant::RecoveryMutant,
-    node::{ChangeError, Cluster, Node, control::owned},
+    node::{ChangeError, Cluster, Node, peers::control::owned},
     replication::{
         message::{LinkCheck, LinkChecked, LinkDoor},
         record::LinkRecord,

@@ -3,6 +3,7 @@
 
 use super::{LinkStatus, LinkWay};
 use crate::{
+    consensus::PropertySet,
     node::{ChangeError, Cluster, Node},
     replication::{
         live,
@@ -13,7 +14,6 @@ use crate::{
     },
     reply::{Failure, FailureCode},
     ring::REPLICAS_MAX,
-    sequence::PropertySet,
     topology::{LINK_TERMS, Topology},
 };
 use futures_util::future::{BoxFuture, join, join3, select};

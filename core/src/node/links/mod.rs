@@ -12,6 +12,7 @@ pub(super) use keeping::{AskLinkNotes, AskLinks};
 
 use super::{ChangeError, Cluster, Node, Properties};
 use crate::{
+    consensus::PropertySet,
     membership::{
         JoinToken,
         token::{DOORS_MAX, Door, JoinSecret, TokenError},
@@ -24,7 +25,6 @@ use crate::{
         sink::{Other, Tally},
     },
     reply::{Failure, FailureCode},
-    sequence::PropertySet,
     topology::{LINK_HOSTS, LINK_TERMS, LINKS, Topology},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};

@@ -3,11 +3,11 @@
 
 use crate::{
     caspaxos::Quorums,
+    consensus::{Change, DecidedState, FORMAT_OF_SCALE, PropertySet, RaiseVersions},
     handoff::lost_writes::{LOSS_VERSIONS_MIN, VERSIONS_SKIPPED},
     node::{ChangeError, Cluster, Node},
     reply::{Failure, FailureCode},
     ring::{Bits, Placement},
-    sequence::{Change, DecidedState, FORMAT_OF_SCALE, PropertySet, RaiseVersions},
     topology::Topology,
 };
 use futures_util::future::join_all;

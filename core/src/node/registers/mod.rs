@@ -8,7 +8,7 @@ pub(super) use loss::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing};
 use super::{ChangeError, Cluster, Node};
 use crate::{
     caspaxos::Quorums,
-    sequence::{
+    consensus::{
         AnyDelta, Change, ChangeId, DecidedReply, FORMAT_OF_REGISTERS, Refused, RegisterSettings,
         TOKEN_FLOOR_MAX, UseRegisters,
     },

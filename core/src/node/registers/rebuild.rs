@@ -4,12 +4,12 @@
 //! node has forgotten. Only then does it fetch the rows from a majority, and vote again.
 
 use crate::{
+    consensus::{Change, RaiseVersions},
     handoff::registers,
     maintenance::reindex,
     mutant::RegisterMutant,
     node::{ChangeError, Node},
     ring::{Partition, Phase},
-    sequence::{Change, RaiseVersions},
     store::RowKey,
     topology::Topology,
 };

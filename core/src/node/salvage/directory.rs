@@ -2,20 +2,20 @@
 
 use super::SalvageError;
 use crate::{
+    consensus::{DecidedFile, DecidedState},
     durable::Durable,
     env::Env,
     handoff::refill::slice::Copy,
     membership::DataDir,
     node::Node,
     ring::Occupant,
-    sequence::{DecidedFile, DecidedState},
     store::{
         Backend, LogStore, RedbStore, RowKey, Store, StoreConfig,
         row::{Body, Row},
     },
     vnode::{
         BoxError, ErasedService,
-        layouts::{ItemLayouts, LayoutBook},
+        schema::layouts::{ItemLayouts, LayoutBook},
         service::{aside_table, families},
     },
 };

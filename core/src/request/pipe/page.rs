@@ -16,7 +16,7 @@ use crate::{
     },
     ring::Partition,
     topology::Topology,
-    vnode::{former, master::core_message},
+    vnode::{master::core_message, schema::former},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream};

@@ -11,8 +11,8 @@ use crate::{
     mutant::WatchMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     vnode::{
-        audience::{SILENCE_MAX, Wishes, Written},
         master::core_message,
+        notify::audience::{SILENCE_MAX, Wishes, Written},
     },
 };
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Messages of core, the same for every service. They carry items as they are stored.
 //!
-//! A message that is not for a vnode has its handler in `node/handlers.rs`.
+//! A message that is not for a vnode has its handler in `node/peers/handlers.rs`.
 
 /// A replica write. The body is N as a u8, then the encoded item. The reply is the row's digest as a u64.
 pub(crate) const ABSORB: u16 = 0xFF00;

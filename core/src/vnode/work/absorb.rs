@@ -3,10 +3,13 @@
 use crate::{
     reply::{Failure, FailureCode},
     vnode::{
-        Absorbed, belated,
-        key_rows::{After, KeyRows, Reply, Target},
-        lane::Lane,
-        side::Put,
+        Absorbed,
+        lane::{
+            Lane,
+            batch::Put,
+            key_rows::{After, KeyRows, Reply, Target},
+        },
+        time::late_writes,
     },
 };
 use bytes::Bytes;
@@ -58,7 +61,7 @@ impl Lane {
         if changes && may_be_belated {
             let written_ms = (service.written_ms)(&merged);
             let now_ms = self.context.env.unix_ms();
-            family.beside.extend(written_ms.and_then(|written_ms| belated::mark(at, written_ms, now_ms)));
+            family.beside.extend(written_ms.and_then(|written_ms| late_writes::mark(at, written_ms, now_ms)));
         }
         if changes {
             // `mine` is this replica's own, never the sender's, and lives no longer than its row.

@@ -6,10 +6,12 @@ use crate::{
     store::RowKey,
     vnode::{
         ctx::{Call, Content, RowCell},
-        job::Executed,
-        key_rows::{After, KeyRows, Reply, Target, When},
-        lane::Lane,
-        side::Put,
+        lane::{
+            Lane,
+            batch::Put,
+            job::Executed,
+            key_rows::{After, KeyRows, Reply, Target, When},
+        },
     },
 };
 use bytes::Bytes;

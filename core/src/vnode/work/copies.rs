@@ -7,9 +7,11 @@ use crate::{
     },
     vnode::{
         ctx::Content,
-        key_rows::{After, KeyRows, Reply, Target, When},
+        lane::{
+            batch::Put,
+            key_rows::{After, KeyRows, Reply, Target, When},
+        },
         service::aside_table,
-        side::Put,
         state::Digest,
     },
 };

@@ -4,9 +4,11 @@ use crate::{
     mutant::HealMutant,
     reply::Failure,
     vnode::{
-        key_rows::{After, KeyRows, Reply, Target},
-        lane::Lane,
-        side::Put,
+        lane::{
+            Lane,
+            batch::Put,
+            key_rows::{After, KeyRows, Reply, Target},
+        },
         state::{Digest, Settled},
     },
 };

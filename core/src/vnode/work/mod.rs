@@ -1,4 +1,4 @@
-//! Job execution: one function per operation. Each takes a [`KeyRows`](super::key_rows::KeyRows), records its changes
+//! Job execution: one function per operation. Each takes a [`KeyRows`](super::lane::key_rows::KeyRows), records its changes
 //! there, and returns the reply. The lane commits the changes.
 
 mod absorb;

@@ -12,11 +12,13 @@ use crate::{
     vnode::{
         Digest, ErasedService,
         acceptors::{Abstention, bounds_row},
-        context::LaneContext,
         ctx::Content,
-        key_rows::{After, KeyRows, Reply, Target, When},
-        lane::Lane,
-        side::Put,
+        lane::{
+            Lane,
+            batch::Put,
+            context::LaneContext,
+            key_rows::{After, KeyRows, Reply, Target, When},
+        },
     },
 };
 use bytes::Bytes;

@@ -2,10 +2,11 @@
 
 use super::{Counted, Layout, ROWS_PER_TURN, Rows, Tables, Transaction, guarded, lock};
 use crate::{
-    RowKey, StoreError, key,
+    RowKey, StoreError,
+    hash_tree::{SumChange, Sums},
+    key,
     row::Share,
     stored::InFile,
-    sums::{SumChange, Sums},
 };
 use bytes::Bytes;
 use redb::ReadableTable as _;

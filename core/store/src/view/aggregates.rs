@@ -3,7 +3,7 @@
 use super::View;
 use crate::{
     StoreError, TableId,
-    sums::{CellSums, Sums},
+    hash_tree::{CellSums, Sums},
     totals::ByClass,
 };
 use bytes::Bytes;

@@ -5,10 +5,10 @@ use crate::counter::{Add, Count, Total};
 use futures_util::future::join;
 use rondel_core::{
     Cluster,
+    consensus::{PropertySet, Wish},
     node::{ChangeError, NodeConfig},
     proto::id::NodeId,
     request::Need,
-    sequence::{PropertySet, Wish},
     testing::{Shape, Sim, TestCluster},
     vnode::Storage,
 };

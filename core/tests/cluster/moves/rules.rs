@@ -2,11 +2,11 @@
 
 use crate::counter::{Add, Count};
 use rondel_core::{
+    consensus::Wish,
     mutant::{HealMutant, MoveMutant, Mutants},
     proto::id::NodeId,
     request::Need,
     ring::position_of,
-    sequence::Wish,
     store::{
         Compression, StoreOptions,
         row::{Body, Row},

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::counter::Count;
-use rondel_core::{node::ChangeError, sequence::Wish, vnode::Storage};
+use rondel_core::{consensus::Wish, node::ChangeError, vnode::Storage};
 use std::{
     path::Path,
     sync::{

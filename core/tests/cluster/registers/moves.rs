@@ -1,7 +1,7 @@
 //! The counterexamples of docs/consensus.md for moving slots and partition versions.
 
 use super::*;
-use rondel_core::{ring::Position, sequence::Wish, testing::Link};
+use rondel_core::{consensus::Wish, ring::Position, testing::Link};
 use std::{cell::Cell, collections::BTreeSet, path::Path};
 
 const SHORT: Duration = Duration::from_millis(100);

@@ -1,7 +1,7 @@
 //! The last replicas of registers after an accepted loss: on removed nodes, and as strays of members.
 
 use super::*;
-use rondel_core::{mutant::LossMutant, node::SalvageError, sequence::Wish};
+use rondel_core::{consensus::Wish, mutant::LossMutant, node::SalvageError};
 
 /// Kills these nodes, removes them by force through `operator`, and accepts the loss.
 async fn lose(cluster: &TestCluster, lost: [u32; 2], operator: u32) {

@@ -1,7 +1,7 @@
 //! The voters of the consensus log in a cluster that uses registers: every restart counts as a possible rollback.
 
 use super::*;
-use rondel_core::{node::ChangeError, sequence::PropertySet};
+use rondel_core::{consensus::PropertySet, node::ChangeError};
 
 async fn change(cluster: &TestCluster, node: u32, name: &str) -> Result<(), ChangeError> {
     let set = |_: Option<&PropertySet>| Ok(Some(PropertySet::new(1, vec![1])));

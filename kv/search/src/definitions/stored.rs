@@ -6,7 +6,7 @@ use super::{Definitions, IndexDefinition};
 use crate::error::Error;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use flate2::{Compression, read::ZlibDecoder, read::ZlibEncoder};
-use rondel_core::sequence::{PROPERTY_SET_BYTES_MAX, PropertySet};
+use rondel_core::consensus::{PROPERTY_SET_BYTES_MAX, PropertySet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::Read as _;

@@ -21,9 +21,9 @@ use axum::{
 };
 use rondel_access::Permission::{Administer, Operate, View};
 use rondel_core::{
+    consensus::{self, ChangeId, MemberStatus, RingChange},
     node::{ChangeError, Cluster, PlanView, SlotView},
     ring::Phase,
-    sequence::{self, ChangeId, MemberStatus, RingChange},
 };
 use rondel_proto::id::NodeId;
 use serde_json::json;
@@ -156,7 +156,7 @@ async fn ring_wishes(cluster: &Cluster) -> impl Iterator<Item = Wish> + use<> {
 
 /// A change to stage, in the terms of core.
 enum Staging {
-    Members(sequence::Wish),
+    Members(consensus::Wish),
     Ring(RingChange),
 }
 
@@ -176,12 +176,12 @@ async fn stage(
     let member = |node: &NodeId| names.0.iter().find(|member| member.node == *node);
     // A request for the present value succeeds only if it withdraws a staged change of that value.
     let withdrawn = match &wish {
-        sequence::Wish::SetCapacity { node, capacity } => {
+        consensus::Wish::SetCapacity { node, capacity } => {
             member(node).is_some_and(|member| member.capacity == *capacity)
         }
-        sequence::Wish::SetZone { node, zone } => member(node).is_some_and(|member| member.zone == *zone),
-        sequence::Wish::SetReplicas { replicas } => cluster.status().replicas == *replicas,
-        sequence::Wish::Leave { .. } | sequence::Wish::Replace { .. } => false,
+        consensus::Wish::SetZone { node, zone } => member(node).is_some_and(|member| member.zone == *zone),
+        consensus::Wish::SetReplicas { replicas } => cluster.status().replicas == *replicas,
+        consensus::Wish::Leave { .. } | consensus::Wish::Replace { .. } => false,
     };
     explained(&node, cluster, cluster.stage(wish).await).await?;
     Ok(Json(json!({ "withdrawn": withdrawn })))
@@ -266,7 +266,7 @@ async fn forget(
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Forget { node })) = (running(&admin)?, forget?);
     let removed = cluster.removed().await;
-    let is_meant = |member: &&sequence::Member| member.name == node || member.node.to_string() == node;
+    let is_meant = |member: &&consensus::Member| member.name == node || member.node.to_string() == node;
     let gone = removed.iter().find(is_meant).ok_or_else(|| ErrorResponse {
         status: StatusCode::NOT_FOUND,
         message: format!("the cluster is not waiting for a removed node `{node}`"),
@@ -364,7 +364,7 @@ async fn limit(
 }
 
 /// Maps between members' names, which operators use, and their IDs, which core uses.
-pub(super) struct Names(Vec<sequence::Member>);
+pub(super) struct Names(Vec<consensus::Member>);
 
 impl Names {
     pub(super) fn of_members(cluster: &Cluster) -> Self {
@@ -398,9 +398,9 @@ impl Names {
         Ok(Staging::Members(match wish {
             Wish::Partitions { partitions } => return Ok(Staging::Ring(RingChange::Partitions(partitions))),
             Wish::Fallbacks { fallbacks } => return Ok(Staging::Ring(RingChange::Fallbacks(fallbacks))),
-            Wish::Leave { node, forced } => sequence::Wish::Leave { node: self.node(&node)?, forced },
+            Wish::Leave { node, forced } => consensus::Wish::Leave { node: self.node(&node)?, forced },
             Wish::Replace { old, new, forced } => {
-                sequence::Wish::Replace { old: self.node(&old)?, new: self.node(&new)?, forced }
+                consensus::Wish::Replace { old: self.node(&old)?, new: self.node(&new)?, forced }
             }
             Wish::Capacity { capacity, .. } if !(1..=CAPACITY_MAX).contains(&capacity) => {
                 return Err(ErrorResponse {
@@ -410,24 +410,26 @@ impl Names {
                 });
             }
             Wish::Capacity { node, capacity } => {
-                sequence::Wish::SetCapacity { node: self.node(&node)?, capacity }
+                consensus::Wish::SetCapacity { node: self.node(&node)?, capacity }
             }
-            Wish::Zone { node, zone } => sequence::Wish::SetZone { node: self.node(&node)?, zone },
-            Wish::Replicas { replicas } => sequence::Wish::SetReplicas { replicas },
+            Wish::Zone { node, zone } => consensus::Wish::SetZone { node: self.node(&node)?, zone },
+            Wish::Replicas { replicas } => consensus::Wish::SetReplicas { replicas },
         }))
     }
 
-    fn told(&self, wish: &sequence::Wish) -> Wish {
+    fn told(&self, wish: &consensus::Wish) -> Wish {
         match wish {
-            sequence::Wish::Leave { node, forced } => Wish::Leave { node: self.of(*node), forced: *forced },
-            sequence::Wish::Replace { old, new, forced } => {
+            consensus::Wish::Leave { node, forced } => Wish::Leave { node: self.of(*node), forced: *forced },
+            consensus::Wish::Replace { old, new, forced } => {
                 Wish::Replace { old: self.of(*old), new: self.of(*new), forced: *forced }
             }
-            sequence::Wish::SetCapacity { node, capacity } => {
+            consensus::Wish::SetCapacity { node, capacity } => {
                 Wish::Capacity { node: self.of(*node), capacity: *capacity }
             }
-            sequence::Wish::SetZone { node, zone } => Wish::Zone { node: self.of(*node), zone: zone.clone() },
-            sequence::Wish::SetReplicas { replicas } => Wish::Replicas { replicas: *replicas },
+            consensus::Wish::SetZone { node, zone } => {
+                Wish::Zone { node: self.of(*node), zone: zone.clone() }
+            }
+            consensus::Wish::SetReplicas { replicas } => Wish::Replicas { replicas: *replicas },
         }
     }
 

@@ -10,7 +10,7 @@ use axum::{
     Json,
     extract::{State, rejection::JsonRejection},
 };
-use rondel_core::sequence;
+use rondel_core::consensus;
 use std::sync::Arc;
 
 /// Name prefixes of the parts of the cluster state, with their labels for operators.
@@ -37,7 +37,7 @@ pub(super) async fn resolve(
     Ok(Json(ForkResolution { kept: keep, dry_run, dropped: dropped.collect(), to_restart, pending }))
 }
 
-fn difference(sequence::Difference { name, kept, dropped, .. }: &sequence::Difference) -> Difference {
+fn difference(consensus::Difference { name, kept, dropped, .. }: &consensus::Difference) -> Difference {
     let named = KINDS.iter().find_map(|(prefix, kind)| Some(format!("{kind}{}", name.strip_prefix(prefix)?)));
     let what = named.unwrap_or_else(|| match name.as_str() {
         "ring" => "ownership of the ring".to_owned(),

@@ -21,9 +21,9 @@ use crate::{
 use metrics_exporter_prometheus::{PrometheusHandle, PrometheusRecorder};
 use nix::time::{ClockId, clock_gettime};
 use rondel_core::{
+    consensus,
     env::Env,
     node::{self, Cluster, MemberState, NodeState, StartPhase, StoreState},
-    sequence,
     store::Admission,
 };
 use rondel_kv::Client;
@@ -209,7 +209,7 @@ impl NodeAdmin {
         let joining: Vec<String> = members
             .members
             .iter()
-            .filter(|member| member.status == sequence::MemberStatus::Joining)
+            .filter(|member| member.status == consensus::MemberStatus::Joining)
             .map(|member| member.node.to_string())
             .collect();
         if !joining.is_empty() {

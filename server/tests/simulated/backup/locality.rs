@@ -2,7 +2,7 @@
 
 use super::{Node, all, link, with_clusters};
 use rondel_buckets::{SERVICE, placement_of};
-use rondel_core::{node::ChangeError, sequence::PropertySet, testing::TestCluster};
+use rondel_core::{consensus::PropertySet, node::ChangeError, testing::TestCluster};
 use rondel_dt::Key;
 use rondel_kv::{Bucket, Content, GetOptions, Placement, PropsChange, PutOptions, Restored};
 use rondel_server::usage::Usage;

@@ -3,10 +3,10 @@
 use super::plan::{FAULTS, Plan, small};
 use rondel_core::{
     Cluster,
+    consensus::{MemberStatus, Wish},
     env::Rng,
     node::ChangeError,
     proto::id::NodeId,
-    sequence::{MemberStatus, Wish},
     testing::TestCluster,
 };
 use std::{fmt, time::Duration};

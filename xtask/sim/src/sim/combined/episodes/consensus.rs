@@ -8,7 +8,7 @@ use crate::sim::combined::{
     node::Node,
     site::{CheckResult, DETECTION, eventually, failed},
 };
-use rondel_core::{Cluster, node::ChangeError, sequence::PropertySet};
+use rondel_core::{Cluster, consensus::PropertySet, node::ChangeError};
 use rondel_kv::{Content, PutOptions};
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use crate::sim::combined::{
     driver::Driver,
     site::{CheckResult, DETECTION, eventually, failed, lock},
 };
-use rondel_core::{sequence::Wish, testing::Spoil};
+use rondel_core::{consensus::Wish, testing::Spoil};
 use std::collections::BTreeSet;
 
 /// A rate limit at which the few rows of a run take as long as a large disk's.

@@ -14,7 +14,7 @@ use crate::sim::{
     },
     strong::within,
 };
-use rondel_core::{proto::id::NodeId, sequence::Wish};
+use rondel_core::{consensus::Wish, proto::id::NodeId};
 use std::{sync::Arc, time::Duration};
 
 const AFTER_LOSS: Contract =

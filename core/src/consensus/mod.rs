@@ -1,0 +1,76 @@
+//! Consensus (Paxos): the replicated log of changes to a cluster's topology and catalog (docs/protocols.md §3).
+//!
+//! The protocol is chained single-decree Paxos. Each [`Entry`] turns one [`DecidedState`] into the next, and is
+//! committed by a majority of the voters that the previous state names. Two sides of a network partition therefore
+//! never change the ring in different ways. Reads and writes of data never wait for consensus.
+//!
+//! Everything except [`mod@file`] is pure: a [`Replica`] takes requests and replies, and returns effects to execute in
+//! order. The invariants are:
+//!
+//! * Each epoch of a lineage has one state hash.
+//! * Every change is applied at most once.
+//! * A change that is reported as committed survives as long as a majority of the voters' stores does.
+
+mod acceptor;
+mod change;
+mod entry;
+mod fallbacks;
+pub mod file;
+mod fork;
+mod layouts;
+mod learner;
+mod message;
+mod plan;
+mod properties;
+mod proposer;
+mod recovery;
+mod registers;
+mod replica;
+mod ring;
+mod state;
+mod steps;
+mod validation;
+mod voters;
+
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+pub(crate) use state::tests as state_tests;
+
+pub use acceptor::{Accepted, Ballot, Record};
+pub(crate) use change::{Change, PlannedMove, Stage, Step, StepKind, TakePlace, UseLayout};
+pub use change::{
+    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS,
+    FORMAT_OF_SCALE, Wish,
+};
+pub(crate) use entry::AnyDelta;
+pub use entry::{Delta, DeltaRecord, Entry, Refusal, SetAddress, SetStore};
+pub use fallbacks::FALLBACKS_MAX;
+pub(crate) use fallbacks::Release;
+pub use file::DecidedFile;
+pub use fork::Difference;
+pub use learner::{CATCHUP_ENTRIES_MAX, Catchup, LearnError};
+pub use message::{
+    Accept, AcceptReply, Decided, DecidedReply, Prepare, PrepareReply, Refused, Reply, Request, StatePull,
+    StatePullReply,
+};
+pub(crate) use plan::{OTHER_BASIS, Plan};
+pub use properties::{CATALOG_BYTES_MAX, PROPERTY_SET_BYTES_MAX};
+pub(crate) use properties::{CHANGED_MEANWHILE, Seen};
+pub(crate) use proposer::AnyProposal;
+pub use proposer::Proposal;
+pub(crate) use recovery::Recovery;
+pub(crate) use registers::{RaiseVersions, RegisterSettings, TOKEN_FLOOR_MAX, UseRegisters};
+pub(crate) use replica::Voting;
+pub use replica::{Effect, Replica, Report};
+pub use ring::RingChange;
+pub use state::{
+    Ancestor, ChangeId, DecidedState, KeyRouting, MEMBERS_MAX, Member, MemberStatus, PropertySet,
+    RECENT_CHANGES_MAX, Root, Staged, Topology, VOTERS_MAX,
+};
+pub(crate) use validation::Judged;
+pub(crate) use voters::Presence;
+
+/// The earlier name of [`DecidedState`], for programs that use it.
+#[doc(hidden)]
+pub use state::DecidedState as State;

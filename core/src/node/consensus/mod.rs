@@ -1,0 +1,8 @@
+//! A node's part in [consensus](crate::consensus): it drives the Paxos replica, proposes changes, and handles forks and recovery.
+
+pub(super) mod driver;
+pub(super) mod forks;
+pub(super) mod proposing;
+pub(super) mod recovering;
+pub(super) mod safeguards;
+pub(super) mod voting;

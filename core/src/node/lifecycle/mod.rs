@@ -1,0 +1,8 @@
+//! Startup and shutdown of a node, and the checks of its data directory.
+
+pub(super) mod life;
+pub(super) mod rollback;
+pub(super) mod schema_check;
+pub(super) mod stale_check;
+pub(super) mod start;
+pub(super) mod uptime;

@@ -1,0 +1,573 @@
+//! Node startup: opens the data directory and the store, bootstraps or joins a cluster, and starts the tasks.
+
+use super::{life::Life, rollback, schema_check, uptime};
+use crate::{
+    consensus::{DecidedFile, DecidedState, PropertySet, Record, Replica},
+    dispatch::{
+        AntiEntropyState, GcState, HandoffState, JobThreads, Parts, RegisterState, RequestState,
+        RoutingState, Shared, Stages,
+    },
+    env::{Env, Pace, WorkLost},
+    liveness::Liveness,
+    membership::{
+        DataDir, DataDirError,
+        data_dir::StoreCheck,
+        forming::{FORMAT_READ, JoinRequest},
+        gossip::{Facts, FactsTooLong, Gossip},
+    },
+    metrics::{Metrics, SharedRecorder},
+    mutant::Mutant,
+    node::{
+        Cluster, Node, NodeConfig, Origin, StartPhase,
+        consensus::{
+            driver::Sequence,
+            forks::{AskState, Forks},
+            safeguards::SafeguardsFile,
+            voting::Franchise,
+        },
+        links::Links,
+        membership::{
+            addresses::{self, Location},
+            joining,
+        },
+        peers::{control, health::Health, inbound::Door, reluctance::Reluctance},
+        upgrades::UPGRADE_AFTER,
+    },
+    register::{self, Register},
+    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
+    request::{DEADLINE_MAX, missed},
+    ring::Occupant,
+    store::{
+        Backend, LogStore, MemoryStore, OpenError, RedbStore, Store, StoreConfig, StoreError, StoreOptions,
+        Write, until_durable,
+    },
+    table::{Entry, Keyed, lives},
+    transport::{self, Identity, Transport, TransportConfig},
+    vnode::{
+        DotSource, ErasedService, HintLedger, Missed, NodeClock, Storage, Vnode, acceptors::Acceptors,
+        lane::context::LaneContext, master::VnodeMaster, schema::former, service::families,
+    },
+};
+use rondel_proto::{
+    Message,
+    hello::{Hello, Known},
+    id::{Incarnation, Lineage},
+};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, atomic::AtomicU64},
+    time::Duration,
+};
+use tokio::sync::{mpsc, watch};
+
+/// Collects the configuration and services of a node, and starts it.
+pub struct Builder {
+    env: Env,
+    config: NodeConfig,
+    recorder: SharedRecorder,
+    services: Vec<ErasedService>,
+    /// The services that also support the previous schema version, instantiated for that version.
+    formers: Vec<ErasedService>,
+    upgrade_after: Duration,
+    store_options: StoreOptions,
+    seeds: Vec<SocketAddr>,
+    phase: watch::Sender<StartPhase>,
+}
+
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let names: Vec<_> = self.services.iter().map(|service| service.name).collect();
+        out.debug_struct("Builder").field("config", &self.config).field("services", &names).finish()
+    }
+}
+
+/// Why a node failed to start. No part of it is left running.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory can't be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The store can't be opened.
+    #[error(transparent)]
+    Store(#[from] OpenError),
+    /// The store failed right after it was opened.
+    #[error("the store failed: {0}")]
+    StoreFailed(#[from] StoreError),
+    /// The data directory was created with a different storage backend.
+    #[error(
+        "the data directory {} was made with the store backend `{}`: start it with that one (`store.backend`)",
+        path.display(),
+        if *found == Backend::Log { "log" } else { "redb" }
+    )]
+    OtherBackend {
+        /// The data directory.
+        path: PathBuf,
+        /// The backend that created it.
+        found: Backend,
+    },
+    /// The node can't change its address: it still runs at the old one, or only the new one is a loopback address.
+    #[error(
+        "the cluster knows this node, {name}, at {known}, and it was started at {told}, {}",
+        if told.ip().is_loopback() && !known.ip().is_loopback() {
+            "which other machines can't reach: start it at an address that the members reach"
+        } else {
+            "but it still answers at the old address. This directory is a copy, and a node runs once: to move the \
+             node, stop it before you copy its directory"
+        }
+    )]
+    Elsewhere {
+        /// The node's name.
+        name: String,
+        /// The address in the cluster state.
+        known: SocketAddr,
+        /// The configured address.
+        told: SocketAddr,
+    },
+    /// The node could not listen on its addresses.
+    #[error(transparent)]
+    Transport(#[from] transport::StartError),
+    /// The node could not bootstrap or join a cluster.
+    #[error(transparent)]
+    Join(#[from] joining::JoinError),
+    /// The node's description of itself exceeds the size limit of gossip.
+    #[error(transparent)]
+    Facts(#[from] FactsTooLong),
+    /// A blocking task was cancelled because the process is exiting.
+    #[error(transparent)]
+    Ended(#[from] WorkLost),
+}
+
+impl Cluster {
+    /// Returns a builder for a node that runs in `env`. In production the node must be started inside a tokio runtime.
+    #[must_use]
+    pub fn builder(env: Env, config: NodeConfig) -> Builder {
+        let recorder = Arc::new(metrics::NoopRecorder);
+        Builder {
+            env,
+            config,
+            recorder,
+            services: Vec::new(),
+            formers: Vec::new(),
+            upgrade_after: UPGRADE_AFTER,
+            store_options: StoreOptions::default(),
+            seeds: Vec::new(),
+            phase: watch::Sender::default(),
+        }
+    }
+}
+
+impl Builder {
+    /// Adds a service.
+    #[must_use]
+    pub fn service<V: Vnode>(self, config: V::Config) -> Self {
+        self.with(|| ErasedService::new::<V>(config.clone(), V::STORAGE))
+    }
+
+    /// Adds a table.
+    #[must_use]
+    pub fn table<E: Entry>(self, storage: Storage) -> Self {
+        if !E::ENDS && E::default().ends_ms().is_some() {
+            tracing::warn!(
+                table = E::NAME,
+                "its entries have an `ends_ms`, and never end: add `const ENDS: bool = true`"
+            );
+        }
+        self.with(|| {
+            let mut service = match E::ENDS {
+                true => lives::service::<E>(storage),
+                false => ErasedService::new::<Keyed<E>>((), storage),
+            };
+            service.by_first_owner = E::BY_FIRST_OWNER;
+            service
+        })
+    }
+
+    /// Adds a type of linearizable [registers](crate::register).
+    #[must_use]
+    pub fn register<R: Register>(self) -> Self {
+        self.with(register::erased::<R>)
+    }
+
+    fn with(mut self, make: impl Fn() -> ErasedService) -> Self {
+        let service = make();
+        if service.layouts.has_way_back() {
+            self.formers.extend(make().into_former());
+        }
+        self.services.push(service);
+        self
+    }
+
+    /// Sets how long all members must support a new schema version, with no restart, before the cluster commits to it.
+    /// Until then a node can be downgraded to the previous build. Default: 10 minutes. See
+    /// [`Layouts::until_all_upgraded`](crate::vnode::Layouts::until_all_upgraded).
+    #[must_use]
+    pub fn upgrade_after(mut self, quiet: Duration) -> Self {
+        self.upgrade_after = quiet;
+        self
+    }
+
+    /// Sets the options of the log-structured store, such as compression.
+    #[must_use]
+    pub fn store_options(mut self, options: StoreOptions) -> Self {
+        self.store_options = options;
+        self
+    }
+
+    /// Sets addresses for requests at which the node looks for members that it can't reach. A node needs one only if all
+    /// members that are up have changed their addresses, and it has too.
+    #[must_use]
+    pub fn seeds(mut self, seeds: Vec<SocketAddr>) -> Self {
+        self.seeds = seeds;
+        self
+    }
+
+    /// Sets the recorder for the node's metrics. By default they are discarded.
+    #[must_use]
+    pub fn recorder(mut self, recorder: SharedRecorder) -> Self {
+        self.recorder = recorder;
+        self
+    }
+
+    /// Subscribes to the progress of [`Builder::start`].
+    #[must_use]
+    pub fn phase(&self) -> watch::Receiver<StartPhase> {
+        self.phase.subscribe()
+    }
+
+    /// Starts the node. It becomes ready once its cluster is formed: see [`Cluster::serving`].
+    ///
+    /// # Errors
+    /// [`StartError`], whose message tells the operator what to do.
+    ///
+    /// # Panics
+    /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
+    pub async fn start(self) -> Result<Cluster, StartError> {
+        let Self { env, mut config, recorder, services, formers, upgrade_after, store_options, seeds, phase } =
+            self;
+        if services.is_empty() {
+            tracing::warn!("this node has no service, so the other members consider it down");
+        }
+        let mut services = former::together(services, formers);
+        // A new cluster starts with the newest schema versions.
+        let new = services.iter().filter(|service| service.former.is_some());
+        let new = new.map(|service| PropertySet::of_layouts(service.name, &[service.layouts.shape()]));
+        config.founding_properties.extend(new);
+        let data = open_data_dir(&env, &config.data_dir).await?;
+        phase.send_replace(StartPhase::Store);
+        let names: Vec<&'static str> = services.iter().map(|service| service.name).collect();
+        let metrics = Metrics::new(&recorder, &names);
+        let pace = Pace::new(config.transfer_bytes_per_s);
+        let set_up = StoreConfig {
+            families: families(&services),
+            meters: metrics.store.clone(),
+            background: pace.clone(),
+            ..store_config(&config)
+        };
+        let durable = open_store(&env, &config, &data, set_up, store_options).await?;
+        tie_store(&env, &data, &durable).await?;
+        let uptime = Arc::new(uptime::open(&env, &durable, config.reap_after).await?);
+        let lead = rollback::lead_of(&*durable).await?;
+        former::number(&mut services, |_| Vec::new());
+        let memory: Arc<dyn Store> = Arc::new(MemoryStore::new(config.store.memory_bytes_max));
+        let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open())));
+        let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services));
+        let transport = listen(&env, &config, &data, &hello, &door, false)?;
+        let bulk = listen(&env, &config, &data, &hello, &door, true)?;
+        let me = Occupant { node: data.node(), store: data.store() };
+        let safeguards = SafeguardsFile::open(&env, &data).await?;
+        let (replica, file) =
+            take_part(&env, &config, &data, &safeguards, [&transport, &bulk], &phase).await?;
+        schema_check::enter(&env, &data, &durable, &mut services, replica.state()).await?;
+        let (hello, services) = (hello_of(&data, &services), Arc::new(services));
+        let token = joining::token_of(&env, &data, replica.state()).await?;
+        let hints = Arc::new(HintLedger::default());
+        let missed = Arc::new(Missed::new(env.now(), data.boot_number() == 1, config.mutants));
+        let (topology, _) = watch::channel(None);
+        let (steps, wanted_steps) = mpsc::unbounded_channel();
+        let (ahead, those_ahead) = mpsc::unbounded_channel();
+        let acceptors = Acceptors::open(&durable, &services, data.boot_number() > 1, config.mutants).await?;
+        let master = VnodeMaster::start(
+            LaneContext {
+                env: env.clone(),
+                node: me.node,
+                services,
+                dots: Arc::new(DotSource::new(incarnation(&config, &data), clock.clone(), config.mutants)),
+                durable: durable.clone(),
+                memory: memory.clone(),
+                metrics: metrics.lane.clone(),
+                hints: hints.clone(),
+                missed: missed.clone(),
+                mutants: config.mutants,
+                topology: topology.subscribe(),
+                uptime: uptime.clone(),
+                histories: Arc::default(),
+                audience: Arc::default(),
+                followers: Arc::default(),
+                acceptors,
+            },
+            config.lanes,
+        );
+        let liveness = Liveness::new(me.node, config.liveness.clone(), env.rng(), env.now());
+        let location = Location::advertised(&config);
+        let facts = Facts {
+            addrs: location.to_gossip(),
+            boot: data.boot_number(),
+            nonce: data.start_nonce(),
+            store: me.store,
+            format: FORMAT_READ,
+            ..Facts::default()
+        };
+        let (state, root) = (replica.state().clone(), replica.root());
+        let parts = Parts {
+            env: env.clone(),
+            me: me.node,
+            master,
+            durable,
+            memory,
+            transport,
+            bulk,
+            metrics,
+            mutants: config.mutants,
+            handoff: HandoffState::new(hints, missed, pace, Pace::new(config.store.refill_bytes_per_s)),
+            requests: RequestState::new(config.deadline_max.min(DEADLINE_MAX)),
+            routing: RoutingState::new(topology, steps, ahead),
+            anti_entropy: AntiEntropyState::new(config.exchange_every),
+            gc: GcState::new(config.reap_after, uptime, config.mutants),
+            registers: RegisterState::new(data.incarnation().0),
+            stages: Stages::new(JobThreads::new(&env, config.lanes / 2)),
+        };
+        let mut gossip = Gossip::new(me.node, facts)?;
+        // A restarted member first listens to what its peers know about it, to detect a rollback.
+        let is_restart = state.is_formed() && data.boot_number() > 1;
+        gossip.listen(is_restart);
+        let node = Arc::new(Node {
+            shared: Arc::new(Shared::new(parts)),
+            life: Life::default(),
+            reluctance: Reluctance::new(&env, data.started_often()),
+            health: Health::new(liveness, gossip, env.rng()),
+            sequence: Sequence::new(replica, file, env.rng()),
+            safeguards,
+            franchise: Franchise::new(is_restart, data.boot_number() == 1),
+            forks: Forks::default(),
+            data,
+            clock,
+            name: config.name,
+            founder_token: Mutex::new(token),
+            hello,
+            lead: AtomicU64::new(lead),
+            members: watch::Sender::default(),
+            catalog: watch::Sender::default(),
+            links: Links::default(),
+            addresses: Mutex::default(),
+            advertised: Mutex::new(location.to_gossip()),
+            enabling_registers: tokio::sync::Mutex::default(),
+            tasks: Mutex::default(),
+        });
+        uptime::take_up_reaping(&node.shared, me.store).await?;
+        rollback::take_up_reached(&node.shared).await?;
+        door.open_for(&node);
+        node.learnt(&state, root);
+        node.withdraw_if_forked(state.lineage);
+        env.spawn("life", node.clone().run_life());
+        node.spawn_proposing(wanted_steps, those_ahead).into_iter().for_each(|task| node.keep(task));
+        node.keep(env.spawn("confirmation", node.clone().run_confirmation()));
+        node.keep(env.spawn("forks", node.clone().run_forks()));
+        node.keep(env.spawn("leaving", node.clone().run_leaving()));
+        node.keep(env.spawn("upgrades", node.clone().run_upgrades(upgrade_after)));
+        node.keep(env.spawn("alive", node.clone().run_alive()));
+        node.keep(env.spawn("clock", node.clone().run_clock()));
+        node.keep(env.spawn("store-watch", node.clone().run_store_watch()));
+        node.keep(env.spawn("liveness", node.clone().run_liveness()));
+        node.keep(env.spawn("gossip", node.clone().run_gossip()));
+        node.keep(env.spawn("missed", missed::run(node.shared.clone())));
+        node.spawn_address_tasks(location, seeds);
+        Ok(Cluster(node))
+    }
+}
+
+async fn open_data_dir(env: &Env, path: &Path) -> Result<Arc<DataDir>, StartError> {
+    let (inner, path) = (env.clone(), path.to_owned());
+    Ok(Arc::new(env.block(move || DataDir::open(&inner, &path)).await??))
+}
+
+async fn open_store(
+    env: &Env,
+    config: &NodeConfig,
+    data: &DataDir,
+    settings: StoreConfig,
+    mut options: StoreOptions,
+) -> Result<Arc<dyn Store>, StartError> {
+    options.discards_corrupt_files = config.mutants.has_loss(crate::mutant::LossMutant::DiscardDamagedFile);
+    let backend = config.store.backend;
+    let path = config.data_dir.join(backend.name_in_directory());
+    let (disk, directory) = (env.disk(), config.data_dir.clone());
+    match env.block(move || Backend::found_in(&*disk, &directory)).await? {
+        // Checked before opening, which would create an empty store in its place.
+        None if data.holds_store() => {
+            return Err(DataDirError::StoreMissing { path: config.data_dir.clone() }.into());
+        }
+        Some(found) if found != backend => {
+            return Err(StartError::OtherBackend { path: config.data_dir.clone(), found });
+        }
+        _ => {}
+    }
+    match backend {
+        Backend::Redb => Ok(Arc::new(RedbStore::open(env, &path, settings).await?)),
+        Backend::Log => {
+            let store = LogStore::open_with(env, &path, settings, options).await?;
+            let batches = store.recovery().batches;
+            tracing::info!(batches, "opened the store and replayed its write-ahead log");
+            Ok(Arc::new(store))
+        }
+    }
+}
+
+/// Returns the store's configuration, with syncs disabled if a test injects that fault.
+fn store_config(config: &NodeConfig) -> StoreConfig {
+    let settings = config.store.clone();
+    #[cfg(feature = "testing")]
+    if config.mutants.has(Mutant::SkipSync) {
+        let mutant = Some(crate::store::Mutant::SkippedSync);
+        return StoreConfig { log: crate::store::LogConfig { mutant, ..settings.log }, ..settings };
+    }
+    settings
+}
+
+/// Checks that the store belongs to the data directory, and marks a new store as belonging to it.
+async fn tie_store(env: &Env, data: &Arc<DataDir>, store: &Arc<dyn Store>) -> Result<(), StartError> {
+    // Every data file has a mark, since any of them can be lost.
+    let wanted = DataDir::store_mark_keys(store.files());
+    let found = store.read(wanted.clone()).await?;
+    let mut check = data.check_store(found.iter().flatten().next())?;
+    for mark in found.iter().flatten() {
+        check = data.check_store(Some(mark))?;
+    }
+    if check == StoreCheck::Ours && found.iter().all(Option::is_some) {
+        return Ok(());
+    }
+    let mark = |at| Write { at, value: Some(data.store_mark()) };
+    let lsn = store.apply(wanted.into_iter().map(mark).collect())?;
+    until_durable(&**store, lsn).await?;
+    let data = data.clone();
+    Ok(env.block(move || data.set_store_marked()).await??)
+}
+
+fn incarnation(config: &NodeConfig, data: &DataDir) -> Incarnation {
+    if config.mutants.has(Mutant::KeepIncarnation) {
+        return Incarnation(u64::try_from(data.store().0 & u128::from(u64::MAX)).unwrap_or_default());
+    }
+    data.incarnation()
+}
+
+fn hello_of(data: &DataDir, services: &[ErasedService]) -> Hello {
+    let of_control = control::messages().into_iter().flat_map(|listed| listed.known(control::control_code()));
+    let of_service = |service: &ErasedService| {
+        let code = service.wire;
+        service.table.iter().flat_map(move |listed| listed.known(code)).collect::<Vec<_>>()
+    };
+    let mut messages: Vec<Known> = of_control.chain(services.iter().flat_map(of_service)).collect();
+    messages.sort_unstable();
+    messages.dedup();
+    Hello {
+        node: data.node(),
+        store: data.store(),
+        boot: data.boot_number(),
+        nonce: data.start_nonce(),
+        format: FORMAT_READ,
+        messages,
+        ..Hello::default()
+    }
+}
+
+fn listen(
+    env: &Env,
+    config: &NodeConfig,
+    data: &DataDir,
+    hello: &Hello,
+    door: &Arc<Door>,
+    bulk: bool,
+) -> Result<Transport, StartError> {
+    let certificate = data.certificate();
+    let identity = Identity {
+        node: data.node(),
+        store: data.store(),
+        boot: data.boot_number(),
+        nonce: data.start_nonce(),
+        certificate_der: certificate.der().to_vec(),
+        key_pkcs8_der: certificate.key_pkcs8().to_vec(),
+    };
+    let listen = if bulk { config.bulk_listen } else { config.listen };
+    let mut settings = TransportConfig::new(listen);
+    if bulk {
+        settings.class = "bulk";
+        settings.strangers_may = [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]
+            .map(|of| (control::control_code(), of))
+            .to_vec();
+    } else {
+        settings.strangers_may =
+            [JoinRequest::ID, AskState::ID].map(|of| (control::control_code(), of)).to_vec();
+    }
+    Ok(Transport::start(env.clone(), settings, identity, hello.clone(), door.clone())?)
+}
+
+/// Loads this node's consensus state, or bootstraps or joins a cluster if it has none.
+async fn take_part(
+    env: &Env,
+    config: &NodeConfig,
+    data: &Arc<DataDir>,
+    safeguards: &SafeguardsFile,
+    [transport, bulk]: [&Transport; 2],
+    phase: &watch::Sender<StartPhase>,
+) -> Result<(Replica, DecidedFile), StartError> {
+    let me = Occupant { node: data.node(), store: data.store() };
+    let (disk, path): (_, PathBuf) = (data.disk(), data.decided_path());
+    let open = {
+        let (disk, path) = (disk.clone(), path.clone());
+        env.block(move || DecidedFile::open(disk, &path, me)).await??
+    };
+    if let Some((file, record)) = open {
+        check_cluster(config, data, &record.state, &safeguards.current().earlier_lineages)?;
+        addresses::check_move(config, &record.state, me.node, [transport, bulk]).await?;
+        took_part(env, data).await?;
+        return Ok((Replica::new(record, data.start_nonce()), file));
+    }
+    if data.took_part() {
+        return Err(DataDirError::DecidedMissing { path }.into());
+    }
+    let at = joining::Addresses::of(config, transport, bulk);
+    let record = match &config.origin {
+        Origin::Found(founding) => Record::new(me, joining::found(env, config, founding, data, &at).await?),
+        Origin::Join(token) => joining::join(env, config, token, data, &at, transport, phase).await?,
+    };
+    let written = record.clone();
+    let file = env.block(move || DecidedFile::create(disk, &path, &written)).await??;
+    took_part(env, data).await?;
+    Ok((Replica::new(record, data.start_nonce()), file))
+}
+
+/// Checks that the data directory belongs to the cluster of the configured join token.
+fn check_cluster(
+    config: &NodeConfig,
+    data: &DataDir,
+    found: &DecidedState,
+    earlier: &[Lineage],
+) -> Result<(), DataDirError> {
+    let ancestor = found.ancestor.as_ref().map(|ancestor| ancestor.lineage);
+    let known = |lineage: Lineage| {
+        lineage == found.lineage || Some(lineage) == ancestor || earlier.contains(&lineage)
+    };
+    match &config.origin {
+        Origin::Join(token) if !known(token.lineage()) => Err(DataDirError::OtherCluster {
+            path: data.path().to_owned(),
+            found: found.lineage.to_string(),
+            expected: token.lineage().to_string(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+async fn took_part(env: &Env, data: &Arc<DataDir>) -> Result<(), StartError> {
+    let data = data.clone();
+    Ok(env.block(move || data.set_took_part()).await??)
+}

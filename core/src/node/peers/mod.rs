@@ -1,0 +1,7 @@
+//! Traffic with other members: the control plane, peer health, and the dispatch of their requests.
+
+pub(crate) mod control;
+pub(super) mod handlers;
+pub(super) mod health;
+pub(super) mod inbound;
+pub(super) mod reluctance;

@@ -1,0 +1,11 @@
+//! Read-only views of a node and its cluster, for operators and ring-aware clients.
+
+pub(super) mod hot_keys;
+pub(super) mod late_writes;
+pub(super) mod polling;
+pub(super) mod repairs;
+pub(super) mod ring_view;
+pub(super) mod routes;
+pub(super) mod staleness;
+pub(super) mod status;
+pub(super) mod transfers;

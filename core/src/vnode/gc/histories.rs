@@ -1,0 +1,73 @@
+//! Version vector pruning state: the items with long histories, and the dots recently pruned from them.
+//!
+//! All owners prune within moments of each other. For a while afterwards, the pruned dots are also removed from
+//! incoming replicas and causal contexts, so that they don't return.
+
+use crate::{store::RowKey, vnode::service::ErasedService};
+use bytes::Bytes;
+use rondel_proto::id::Dot;
+use rustc_hash::FxHashMap;
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+/// The maximum number of candidates. An item that does not fit is added by its next write.
+const LONG_MAX: usize = 4_096;
+/// How long pruned dots are filtered: longer than any replica is in flight, and than most clients hold a context.
+const FORGOTTEN_FOR: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Default)]
+pub(crate) struct Histories {
+    long: Mutex<BTreeSet<RowKey>>,
+    forgotten: Mutex<FxHashMap<RowKey, (Instant, Vec<Dot>)>>,
+    is_any_forgotten: AtomicBool,
+}
+
+impl Histories {
+    /// Adds a newly written item to the candidates if its history is long.
+    pub(crate) fn note(&self, service: &ErasedService, at: &RowKey, item: &Bytes) {
+        if (service.history)(item).is_empty() {
+            return;
+        }
+        let mut long = self.long.lock().unwrap_or_else(PoisonError::into_inner);
+        if long.len() < LONG_MAX {
+            long.insert(at.clone());
+        }
+    }
+
+    /// Takes the candidates added since the last call, and expires old pruning records.
+    pub(crate) fn take_noted(&self, now: Instant) -> BTreeSet<RowKey> {
+        let mut forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
+        forgotten.retain(|_, (then, _)| *then + FORGOTTEN_FOR > now);
+        self.is_any_forgotten.store(!forgotten.is_empty(), Relaxed);
+        drop(forgotten);
+        std::mem::take(&mut *self.long.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn forget(&self, at: RowKey, history: Vec<Dot>, now: Instant) {
+        let mut forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
+        forgotten.insert(at, (now, history));
+        self.is_any_forgotten.store(true, Relaxed);
+    }
+
+    /// Removes the dots that were recently pruned from this row from `item`.
+    pub(crate) fn without_forgotten(
+        &self,
+        service: &ErasedService,
+        at: &RowKey,
+        item: Bytes,
+        now: Instant,
+    ) -> Bytes {
+        if !self.is_any_forgotten.load(Relaxed) {
+            return item;
+        }
+        let forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
+        let lately = forgotten.get(at).filter(|(then, _)| *then + FORGOTTEN_FOR > now);
+        lately.and_then(|(_, history)| (service.forget)(&item, history)).unwrap_or(item)
+    }
+}

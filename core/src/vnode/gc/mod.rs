@@ -1,0 +1,4 @@
+//! The state that lanes keep for [garbage collection](crate::gc).
+
+pub(super) mod histories;
+pub(super) mod settled;

@@ -1,0 +1,70 @@
+//! The shared context of a node's lanes.
+
+use crate::{
+    env::Env,
+    mutant::{Mutant, Mutants},
+    reply::Outcome,
+    ring::Arcs,
+    store::{RowKey, Store},
+    topology::Topology,
+    vnode::{
+        acceptors::Acceptors,
+        ctx::DotSource,
+        fetch::{self, FetchOptions},
+        gc::histories::Histories,
+        handle::Storage,
+        ledger::HintLedger,
+        missed::Missed,
+        notify::{audience::Audience, followers::Followers},
+        service::ErasedService,
+        time::uptime::Uptime,
+    },
+};
+use rondel_proto::id::NodeId;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The node, as its lanes see it.
+pub(crate) struct LaneContext {
+    pub(crate) env: Env,
+    pub(crate) node: NodeId,
+    pub(crate) services: Arc<Vec<ErasedService>>,
+    pub(crate) dots: Arc<DotSource>,
+    pub(crate) durable: Arc<dyn Store>,
+    pub(crate) memory: Arc<dyn Store>,
+    pub(crate) metrics: crate::metrics::LaneMetrics,
+    pub(crate) hints: Arc<HintLedger>,
+    pub(crate) missed: Arc<Missed>,
+    pub(crate) mutants: Mutants,
+    pub(crate) topology: watch::Receiver<Option<Arc<Topology>>>,
+    pub(crate) uptime: Arc<Uptime>,
+    pub(crate) histories: Arc<Histories>,
+    pub(crate) audience: Arc<Audience>,
+    pub(crate) followers: Arc<Followers>,
+    pub(crate) acceptors: Acceptors,
+}
+
+impl LaneContext {
+    /// Returns whether `at` is in a lost range. All writes to a row go through its lane, so the lane can check after
+    /// the lookup.
+    pub(crate) fn is_gap(&self, service: &ErasedService, at: &RowKey) -> bool {
+        self.store(service.storage).lacks(at.position) && !self.mutants.has(Mutant::GapAsEmpty)
+    }
+
+    /// Attaches an owner's staleness report to its response to a fetch.
+    pub(crate) fn with_lack(&self, wanted: FetchOptions, at: &RowKey, answer: Outcome) -> Outcome {
+        let is_told = wanted.heedful && wanted.as_owner && !self.mutants.has(Mutant::TrustReturned);
+        let lack = is_told.then(|| self.missed.lacks(Arcs::at(at.position), self.env.now())).flatten();
+        match lack {
+            Some(lack) => answer.map(|answer| fetch::with_lack(&lack, &answer)),
+            None => answer,
+        }
+    }
+
+    pub(crate) fn store(&self, storage: Storage) -> &Arc<dyn Store> {
+        match storage {
+            Storage::Durable => &self.durable,
+            Storage::Memory => &self.memory,
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Jobs: the operations that the vnode master queues in a lane's mailbox.
+
+use crate::{
+    reply::{Failure, ReplyTo},
+    ring::Partition,
+    store::RowKey,
+    vnode::{RegisterOp, fence::Fence, fetch::FetchOptions, service::ErasedService, state::Digest},
+};
+use bytes::Bytes;
+use rondel_proto::id::{Actor, Dot, RequestId};
+use std::time::{Duration, Instant};
+
+/// One operation on one row.
+pub(crate) struct Job {
+    /// Index of the service on this node.
+    pub(crate) service: usize,
+    pub(crate) partition: Partition,
+    pub(crate) at: RowKey,
+    pub(crate) op: Op,
+    /// The slots and partition version that the request addresses.
+    pub(crate) fence: Fence,
+    pub(crate) request_id: RequestId,
+    /// The key's replication factor.
+    pub(crate) n: u8,
+    /// The job fails instead of running after this time.
+    pub(crate) deadline: Instant,
+    /// Receives the reply once the job's writes are durable.
+    pub(crate) reply: ReplyTo,
+}
+
+/// The result of a coordinated message, before it is durable.
+#[derive(Debug, Clone)]
+pub(crate) struct Executed {
+    /// The encoded reply.
+    pub(crate) reply: Bytes,
+    /// The item that the other replicas must get; `None` if nothing was put.
+    pub(crate) item: Option<Bytes>,
+    /// This replica's actor for the row. Only a mutant sends it.
+    pub(crate) mine: Option<Actor>,
+    /// The request had run before: `reply` is empty unless this coordinator remembers it.
+    pub(crate) again: bool,
+}
+
+/// Callback for the result of a coordinated message, before it is durable.
+pub(crate) type Early = Box<dyn FnOnce(Result<Executed, Failure>) + Send>;
+
+pub(crate) enum Op {
+    /// Run a handler.
+    Message { message: u16, body: Bytes },
+    /// Run a handler as the coordinator, and pass the item to `early` at once. A `retry` runs nothing, and only resumes
+    /// a request that is known to have run. `lazy` requests no immediate sync.
+    Coordinate { message: u16, body: Bytes, stand_in: u16, retry: bool, early: Early, lazy: bool },
+    /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
+    /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
+    Absorb { item: Bytes, stand_in: u16, mine: Option<Actor>, lazy: bool, may_be_belated: bool },
+    /// Act on a register as its acceptor.
+    Register(Box<RegisterOp>),
+    /// Return the item or its digest.
+    Fetch(FetchOptions),
+    /// Rewrite a row from memory because it is corrupt on disk, and reply whether it was written. A partial row is
+    /// skipped unless all other owners have been asked, which completes it.
+    Rewrite { asked_all: bool },
+    /// Rewrite a row with its digest and other metadata, and reply once that is durable.
+    Sum,
+    /// Lower the item's N if it has this digest, and reply whether the digest matched.
+    Lower { digest: Digest },
+    /// Garbage-collect the item if the row has had this digest for `age` and the key has no hint. Reply whether it
+    /// changed.
+    Settle { digest: Digest, age: Duration, hints: Vec<RowKey> },
+    /// Prune the item's version vector up to these dots, and reply whether it changed.
+    Forget { history: Vec<Dot> },
+    /// Remove an item, and quarantine it if `keep` is set.
+    SetAside { keep: bool },
+    /// Rewrite a row's index entries, and remove the entry `stray` unless the item has it. Reply once that is durable.
+    Index { stray: Option<Bytes> },
+    /// Remove a hint row if it still has this value, and reply whether it was removed.
+    RemoveHint { expected: Bytes },
+    /// A barrier: reply once all earlier jobs in the mailbox are durable or refused.
+    Pass,
+    /// Remove a stray replica if it still has this digest and the key has no hint. Reply whether it was removed.
+    RemoveStray { digest: Digest, hints: Vec<RowKey> },
+}
+
+impl Op {
+    /// Whether the operation may create a row or a hint, given whether the key has a row.
+    pub(crate) fn may_add_rows(&self, has_row: bool) -> bool {
+        match self {
+            Self::Coordinate { .. } | Self::Message { .. } => true,
+            // A node repairs a corrupt stray replica before it hands it off.
+            Self::Absorb { stand_in, .. } => *stand_in != 0 || !has_row,
+            _ => false,
+        }
+    }
+
+    /// Returns the size of the message or item that the operation carries.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Message { body, .. } | Self::Coordinate { body, .. } => body.len(),
+            Self::Absorb { item, .. } => item.len(),
+            _ => 0,
+        }
+    }
+
+    /// Whether the operation may run on a register's row. Those that merge or replace items may not.
+    pub(crate) fn suits_registers(&self) -> bool {
+        matches!(
+            self,
+            Self::Register(_)
+                | Self::Rewrite { .. }
+                | Self::Sum
+                | Self::Index { .. }
+                | Self::RemoveStray { .. }
+        )
+    }
+}
+
+impl Job {
+    /// Returns the rows that must be loaded before the job can run, its own first.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &RowKey> {
+        let more: &[RowKey] = match &self.op {
+            Op::RemoveStray { hints, .. } | Op::Settle { hints, .. } => hints,
+            _ => &[],
+        };
+        std::iter::once(&self.at).chain(more)
+    }
+
+    /// Answers with a failure; nothing was done.
+    pub(crate) fn fail(self, failure: Failure) {
+        if let Op::Coordinate { early, .. } = self.op {
+            early(Err(failure.clone()));
+        }
+        self.reply.send(Err(failure));
+    }
+}
+
+/// Returns the keys of all possible hint rows for an item.
+pub(crate) fn hint_rows(service: &ErasedService, at: &RowKey, replicas: u8) -> Vec<RowKey> {
+    (0..replicas).map(|slot| super::batch::hint_key(service.code, at, slot)).collect()
+}

@@ -1,0 +1,387 @@
+//! Lanes. Each owns many vnodes and drains its mailbox in batches, on a thread or as a task ([`LaneHost`]).
+//!
+//! A batch is written atomically, and its replies are sent once it is durable, while the lane continues with the next.
+//! Requests can also get an early acknowledgement once the batch is in memory. A lane never blocks on the disk: a job
+//! whose row is not cached is parked until it is loaded, and jobs on other keys overtake it. Jobs on one key keep their
+//! order.
+//!
+//! Invariant: exactly one lane accesses the rows of a partition of a service, so a row that it has read stays current
+//! until it writes that row.
+
+pub(crate) mod batch;
+pub(crate) mod context;
+pub(super) mod dedup;
+pub(super) mod expiring_cache;
+pub(super) mod host;
+pub(crate) mod job;
+pub(super) mod key_rows;
+pub(super) mod mailbox;
+pub(super) mod parked;
+
+use super::{
+    ctx::{Call, Content},
+    fetch::{self, FetchOptions},
+    gc::settled::LatelySettled,
+    handle::Storage,
+    schema::former,
+    service::ErasedVnode,
+    work::{Incoming, Run, copies},
+};
+use crate::{
+    env::{BoxFuture, Courtesy},
+    mutant::{MoveMutant, Mutant, RingMutant},
+    reply::{Failure, FailureCode, Outcome},
+    store::{RowKey, StoreError, row::Body},
+    topology::Topology,
+};
+use batch::{Loaded, Side};
+use bytes::Bytes;
+use context::LaneContext;
+use dedup::DedupCache;
+use futures_util::StreamExt;
+use host::LaneHost;
+use job::{Job, Op};
+use key_rows::{KeyRows, Reply, Target, When};
+use parked::Fetched;
+use rondel_proto::id::Actor;
+use rustc_hash::FxHashMap;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::sync::mpsc;
+
+/// The maximum number of jobs in a batch.
+const BATCH_JOBS_MAX: usize = 256;
+/// How often a lane shrinks its caches.
+const TIDY_EVERY: Duration = Duration::from_secs(30);
+
+pub(crate) struct Lane {
+    pub(super) context: Arc<LaneContext>,
+    jobs: mpsc::Receiver<Job>,
+    pub(super) vnodes: BTreeMap<(usize, u16), Box<dyn ErasedVnode>>,
+    durable: Side,
+    memory: Side,
+    pub(super) window: DedupCache,
+    pub(super) settled: LatelySettled,
+    tidy: BoxFuture,
+    host: LaneHost,
+    courtesy: Courtesy,
+    /// The topology when the current jobs were dequeued, or their rows were loaded.
+    topology: Option<Arc<Topology>>,
+    /// The actors of rows that are gone, kept only by a mutant.
+    pub(super) ghosts: FxHashMap<RowKey, Actor>,
+}
+
+enum Event {
+    Jobs,
+    Progress(Storage),
+    Loaded(Storage, Loaded),
+    Tidy,
+    Closed,
+}
+
+impl Lane {
+    pub(super) fn new(context: Arc<LaneContext>, jobs: mpsc::Receiver<Job>, host: LaneHost) -> Self {
+        let [durable, memory] = [&context.durable, &context.memory].map(|store| Side::new(store, &context));
+        let tidy = context.env.sleep(TIDY_EVERY);
+        Self {
+            context,
+            jobs,
+            vnodes: BTreeMap::new(),
+            durable,
+            memory,
+            window: DedupCache::default(),
+            settled: LatelySettled::default(),
+            tidy,
+            host,
+            courtesy: Courtesy::default(),
+            topology: None,
+            ghosts: FxHashMap::default(),
+        }
+    }
+
+    /// Runs until the mailbox is closed and everything taken from it is durable or has failed.
+    pub(crate) async fn run(mut self) {
+        let mut batch = Vec::with_capacity(BATCH_JOBS_MAX);
+        loop {
+            match self.next(&mut batch).await {
+                Event::Jobs => {
+                    self.gather(&mut batch).await;
+                    self.follow_topology();
+                    self.context.env.stand_still().await;
+                    self.context.metrics.batch_jobs.record(batch.len() as f64);
+                    for job in batch.drain(..) {
+                        self.take(job, None);
+                    }
+                }
+                Event::Progress(storage) => self.side(storage).release(),
+                Event::Loaded(storage, loaded) => {
+                    self.follow_topology();
+                    self.context.env.stand_still().await;
+                    self.resume(storage, loaded);
+                }
+                Event::Tidy => self.tidy_up(),
+                Event::Closed => return,
+            }
+            let early = self.context.mutants.has(Mutant::AcknowledgeBeforeDurable);
+            self.durable.submit(early);
+            self.memory.submit(early);
+        }
+    }
+
+    async fn next(&mut self, batch: &mut Vec<Job>) -> Event {
+        let (durable, memory) = (&mut self.durable, &mut self.memory);
+        let idle = durable.is_idle() && memory.is_idle();
+        let room = !durable.parked.is_full() && !memory.parked.is_full();
+        let open = room && (!self.jobs.is_closed() || !self.jobs.is_empty());
+        tokio::select! { biased;
+            changed = durable.progress.changed(), if !durable.waiting.is_empty() => {
+                if changed.is_err() { durable.fail(&StoreError::Closed); }
+                Event::Progress(Storage::Durable)
+            }
+            changed = memory.progress.changed(), if !memory.waiting.is_empty() => {
+                if changed.is_err() { memory.fail(&StoreError::Closed); }
+                Event::Progress(Storage::Memory)
+            }
+            Some(loaded) = durable.loads.next(), if !durable.loads.is_empty() => {
+                Event::Loaded(Storage::Durable, loaded)
+            }
+            Some(loaded) = memory.loads.next(), if !memory.loads.is_empty() => {
+                Event::Loaded(Storage::Memory, loaded)
+            }
+            count = self.jobs.recv_many(batch, BATCH_JOBS_MAX), if open || idle => {
+                if count == 0 { Event::Closed } else { Event::Jobs }
+            }
+            () = &mut self.tidy => Event::Tidy,
+        }
+    }
+
+    /// Takes the node's current topology. After a ring split it closes all vnodes, and the children open on demand.
+    fn follow_topology(&mut self) {
+        let current = self.context.topology.borrow().clone();
+        let bits = |topology: &Option<Arc<Topology>>| topology.as_ref().map(|it| it.placement().bits);
+        if bits(&self.topology).is_some_and(|known| Some(known) != bits(&current)) {
+            self.vnodes.clear();
+        }
+        self.topology = current;
+    }
+
+    fn tidy_up(&mut self) {
+        let now = self.context.env.now();
+        self.window.tidy_up(now);
+        self.settled.tidy_up(now);
+        self.tidy = self.context.env.sleep(TIDY_EVERY);
+    }
+
+    /// Yields once so that producers can add jobs to this batch, which saves later wakeups.
+    async fn gather(&mut self, batch: &mut Vec<Job>) {
+        let (is_full, jobs) = (batch.len() == BATCH_JOBS_MAX, &self.jobs);
+        self.host.give_way(&self.context.env, &mut self.courtesy, is_full, || jobs.len()).await;
+        while batch.len() < BATCH_JOBS_MAX
+            && let Ok(job) = self.jobs.try_recv()
+        {
+            batch.push(job);
+        }
+    }
+
+    pub(super) fn side(&mut self, storage: Storage) -> &mut Side {
+        match storage {
+            Storage::Durable => &mut self.durable,
+            Storage::Memory => &mut self.memory,
+        }
+    }
+
+    /// Runs a job, or parks it until its rows are here. `fetched` is what a load has just brought.
+    fn take(&mut self, job: Job, fetched: Option<&Fetched>) {
+        let context = self.context.clone();
+        if job.deadline <= context.env.now() {
+            job.fail(Failure::new(FailureCode::Expired));
+            return;
+        }
+        let storage = context.services[job.service].storage;
+        let side = self.side(storage);
+        if matches!(job.op, Op::Pass) {
+            side.answer(job.reply, Ok(Bytes::new()), false);
+            return;
+        }
+        if side.parked.holds(&job.at) {
+            side.park(job);
+            return;
+        }
+        match side.rows_of(&job, fetched) {
+            Some((rows, trusted)) => {
+                let bytes = job.op.bytes() + rows[0].as_ref().map_or(0, Bytes::len);
+                self.host.run(bytes, || self.run_job(job, rows, trusted));
+            }
+            None => side.park(job),
+        }
+    }
+
+    /// Runs a job on its row. `hint` is any hint row of the key, if the job loads them. A `trusted` row came from
+    /// memory, which holds only verified rows.
+    fn run_job(&mut self, mut job: Job, [row, hint]: [Option<Bytes>; 2], trusted: bool) {
+        let (context, topology) = (self.context.clone(), self.topology.clone());
+        let service = &context.services[job.service];
+        if let Some(topology) = &topology {
+            // The ring may have been split since the job was admitted.
+            job.partition = topology.partition(job.at.position);
+        }
+        if let Err(failure) = self.fence(&job) {
+            return job.fail(failure);
+        }
+        if let Some(topology) = topology.as_deref().filter(|topology| !topology.is_listed(job.partition))
+            && job.op.may_add_rows(row.is_some())
+            && !context.mutants.has_ring(RingMutant::AcceptUnlisted)
+        {
+            let refusal = job.fence.unlisted(topology, job.partition);
+            return job.fail(refusal);
+        }
+        if service.holds_registers() && !job.op.suits_registers() {
+            return job
+                .fail(Failure::because(FailureCode::Unsupported, "registers change only through Paxos"));
+        }
+        if let Op::RemoveHint { expected } = &job.op {
+            let removed =
+                row.is_some_and(|row| row == *expected || context.mutants.has(Mutant::RemoveHintUncompared));
+            if removed {
+                self.side(service.storage).stage(job.at.clone(), None);
+            }
+            // Don't wait for a sync: a hint that reappears after a crash is just delivered again.
+            return job.reply.send(Ok(Reply::yes_or_no(removed).body));
+        }
+        let Some(mut family) = self.family(&job, row, trusted) else {
+            return job
+                .fail(Failure::because(FailureCode::Corrupt, "a newer release wrote the row: run that one"));
+        };
+        family.is_hinted = hint.is_some();
+        let Job { service: index, partition, at, op, fence, request_id, n, mut reply, .. } = job;
+        let target = Target { service, index, partition, at: &at, n, topology: topology.as_deref() };
+        let call = || Call {
+            key: &at.key,
+            position: at.position,
+            partition,
+            node: context.node,
+            request_id,
+            unix_ms: context.env.unix_ms(),
+            n,
+            write: false,
+            all_upgraded: true,
+        };
+        let done = match op {
+            Op::Fetch(wanted) => return reply.send(self.fetch(&family, &target, wanted)),
+            Op::Register(op) => self.register(&mut family, &target, *op, &mut reply),
+            Op::Message { message, body } => self.message(&mut family, &target, call(), (message, body)),
+            Op::Coordinate { message, body, stand_in, retry, early, lazy } => {
+                let run = Run { message, body, stand_in, retry };
+                let executed = self.coordinate(&mut family, &target, call(), run);
+                if fence.slots == 0 && stand_in == 0 && executed.is_ok() {
+                    family.beside.extend(target.stray_mark());
+                }
+                let failed = executed.as_ref().err().cloned();
+                early(executed);
+                failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
+            }
+            Op::Absorb { item, stand_in, mine, lazy, may_be_belated } => {
+                let incoming = Incoming { item, stand_in, mine, lazy, may_be_belated };
+                self.absorb(&mut family, &target, incoming)
+            }
+            Op::Settle { digest, age, .. } => self.settle(&mut family, &target, digest, age),
+            Op::Forget { history } => self.forget(&mut family, &target, history),
+            Op::RemoveStray { digest, .. } => Ok(copies::remove_stray(&mut family, &target, digest)),
+            Op::SetAside { keep } => Ok(copies::set_aside(&mut family, &target, keep)),
+            Op::Lower { digest } => Ok(copies::lower(&mut family, &target, digest)),
+            Op::Rewrite { asked_all } => Ok(copies::rewrite(&mut family, asked_all)),
+            Op::Sum => Ok(copies::sum(&mut family, &target)),
+            Op::Index { stray } => Ok(copies::index(&mut family, stray)),
+            Op::RemoveHint { .. } | Op::Pass => unreachable!("answered before the row is decoded"),
+        };
+        match done {
+            Ok(Reply { body, when }) => {
+                let side = self.side(service.storage);
+                family.commit(&target, side, &context);
+                match when {
+                    When::Now => reply.send(Ok(body)),
+                    When::Durable | When::Lazy => side.answer(reply, Ok(body), when == When::Lazy),
+                }
+            }
+            Err(failure) => reply.send(Err(failure)),
+        }
+    }
+
+    /// Decodes the state of a job's key. Returns `None` if only a newer release can read the row.
+    fn family(&mut self, job: &Job, row: Option<Bytes>, trusted: bool) -> Option<KeyRows> {
+        let context = self.context.clone();
+        let service = &context.services[job.service];
+        self.side(service.storage).begin(&job.at, row.as_ref());
+        let mut held = Content::of(service, &job.at, row.as_ref(), trusted);
+        if matches!(held, Content::Newer) {
+            return None;
+        }
+        // An incomplete slot matters only to requests for that slot. A hint holder has the items of its hints.
+        let as_owner = job.fence.slots != 0 || !matches!(job.op, Op::Fetch(_));
+        let arriving =
+            as_owner && self.topology.as_ref().is_some_and(|topology| topology.is_arriving(job.partition));
+        let in_gap = context.is_gap(service, &job.at) || arriving;
+        let is_told = matches!(job.op, Op::Fetch(FetchOptions { heedful: true, .. }));
+        if in_gap && !is_told && !service.holds_registers() {
+            held = held.where_rows_are_lacking();
+        }
+        if matches!(held, Content::Unreadable) {
+            context.metrics.unreadable_rows.increment(1);
+            tracing::warn!(service = service.name, row = ?job.at, "a row can't be read; a replica will repair it");
+        }
+        if held.is_partial() && matches!(job.op, Op::Fetch(_)) {
+            context.store(service.storage).note_damaged(job.at.clone());
+        }
+        let mine = match &held {
+            Content::Row(row) if row.body != Body::Hole => row.mine,
+            // `None`, except with a mutant.
+            _ => self.ghosts.get(&job.at).copied(),
+        };
+        Some(KeyRows::found(held, mine, in_gap))
+    }
+
+    /// A replica's answer to a read.
+    fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: FetchOptions) -> Outcome {
+        let is_hidden = self.context.mutants.has(Mutant::CorruptAsNotFound);
+        let answer = match &family.held {
+            Content::Unreadable if is_hidden => Ok(Bytes::from_static(&[0])),
+            held => fetch::answer(target.service, target.at, held, wanted, family.in_gap),
+        };
+        self.context.with_lack(wanted, target.at, answer)
+    }
+
+    /// Repeats the ownership check, since slots may have moved while the job was queued.
+    fn fence(&self, job: &Job) -> Result<(), Failure> {
+        let mutants = self.context.mutants;
+        if let Some(topology) = &self.topology {
+            former::fence(&self.context.services, topology, job.service, job.partition)?;
+        }
+        let is_open = mutants.has_move(MoveMutant::FenceAtDoorOnly) || mutants.has_move(MoveMutant::AnyVer);
+        match &self.topology {
+            // The removal requires an unchanged partition version, so that no request starts to rely on the replica
+            // meanwhile.
+            Some(topology) if matches!(job.op, Op::RemoveStray { .. }) => {
+                let stands =
+                    topology.ver(job.partition) == job.fence.ver && !topology.is_mine(job.partition, job.n);
+                if stands { Ok(()) } else { Err(Failure::new(FailureCode::Stale)) }
+            }
+            Some(_) if is_open => Ok(()),
+            Some(topology) => job.fence.check(topology, job.partition),
+            None => Ok(()),
+        }
+    }
+
+    /// Resumes the jobs that waited for these rows.
+    fn resume(&mut self, storage: Storage, loaded: Loaded) {
+        let parked = &mut self.side(storage).parked;
+        match loaded.values {
+            Ok(values) => {
+                let (fetched, jobs) = parked.arrived(&loaded.rows, values);
+                jobs.into_iter().for_each(|job| self.take(job, Some(&fetched)));
+            }
+            Err(error) => {
+                let jobs = parked.failed(&loaded.rows);
+                jobs.into_iter().for_each(|job| job.fail(Failure::because(FailureCode::StoreFailed, &error)));
+            }
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Schema versions of stored items, and rolling upgrades between them.
+
+pub(crate) mod former;
+pub(crate) mod layouts;
