@@ -54,6 +54,8 @@
 mod anti_entropy;
 mod caspaxos;
 pub mod causal;
+#[doc(hidden)]
+pub mod cause;
 mod dispatch;
 mod gc;
 mod handoff;

@@ -54,9 +54,9 @@ pub use message::{
     Accept, AcceptReply, Decided, DecidedReply, Prepare, PrepareReply, Refused, Reply, Request, StatePull,
     StatePullReply,
 };
-pub(crate) use plan::{OTHER_BASIS, Plan};
+pub(crate) use plan::Plan;
+pub(crate) use properties::Seen;
 pub use properties::{CATALOG_BYTES_MAX, PROPERTY_SET_BYTES_MAX};
-pub(crate) use properties::{CHANGED_MEANWHILE, Seen};
 pub(crate) use proposer::AnyProposal;
 pub use proposer::Proposal;
 pub(crate) use recovery::Recovery;

@@ -11,7 +11,10 @@ use super::{
     entry::{Refusal, read},
     state::{ChangeId, DecidedState, Member, MemberStatus, Staged},
 };
-use crate::ring::{Occupant, Placement, REPLICAS_MAX, SlotEntry};
+use crate::{
+    cause::Cause,
+    ring::{Occupant, Placement, REPLICAS_MAX, SlotEntry},
+};
 use rondel_proto::{Wire, id::NodeId, wire};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +28,6 @@ pub(super) const FALLBACKS: u16 = 6;
 pub(super) const DRAINING: u16 = 7;
 pub(super) const RELEASED: u16 = 8;
 
-/// The refusal message for a plan whose basis has changed. Nodes compare this text.
-pub(crate) const OTHER_BASIS: &str = "the cluster has changed while the plan was made: plan again";
 /// The most changes that can be staged.
 const WISHES_MAX: usize = 64;
 
@@ -221,7 +222,7 @@ impl DecidedState {
 
     pub(super) fn put_plan(&mut self, plan: &Plan) -> Result<(), Refusal> {
         if plan.basis != self.basis() {
-            return refuse(OTHER_BASIS);
+            return refuse(Cause::PlanOutdated.text());
         }
         self.staged.retain(|staged| staged.kind != PLAN);
         self.staged.push(Staged { change: plan.id, kind: PLAN, body: plan.encode().to_vec() });

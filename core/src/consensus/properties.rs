@@ -8,6 +8,7 @@ use super::{
     entry::{AnyDelta, Refusal},
     state::{DecidedState, KeyRouting, PropertySet},
 };
+use crate::cause::Cause;
 use rondel_proto::{Wire, wire};
 
 /// The most bytes in the sets of all services together. The state is sent, hashed and written as a whole.
@@ -16,8 +17,6 @@ pub const CATALOG_BYTES_MAX: usize = 1 << 20;
 pub const PROPERTY_SET_BYTES_MAX: usize = 64 << 10;
 /// The approximate overhead of a set, beyond its name and properties.
 const SET_BYTES: usize = 32;
-/// The refusal message for a concurrent change. Nodes compare this text.
-pub(crate) const CHANGED_MEANWHILE: &str = "the properties have been changed by somebody else meanwhile";
 
 /// The compare-and-swap precondition: the set as the change's author saw it. It is part of a proposal, but of no entry.
 #[wire(crate = rondel_proto, released = none)]
@@ -65,7 +64,7 @@ impl DecidedState {
         let held = self.properties(&seen.name).filter(|set| !set.is_removed());
         match held.map(PropertySet::hash) == seen.hash {
             true => Ok(()),
-            false => refuse(CHANGED_MEANWHILE),
+            false => refuse(Cause::PropertiesChanged.text()),
         }
     }
 
@@ -131,7 +130,7 @@ mod tests {
         let (one, two) = (set("a", 1), set("a", 2));
         let state = after(&genesis(1), &[seen("a", None), put(one.clone())]).unwrap();
         let blind = after(&state, &[seen("a", None), put(two.clone())]).unwrap_err();
-        assert_eq!(blind.to_string(), CHANGED_MEANWHILE);
+        assert_eq!(blind.to_string(), Cause::PropertiesChanged.text());
         let state = after(&state, &[seen("a", Some(&one)), put(two.clone())]).unwrap();
         assert_eq!(state.properties("a"), Some(&two));
     }

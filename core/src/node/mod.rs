@@ -54,6 +54,7 @@ pub use upgrades::Upgrade;
 
 use crate::{
     causal::{Horizon, later_than},
+    cause::Cause,
     consensus::{DecidedState, PropertySet, Root},
     dispatch::Shared,
     env::{TaskHandle, WorkLost},
@@ -72,7 +73,6 @@ use consensus::driver::Sequence;
 use lifecycle::life::Life;
 use links::Links;
 use peers::{health::Health, reluctance::Reluctance};
-use reports::status::{DIRECTORY_FAILED, STORE_STOPPED};
 use rondel_proto::{hello::Hello, id::NodeId};
 use std::{
     collections::BTreeMap,
@@ -448,7 +448,7 @@ impl Node {
             })
             .await;
         if let Ok(Err(error)) = &recorded {
-            self.fail(&format!("{DIRECTORY_FAILED}: {error}"));
+            self.fail(&format!("{}: {error}", Cause::DirectoryUnwritable));
         }
         !matches!(recorded, Ok(Err(_)))
     }
@@ -475,7 +475,7 @@ impl Node {
         loop {
             let failed = progress.borrow_and_update().failed.clone();
             if let Some(error) = failed {
-                self.fail(&format!("{STORE_STOPPED}: {error}"));
+                self.fail(&format!("{}: {error}", Cause::StoreStopped));
                 return;
             }
             if progress.changed().await.is_err() {

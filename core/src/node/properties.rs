@@ -5,9 +5,10 @@
 
 use super::{ChangeError, Cluster, Node, NodeConfig};
 use crate::{
+    cause::Cause,
     consensus::{
-        AnyDelta, CHANGED_MEANWHILE, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES,
-        KeyRouting, OTHER_BASIS, PropertySet, Refused, Seen,
+        AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, KeyRouting,
+        PropertySet, Refused, Seen,
     },
     membership::planning,
     vnode::Vnode,
@@ -153,11 +154,15 @@ impl Properties {
                     self.node.until_known(state.epoch).await;
                     return Ok(());
                 }
-                Err(ChangeError::Refused(why)) if why == CHANGED_MEANWHILE || why == OTHER_BASIS => {}
+                Err(error)
+                    if matches!(
+                        Cause::of_change(&error),
+                        Some(Cause::PropertiesChanged | Cause::PlanOutdated)
+                    ) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(ChangeError::Undecided(CHANGED_MEANWHILE.to_owned()).into())
+        Err(ChangeError::Undecided(Cause::PropertiesChanged.to_string()).into())
     }
 }
 

@@ -6,16 +6,14 @@ use super::{
     voting::{UnanimousAccept, UnanimousPrepare},
 };
 use crate::{
+    cause::{Cause, NOTHING_CHANGED},
     consensus::{
         AnyDelta, AnyProposal, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, LearnError,
         Record, Recovery, Replica, Reply, Report, Request, Root, StatePull, StatePullReply,
     },
     env::Rng,
     membership::DataDirError,
-    node::{
-        Node,
-        reports::status::{DIRECTORY_FAILED, SEQUENCE_FAILED},
-    },
+    node::Node,
     reply::{Failure, FailureCode, Outcome},
 };
 use rondel_proto::{
@@ -50,9 +48,6 @@ struct Driver {
     /// The node has stopped, and a later run may be writing the file.
     ended: bool,
 }
-
-/// The suffix of an error message for a change that can no longer be committed.
-pub(crate) const NOTHING_CHANGED: &str = ": nothing was changed";
 
 /// Why a change of the cluster state failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -232,7 +227,7 @@ impl Sequence {
             safeguards.earlier_lineages.dedup();
         });
         if !remembered.await {
-            return Err(ChangeError::Undecided(DIRECTORY_FAILED.to_owned()));
+            return Err(ChangeError::Undecided(Cause::DirectoryUnwritable.to_string()));
         }
         let mut driver = self.driver.lock().await;
         if driver.replica.root() != own.root() {
@@ -290,11 +285,11 @@ impl Sequence {
                     match written.await {
                         Ok(Ok(())) => {}
                         Ok(Err(error)) => {
-                            node.fail(&format!("{SEQUENCE_FAILED}: {error}"));
+                            node.fail(&format!("{}: {error}", Cause::ConsensusLogUnwritable));
                             return Err(error);
                         }
                         Err(_) => {
-                            node.fail(&format!("{SEQUENCE_FAILED}: the write was lost"));
+                            node.fail(&format!("{}: the write was lost", Cause::ConsensusLogUnwritable));
                             return Ok(());
                         }
                     }

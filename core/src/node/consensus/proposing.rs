@@ -4,8 +4,8 @@
 //! answer, the next is tried, and finally this node proposes the change itself. Retries are idempotent: a change has an
 //! id, and a handoff step names the partition version (`ver`) that it applies to.
 
-use super::driver::NOTHING_CHANGED;
 use crate::{
+    cause,
     consensus::{
         AnyDelta, Change, ChangeId, Decided, DecidedState, Delta, DeltaRecord, FORMAT_OF_CHANGES,
         FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, Member, Presence, Step,
@@ -138,7 +138,7 @@ impl Node {
             Err(ChangeError::Undecided(why))
                 if silent.iter().any(|voter| peers.get(voter).is_some_and(|peer| peer.up)) =>
             {
-                let why = why.trim_end_matches(NOTHING_CHANGED);
+                let why = cause::without_assurance(&why);
                 Err(ChangeError::Undecided(format!(
                     "{why}: a voter that was asked before may still commit it"
                 )))

@@ -4,11 +4,12 @@
 //! The file is created only when there is something to record.
 
 use crate::{
+    cause::Cause,
     consensus::DecidedState,
     durable::Durable,
     env::Env,
     membership::{DataDir, DataDirError},
-    node::{Node, StartError, reports::status::DIRECTORY_FAILED},
+    node::{Node, StartError},
 };
 use rondel_proto::{
     id::{Lineage, NodeId},
@@ -103,7 +104,7 @@ impl Node {
         });
         let written = written.await;
         if let Ok(Err(error)) = &written {
-            self.fail(&format!("{DIRECTORY_FAILED}: {error}"));
+            self.fail(&format!("{}: {error}", Cause::DirectoryUnwritable));
         }
         matches!(written, Ok(Ok(())))
     }

@@ -7,8 +7,8 @@
 //! Detection can miss a rollback, and registers would not survive the resulting fork. So in a cluster that uses
 //! registers, every restarted node is unconfirmed.
 
-use super::driver::NOTHING_CHANGED;
 use crate::{
+    cause::NOTHING_CHANGED,
     consensus::{Accept, AcceptReply, Prepare, PrepareReply, Voting},
     liveness::Status,
     mutant::{RecoveryMutant, RegisterMutant},

@@ -7,6 +7,7 @@
 use super::rollback::LookBack;
 use crate::{
     anti_entropy::exchange,
+    cause::Cause,
     consensus::DecidedState,
     gc::{self, tombstones},
     handoff::{hinted, ownership, refill},
@@ -127,12 +128,13 @@ impl Node {
     /// Takes the node out of service because it was forcibly removed. It may hold writes that the members lack.
     pub(crate) fn fail_as_removed(&self) {
         self.life.is_removed.send_replace(true);
-        self.fail(
-            "this node is no longer a member of its cluster: it was removed while it was unreachable. It \
+        self.fail(&format!(
+            "{} of its cluster: it was removed while it was unreachable. It \
              hands off the writes that only it has, as long as the other members wait for them; the rest \
              is in its data directory, which `rondel repair salvage` can read. To let it join again, start \
              it with an empty one and a new join token",
-        );
+            Cause::Removed
+        ));
     }
 
     /// Handles two processes that use the identity `whose`. `boot` is the boot number of the other run, if known.
@@ -265,9 +267,7 @@ impl Node {
              replaced. Start it under its old name with an empty data directory and a new join token: it \
              is rebuilt from the other replicas"
                 .into()),
-            None => {
-                Err("this node is no longer a member of the cluster: give it an empty data directory".into())
-            }
+            None => Err(format!("{} of the cluster: give it an empty data directory", Cause::Removed)),
         }
     }
 

@@ -10,9 +10,10 @@
 //! rollback.
 
 use crate::{
+    cause::Cause,
     dispatch::{Reached, Shared},
     membership::{DataDir, gossip::BATCHES_UNKNOWN},
-    node::{Node, peers::control::control_code, reports::status::STORE_STOPPED},
+    node::{Node, peers::control::control_code},
     reply::FailureCode,
     store::{Progress, RowKey, Store, StoreError, Write, until_durable},
     topology::Topology,
@@ -129,7 +130,7 @@ impl Node {
             && had < BATCHES_UNKNOWN
             && let Err(error) = self.lead_by(lead + had - has).await
         {
-            self.fail(&format!("{STORE_STOPPED}: {error}"));
+            self.fail(&format!("{}: {error}", Cause::StoreStopped));
         }
     }
 
@@ -183,7 +184,7 @@ impl Node {
         } else if self.shared.may_hold_registers(topology) {
             let partitions: Vec<_> = topology.placement().bits.partitions().collect();
             if let Err(error) = self.shared.master.acceptors().mark_lost(&partitions) {
-                self.fail(&format!("{STORE_STOPPED}: {error}"));
+                self.fail(&format!("{}: {error}", Cause::StoreStopped));
             }
         }
         can_be_filled

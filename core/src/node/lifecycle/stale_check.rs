@@ -3,13 +3,14 @@
 
 use super::rollback::AskPast;
 use crate::{
+    cause::Cause,
     dispatch::Counts,
     gc::{
         stale_replica::{self, Aside},
         tombstones,
     },
     mutant::HealMutant,
-    node::{Cluster, Node, reports::status::STORE_STOPPED},
+    node::{Cluster, Node},
     register::SalvageOutcome,
     reply::{Failure, FailureCode, Outcome},
     topology::Topology,
@@ -128,7 +129,7 @@ impl Node {
         if let Err(error) =
             tombstones::count(&self.shared, topology.me().store, |counts| counts.learn(heard, is_member))
         {
-            self.fail(&format!("{STORE_STOPPED}: {error}"));
+            self.fail(&format!("{}: {error}", Cause::StoreStopped));
         }
     }
 

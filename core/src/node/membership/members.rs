@@ -1,6 +1,7 @@
 //! Membership changes: the API to stage, plan and commit them, and to follow the resulting ownership handoff.
 
 use crate::{
+    cause::Cause,
     consensus::{Change, ChangeId, DecidedState, Delta, Judged, Member, MemberStatus, Plan, Stage, Wish},
     membership::{
         JoinSecret, JoinToken, planning,
@@ -208,7 +209,8 @@ impl Cluster {
             0 => self.commit_plan(plan).await,
             partitions => Err(ChangeError::Refused(format!(
                 "the consistent keys of {partitions} partitions would lose most of their replicas: bring a removed \
-                 member back, or accept the loss with --give-up-consistent"
+                 member back, or {}",
+                Cause::PlanLosesRegisters
             ))),
         }
     }

@@ -1,6 +1,7 @@
 //! Node status: this node's view of itself and of the other members, for operators, the admin API and tests.
 
 use crate::{
+    cause::Cause,
     dispatch::{NodeState, PeerStatus},
     liveness::Status,
     membership::gossip::Facts,
@@ -22,15 +23,13 @@ const OTHER_RUN: &str = "another run of it answers at its address than was seen 
                            restored from an older copy, or another process runs on a copy of it. Stop both, and start \
                            the one whose data is to stay";
 
-/// Prefixes of the out-of-service reasons that mean a disk failure.
-pub(crate) const STORE_STOPPED: &str = "the store has stopped";
-pub(crate) const DIRECTORY_FAILED: &str = "the data directory can't be written";
-pub(crate) const SEQUENCE_FAILED: &str = "the decided sequence can't be persisted";
-
 /// Whether the out-of-service reason `trouble` means a disk failure.
 #[must_use]
 pub fn is_disk_failure(trouble: &str) -> bool {
-    [STORE_STOPPED, DIRECTORY_FAILED, SEQUENCE_FAILED].iter().any(|cause| trouble.starts_with(cause))
+    matches!(
+        Cause::of(trouble),
+        Some(Cause::StoreStopped | Cause::DirectoryUnwritable | Cause::ConsensusLogUnwritable)
+    )
 }
 
 /// The phase of a node's startup.

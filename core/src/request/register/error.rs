@@ -1,6 +1,7 @@
 //! The errors of register requests, and their encoding between nodes.
 
 use crate::{
+    cause::Cause,
     reply::{Failure, FailureCode},
     request::RequestError,
 };
@@ -23,8 +24,9 @@ pub enum RegisterError {
     /// Half or more of the replicas are permanently lost. See
     /// [`Cluster::accept_register_loss`](crate::Cluster::accept_register_loss).
     #[error(
-        "lost_majority: partition {partition} has lost most replicas of its consistent keys, which stay unavailable \
-         until an operator accepts the loss"
+        "{}: partition {partition} has lost most replicas of its consistent keys, which stay unavailable \
+         until an operator accepts the loss",
+        Cause::LostMajority
     )]
     LostMajority {
         /// The partition's index.

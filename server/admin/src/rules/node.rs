@@ -10,6 +10,7 @@ use crate::{
     api::vitals::Vitals,
 };
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
+use rondel_core::cause::Cause;
 use std::time::Duration;
 
 /// Smaller backlogs of hints are normal, and drain quickly.
@@ -37,7 +38,7 @@ pub(super) fn findings(
     let mut found = Vec::new();
     if !node.serving && !has_withdrawn {
         let why = node.reason.as_ref().map_or("It is starting.".to_owned(), |reason| sentence(reason));
-        let remedy = if why.contains("no longer a member") {
+        let remedy = if node.reason.as_deref().and_then(Cause::of) == Some(Cause::Removed) {
             "wait until its log reports the end of the handoff, and stop it. If the cluster has lost consistent keys \
              or S3 metadata, run `rondel repair salvage DIRECTORY` on its data directory"
         } else {

@@ -21,6 +21,7 @@ use axum::{
 };
 use rondel_access::Permission::{Administer, Operate, View};
 use rondel_core::{
+    cause::Cause,
     consensus::{self, ChangeId, MemberStatus, RingChange},
     node::{ChangeError, Cluster, PlanView, SlotView},
     ring::Phase,
@@ -209,7 +210,7 @@ async fn commit(
     let (cluster, Json(Commit { plan })) = (running(&node)?, commit?);
     let plan = plan.map(plan_id).transpose()?;
     match cluster.commit(plan).await {
-        Err(ChangeError::Refused(message)) if message.contains("--give-up-consistent") => {
+        Err(ChangeError::Refused(message)) if Cause::of(&message) == Some(Cause::PlanLosesRegisters) => {
             let advice =
                 "`rondel cluster plan` shows what would be lost; `rondel cluster clear` discards the plan";
             return Err(ErrorResponse { status: StatusCode::CONFLICT, message, advice });
