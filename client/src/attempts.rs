@@ -3,13 +3,12 @@
 use crate::{
     error::{ConnectionError, Error},
     line::Expected,
-    refusal,
     routing::{Route, Router},
     runtime,
     servers::{Host, Servers},
 };
 use bytes::Bytes;
-use rondel_proto::riak::{Code, ring::RoutingKey};
+use rondel_proto::riak::{Code, ErrorCode, ring::RoutingKey};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// The initial backoff, once every server has been tried. It doubles with each attempt.
@@ -149,10 +148,9 @@ impl Attempts {
     /// Whether `cause` says that this attempt had no effect, although an earlier one may have had. A retried write may
     /// even be refused because its own first attempt has succeeded.
     fn leaves_earlier_attempts_open(&self, cause: &ConnectionError) -> bool {
-        match cause {
-            ConnectionError::Server(text) if cause.is_final() => {
-                self.is_write || refusal::depends_on_data(text)
-            }
+        match cause.code() {
+            Some(ErrorCode::Conflict | ErrorCode::LostMajority | ErrorCode::QuotaExceeded) => true,
+            Some(code) if !code.is_retryable() => self.is_write,
             _ => !cause.is_final() && !cause.may_be_done(),
         }
     }

@@ -11,6 +11,7 @@ use crate::{
     error::{ConnectionError, Error},
     line::Expected,
     object::{Context, Object, Value},
+    refusal,
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -158,7 +159,7 @@ async fn run<A: Coded>(batch: Vec<Item>, code: Code) -> Vec<(usize, Result<A, Er
     let attempted: Vec<Attempted> = match send(&batch, code).await {
         Ok(results) => results.into_iter().map(attempted).collect(),
         // The server knows no batches, or refuses this one as a whole. It has run no item.
-        Err(cause) if cause.is_final() => Vec::new(),
+        Err(cause) if cause.is_final() && !cause.may_be_done() => Vec::new(),
         Err(cause) => batch.iter().map(|_| Some(Err(cause.duplicate()))).collect(),
     };
     let (mut attempted, mut items) = (attempted.into_iter(), Vec::with_capacity(batch.len()));
@@ -189,7 +190,9 @@ async fn send(batch: &[Item], code: Code) -> Result<Vec<RondelBatchResult>, Conn
 fn attempted(result: RondelBatchResult) -> Attempted {
     match (result.response, result.error, result.ask_again) {
         (Some(response), None, false) => Some(Ok(response)),
-        (None, Some(error), false) => Some(Err(ConnectionError::Server(error))),
+        (None, Some(error), false) => {
+            Some(Err(refusal::error(error, result.detail.map(|detail| detail.code()))))
+        }
         (None, None, true) => None,
         _ => Some(Err(invalid("a result of a batch must have exactly one field"))),
     }

@@ -5,7 +5,7 @@
 
 use crate::{
     error::ConnectionError,
-    routing, runtime,
+    refusal, routing, runtime,
     socket::{Login, Socket},
 };
 use bytes::{Bytes, BytesMut};
@@ -267,8 +267,9 @@ pub(crate) fn understand(frame: Frame, want: Code) -> Result<Bytes, ConnectionEr
 
 /// Decodes the payload of an error response.
 pub(crate) fn server_error(payload: Bytes) -> Result<ConnectionError, pbc::DecodeError> {
-    let refusal: RpbErrorResp = pbc::decode(payload)?;
-    Ok(ConnectionError::Server(String::from_utf8_lossy(&refusal.errmsg).into_owned()))
+    let code = pbc::error_code(&payload);
+    let response: RpbErrorResp = pbc::decode(payload)?;
+    Ok(refusal::error(String::from_utf8_lossy(&response.errmsg).into_owned(), code))
 }
 
 pub(crate) async fn next_frame(

@@ -1,11 +1,8 @@
 //! Errors of connections and requests.
 
-use crate::{
-    refusal::{self, meaning},
-    runtime::Elapsed,
-};
+use crate::{refusal, runtime::Elapsed};
 use rondel_proto::riak::{
-    Code,
+    Code, ErrorCode,
     pbc::{DecodeError, FrameError},
 };
 use std::{error::Error as _, fmt, io};
@@ -14,7 +11,10 @@ use std::{error::Error as _, fmt, io};
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     /// The server's error response. The connection stays usable unless the server closes it.
-    #[error("{0}")]
+    ///
+    /// Decide by its [`code`](Self::code). Unless the text is one of Riak's, the string may end with that code in brackets,
+    /// which `Display` omits.
+    #[error("{}", ErrorCode::untag(.0).0)]
     Server(String),
     /// The server can't be reached.
     #[error("cannot connect to {address}")]
@@ -59,11 +59,17 @@ pub enum ConnectionError {
 }
 
 impl ConnectionError {
+    /// Returns the code of a server's error response, or `None` if there was no response.
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
+        if let Self::Server(text) = self { Some(refusal::code(text)) } else { None }
+    }
+
     /// Returns a suggested remedy for the user.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::Server(text) => meaning(text).advice,
+            Self::Server(text) => refusal::advice(text),
             Self::Connect { .. } => "check that a node runs there, or name others with --hosts",
             Self::TooLong(_) => "send a smaller request",
             _ => "check the node with `rondel status`, or name others with --hosts",
@@ -75,7 +81,7 @@ impl ConnectionError {
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Server(text) => meaning(text).is_final,
+            Self::Server(text) => !refusal::code(text).is_retryable(),
             Self::TooLong(_) => true,
             _ => false,
         }
@@ -84,28 +90,28 @@ impl ConnectionError {
     /// Whether a rate limit rejected the request. Nothing was done, and the same request may succeed a moment later.
     #[must_use]
     pub fn is_throttled(&self) -> bool {
-        matches!(self, Self::Server(text) if meaning(text).is_throttled)
+        self.code() == Some(ErrorCode::RateLimited)
     }
 
     /// Whether a consistent bucket refused a write: the key has a value and the write had no context, or the key has
     /// changed since the context was read. The server's text is `failed`.
     #[must_use]
     pub fn is_conflict(&self) -> bool {
-        matches!(self, Self::Server(text) if refusal::is_conflict(text))
+        self.code() == Some(ErrorCode::Conflict)
     }
 
     /// Whether a key of a consistent bucket has permanently lost most of its replicas. It stays unavailable until they
     /// return or an operator accepts the loss.
     #[must_use]
     pub fn is_lost_majority(&self) -> bool {
-        matches!(self, Self::Server(text) if refusal::is_lost_majority(text))
+        self.code() == Some(ErrorCode::LostMajority)
     }
 
     /// Whether the request may have taken effect on some replicas despite the error.
     #[must_use]
     pub fn may_be_done(&self) -> bool {
         match self {
-            Self::Server(_) => !self.is_final() && !self.is_throttled(),
+            Self::Server(text) => refusal::code(text).is_outcome_unknown(),
             Self::Connect { .. } | Self::OutOfStep | Self::Unsent | Self::TooLong(_) => false,
             _ => true,
         }
@@ -144,6 +150,12 @@ pub struct Error {
 }
 
 impl Error {
+    /// As [`ConnectionError::code`].
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
+        self.cause.code()
+    }
+
     /// Whether a server sent an error response.
     #[must_use]
     pub fn is_refusal(&self) -> bool {

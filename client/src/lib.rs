@@ -74,7 +74,7 @@ pub use connection::{Connection, Found, Listing};
 pub use data_types::{Counter, GrowingSet, HyperLogLog, Map, MapChange, MapHandle, Set};
 pub use error::{ConnectionError, Error};
 pub use object::{Context, Object, Value};
-pub use rondel_proto::riak::{QuorumArg, messages};
+pub use rondel_proto::riak::{ErrorCode, QuorumArg, messages};
 pub use routing::{Routing, RoutingStatus};
 pub use runtime::Elapsed;
 pub use search::{Document, IndexDefinition, SearchIndex, SearchQuery, SearchResults};

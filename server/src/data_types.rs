@@ -25,7 +25,7 @@ pub(crate) fn change(op: DtOp) -> Result<Change, RiakError> {
     let mut changes = changes.into_iter().flatten();
     match (changes.next(), changes.next()) {
         (Some(only), None) => Ok(only),
-        _ => Err(RiakError::Other("an update has exactly one operation".to_owned())),
+        _ => Err(RiakError::invalid("an update has exactly one operation")),
     }
 }
 
@@ -50,7 +50,7 @@ fn field(field: MapField) -> Result<Field, RiakError> {
         Ok(MapFieldType::Register) => Kind::Register,
         Ok(MapFieldType::Flag) => Kind::Flag,
         Ok(MapFieldType::Map) => Kind::Map,
-        Err(_) => return Err(RiakError::Other(format!("no field of a map has the type {}", field.r#type))),
+        Err(_) => return Err(RiakError::invalid(format!("no field of a map has the type {}", field.r#type))),
     };
     Ok(Field { name: field.name, kind })
 }
@@ -68,8 +68,9 @@ fn field_change(update: MapUpdate) -> Result<(Bytes, Change), RiakError> {
         Kind::Map => update.map_op.map(|op| map_change(*op).map(Change::Map)).transpose()?,
         Kind::Gset | Kind::Hll => None,
     };
-    let missing =
-        || RiakError::Other(format!("the update of `{}` has no operation of a {kind}", name.escape_ascii()));
+    let missing = || {
+        RiakError::invalid(format!("the update of `{}` has no operation of a {kind}", name.escape_ascii()))
+    };
     let change = change.ok_or_else(missing)?;
     Ok((name, change))
 }

@@ -4,7 +4,7 @@
 //! Items and responses stay encoded, so that a malformed one fails alone. The two messages have codes that Riak leaves
 //! unassigned, so this module frames them. docs/protocol-buffers.md has their `.proto` definitions.
 
-use super::{Coded, pbc::count_fields};
+use super::{Coded, RiakError, error_code::RondelError, pbc::count_fields};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message;
 
@@ -38,7 +38,7 @@ pub struct RondelBatchResp {
     pub results: Vec<RondelBatchResult>,
 }
 
-/// The result of one item. Exactly one field is set.
+/// The result of one item. Exactly one of the first three fields is set.
 #[derive(Clone, PartialEq, Message)]
 #[non_exhaustive]
 pub struct RondelBatchResult {
@@ -51,6 +51,9 @@ pub struct RondelBatchResult {
     /// The item has had no effect, and the client should send it again.
     #[prost(bool, tag = "3")]
     pub ask_again: bool,
+    /// The code of `error`. Earlier releases send none.
+    #[prost(message, optional, tag = "4")]
+    pub detail: Option<RondelError>,
 }
 
 /// Why a payload is not a valid batch message. No item of such a request is run.
@@ -97,6 +100,13 @@ impl RondelBatchResp {
 }
 
 impl RondelBatchResult {
+    /// As [`new`](Self::new), with the error's code.
+    #[must_use]
+    pub fn coded(outcome: Result<Option<impl Coded>, RiakError>) -> Self {
+        let code = outcome.as_ref().err().and_then(RiakError::code);
+        Self { detail: code.map(RondelError::from), ..Self::new(outcome) }
+    }
+
     /// Returns the result for an item's outcome, where `Ok(None)` stands for "ask again".
     #[must_use]
     pub fn new(outcome: Result<Option<impl Coded>, impl ToString>) -> Self {

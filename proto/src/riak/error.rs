@@ -3,7 +3,7 @@
 //! Riak prints the Erlang term of the failure and always sends error code 0, so the text is the protocol. The texts are
 //! defined only here, and the listeners choose the variant. Sources: riak_kv_pb_object.erl, riak_api_pb_server.erl.
 
-use super::Code;
+use super::{Code, ErrorCode};
 use std::fmt;
 
 /// A failure as the Protocol Buffers interface words it.
@@ -127,12 +127,61 @@ pub enum RiakError {
     /// TLS was asked for where security is off.
     #[error("Security not enabled; STARTTLS not allowed.")]
     SecurityOff,
-    /// Any other failure, with Rondel's own message.
-    #[error("{0}")]
+    /// Any other failure, with Rondel's own message. [`RiakError::coded`] gives it a code.
+    #[error("{}", ErrorCode::untag(.0).0)]
     Other(String),
 }
 
 impl RiakError {
+    /// Returns an error that Riak does not define.
+    #[must_use]
+    pub fn coded(code: ErrorCode, text: impl fmt::Display) -> Self {
+        Self::Other(code.tag(text))
+    }
+
+    /// Returns the error for an [invalid request](ErrorCode::InvalidRequest).
+    #[must_use]
+    pub fn invalid(text: impl fmt::Display) -> Self {
+        Self::coded(ErrorCode::InvalidRequest, text)
+    }
+
+    /// Returns the error's code, or `None` for an [`Other`](Self::Other) without one.
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
+        Some(match self {
+            Self::MatchFound | Self::Modified | Self::NoElement(_) | Self::NoField { .. } => {
+                ErrorCode::PreconditionFailed
+            }
+            Self::NotFound => ErrorCode::NotFound,
+            Self::Timeout => ErrorCode::Timeout,
+            Self::Overload => ErrorCode::Overloaded,
+            Self::Unsatisfied { .. } | Self::InsufficientVnodes { .. } | Self::AllNodesDown => {
+                ErrorCode::QuorumUnmet
+            }
+            Self::TooLarge => ErrorCode::TooLarge,
+            Self::TooManySiblings => ErrorCode::TooManySiblings,
+            Self::NValViolation { .. }
+            | Self::EmptyBucket
+            | Self::EmptyKey
+            | Self::EmptyType
+            | Self::InvalidProps(_)
+            | Self::InProgress
+            | Self::Unprocessable(_) => ErrorCode::InvalidRequest,
+            Self::NoBucketType(_) | Self::NoDataBucketType(_) | Self::InvalidBucketType(_) => {
+                ErrorCode::UnknownBucketType
+            }
+            Self::NoSiblings
+            | Self::CounterNeedsSiblings
+            | Self::NoDataType
+            | Self::WrongOperation { .. }
+            | Self::OnlyCounters => ErrorCode::WrongDataType,
+            Self::UnknownCode(_) | Self::NotSupported(_) | Self::NotEnabled(_) | Self::SecurityOff => {
+                ErrorCode::Unsupported
+            }
+            Self::Other(text) => ErrorCode::untag(text).1?,
+        })
+    }
+
     /// Returns the error for an unsupported message: what Riak replies when that feature is disabled or not installed.
     #[must_use]
     pub fn not_served(code: Code) -> Self {
@@ -153,7 +202,7 @@ impl RiakError {
     /// Returns the error for an unknown bucket type in a get, put or delete.
     #[must_use]
     pub fn no_type() -> Self {
-        Self::Other("no_type".to_owned())
+        Self::coded(ErrorCode::UnknownBucketType, "no_type")
     }
 }
 

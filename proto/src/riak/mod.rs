@@ -9,6 +9,7 @@
 //! * [`ring`]: Rondel's own messages for ring-aware clients;
 //! * [`batch`]: Rondel's own messages for batches of gets and puts;
 //! * [`error`]: the error messages that clients parse;
+//! * [`error_code`]: Rondel's stable codes for them;
 //! * [`vclock`]: version vectors that come from a Riak cluster.
 //!
 //! Reference: basho/riak_pb 7a5e535, riak_api 1ccf721.
@@ -16,6 +17,7 @@
 pub mod batch;
 pub mod code;
 pub mod error;
+pub mod error_code;
 pub mod http;
 pub mod messages;
 pub mod pbc;
@@ -25,5 +27,6 @@ pub mod vclock;
 
 pub use code::{Code, Coded};
 pub use error::{QuorumName, RiakError};
+pub use error_code::ErrorCode;
 pub use quorum::QuorumArg;
 pub use vclock::is_riak_vclock;

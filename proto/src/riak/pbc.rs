@@ -7,8 +7,9 @@
 //!
 //! Reference: riak_api_pb_server.erl, riak_pb_codec.erl; <https://protobuf.dev/programming-guides/encoding>.
 
-use super::{Code, Coded, messages::RpbErrorResp};
+use super::{Code, Coded, ErrorCode, error_code::RondelError, messages::RpbErrorResp};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message as _;
 
 /// The port that clients expect.
 pub const PORT: u16 = 8087;
@@ -115,10 +116,28 @@ pub fn put_empty(out: &mut BytesMut, code: Code) {
     out.put_u8(code.number());
 }
 
-/// Appends the answer to a request that failed, with error code 0 as Riak has it.
+/// Rondel's extension of [`RpbErrorResp`], which is released and can't get the field.
+#[derive(prost::Message)]
+struct ErrorExtension {
+    #[prost(message, optional, tag = "1001")]
+    detail: Option<RondelError>,
+}
+
+/// Appends the answer to a request that failed. It has the error's [`ErrorCode`], and `errcode` 0 as in Riak.
 pub fn put_error(out: &mut BytesMut, error: &super::RiakError) {
-    let answer = RpbErrorResp { errmsg: Bytes::from(error.to_string()), errcode: 0 };
-    put(out, &answer).expect("an error's text is short");
+    let response = RpbErrorResp { errmsg: Bytes::from(error.to_string()), errcode: 0 };
+    let extension = ErrorExtension { detail: error.code().map(RondelError::from) };
+    let payload = [response.encode_to_vec(), extension.encode_to_vec()].concat();
+
+    out.put_u32(u32::try_from(1 + payload.len()).expect("an error's text is short"));
+    out.put_u8(Code::RpbErrorResp.number());
+    out.put_slice(&payload);
+}
+
+/// Returns the code in the payload of an [`RpbErrorResp`]. Riak and earlier releases send none.
+#[must_use]
+pub fn error_code(payload: &[u8]) -> Option<ErrorCode> {
+    Some(ErrorExtension::decode(payload).ok()?.detail?.code())
 }
 
 /// Reads a message. Its `bytes` fields are slices of `payload`.

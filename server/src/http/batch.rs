@@ -4,6 +4,7 @@
 use super::{
     asked::{ParsedRequest, answer, bucket},
     body::{Share, Upload, held},
+    error_code,
     metrics::Operation,
     refusal::Refusal,
     route::check_method,
@@ -22,7 +23,7 @@ use axum::{http::StatusCode, response::Response};
 use bytes::Bytes;
 use rondel_kv::{Content, Fetched, PutOptions};
 use rondel_proto::riak::{
-    RiakError,
+    ErrorCode, RiakError,
     batch::REQUEST_BYTES_MAX,
     http::{BucketPath, Form, decoded},
 };
@@ -133,7 +134,8 @@ fn refuse_unsupported(asked: &ParsedRequest<'_>) -> Result<(), Refusal> {
         ["if-match", "if-none-match", "if-unmodified-since", "x-riak-if-not-modified", "x-riak-vclock"];
     let header = headers.into_iter().find(|name| asked.headers.contains_key(*name));
     match header.or_else(|| ["returnbody", "asis"].into_iter().find(|name| asked.query.is_true(name))) {
-        Some(name) => Err(Refusal::bad_request(format!("{name} is not supported in a batch\n"))),
+        Some(name) => Err(Refusal::bad_request(format!("{name} is not supported in a batch\n"))
+            .with_code(ErrorCode::Unsupported)),
         None => Ok(()),
     }
 }
@@ -188,14 +190,14 @@ fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
         Some(status) => set("status", status.as_u16().into()),
         None => set("ask_again", true.into()),
     };
-    if let Err(refusal) = outcome {
-        set("error", refusal.reason().into());
-    }
     if let Ok(Some((_, Some(object)))) = outcome {
         set("vclock", base64(&object.context.to_bytes()));
         if !object.is_deleted() {
             set("values", object.siblings.iter().map(|sibling| json::content(&sibling.content)).collect());
         }
+    }
+    if let Err(refusal) = outcome {
+        fields.extend(error_code::fields(refusal.code(), refusal.reason()));
     }
     Value::Object(fields)
 }

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use rondel_dt::Change;
 use rondel_kv::{Bucket, DEFAULT_TYPE, DataType};
 use rondel_proto::riak::{
+    RiakError,
     http::{BucketPath, encoded},
     messages::{DtFetchResp, DtUpdateResp, DtValue},
 };
@@ -55,7 +56,7 @@ pub(super) async fn serve(
 /// Default-type buckets hold no CRDTs but legacy counters, which have their own path.
 fn moved(path: &BucketPath, key: Option<&Bytes>) -> Refusal {
     let Some(key) = key else {
-        return Refusal::new(StatusCode::FORBIDDEN, "Bucket datatype 'undefined' is not a supported type.\n");
+        return RiakError::NoDataType.into();
     };
     let to = format!("/buckets/{}/counters/{}", encoded(&path.name), encoded(key));
     let text = "Counters in the default bucket-type should use the legacy URL\n";

@@ -5,7 +5,7 @@
 
 use super::{
     asked::{ParsedRequest, answer, bucket},
-    content,
+    content, error_code,
     refusal::Refusal,
     siblings,
 };
@@ -17,7 +17,7 @@ use axum::{body::Body, http::header, response::Response};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use rondel_kv::{Match, Matches, QueryOptions, RequestError, Terms};
-use rondel_proto::riak::http::BucketPath;
+use rondel_proto::riak::{ErrorCode, http::BucketPath};
 use serde_json::{Value, json};
 use std::{convert::Infallible, io, mem};
 
@@ -149,8 +149,10 @@ fn parts(
                 let more = continuation.map(|more| part(json!({ "continuation": text(&more) })));
                 [found, more].into_iter().flatten().collect()
             }
-            Err(Error::Request(RequestError::Timeout { .. }, _)) => part(json!({ "error": "timeout" })),
-            Err(error) => part(json!({ "error": error.to_string() })),
+            Err(Error::Request(RequestError::Timeout { .. }, _)) => {
+                part(error_code::json(ErrorCode::Timeout, "timeout"))
+            }
+            Err(error) => part(error_code::json(error.code(), error)),
         })
     });
     told.chain(stream::iter([Ok(end)]))

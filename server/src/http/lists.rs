@@ -8,7 +8,7 @@
 
 use super::{
     asked::{ParsedRequest, answer, bucket, json},
-    props,
+    error_code, props,
     refusal::Refusal,
 };
 use crate::{
@@ -167,7 +167,7 @@ impl Teller {
                 if mode == Mode::Whole {
                     return Some(Err(io::Error::other(error)));
                 }
-                chunk.push_str(&serde_json::json!({ "error": error.to_string() }).to_string());
+                chunk.push_str(&error_code::json(error.code(), error).to_string());
             }
         }
         Some(Ok(chunk))

@@ -1,7 +1,7 @@
 //! HTTP authentication, with Riak's response to a failed login.
 
 use super::refusal::Refusal;
-use crate::guard::Guard;
+use crate::{guard::Guard, operations::error_code};
 use axum::http::{HeaderMap, StatusCode, header};
 use rondel_access::{ClientCertificate, LoginError, Who};
 use std::sync::Arc;
@@ -23,6 +23,7 @@ pub(super) async fn who(
     let who = guard.authenticate_request(&met.guest, met.certificate.as_ref(), authorization).await;
     who.map_err(|error| match error {
         LoginError::Wrong => Refusal::unauthorized(""),
-        LoginError::Busy => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+        LoginError::Busy => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+            .with_code(error_code::of_login(error)),
     })
 }

@@ -6,7 +6,7 @@
 use super::{
     asked::{ParsedRequest, answer},
     body::Upload,
-    content,
+    content, error_code,
     refusal::Refusal,
     siblings,
 };
@@ -131,7 +131,7 @@ fn parts(
             Ok((phase, array)) => {
                 [format!("{head}{{\"phase\":{phase},\"data\":").as_bytes(), &array, b"}"].concat()
             }
-            Err(error) => format!("{head}{}", json!({ "error": error.to_string() })).into(),
+            Err(error) => format!("{head}{}", error_code::json(error.code(), error)).into(),
         })
     });
     parts.chain(stream::iter([Ok(end.into())]))

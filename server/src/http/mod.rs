@@ -13,6 +13,7 @@ mod conditions;
 pub(crate) mod connection;
 mod content;
 mod data_types;
+mod error_code;
 mod index;
 mod lists;
 mod login;
@@ -55,7 +56,8 @@ use tokio::sync::watch;
 /// The response to a client beyond the connection limit.
 const NO_PLACE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain\r\nContent-Length: 21\r\n\
-                          Connection: close\r\n\r\ntoo many connections\n";
+      X-Rondel-Error: unavailable\r\nX-Rondel-Outcome-Unknown: false\r\nX-Rondel-Retryable: true\r\n\
+      Connection: close\r\n\r\ntoo many connections\n";
 
 /// Limits on the resources that HTTP clients can consume.
 #[derive(Debug, Clone, Copy)]

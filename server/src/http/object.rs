@@ -24,7 +24,7 @@ use axum::{
 };
 use bytes::Bytes;
 use rondel_kv::{Bucket, Condition, Context, Deleted, Fetched, PutError, PutOptions};
-use rondel_proto::riak::http::BucketPath;
+use rondel_proto::riak::{ErrorCode, http::BucketPath};
 
 /// A write with this header succeeds only if the object is unchanged since the given vector clock.
 pub(super) const IF_NOT_MODIFIED: &str = "x-riak-if-not-modified";
@@ -123,11 +123,14 @@ pub(super) async fn put(
     let query = &asked.query;
     if query.truth("asis")? == Some(true) {
         // It would let a client write a causal history that the store has not issued.
-        return Err(Refusal::bad_request("asis is not supported by this server\n"));
+        return Err(
+            Refusal::bad_request("asis is not supported by this server\n").with_code(ErrorCode::Unsupported)
+        );
     }
     if asked.headers.contains_key(header::CONTENT_RANGE) {
         // The part would replace the whole value (RFC 9110, 14.5).
-        return Err(Refusal::bad_request("Content-Range is not supported: send the whole value\n"));
+        return Err(Refusal::bad_request("Content-Range is not supported: send the whole value\n")
+            .with_code(ErrorCode::Unsupported));
     }
     let has_key = key.is_some();
     let mut put = Put {

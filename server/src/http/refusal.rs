@@ -2,10 +2,10 @@
 //!
 //! Reference: `handle_common_error` in riak_kv_wm_object.erl. Where Riak prints an Erlang term, there is a sentence here.
 
-use super::{asked::no_context, content, map_reduce, props, search};
+use super::{asked::no_context, content, error_code, map_reduce, props, search};
 use crate::{
     operations::{Error, Side},
-    pbc::words::{is_lost_majority, request_error},
+    pbc::words::request_error,
     quotas::QuotaError,
 };
 use axum::{
@@ -15,20 +15,21 @@ use axum::{
 };
 use rondel_access::Denied;
 use rondel_kv::{NameError, PropsError, PutError, RequestError};
-use rondel_proto::riak::{QuorumName, RiakError};
+use rondel_proto::riak::{ErrorCode, QuorumName, RiakError};
 use std::borrow::Cow;
 
 /// An error or a redirect, in place of the requested response.
 #[derive(Debug)]
 pub(super) struct Refusal {
     status: StatusCode,
+    code: ErrorCode,
     text: Cow<'static, str>,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Refusal {
     pub(super) fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, text: text.into(), headers: Vec::new() }
+        Self { status, code: error_code::of_status(status), text: text.into(), headers: Vec::new() }
     }
 
     pub(super) fn bad_request(text: impl Into<Cow<'static, str>>) -> Self {
@@ -55,6 +56,14 @@ impl Refusal {
         self
     }
 
+    pub(super) fn with_code(self, code: ErrorCode) -> Self {
+        Self { code, ..self }
+    }
+
+    pub(super) fn code(&self) -> ErrorCode {
+        self.code
+    }
+
     pub(super) fn status(&self) -> StatusCode {
         self.status
     }
@@ -78,6 +87,9 @@ impl IntoResponse for Refusal {
         let mut response = Response::new(Body::from(self.text.into_owned()));
         *response.status_mut() = self.status;
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        if !self.status.is_redirection() {
+            error_code::insert_headers(response.headers_mut(), self.code);
+        }
         for (name, value) in self.headers {
             response.headers_mut().insert(name, value);
         }
@@ -87,7 +99,8 @@ impl IntoResponse for Refusal {
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        match error {
+        let code = error.code();
+        let refusal = match error {
             Error::Name(NameError::UnknownType(kind)) => {
                 let text = format!("Unknown bucket type: {}", String::from_utf8_lossy(&kind));
                 Self::new(StatusCode::NOT_FOUND, text)
@@ -110,10 +123,10 @@ impl From<Error> for Refusal {
                 Self::new(StatusCode::TOO_MANY_REQUESTS, format!("{exceeded}\n"))
                     .with(header::RETRY_AFTER, HeaderValue::from_static("1"))
             }
-            Error::Riak(error) => error.into(),
+            Error::Riak(error) => Self::of_riak(error),
             Error::Job(error) => map_reduce::refusal(&error),
             Error::Search(error) => Self::new(search::status(&error), format!("{error}\n")),
-            Error::Request(request, side) => Self::of_request(request, side),
+            Error::Request(request, side) => Self::of_request(request, side, code),
             Error::Context(_) => no_context(content::VCLOCK.as_str()),
             Error::Write(PutError::TooLarge { .. }) | Error::ValueTooLarge(_) => {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, format!("{error}\n"))
@@ -133,12 +146,19 @@ impl From<Error> for Refusal {
             | Error::Query(_)
             | Error::Props(_)
             | Error::DefaultType => Self::bad_request(format!("{error}\n")),
-        }
+        };
+        refusal.with_code(code)
     }
 }
 
 impl From<RiakError> for Refusal {
     fn from(error: RiakError) -> Self {
+        Error::Riak(error).into()
+    }
+}
+
+impl Refusal {
+    fn of_riak(error: RiakError) -> Self {
         let unavailable = |text: String| Self::new(StatusCode::SERVICE_UNAVAILABLE, text);
         match error {
             RiakError::NValViolation { n_val } => Self::bad_request(format!(
@@ -169,9 +189,7 @@ impl From<RiakError> for Refusal {
             other => Self::new(StatusCode::INTERNAL_SERVER_ERROR, format!("Error:\n{other}\n")),
         }
     }
-}
 
-impl Refusal {
     fn nothing_to_remove(what: &str, name: &[u8]) -> Self {
         let name = String::from_utf8_lossy(name);
         let text = format!(
@@ -180,10 +198,10 @@ impl Refusal {
         Self::new(StatusCode::CONFLICT, text)
     }
 
-    fn of_request(error: RequestError, side: Side) -> Self {
+    fn of_request(error: RequestError, side: Side, code: ErrorCode) -> Self {
         match error {
             RequestError::Refused(why) => Self::new(StatusCode::FORBIDDEN, why),
-            RequestError::Uncovered { failure, .. } if is_lost_majority(&failure) => Self::new(
+            RequestError::Uncovered { failure, .. } if code == ErrorCode::LostMajority => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("{}\n", String::from_utf8_lossy(&failure.detail)),
             ),
@@ -214,6 +232,36 @@ mod tests {
         let error = || Error::Request(lost.clone().into_request_error(), Side::Read);
         assert_eq!(told(error()), (503, format!("{lost}\n")));
         assert!(RiakError::from(error()).to_string().starts_with("lost_majority: partition 7 "));
+    }
+
+    #[test]
+    fn both_protocols_give_the_same_code_and_hide_no_possible_write() {
+        use rondel_core::{register::RegisterError, request::Requirement};
+
+        let unmet =
+            RequestError::Unmet { requirement: Requirement::Need, need: 2, have: 1, failures: Vec::new() };
+        for (request, name) in [
+            (unmet, "quorum_unmet"),
+            (RequestError::Timeout { need: 2, have: 1 }, "timeout"),
+            (RequestError::Unknown, "outcome_unknown"),
+            (RequestError::Repeated, "outcome_unknown"),
+            (RequestError::Overloaded, "overloaded"),
+            (RequestError::NoRoom, "disk_full"),
+            (RequestError::NotServing("it joins".into()), "unavailable"),
+            (RequestError::Refused("a hook's own text [timeout]".into()), "refused"),
+            (RequestError::Unsatisfiable { asked: 4, n: 3 }, "invalid_request"),
+            (RegisterError::LostMajority { partition: 7 }.into_request_error(), "lost_majority"),
+        ] {
+            let error = || Error::Request(request.clone(), Side::Write);
+            let code = RiakError::from(error()).code().unwrap();
+            assert_eq!(code.name(), name);
+            assert!(code.is_outcome_unknown() || request.nothing_was_done(), "{name}");
+
+            let response = Refusal::from(error()).into_response();
+            assert_eq!(response.headers()["x-rondel-error"], name);
+            assert_eq!(response.headers()["x-rondel-outcome-unknown"], code.is_outcome_unknown().to_string());
+            assert_eq!(response.headers()["x-rondel-retryable"], code.is_retryable().to_string());
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::Response,
 };
+use rondel_proto::riak::ErrorCode;
 use serde_json::{Map, Value};
 
 /// Riak's names of the served resources, with their path prefixes.
@@ -38,7 +39,8 @@ pub(super) fn ping(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
     match asked.http.cluster.state().borrow().reason() {
         None => Ok(answer("text/html", "OK")),
         Some(why) => {
-            Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the node does not serve: {why}\n")))
+            Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the node does not serve: {why}\n"))
+                .with_code(ErrorCode::Unavailable))
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     meter::Metered as _,
     operations::{
-        Error,
+        Error, error_code,
         search::{CreateIndex, DeleteIndex, GetIndex, GetSchema, ListIndexes, Named, PutSchema, SearchIndex},
     },
 };
@@ -165,7 +165,7 @@ fn refusal(error: &SearchError) -> Refusal {
     let code = status.as_u16();
     let body =
         json!({ "responseHeader": { "status": code }, "error": { "msg": error.to_string(), "code": code } });
-    Refusal::new(status, body.to_string()).in_json()
+    Refusal::new(status, body.to_string()).in_json().with_code(error_code::of_search(error))
 }
 
 pub(super) fn status(error: &SearchError) -> StatusCode {

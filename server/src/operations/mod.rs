@@ -9,6 +9,7 @@ mod consistent;
 pub mod copies;
 mod data_types;
 mod error;
+pub(crate) mod error_code;
 mod lists;
 mod map_reduce;
 mod objects;

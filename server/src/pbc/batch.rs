@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::riak::{
-    Code, Coded, RiakError,
+    Code, Coded, ErrorCode, RiakError,
     batch::{RondelBatchReq, RondelBatchResp, RondelBatchResult},
     messages::{RpbPutReq, RpbPutResp},
     pbc,
@@ -21,8 +21,7 @@ pub(super) async fn answer<S: PbService>(
     payload: Bytes,
 ) -> Result<RondelBatchResp, RiakError> {
     let began = shared.env.now();
-    let request =
-        RondelBatchReq::read(payload.clone()).map_err(|error| RiakError::Other(error.to_string()))?;
+    let request = RondelBatchReq::read(payload.clone()).map_err(RiakError::invalid)?;
     bounds::check_batch(&payload)?;
     let code = if request.gets.is_empty() { Code::RpbPutReq } else { Code::RpbGetReq };
     let response = shared.service.batch(who, request).await?;
@@ -41,8 +40,8 @@ pub(super) async fn run(service: &KvService, who: &Who, request: RondelBatchReq)
     let puts = request.puts.into_iter().map(keyed).collect();
     let puts = write_all(puts, |item| put(service, who, item, budget)).await;
     let mut response = RondelBatchResp::default();
-    response.results.extend(gets.into_iter().map(RondelBatchResult::new));
-    response.results.extend(puts.into_iter().map(RondelBatchResult::new));
+    response.results.extend(gets.into_iter().map(RondelBatchResult::coded));
+    response.results.extend(puts.into_iter().map(RondelBatchResult::coded));
     response
 }
 
@@ -64,11 +63,14 @@ async fn put(
     let request = request?;
     if request.return_body == Some(true) {
         // The values might not fit into the response, and a write that has taken effect can't be deferred.
-        return Err(RiakError::Other("return_body in a batch is not supported by this server".to_owned()));
+        return Err(RiakError::coded(
+            ErrorCode::Unsupported,
+            "return_body in a batch is not supported by this server",
+        ));
     }
     service.put_within(who, request, Some(budget)).await
 }
 
 fn decode<M: Coded>(item: Bytes) -> Result<M, RiakError> {
-    pbc::decode(item).map_err(|error| RiakError::Other(format!("invalid batch: {error}")))
+    pbc::decode(item).map_err(|error| RiakError::invalid(format!("invalid batch: {error}")))
 }

@@ -35,10 +35,10 @@ pub(super) fn check_batch(payload: &[u8]) -> Result<(), RiakError> {
 fn check_shape(shape: Shape, payload: &[u8]) -> Result<(), RiakError> {
     match walk(shape, payload, DEPTH_MAX, &mut { ITEMS_MAX }) {
         Ok(()) | Err(Stop::Malformed) => Ok(()),
-        Err(Stop::TooManyFields) => Err(RiakError::Other(format!(
+        Err(Stop::TooManyFields) => Err(RiakError::invalid(format!(
             "a request has at most {ITEMS_MAX} fields, with all elements of its lists: split it"
         ))),
-        Err(Stop::TooDeep) => Err(RiakError::Other(format!(
+        Err(Stop::TooDeep) => Err(RiakError::invalid(format!(
             "a request has at most {DEPTH_MAX} levels of nested messages, two for each map: flatten the value"
         ))),
     }

@@ -8,6 +8,7 @@
 use super::{BATCH_CODE, BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
 use crate::{
     connection_limit::SEE_OFF_MAX,
+    operations::error_code,
     timeouts::{self, TimeoutStream},
     tls::Line,
 };
@@ -16,7 +17,7 @@ use futures_util::StreamExt as _;
 use rondel_access::Security;
 use rondel_core::env::{BoxFuture, Stream};
 use rondel_proto::riak::{
-    Code, Coded, RiakError,
+    Code, Coded, ErrorCode, RiakError,
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
     ring::{self, RondelRingReq},
@@ -277,8 +278,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let (service, who) = (&self.shared.service, &self.who.clone());
         let payload = frame.payload;
         if frame.code == ring::REQUEST_CODE {
-            let request =
-                RondelRingReq::read(payload).map_err(|error| RiakError::Other(error.to_string()))?;
+            let request = RondelRingReq::read(payload).map_err(RiakError::invalid)?;
             Box::pin(service.ring(who, request)).await?.put(&mut self.out);
             return Ok(());
         }
@@ -377,11 +377,11 @@ impl<'a, S: PbService> Connection<'a, S> {
 
     async fn log_in(&mut self, said: &RpbAuthReq) -> Result<(), RiakError> {
         let (guard, certificate) = (&self.shared.guard, self.line.client_certificate().cloned());
-        let refused = |error: String| Err(RiakError::Other(error));
-        let Ok(name) = str::from_utf8(&said.user) else { return refused("Authentication failed".to_owned()) };
+        let refused = |text: &str| Err(RiakError::coded(ErrorCode::Unauthenticated, text));
+        let Ok(name) = str::from_utf8(&said.user) else { return refused("Authentication failed") };
         let guest = Who { login: None, ..self.who.clone() };
         if !guest.is_private {
-            return refused("Security is enabled, please STARTTLS first".to_owned());
+            return refused("Security is enabled, please STARTTLS first");
         }
         match guard.authenticate(&guest, name, &said.password, certificate.as_ref()).await {
             Ok(who) => {
@@ -391,14 +391,14 @@ impl<'a, S: PbService> Connection<'a, S> {
             }
             Err(error) => {
                 self.logins_left -= 1;
-                refused(error.to_string())
+                Err(RiakError::coded(error_code::of_login(error), error))
             }
         }
     }
 
     fn set_client_id(&mut self, request: &RpbSetClientIdReq) -> Result<(), RiakError> {
         if request.client_id.len() > CLIENT_ID_BYTES_MAX {
-            return Err(RiakError::Other(format!("a client id has at most {CLIENT_ID_BYTES_MAX} bytes")));
+            return Err(RiakError::invalid(format!("a client id has at most {CLIENT_ID_BYTES_MAX} bytes")));
         }
         // A slice would pin the whole frame in memory.
         self.client_id = Bytes::copy_from_slice(&request.client_id);
@@ -440,7 +440,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             all_bytes += part.results.iter().map(pair).sum::<usize>();
             if all_bytes > shared.limits.frame_bytes_max {
                 let why = "the matches are too many for one answer: ask for a stream, or for pages with max_results";
-                return Err(RiakError::Other(why.into()).into());
+                return Err(RiakError::coded(ErrorCode::TooLarge, why).into());
             }
             all.keys.extend(part.keys);
             all.results.extend(part.results);
@@ -499,9 +499,11 @@ impl<'a, S: PbService> Connection<'a, S> {
                 all.extend(buckets);
             }
             if all_bytes > shared.limits.frame_bytes_max {
-                return Err(
-                    RiakError::Other("too many buckets for one answer: ask for a stream".to_owned()).into()
-                );
+                return Err(RiakError::coded(
+                    ErrorCode::TooLarge,
+                    "too many buckets for one answer: ask for a stream",
+                )
+                .into());
             }
         }
         self.put(&RpbListBucketsResp { buckets: all, done: stream.then_some(true) })?;

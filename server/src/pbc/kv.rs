@@ -27,7 +27,7 @@ use futures_util::{Stream, StreamExt};
 use rondel_core::{Cluster, node::ServedSlot, proto::id::RequestId};
 use rondel_kv::{Client, Condition, PutOptions};
 use rondel_proto::riak::{
-    RiakError,
+    ErrorCode, RiakError,
     batch::{RondelBatchReq, RondelBatchResp},
     messages::*,
     ring::{RondelRingReq, RondelRingResp},
@@ -106,7 +106,7 @@ impl KvService {
     ) -> Result<RpbPutResp, RiakError> {
         if request.asis == Some(true) {
             // It would let a client write a causal history that the store has not issued.
-            return Err(RiakError::Other("asis is not supported by this server".to_owned()));
+            return Err(RiakError::coded(ErrorCode::Unsupported, "asis is not supported by this server"));
         }
         let (head, generated) = (request.return_head == Some(true), request.key.is_none());
         let asked = Put {
@@ -437,6 +437,6 @@ fn condition(if_none_match: Option<bool>, if_not_modified: Option<bool>) -> Cond
 
 fn request_id(bytes: Bytes) -> Result<RequestId, RiakError> {
     let bytes = <[u8; 16]>::try_from(&bytes[..]);
-    let id = bytes.map_err(|_| RiakError::Other("request_id is not 16 bytes".to_owned()))?;
+    let id = bytes.map_err(|_| RiakError::invalid("request_id is not 16 bytes"))?;
     Ok(RequestId(u128::from_le_bytes(id)))
 }

@@ -33,7 +33,7 @@ use connection::Connection;
 use futures_util::Stream;
 use rondel_core::env::{Env, Listener};
 use rondel_proto::riak::{
-    Code, RiakError,
+    Code, ErrorCode, RiakError,
     batch::{REQUEST_CODE as BATCH_CODE, RondelBatchReq, RondelBatchResp},
     messages::*,
     pbc,
@@ -327,7 +327,7 @@ pub async fn serve<S: PbService>(
     let budget =
         Arc::new(Semaphore::new(limits.frames_bytes_max.max(limits.frame_bytes_max) / BUDGET_UNIT_BYTES + 1));
     let mut no_place = BytesMut::new();
-    pbc::put_error(&mut no_place, &RiakError::Other("too many connections".to_owned()));
+    pbc::put_error(&mut no_place, &RiakError::coded(ErrorCode::Unavailable, "too many connections"));
     let idlers = Arc::<Idlers>::default();
     let door = ConnectionLimit {
         env: env.clone(),

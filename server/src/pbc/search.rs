@@ -8,7 +8,7 @@ use crate::operations::{
     },
 };
 use bytes::Bytes;
-use rondel_proto::riak::{RiakError, messages::*};
+use rondel_proto::riak::{ErrorCode, RiakError, messages::*};
 use rondel_search::{Error as SearchError, IndexDefinition, QueryText, Request};
 use serde_json::Value;
 
@@ -20,11 +20,11 @@ pub(super) async fn query(
     let operation = SearchIndex::new(Named::index(server.guard(), &query.index)?, request(&query)?);
     let response = server.call(who, operation).await.map_err(|error| match error {
         Error::Search(SearchError::NoIndex(name)) => {
-            RiakError::Other(format!("No index <<{name:?}>> found.")).into()
+            RiakError::coded(ErrorCode::NotFound, format!("No index <<{name:?}>> found.")).into()
         }
         // The index exists, so "notfound" would mislead.
-        Error::Search(missing @ SearchError::NoSchema(_)) => {
-            SearchError::Unavailable(missing.to_string()).into()
+        Error::Search(error @ (SearchError::NoSchema(_) | SearchError::Unavailable(_))) => {
+            RiakError::coded(ErrorCode::Unavailable, format!("search_unavailable: {error}")).into()
         }
         other => other,
     })?;

@@ -1,12 +1,13 @@
 //! Error mapping to Riak's Protocol Buffers error messages.
 
-use crate::operations::{Error, Side};
+use crate::operations::{Error, Side, error_code};
 use rondel_core::reply::{Failure, FailureCode};
 use rondel_kv::{NameError, PropsError, PutError, RequestError, Requirement};
-use rondel_proto::riak::{QuorumName, RiakError};
+use rondel_proto::riak::{ErrorCode, QuorumName, RiakError};
 
 impl From<Error> for RiakError {
     fn from(error: Error) -> Self {
+        let code = error.code();
         match error {
             Error::Name(name) => name_error(name),
             Error::Riak(error) => error,
@@ -17,9 +18,9 @@ impl From<Error> for RiakError {
             Error::Write(PutError::Modified) => Self::Modified,
             Error::Write(PutError::NotFound) => Self::NotFound,
             // The properties are valid, but the cluster could not commit them.
-            Error::Props(PropsError::Change(change)) => Self::Other(change.to_string()),
+            Error::Props(PropsError::Change(change)) => Self::coded(code, change),
             Error::Props(other) => Self::InvalidProps(other.to_string()),
-            Error::Search(error) => search_error(&error),
+            Error::Search(error) => search_error(&error, code),
             Error::DefaultType => Self::InvalidProps("no_default_update".to_owned()),
             Error::Denied(_)
             | Error::RaisesReplicas { .. }
@@ -30,18 +31,18 @@ impl From<Error> for RiakError {
             | Error::Context(_)
             | Error::Query(_)
             | Error::Job(_)
-            | Error::Write(_) => Self::Other(error.to_string()),
+            | Error::Write(_) => Self::coded(code, error),
         }
     }
 }
 
-/// The prefixes tell a client whether a retry may succeed.
-fn search_error(error: &rondel_search::Error) -> RiakError {
+/// The prefixes tell clients of earlier releases whether a retry may succeed.
+fn search_error(error: &rondel_search::Error, code: ErrorCode) -> RiakError {
     use rondel_search::Error::{NoIndex, NoSchema, Unavailable};
     match error {
         NoIndex(_) | NoSchema(_) => RiakError::NotFound,
-        Unavailable(_) => RiakError::Other(format!("search_unavailable: {error}")),
-        _ => RiakError::Other(format!("search_refused: {error}")),
+        Unavailable(_) => RiakError::coded(code, format!("search_unavailable: {error}")),
+        _ => RiakError::coded(code, format!("search_refused: {error}")),
     }
 }
 
@@ -67,7 +68,7 @@ pub(super) fn name_error(error: NameError) -> RiakError {
         NameError::EmptyBucket => RiakError::EmptyBucket,
         NameError::EmptyKey => RiakError::EmptyKey,
         NameError::UnknownType(_) => RiakError::no_type(),
-        NameError::TooLong { .. } => RiakError::Other(error.to_string()),
+        NameError::TooLong { .. } => RiakError::invalid(error),
     }
 }
 
@@ -75,19 +76,15 @@ fn is_of_store(failure: &Failure) -> bool {
     failure.code == FailureCode::StoreFailed
 }
 
-/// Whether a partition's consistent keys have lost their majority. Clients recognize that by the start of the message.
-pub(crate) fn is_lost_majority(failure: &Failure) -> bool {
-    failure.detail.starts_with(b"lost_majority")
-}
-
 /// Maps a failed quorum request. The HTTP interface uses this too.
 pub(crate) fn request_error(error: RequestError, side: Side) -> RiakError {
+    let code = error_code::of_request(&error);
     match error {
         // Riak's message would hide that an operator must act.
         RequestError::Unmet { ref failures, .. }
             if failures.iter().any(|(_, failure)| is_of_store(failure)) =>
         {
-            RiakError::Other(error.to_string())
+            RiakError::coded(code, error)
         }
         RequestError::Unmet { requirement, need, have, .. } => {
             // Riak's message has no room for the causes.
@@ -102,12 +99,12 @@ pub(crate) fn request_error(error: RequestError, side: Side) -> RiakError {
             };
             RiakError::Unsatisfied { which, need: need.into(), got: have.into() }
         }
-        RequestError::Uncovered { failure, .. } if is_lost_majority(&failure) => {
-            RiakError::Other(String::from_utf8_lossy(&failure.detail).into_owned())
+        RequestError::Uncovered { failure, .. } if code == ErrorCode::LostMajority => {
+            RiakError::coded(code, String::from_utf8_lossy(&failure.detail))
         }
         RequestError::Unsatisfiable { n, .. } => RiakError::NValViolation { n_val: n.into() },
         RequestError::Timeout { .. } => RiakError::Timeout,
         RequestError::Overloaded => RiakError::Overload,
-        other => RiakError::Other(other.to_string()),
+        other => RiakError::coded(code, other),
     }
 }

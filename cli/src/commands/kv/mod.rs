@@ -236,7 +236,7 @@ mod tests {
     use super::*;
     use rondel_kv::{NameError, QueryError, RequestError};
 
-    /// The client classifies errors by their texts, which other crates define.
+    /// Clients of earlier releases classify errors by their texts, which other crates define.
     #[test]
     fn what_would_be_refused_again_is_known_as_final() {
         let is_final = |error: &dyn ToString| ConnectionError::Server(error.to_string()).is_final();

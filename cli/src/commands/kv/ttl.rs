@@ -14,7 +14,7 @@ use clap::Args;
 use indicatif::HumanDuration;
 use rondel_client::{Client, ConnectionError};
 use rondel_proto::riak::{
-    RiakError,
+    ErrorCode,
     messages::{RpbContent, RpbGetReq, RpbGetResp, RpbPutReq},
 };
 use serde::Serialize;
@@ -135,8 +135,7 @@ impl Options {
 }
 
 fn is_modified(error: &ConnectionError) -> bool {
-    error.is_conflict()
-        || matches!(error, ConnectionError::Server(why) if *why == RiakError::Modified.to_string())
+    matches!(error.code(), Some(ErrorCode::Conflict | ErrorCode::PreconditionFailed))
 }
 
 #[derive(Serialize)]

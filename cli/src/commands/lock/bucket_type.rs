@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::Context;
 use rondel_admin::api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName};
-use rondel_client::{Client, ConnectionError, Error};
+use rondel_client::{Client, Error, ErrorCode};
 use rondel_proto::riak::messages::{RpbGetBucketResp, RpbGetBucketTypeReq};
 use serde_json::{Map, Value};
 
@@ -39,16 +39,14 @@ pub(super) async fn prepare(
                 .advise(|| advice)
         }
         // A user needs no permission to read properties: the lease also refuses a version without a token.
-        Err(error) if refusal(&error).starts_with("Permission denied") => Ok(()),
+        Err(error) if error.code() == Some(ErrorCode::PermissionDenied) => Ok(()),
         Err(error) => Err(gave_up(error)),
     }
 }
 
 /// Whether the server knows no active bucket type of the requested name.
 pub(super) fn is_missing_type(error: &Error) -> bool {
-    ["Invalid bucket type", "No bucket-type named", "no_type"]
-        .iter()
-        .any(|text| refusal(error).starts_with(text))
+    error.code() == Some(ErrorCode::UnknownBucketType)
 }
 
 pub(super) fn not_consistent(name: &str) -> anyhow::Error {
@@ -60,10 +58,6 @@ pub(super) fn not_consistent(name: &str) -> anyhow::Error {
 
 fn create_command(name: &str) -> String {
     format!("rondel bucket-type create {name} consistent=true --activate")
-}
-
-fn refusal(error: &Error) -> &str {
-    if let ConnectionError::Server(text) = &error.cause { text } else { "" }
 }
 
 /// Creates and activates a consistent type. Other processes may be doing the same.
