@@ -13,7 +13,7 @@ use crate::{
     env::Pace,
     mutant::{HealMutant, Mutants},
     topology::Topology,
-    vnode::{HintLedger, Missed, Uptime},
+    vnode::{HintLedger, MissedWrites, Uptime},
 };
 use dashmap::DashMap;
 use rondel_proto::id::{NodeId, Position};
@@ -142,7 +142,7 @@ pub(crate) struct HandoffState {
     /// Wakes hinted handoff, for example when a peer comes up or slots change owners.
     pub(crate) hints_due: Notify,
     /// Where this node may lack writes that other nodes accepted without it.
-    pub(crate) missed_writes: Arc<Missed>,
+    pub(crate) missed_writes: Arc<MissedWrites>,
     /// Progress of the slots that are being handed to this node.
     pub(crate) incoming_slots: Arrivals,
     /// Priorities between clients, ownership handoff and stray replica cleanup.
@@ -160,7 +160,7 @@ pub(crate) struct HandoffState {
 impl HandoffState {
     pub(crate) fn new(
         hints: Arc<HintLedger>,
-        missed_writes: Arc<Missed>,
+        missed_writes: Arc<MissedWrites>,
         transfer_limit: Pace,
         refill_limit: Pace,
     ) -> Self {

@@ -9,7 +9,7 @@ use crate::{
     reply::Outcome,
     ring::{Occupant, REPLICAS_MAX},
     vnode::{
-        Digest, Lack,
+        Digest, StalenessReport,
         fetch::{self, ABSENT, DIGEST},
         master::{core_message, lower_body},
     },
@@ -64,7 +64,7 @@ pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> b
 fn held_of(mut answer: Bytes) -> Option<Option<Digest>> {
     let lack = fetch::take_lack(&mut answer).ok()?;
     match answer.try_get_u8().ok()? {
-        _ if lack != Lack::default() => None,
+        _ if lack != StalenessReport::default() => None,
         ABSENT => Some(None),
         DIGEST => Some(Some(Digest(answer.try_get_u64_le().ok()?))),
         _ => None,

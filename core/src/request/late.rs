@@ -44,7 +44,7 @@ impl Lacking {
 }
 
 /// For this long after a restart, the node assumes that any owner may lack the writes that it had in flight. By then
-/// the other owners know that themselves: see [`has_ended`](crate::vnode::Missed::has_ended).
+/// the other owners know that themselves: see [`has_ended`](crate::vnode::MissedWrites::has_ended).
 const UNKNOWN_AFTER_START: Duration = Duration::from_secs(10);
 
 /// Returns the owners that lack this node's writes or have hints here, including this node where it may be stale. A

@@ -1,5 +1,5 @@
 //! Hint discovery: while this node may have missed writes, it asks the members which hints they hold for it. See
-//! [`Missed`].
+//! [`MissedWrites`].
 
 use super::{
     ask,
@@ -12,7 +12,7 @@ use crate::{
     topology::Topology,
     vnode::{
         master::core_message,
-        missed::{Down, Keeps, Round},
+        missed::{DownMember, HintReport, Round},
     },
 };
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use rondel_proto::{Msg, Wire, id::NodeId, wire};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 #[cfg(doc)]
-use crate::vnode::Missed;
+use crate::vnode::MissedWrites;
 
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -175,10 +175,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let Holders { nodes, versions } = holders_in(&shared, &topology, round);
         let up = nodes.iter().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
         let asked = up.map(async |(node, peer)| (node, keeps(&shared, node, peer, round, &versions).await));
-        let answers: BTreeMap<NodeId, Option<Keeps>> = join_all(asked).await.into_iter().collect();
+        let answers: BTreeMap<NodeId, Option<HintReport>> = join_all(asked).await.into_iter().collect();
         let all_said = answers.values().all(Option::is_some);
         let was_in_doubt = shared.handoff.missed_writes.to_compare().is_none();
-        let down = peers.iter().filter(|(_, peer)| !peer.up).map(|(node, peer)| Down {
+        let down = peers.iter().filter(|(_, peer)| !peer.up).map(|(node, peer)| DownMember {
             node: *node,
             since: peer.down_since,
             may_keep_hints: peer.services.is_none() || peer.keeps_for().any(|owner| owner == shared.me),
@@ -218,19 +218,19 @@ async fn keeps(
     peer: &PeerStatus,
     round: Round,
     versions: &Bytes,
-) -> Option<Keeps> {
+) -> Option<HintReport> {
     match ask_for(shared, node, versions).await {
         Ok(kept) => {
             let arcs = kept.hints.get(&shared.me).copied().unwrap_or_default();
             let up_for = kept.up_ms.map(Duration::from_millis);
-            Some(Keeps { arcs, shared: kept.shared, is_writing: kept.is_writing, up_for })
+            Some(HintReport { arcs, shared: kept.shared, is_writing: kept.is_writing, up_for })
         }
         Err(failure) if is_of_another_release(&failure) => {
             let is_any = peer.hints.get(&shared.me).is_some_and(|hints| *hints > 0);
             let said = peer.heard.is_some_and(|heard| heard > round.since + FACTS_AGE_MAX);
             let arcs = if is_any { Arcs::ALL } else { Arcs::NONE };
             let up_for = peer.came_back.map(|since| shared.env.now().saturating_duration_since(since));
-            said.then_some(Keeps { arcs, shared: arcs, is_writing: false, up_for })
+            said.then_some(HintReport { arcs, shared: arcs, is_writing: false, up_for })
         }
         Err(_) => None,
     }

@@ -22,7 +22,9 @@ use crate::{
     ring::{ActiveList, Use},
     store::RowKey,
     topology::Topology,
-    vnode::{Digest, Lack, Settled, fence::newer_ver, fetch, master::core_message, schema::former},
+    vnode::{
+        Digest, Settled, StalenessReport, fence::newer_ver, fetch, master::core_message, schema::former,
+    },
 };
 use bytes::{Buf, Bytes};
 use consult::{Consulted, Trust};
@@ -206,7 +208,7 @@ struct ReplicaRequest {
     /// The key is in a lost range of the replica's store.
     in_gap: bool,
     /// The writes that the replica reports it may have missed.
-    lack: Lack,
+    lack: StalenessReport,
     /// The hint holders that had responded before this replica was asked.
     heard_after: BTreeSet<NodeId>,
 }
@@ -217,7 +219,7 @@ struct ReplicaResponse {
     /// The response completes the request for the full item.
     was_due: bool,
     in_gap: bool,
-    lack: Lack,
+    lack: StalenessReport,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -634,7 +636,7 @@ impl Reading {
 
 impl ReplicaResponse {
     fn failed(state: ReplicaState) -> Self {
-        Self { state, was_due: true, in_gap: false, lack: Lack::default() }
+        Self { state, was_due: true, in_gap: false, lack: StalenessReport::default() }
     }
 }
 
@@ -652,7 +654,7 @@ impl ReplicaRequest {
             told: false,
             trust: None,
             in_gap: false,
-            lack: Lack::default(),
+            lack: StalenessReport::default(),
             heard_after: BTreeSet::new(),
         }
     }

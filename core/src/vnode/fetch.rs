@@ -3,7 +3,7 @@
 //! A fetch changes nothing and runs no handler, so a cached row is served on the thread that received the request. Only
 //! rows that must be loaded from disk go through their lane.
 
-use super::{Lack, ctx::Content, service::ErasedService};
+use super::{StalenessReport, ctx::Content, service::ErasedService};
 use crate::{
     reply::{Failure, FailureCode, Outcome},
     store::{
@@ -58,17 +58,17 @@ const IS_ALONE: u8 = 3;
 const IS_ALONE_AND_UNCOMPARED: u8 = 4;
 
 /// Prepends a staleness report to a response: the status, the number of hint holders, and their ids.
-pub(crate) fn with_lack(lack: &Lack, answer: &[u8]) -> Bytes {
+pub(crate) fn with_lack(lack: &StalenessReport, answer: &[u8]) -> Bytes {
     let keepers = &lack.keepers[..lack.keepers.len().min(usize::from(u8::MAX))];
     let mut out = BytesMut::with_capacity(3 + 16 * keepers.len() + answer.len());
     out.put_u8(LACKING);
     // If the list is truncated, the requester does not know all holders, so report the owner as possibly stale.
     out.put_u8(match lack {
-        Lack { is_unsure: true, .. } => IS_UNSURE,
+        StalenessReport { is_unsure: true, .. } => IS_UNSURE,
         _ if keepers.len() < lack.keepers.len() => IS_UNSURE,
-        Lack { is_uncompared: true, is_alone: true, .. } => IS_ALONE_AND_UNCOMPARED,
-        Lack { is_uncompared: true, .. } => IS_UNCOMPARED,
-        Lack { is_alone: true, .. } => IS_ALONE,
+        StalenessReport { is_uncompared: true, is_alone: true, .. } => IS_ALONE_AND_UNCOMPARED,
+        StalenessReport { is_uncompared: true, .. } => IS_UNCOMPARED,
+        StalenessReport { is_alone: true, .. } => IS_ALONE,
         _ => KNOWS,
     });
     out.put_u8(u8::try_from(keepers.len()).unwrap_or(u8::MAX));
@@ -78,9 +78,9 @@ pub(crate) fn with_lack(lack: &Lack, answer: &[u8]) -> Bytes {
 }
 
 /// Removes the staleness report from the front of a response, and returns it.
-pub(crate) fn take_lack(answer: &mut Bytes) -> Result<Lack, Failure> {
+pub(crate) fn take_lack(answer: &mut Bytes) -> Result<StalenessReport, Failure> {
     if answer.first() != Some(&LACKING) {
-        return Ok(Lack::default());
+        return Ok(StalenessReport::default());
     }
     let bad = |_| Failure::because(FailureCode::BadRequest, "an answer to a fetch that is cut off");
     answer.advance(1);
@@ -90,7 +90,7 @@ pub(crate) fn take_lack(answer: &mut Bytes) -> Result<Lack, Failure> {
     let is_uncompared = matches!(knows, IS_UNCOMPARED | IS_ALONE_AND_UNCOMPARED);
     let is_alone = matches!(knows, IS_ALONE | IS_ALONE_AND_UNCOMPARED);
     let is_unsure = !matches!(knows, KNOWS | IS_UNCOMPARED | IS_ALONE | IS_ALONE_AND_UNCOMPARED);
-    Ok(Lack { is_unsure, is_uncompared, keepers, is_alone })
+    Ok(StalenessReport { is_unsure, is_uncompared, keepers, is_alone })
 }
 
 /// Encodes a response: [`ABSENT`], [`ITEM`] and the item, or [`DIGEST`] and the digest, or their variants for a lost
@@ -131,15 +131,18 @@ mod tests {
 
     #[test]
     fn what_a_replica_lacks_is_read_as_it_was_written_and_nonsense_is_refused() {
-        let kept_by = |keepers: Vec<NodeId>| Lack { keepers, ..Lack::default() };
+        let kept_by = |keepers: Vec<NodeId>| StalenessReport { keepers, ..StalenessReport::default() };
         let all_that_fit = kept_by((0..255).map(NodeId).collect());
         for (lack, read) in [
-            (Lack { is_unsure: true, ..kept_by(vec![NodeId(7), NodeId(u128::MAX)]) }, None),
-            (Lack { is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
-            (Lack { is_alone: true, ..kept_by(vec![NodeId(7)]) }, None),
-            (Lack { is_alone: true, is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
-            (Lack::default(), None),
-            (kept_by((0..300).map(NodeId).collect()), Some(Lack { is_unsure: true, ..all_that_fit })),
+            (StalenessReport { is_unsure: true, ..kept_by(vec![NodeId(7), NodeId(u128::MAX)]) }, None),
+            (StalenessReport { is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport { is_alone: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport { is_alone: true, is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport::default(), None),
+            (
+                kept_by((0..300).map(NodeId).collect()),
+                Some(StalenessReport { is_unsure: true, ..all_that_fit }),
+            ),
         ] {
             let mut answer = with_lack(&lack, &[ABSENT]);
             let cut_off = answer.slice(..answer.len() - 2);
@@ -148,7 +151,7 @@ mod tests {
             assert!(take_lack(&mut cut_off.clone()).is_err() || cut_off.len() == 2);
         }
         let mut plain = Bytes::from_static(&[ITEM, 3]);
-        assert_eq!(take_lack(&mut plain).unwrap(), Lack::default());
+        assert_eq!(take_lack(&mut plain).unwrap(), StalenessReport::default());
         assert_eq!(plain[..], [ITEM, 3]);
     }
 }

@@ -33,7 +33,7 @@ pub use entries::Index;
 pub use handle::{BoxError, Handle, Refusal, Registry, Scan, Storage, Vnode};
 pub(crate) use handle::{CONTROL, Listed, run_handler, service_code};
 pub(crate) use ledger::{HintLedger, SlotOf};
-pub(crate) use missed::{Lack, Missed};
+pub(crate) use missed::{MissedWrites, StalenessReport};
 pub use schema::layouts::Layouts;
 pub(crate) use service::ErasedService;
 pub use state::{Digest, Held, Merged, Settled, State, Stateless};

@@ -44,7 +44,7 @@ use crate::{
     table::{Entry, Keyed, lives},
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
-        DotSource, ErasedService, HintLedger, Missed, NodeClock, Storage, Vnode, acceptors::Acceptors,
+        DotSource, ErasedService, HintLedger, MissedWrites, NodeClock, Storage, Vnode, acceptors::Acceptors,
         lane::context::LaneContext, master::VnodeMaster, schema::former, service::families,
     },
 };
@@ -282,7 +282,7 @@ impl Builder {
         let (hello, services) = (hello_of(&data, &services), Arc::new(services));
         let token = joining::token_of(&env, &data, replica.state()).await?;
         let hints = Arc::new(HintLedger::default());
-        let missed = Arc::new(Missed::new(env.now(), data.boot_number() == 1, config.mutants));
+        let missed = Arc::new(MissedWrites::new(env.now(), data.boot_number() == 1, config.mutants));
         let (topology, _) = watch::channel(None);
         let (steps, wanted_steps) = mpsc::unbounded_channel();
         let (ahead, those_ahead) = mpsc::unbounded_channel();

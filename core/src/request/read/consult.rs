@@ -8,7 +8,7 @@ use super::{Incoming, Reading, ReplicaState, is_of_a_lost_node};
 use crate::{
     dispatch::PeerStatus,
     reply::{Failure, FailureCode, ReplyTo},
-    vnode::Lack,
+    vnode::StalenessReport,
 };
 use rondel_proto::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,8 @@ impl Reading {
         if owned == 0 {
             return Trust::Full;
         }
-        let Lack { is_unsure, is_uncompared, mut keepers, is_alone } = self.asked[index].lack.clone();
+        let StalenessReport { is_unsure, is_uncompared, mut keepers, is_alone } =
+            self.asked[index].lack.clone();
         // The owner may not know that this node considered it down.
         if self.shared.handoff.hints.has_for(self.list.partition(), owned)
             && !keepers.contains(&self.shared.me)
