@@ -69,7 +69,7 @@ use crate::{
     topology::{Member, Topology},
     vnode::{NodeClock, Vnode, schema::former},
 };
-use consensus::driver::Sequence;
+use consensus::Consensus;
 use lifecycle::life::Life;
 use links::Links;
 use peers::{health::Health, reluctance::Reluctance};
@@ -111,10 +111,7 @@ pub(crate) struct Node {
     life: Life,
     health: Health,
     reluctance: Reluctance,
-    sequence: Sequence,
-    safeguards: consensus::safeguards::SafeguardsFile,
-    franchise: consensus::voting::Franchise,
-    forks: consensus::forks::Forks,
+    consensus: Consensus,
     data: Arc<DataDir>,
     clock: Arc<NodeClock>,
     name: String,
@@ -500,7 +497,7 @@ impl Node {
             tracing::error!(%error, "the store did not close cleanly; what was acknowledged is durable all the same");
         }
         self.shared.master.end().await;
-        self.sequence.end().await;
+        self.consensus.driver.end().await;
         self.data.release();
         tracing::info!(node = %self.shared.me, "the node has stopped");
     }

@@ -134,7 +134,7 @@ impl Properties {
     ) -> Result<(), E> {
         let name = full_name(self.service, name);
         for _ in 0..TRIES_MAX {
-            let state = self.node.sequence.state().await;
+            let state = self.node.consensus.driver.state().await;
             let held = state.properties(&name).filter(|set| !set.is_removed());
             let wanted = to(held)?.map(|set| PropertySet { name: name.clone(), ..set });
             if wanted.as_ref() == held {
@@ -220,10 +220,10 @@ impl Node {
     }
 
     async fn bring_up(self: &Arc<Self>, node: NodeId, since: Epoch) {
-        let news = self.sequence.news(since).await;
+        let news = self.consensus.driver.news(since).await;
         let reply = self.ask_within(node, &news, KNOWN_WITHIN).await;
         if let Ok(DecidedReply::Refused(Refused::Behind { have })) = reply {
-            let news = self.sequence.news(have).await;
+            let news = self.consensus.driver.news(have).await;
             // If this fails too, the member catches up through gossip.
             let _ = self.ask_within(node, &news, KNOWN_WITHIN).await;
         }

@@ -34,7 +34,7 @@ const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// How long a proposer tries while a majority of the voters is down.
 const HOPELESS_AFTER: Duration = Duration::from_secs(3);
 
-pub(crate) struct Sequence {
+pub(crate) struct ConsensusDriver {
     driver: AsyncMutex<Driver>,
     waiting: Mutex<BTreeMap<ChangeId, oneshot::Sender<Result<(), ChangeError>>>>,
     rng: Mutex<Rng>,
@@ -61,7 +61,7 @@ pub enum ChangeError {
     Undecided(String),
 }
 
-impl Sequence {
+impl ConsensusDriver {
     pub(crate) fn new(replica: Replica, file: DecidedFile, rng: Rng) -> Self {
         let (file, persisted) = (Arc::new(Mutex::new(file)), replica.state().epoch);
         Self {
@@ -135,7 +135,7 @@ impl Sequence {
         wanted: AnyProposal,
         patience: Duration,
     ) -> Result<(), ChangeError> {
-        if node.safeguards.current().fork_in(self.state().await.lineage).is_some() {
+        if node.consensus.safeguards.current().fork_in(self.state().await.lineage).is_some() {
             return Err(ChangeError::Refused(FORKED.to_owned()));
         }
         node.until_checked().await;
@@ -206,14 +206,14 @@ impl Sequence {
         })
     }
 
-    /// Starts a new lineage from this node's state. Until [`Sequence::announce`], only this node's votes follow it.
+    /// Starts a new lineage from this node's state. Until [`ConsensusDriver::announce`], only this node's votes follow it.
     pub(crate) async fn adopt(&self, node: &Arc<Node>, recovery: &Recovery) -> Result<(), ChangeError> {
         let own = self.state().await;
         let state = own.recovered(recovery).map_err(|why| ChangeError::Refused(why.to_string()))?;
         self.replace(node, &own, state).await
     }
 
-    /// Replaces the state `own` by one of another lineage. The node follows it from [`Sequence::announce`] on.
+    /// Replaces the state `own` by one of another lineage. The node follows it from [`ConsensusDriver::announce`] on.
     pub(crate) async fn replace(
         &self,
         node: &Arc<Node>,
@@ -312,10 +312,10 @@ impl Sequence {
                 reply = ask(&node, to, &request, false).await;
             }
             let Ok(reply) = reply else { return };
-            let mut driver = node.sequence.step(&node).await;
+            let mut driver = node.consensus.driver.step(&node).await;
             let effects = driver.replica.on_reply(to, reply);
             // A failure has already taken the node out of service.
-            let _ = node.sequence.carry_out(&node, &mut driver, effects).await;
+            let _ = node.consensus.driver.carry_out(&node, &mut driver, effects).await;
         });
     }
 

@@ -6,3 +6,11 @@ pub(super) mod proposing;
 pub(super) mod recovering;
 pub(super) mod safeguards;
 pub(super) mod voting;
+
+/// A node's consensus state.
+pub(super) struct Consensus {
+    pub(super) driver: driver::ConsensusDriver,
+    pub(super) safeguards: safeguards::SafeguardsFile,
+    pub(super) eligibility: voting::VotingEligibility,
+    pub(super) forks: forks::Forks,
+}

@@ -97,7 +97,7 @@ impl Node {
         id: ChangeId,
         deltas: Vec<AnyDelta>,
     ) -> Result<(), ChangeError> {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let mut voters: Vec<NodeId> = state.voters.iter().map(|voter| voter.node).collect();
         voters.sort_unstable();
         let (peers, mut silent) = (self.shared.peers(), Vec::new());
@@ -112,14 +112,14 @@ impl Node {
             match self.ask_within(voter, &propose, VOTER_PATIENCE).await {
                 Ok(Proposed::Done) => {
                     // The caller must be able to read its own change.
-                    if !self.sequence.state().await.has_change(id) {
-                        self.sequence.pull(self, voter).await;
+                    if !self.consensus.driver.state().await.has_change(id) {
+                        self.consensus.driver.pull(self, voter).await;
                     }
                     return Ok(());
                 }
                 Ok(Proposed::Refused(why)) => {
                     // The caller must see the state that caused the refusal.
-                    self.sequence.pull(self, voter).await;
+                    self.consensus.driver.pull(self, voter).await;
                     return Err(ChangeError::Refused(why));
                 }
                 Ok(Proposed::Undecided(why)) => {
@@ -166,7 +166,7 @@ impl Node {
         id: ChangeId,
         mut deltas: Vec<AnyDelta>,
     ) -> Result<(), ChangeError> {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         if state.has_change(id) {
             return Ok(());
         }
@@ -191,12 +191,12 @@ impl Node {
         {
             deltas.insert(0, AnyDelta::Delta(Delta::RaiseFormat(FORMAT_OF_FORMERS)));
         }
-        self.sequence.change_any(self, id, deltas).await
+        self.consensus.driver.change_any(self, id, deltas).await
     }
 
     /// Raises the state's format, which excludes the releases that can't read it.
     pub(crate) async fn raise_format(self: &Arc<Self>, format: u32) -> Result<(), ChangeError> {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         if state.format >= format {
             return Ok(());
         }
@@ -204,7 +204,7 @@ impl Node {
         let id = ChangeId(self.shared.env.random_u128());
         let raised = self.propose(id, vec![Delta::RaiseFormat(format).into()]).await;
         // Another member may have raised it meanwhile.
-        if self.sequence.state().await.format >= format { Ok(()) } else { raised }
+        if self.consensus.driver.state().await.format >= format { Ok(()) } else { raised }
     }
 
     /// Checks that all members support `format`, and waits briefly for new members to report theirs.
@@ -277,7 +277,7 @@ impl Node {
             {
                 steps.extend(more);
             }
-            let fitting = self.sequence.state().await.fitting(&steps);
+            let fitting = self.consensus.driver.state().await.fitting(&steps);
             if fitting.is_empty() {
                 continue;
             }
@@ -298,7 +298,7 @@ impl Node {
             nodes.sort_unstable();
             nodes.dedup();
             for node in nodes {
-                self.sequence.pull(&self, node).await;
+                self.consensus.driver.pull(&self, node).await;
             }
         }
     }
@@ -318,7 +318,7 @@ impl Node {
         let mut formers_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         loop {
             self.shared.env.sleep(VOTERS_EVERY).await;
-            let state = self.sequence.state().await;
+            let state = self.consensus.driver.state().await;
             let now = self.shared.env.now();
             let (peers, facts) = (self.shared.peers(), self.health.facts());
             let here = |node: &NodeId| *node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up);
@@ -338,7 +338,12 @@ impl Node {
                 .filter_map(|voter| state.member(voter.node))
                 .map(|member| member.name.as_str())
                 .collect();
-            match self.sequence.change(&self, ChangeId(self.shared.env.random_u128()), deltas.clone()).await {
+            match self
+                .consensus
+                .driver
+                .change(&self, ChangeId(self.shared.env.random_u128()), deltas.clone())
+                .await
+            {
                 Ok(()) => tracing::info!(voters = names.join(", "), "the set of voters has changed"),
                 Err(error) => tracing::warn!(%error, "the set of voters should be changed"),
             }
@@ -374,7 +379,7 @@ impl Node {
 
     /// Whether this node is the one that proposes cluster-wide maintenance changes.
     pub(crate) async fn decides_for_others(&self) -> bool {
-        let (state, peers) = (self.sequence.state().await, self.shared.peers());
+        let (state, peers) = (self.consensus.driver.state().await, self.shared.peers());
         let here = |node: &NodeId| *node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up);
         self.looks_after_voters(&state, here)
     }

@@ -71,11 +71,11 @@ impl Cluster {
 
 impl Node {
     async fn recover(self: &Arc<Self>) -> Result<Recovered, ChangeError> {
-        let others = self.members_up(&*self.sequence.state().await);
+        let others = self.members_up(&*self.consensus.driver.state().await);
         for other in &others {
-            self.sequence.pull(self, *other).await;
+            self.consensus.driver.pull(self, *other).await;
         }
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         self.misses_a_majority(&state).await.map_err(ChangeError::Refused)?;
         let others = self.members_up(&state);
         let recovery = Recovery {
@@ -91,7 +91,7 @@ impl Node {
         self.adopt_recovery(&recovery).await?;
         let adopted = join_all(others.iter().map(|other| self.insist(&state, *other, &recovery))).await;
         let refused = adopted.into_iter().fold(Ok(()), Result::and);
-        self.sequence.announce(self).await;
+        self.consensus.driver.announce(self).await;
         refused?;
         let survives = |node: &NodeId| recovery.survivors.contains(node);
         let members = state.topology.members.iter().map(|member| member.node);
@@ -124,7 +124,7 @@ impl Node {
 
     /// Checks that the voters that are up cannot commit. An unconfirmed voter counts only if all voters are up.
     async fn misses_a_majority(&self, state: &Arc<DecidedState>) -> Result<(), String> {
-        if self.safeguards.current().fork_in(state.lineage).is_some() {
+        if self.consensus.safeguards.current().fork_in(state.lineage).is_some() {
             return Err(FORKED.into());
         }
         if !self.voters_lost(state).is_empty() {
@@ -148,7 +148,7 @@ impl Node {
 
     /// Follows the new lineage. No earlier run of this node can have voted in it.
     async fn adopt_recovery(self: &Arc<Self>, recovery: &Recovery) -> Result<(), ChangeError> {
-        self.sequence.adopt(self, recovery).await?;
+        self.consensus.driver.adopt(self, recovery).await?;
         self.set_confirmed().await;
         Ok(())
     }
@@ -200,9 +200,9 @@ impl Node {
 
     pub(crate) async fn on_adopt(self: &Arc<Self>, from: NodeId, Adopt { recovery, now }: Adopt) -> Outcome {
         if !now {
-            self.sequence.pull(self, from).await;
+            self.consensus.driver.pull(self, from).await;
         }
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         if state.lineage == recovery.lineage {
             // This is a retry after a lost reply.
             return Ok(Adopted::Yes.encode());
@@ -219,7 +219,7 @@ impl Node {
             let node = self.clone();
             self.shared.env.spawn("adopt", async move {
                 node.shared.env.sleep(LINGER).await;
-                node.sequence.announce(&node).await;
+                node.consensus.driver.announce(&node).await;
             });
         }
         Ok(outcome.map_or_else(Adopted::No, |()| Adopted::Yes).encode())

@@ -83,19 +83,19 @@ impl Node {
     /// Changes the safeguards at once in memory, and then on disk. Returns false if the disk has failed, which takes
     /// the node out of service.
     pub(crate) async fn change_safeguards(&self, change: impl FnOnce(&mut Safeguards)) -> bool {
-        let is_changed = self.safeguards.current.send_if_modified(|current| {
+        let is_changed = self.consensus.safeguards.current.send_if_modified(|current| {
             let before = current.clone();
             change(Arc::make_mut(current));
             *current != before
         });
         // An unchanged record waits too, since another task may still be writing the same change.
-        let _writing = self.safeguards.writing.lock().await;
+        let _writing = self.consensus.safeguards.writing.lock().await;
         if !is_changed {
             return true;
         }
         let written = self.write_durably(|| {
             let (disk, path, record) =
-                (self.data.disk(), self.data.safeguards_path(), self.safeguards.current());
+                (self.data.disk(), self.data.safeguards_path(), self.consensus.safeguards.current());
             move || {
                 Durable::create(disk, &path, &*record)
                     .map(drop)

@@ -64,7 +64,7 @@ pub(crate) struct UnanimousAccept {
 }
 
 /// The in-memory state that determines whether this node may vote.
-pub(crate) struct Franchise {
+pub(crate) struct VotingEligibility {
     /// The node has asked the other members whether its data directory was rolled back.
     is_checked: watch::Sender<bool>,
     /// Another process uses this node's identity.
@@ -75,7 +75,7 @@ pub(crate) struct Franchise {
     is_confirmed: watch::Sender<bool>,
 }
 
-impl Franchise {
+impl VotingEligibility {
     pub(crate) fn new(needs_check: bool, is_first_run: bool) -> Self {
         Self {
             is_checked: watch::Sender::new(!needs_check),
@@ -118,7 +118,7 @@ impl Cluster {
     /// Whether this node has found that its data directory was rolled back, and is not confirmed yet.
     #[must_use]
     pub fn is_rolled_back(&self) -> bool {
-        self.0.safeguards.current().is_unconfirmed
+        self.0.consensus.safeguards.current().is_unconfirmed
     }
 
     /// Lets the restarted members vote without waiting for the voters that are down, and returns them.
@@ -129,7 +129,7 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError::Refused`] if a member is known to be rolled back. No member is confirmed then.
     pub async fn confirm_voters(&self) -> Result<Vec<NodeId>, ChangeError> {
-        let (node, state) = (&self.0, self.0.sequence.state().await);
+        let (node, state) = (&self.0, self.0.consensus.driver.state().await);
         let mut members = node.members_up(&state);
         members.push(node.shared.me);
         let name = |member: NodeId| state.member(member).map_or("a member", |member| member.name.as_str());
@@ -169,12 +169,12 @@ impl Cluster {
 impl Node {
     /// The ballots in which this node takes part while it follows `lineage`.
     pub(crate) fn voting(&self, lineage: Lineage) -> Voting {
-        let (safeguards, franchise) = (self.safeguards.current(), &self.franchise);
+        let (safeguards, eligibility) = (self.consensus.safeguards.current(), &self.consensus.eligibility);
         if safeguards.fork_in(lineage).is_some() {
             Voting::Never
         } else if self.shared.mutants.has_recovery(RecoveryMutant::VoteWhenRolledBack) {
             Voting::Always
-        } else if !*franchise.is_checked.borrow() || franchise.is_duplicate() {
+        } else if !*eligibility.is_checked.borrow() || eligibility.is_duplicate() {
             Voting::Never
         } else if safeguards.is_unconfirmed {
             Voting::IfUnanimous
@@ -187,7 +187,7 @@ impl Node {
 
     /// Waits briefly for the rollback check at startup, so that a proposer need not retry.
     pub(crate) async fn until_checked(&self) {
-        let mut is_checked = self.franchise.is_checked.subscribe();
+        let mut is_checked = self.consensus.eligibility.is_checked.subscribe();
         if !*is_checked.borrow() {
             let checked = async { is_checked.wait_for(|is_checked| *is_checked).await.is_ok() };
             let _ = self.shared.env.timeout(CHECKED_WITHIN, checked).await;
@@ -200,7 +200,7 @@ impl Node {
     }
 
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.safeguards.current().is_unconfirmed || self.is_unconfirmed_for_registers()
+        self.consensus.safeguards.current().is_unconfirmed || self.is_unconfirmed_for_registers()
     }
 
     fn is_unconfirmed_for_registers(&self) -> bool {
@@ -209,18 +209,18 @@ impl Node {
 
     /// Whether this run may vote even in a cluster with registers.
     fn is_trusted(&self) -> bool {
-        *self.franchise.is_confirmed.borrow()
+        *self.consensus.eligibility.is_confirmed.borrow()
             || self.shared.mutants.has_register(RegisterMutant::TrustRestartedVoters)
     }
 
     /// Records that no earlier run of this node can have voted on the next entry.
     pub(crate) async fn set_confirmed(&self) {
-        self.franchise.is_confirmed.send_replace(true);
+        self.consensus.eligibility.is_confirmed.send_replace(true);
         self.change_safeguards(|safeguards| safeguards.is_unconfirmed = false).await;
     }
 
     pub(crate) fn on_confirm(&self, message: &Confirm) -> Confirmation {
-        if self.safeguards.current().is_unconfirmed || self.franchise.is_duplicate() {
+        if self.consensus.safeguards.current().is_unconfirmed || self.consensus.eligibility.is_duplicate() {
             return Confirmation::RolledBack;
         }
         if !self.is_unconfirmed_for_registers() {
@@ -228,7 +228,7 @@ impl Node {
         }
         if !message.is_dry_run {
             tracing::warn!(node = %self.shared.me, "an operator has confirmed that this node was not rolled back");
-            self.franchise.is_confirmed.send_replace(true);
+            self.consensus.eligibility.is_confirmed.send_replace(true);
         }
         Confirmation::Restarted
     }
@@ -238,7 +238,7 @@ impl Node {
         if !self.is_unconfirmed_for_registers() || self.fork().is_some() {
             return Ok(());
         }
-        let mut is_confirmed = self.franchise.is_confirmed.subscribe();
+        let mut is_confirmed = self.consensus.eligibility.is_confirmed.subscribe();
         let confirmed = async { is_confirmed.wait_for(|is_confirmed| *is_confirmed).await.is_ok() };
         self.shared.env.timeout(CONFIRMED_WITHIN, confirmed).await.map(drop).map_err(|_| {
             ChangeError::Undecided(format!(
@@ -250,7 +250,8 @@ impl Node {
 
     /// Confirms this node whenever it is unconfirmed, for as long as it runs.
     pub(crate) async fn run_confirmation(self: Arc<Self>) {
-        let (mut safeguards, mut topologies) = (self.safeguards.subscribe(), self.shared.topologies());
+        let (mut safeguards, mut topologies) =
+            (self.consensus.safeguards.subscribe(), self.shared.topologies());
         loop {
             if !self.is_unconfirmed() {
                 tokio::select! {
@@ -271,7 +272,7 @@ impl Node {
     }
 
     async fn confirm(self: &Arc<Self>) -> bool {
-        let (state, statuses) = (self.sequence.state().await, self.health.statuses());
+        let (state, statuses) = (self.consensus.driver.state().await, self.health.statuses());
         if self.voting(state.lineage) == Voting::Never {
             return false;
         }
@@ -279,7 +280,9 @@ impl Node {
         // With registers, the other voters have often restarted too, and only a unanimous ballot can succeed.
         let is_unanimous_first = state.registers().is_some();
         for is_unanimous in [is_unanimous_first, !is_unanimous_first] {
-            if (all_answer || !is_unanimous) && self.sequence.decide_empty_entry(self, is_unanimous).await {
+            if (all_answer || !is_unanimous)
+                && self.consensus.driver.decide_empty_entry(self, is_unanimous).await
+            {
                 return true;
             }
         }

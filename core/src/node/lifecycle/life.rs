@@ -140,7 +140,7 @@ impl Node {
     /// Handles two processes that use the identity `whose`. `boot` is the boot number of the other run, if known.
     pub(crate) fn on_clash(self: &Arc<Self>, whose: NodeId, boot: u64) {
         if whose == self.shared.me {
-            self.franchise.set_duplicate();
+            self.consensus.eligibility.set_duplicate();
             self.fail(
                 "the other members know a later run of this node. Either another process runs on a copy of \
                  its data directory: stop both, and start the one whose data is to stay. Or the directory \

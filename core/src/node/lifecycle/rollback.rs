@@ -77,7 +77,7 @@ impl Node {
             self.fill_what_is_missing(past, topology).await;
             self.shared.master.acceptors().vouch(&past.heard, topology);
         }
-        self.franchise.set_checked();
+        self.consensus.eligibility.set_checked();
         self.health.listen(false);
     }
 
@@ -103,7 +103,7 @@ impl Node {
                 Err(failure) if failure.code == FailureCode::Unsupported => {}
                 Err(_) => return None,
             }
-            self.franchise.set_vouched_for();
+            self.consensus.eligibility.set_vouched_for();
             Some(member)
         });
         past.heard.extend(join_all(asking).await.into_iter().flatten());

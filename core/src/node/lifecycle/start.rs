@@ -12,7 +12,7 @@ use crate::{
     membership::{
         DataDir, DataDirError,
         data_dir::StoreCheck,
-        forming::{FORMAT_READ, JoinRequest},
+        forming::FORMAT_READ,
         gossip::{Facts, FactsTooLong, Gossip},
     },
     metrics::{Metrics, SharedRecorder},
@@ -20,21 +20,24 @@ use crate::{
     node::{
         Cluster, Node, NodeConfig, Origin, StartPhase,
         consensus::{
-            driver::Sequence,
-            forks::{AskState, Forks},
-            safeguards::SafeguardsFile,
-            voting::Franchise,
+            Consensus, driver::ConsensusDriver, forks::Forks, safeguards::SafeguardsFile,
+            voting::VotingEligibility,
         },
         links::Links,
         membership::{
             addresses::{self, Location},
             joining,
         },
-        peers::{control, health::Health, inbound::Door, reluctance::Reluctance},
+        peers::{
+            control,
+            handlers::{CONTROL, Port},
+            health::Health,
+            inbound::Door,
+            reluctance::Reluctance,
+        },
         upgrades::UPGRADE_AFTER,
     },
     register::{self, Register},
-    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
     request::{DEADLINE_MAX, missed},
     ring::Occupant,
     store::{
@@ -346,10 +349,12 @@ impl Builder {
             life: Life::default(),
             reluctance: Reluctance::new(&env, data.started_often()),
             health: Health::new(liveness, gossip, env.rng()),
-            sequence: Sequence::new(replica, file, env.rng()),
-            safeguards,
-            franchise: Franchise::new(is_restart, data.boot_number() == 1),
-            forks: Forks::default(),
+            consensus: Consensus {
+                driver: ConsensusDriver::new(replica, file, env.rng()),
+                safeguards,
+                eligibility: VotingEligibility::new(is_restart, data.boot_number() == 1),
+                forks: Forks::default(),
+            },
             data,
             clock,
             name: config.name,
@@ -501,13 +506,11 @@ fn listen(
     let mut settings = TransportConfig::new(listen);
     if bulk {
         settings.class = "bulk";
-        settings.strangers_may = [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]
-            .map(|of| (control::control_code(), of))
-            .to_vec();
-    } else {
-        settings.strangers_may =
-            [JoinRequest::ID, AskState::ID].map(|of| (control::control_code(), of)).to_vec();
     }
+    let port = if bulk { Port::Bulk } else { Port::Requests };
+    settings.strangers_may =
+        CONTROL.open_to_strangers(port).map(|id| (control::control_code(), id)).collect();
+
     Ok(Transport::start(env.clone(), settings, identity, hello.clone(), door.clone())?)
 }
 

@@ -24,10 +24,10 @@ impl Cluster {
     /// Returns the lineages under which this cluster's data may have been backed up: its own, those from before a
     /// recovery, and those of the clusters to which it is or was linked.
     pub async fn related_lineages(&self) -> BTreeSet<Lineage> {
-        let (node, state) = (&self.0, self.0.sequence.state().await);
+        let (node, state) = (&self.0, self.0.consensus.driver.state().await);
         let mut related = BTreeSet::from([state.lineage]);
         related.extend(state.ancestor.iter().map(|ancestor| ancestor.lineage));
-        related.extend(&node.safeguards.current().earlier_lineages);
+        related.extend(&node.consensus.safeguards.current().earlier_lineages);
         related.extend(node.links().into_values().filter_map(|link| Some(link.with?.lineage)));
         for sets in [ENDED_LINKS, EARLIER_LINEAGES].map(|service| self.properties_of(service).current()) {
             related

@@ -221,7 +221,7 @@ impl Node {
         from: &PeerInfo,
         request: &JoinRequest,
     ) -> Result<Arc<DecidedState>, JoinRefusal> {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let admission = match forming::admit(&state, request, from.fingerprint) {
             Err(JoinRefusal::Taken { what, member }) => {
                 return self
@@ -237,12 +237,12 @@ impl Node {
             if let Err(error) = self.propose(change, deltas).await {
                 tracing::warn!(node = %request.candidate.node, %error, "could not admit a node");
                 // Other nodes may have joined first and completed the cluster.
-                forming::admit(&*self.sequence.state().await, request, from.fingerprint)?;
+                forming::admit(&*self.consensus.driver.state().await, request, from.fingerprint)?;
                 return Err(JoinRefusal::Undecided);
             }
             tracing::info!(node = %request.candidate.node, name = request.candidate.name, "a node has joined");
         }
-        Ok(self.sequence.state().await)
+        Ok(self.consensus.driver.state().await)
     }
 
     /// Lets a member that has lost its data directory rejoin under its name. Refuses while the old process is still up.
@@ -266,14 +266,14 @@ impl Node {
         let name = place.member.name.clone();
         let change = ChangeId(self.shared.env.random_u128());
         // Handoffs to the lost store are cancelled, and start again for the new one.
-        let given_up = Change::Steps(self.sequence.state().await.moves_towards(place.old));
+        let given_up = Change::Steps(self.consensus.driver.state().await.moves_towards(place.old));
         if let Err(error) = self.propose(change, vec![given_up.into(), Change::TakePlace(place).into()]).await
         {
             tracing::warn!(name, %error, "cannot readmit a member that lost its data");
             return None;
         }
         tracing::info!(name, "readmitted a member that lost its data; it rebuilds from the other replicas");
-        Some(self.sequence.state().await)
+        Some(self.consensus.driver.state().await)
     }
 
     /// Proposes the next bootstrap step, if the state is ready for one.
@@ -290,7 +290,7 @@ impl Node {
     fn decide(self: &Arc<Self>, change: ChangeId, deltas: Vec<Delta>) {
         let node = self.clone();
         self.shared.env.spawn("form", async move {
-            if let Err(error) = node.sequence.change(&node, change, deltas).await {
+            if let Err(error) = node.consensus.driver.change(&node, change, deltas).await {
                 tracing::warn!(%error, "the cluster is not formed yet");
             }
         });

@@ -32,7 +32,7 @@ impl Node {
     pub(crate) async fn run_leaving(self: Arc<Self>) {
         loop {
             self.shared.env.sleep(LOOK_EVERY).await;
-            let state = self.sequence.state().await;
+            let state = self.consensus.driver.state().await;
             let Some(me) = state.member(self.shared.me) else { continue };
             let id = ChangeId(self.shared.env.random_u128());
             match me.status {
@@ -71,11 +71,11 @@ impl Node {
             self.keep(self.shared.env.spawn("hints", hinted::run(self.shared.clone())));
         }
         loop {
-            let state = self.sequence.state().await;
+            let state = self.consensus.driver.state().await;
             for member in state.topology.members.iter().filter(|member| member.node != me) {
-                self.sequence.pull(self, member.node).await;
+                self.consensus.driver.pull(self, member.node).await;
             }
-            let state = self.sequence.state().await;
+            let state = self.consensus.driver.state().await;
             if state.member(me).is_none() {
                 if !state.formers().any(|former| former.occupant() == self.occupant()) {
                     return;
@@ -84,7 +84,7 @@ impl Node {
                     self.ask_in_doubt().await;
                 }
                 // A stale data directory may hold keys whose tombstones were collected.
-                if self.shared.gc.progress.is_old_copy() || self.franchise.is_duplicate() {
+                if self.shared.gc.progress.is_old_copy() || self.consensus.eligibility.is_duplicate() {
                     return;
                 }
                 self.shared.lifecycle.is_handing_over.store(true, Ordering::Relaxed);

@@ -136,7 +136,7 @@ impl Cluster {
         let secret = JoinSecret::draw(&node.shared.env);
         let change = vec![Delta::SetJoinSecret(Some(secret.hash_once_formed())).into()];
         node.propose(ChangeId(node.shared.env.random_u128()), change).await?;
-        let state = node.sequence.state().await;
+        let state = node.consensus.driver.state().await;
         let token = JoinToken::new(state.lineage, secret, node.doors(&state));
         token.map(|token| token.to_text()).map_err(|error| ChangeError::Refused(error.to_string()))
     }
@@ -148,7 +148,7 @@ impl Cluster {
     /// [`ChangeError`]; `Refused` also if the change would have no effect.
     pub async fn stage(&self, wish: Wish) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
-        let judged = self.0.sequence.state().await.judge(&wish).map_err(ChangeError::Refused)?;
+        let judged = self.0.consensus.driver.state().await.judge(&wish).map_err(ChangeError::Refused)?;
         let change = match judged {
             Judged::Stage => Change::Stage(Stage { id, wish }),
             Judged::Unstage(earlier) => Change::Unstage(Some(earlier)),
@@ -167,7 +167,7 @@ impl Cluster {
 
     /// Returns the staged membership changes. See also [`Cluster::staged_ring_changes`].
     pub async fn staged(&self) -> Vec<Wish> {
-        self.0.sequence.state().await.wishes().into_iter().map(|stage| stage.wish).collect()
+        self.0.consensus.driver.state().await.wishes().into_iter().map(|stage| stage.wish).collect()
     }
 
     /// Computes and stores a plan for the staged changes and the joining members, and returns its preview.
@@ -177,7 +177,7 @@ impl Cluster {
     pub async fn plan(&self) -> Result<PlanView, ChangeError> {
         let node = &self.0;
         let id = ChangeId(node.shared.env.random_u128());
-        let state = node.sequence.state().await;
+        let state = node.consensus.driver.state().await;
         let plan = if state.topology.members.len() * state.topology.bits.count() <= PLANNED_INLINE_MAX
             && state.ring_changes().is_empty()
         {
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Returns the plan that is waiting to be committed, unless it is out of date.
     pub async fn planned(&self) -> Option<PlanView> {
-        let state = self.0.sequence.state().await;
+        let state = self.0.consensus.driver.state().await;
         let plan = state.plan().filter(|plan| plan.basis == state.basis())?;
         Some(self.0.view_of(&state, &plan).await)
     }
@@ -230,7 +230,7 @@ impl Cluster {
     }
 
     async fn commit_plan(&self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
-        let last = self.0.sequence.state().await.plan().map(|plan| plan.id);
+        let last = self.0.consensus.driver.state().await.plan().map(|plan| plan.id);
         let Some(plan) = plan.or(last) else {
             return Err(ChangeError::Refused("there is no plan: make one, and see what it moves".into()));
         };
@@ -241,7 +241,7 @@ impl Cluster {
     /// Returns the forcibly removed nodes that may still hand off writes that only they have. Tombstone garbage
     /// collection waits until each of them has done so or is forgotten.
     pub async fn removed(&self) -> Vec<Member> {
-        self.0.sequence.state().await.formers().collect()
+        self.0.consensus.driver.state().await.formers().collect()
     }
 
     /// Stops waiting for the data of a forcibly removed node that will never return.
@@ -331,7 +331,7 @@ impl Node {
     }
 
     async fn transfers(self: &Arc<Self>) -> Transfers {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let mut transfers = Transfers::default();
         for (to, report) in self.reports(&state).await {
             let Some(report) = report else {

@@ -44,7 +44,7 @@ impl Cluster {
     /// As [`Cluster::stage_partitions`] and [`Cluster::stage_fallbacks`].
     pub async fn stage_ring_change(&self, change: RingChange) -> Result<(), ChangeError> {
         let node = &self.0;
-        node.sequence.state().await.judge_ring(change).map_err(ChangeError::Refused)?;
+        node.consensus.driver.state().await.judge_ring(change).map_err(ChangeError::Refused)?;
         node.raise_format(FORMAT_OF_SCALE).await?;
         let id = ChangeId(node.shared.env.random_u128());
         node.propose(id, vec![Change::StageRing(change.into()).into()]).await
@@ -52,7 +52,7 @@ impl Cluster {
 
     /// Returns the staged ring changes. A plan includes them, besides its [`wishes`](crate::node::PlanView::wishes).
     pub async fn staged_ring_changes(&self) -> Vec<RingChange> {
-        self.0.sequence.state().await.ring_changes()
+        self.0.consensus.driver.state().await.ring_changes()
     }
 
     /// Returns the bound on fallbacks, or `None` if every member is a fallback of every partition.

@@ -66,12 +66,12 @@ impl Node {
             UnanimousPrepare::ID => (Request::Prepare(owned::<UnanimousPrepare>(body)?.prepare), true),
             UnanimousAccept::ID => (Request::Accept(owned::<UnanimousAccept>(body)?.accept), true),
             Decided::ID => (Request::Decided(owned(body)?), false),
-            _ => return self.sequence.serve_pull(&owned(body)?).await,
+            _ => return self.consensus.driver.serve_pull(&owned(body)?).await,
         };
         if !matches!(request, Request::Decided(_)) {
             self.until_checked().await;
         }
-        self.sequence.serve(self, request, is_unanimous).await
+        self.consensus.driver.serve(self, request, is_unanimous).await
     }
 
     /// Sends the state machines' messages, handles identity clashes, and pulls log entries from a peer that is ahead.
@@ -87,7 +87,9 @@ impl Node {
         }
         if let Some(ahead) = wanted.behind {
             let node = self.clone();
-            self.shared.env.spawn("sequence-pull", async move { node.sequence.pull(&node, ahead).await });
+            self.shared
+                .env
+                .spawn("sequence-pull", async move { node.consensus.driver.pull(&node, ahead).await });
         }
     }
 
@@ -235,7 +237,7 @@ impl Node {
     /// Gossip reports each update only once, so every exchange ends with this check, which retries a failed pull.
     async fn pull_if_behind(self: &Arc<Self>, partner: NodeId) {
         if self.health.is_ahead(&self.shared, partner) {
-            self.sequence.pull(self, partner).await;
+            self.consensus.driver.pull(self, partner).await;
         }
     }
 }

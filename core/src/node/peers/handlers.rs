@@ -5,7 +5,7 @@
 
 mod table;
 
-pub(crate) use table::ServiceRequest;
+pub(crate) use table::{Port, ServiceRequest};
 
 use super::control::owned;
 use crate::{
@@ -106,7 +106,7 @@ fn consensus_and_membership(table: &mut ControlTable) {
             "join-serve",
             |node, from, body| async move { node.on_join(&from, body).await },
         )
-        .open_to_strangers();
+        .open_to_strangers(Port::Requests);
     table.spawned::<Propose, _>("propose-serve", |node, _, body| async move {
         node.on_propose(owned(body)?).await
     });
@@ -117,7 +117,7 @@ fn consensus_and_membership(table: &mut ControlTable) {
         .spawned::<AskState, _>("state-serve", |node, from, body| async move {
             node.on_ask_state(&from, owned(body)?).await
         })
-        .open_to_strangers();
+        .open_to_strangers(Port::Requests);
 }
 
 fn consensus_message<M: Message>(table: &mut ControlTable) {
@@ -161,23 +161,23 @@ fn replication(table: &mut ControlTable) {
             "link-serve",
             |node, from, body| async move { node.on_link(&from, body).await },
         )
-        .open_to_strangers();
+        .open_to_strangers(Port::Bulk);
     table
         .spawned::<LinkAgree, _>(
             "link-agree",
             |node, from, body| async move { node.on_agree(&from, body).await },
         )
-        .open_to_strangers();
+        .open_to_strangers(Port::Bulk);
     table
         .spawned::<LinkCheck, _>("link-check", |node, from, body| async move {
             node.on_link_check(&from, owned(body)?).await
         })
-        .open_to_strangers();
+        .open_to_strangers(Port::Bulk);
     table
         .spawned::<LinkAddresses, _>("link-addresses", |node, from, body| async move {
             node.on_link_addresses(&from, owned(body)?).await
         })
-        .open_to_strangers();
+        .open_to_strangers(Port::Bulk);
 }
 
 fn registers(table: &mut ControlTable) {
@@ -277,11 +277,8 @@ mod tests {
 
     #[test]
     fn strangers_may_send_only_requests_that_authenticate_themselves() {
-        let messages = CONTROL.listed().iter().map(|listed| listed.id);
-        let open: Vec<u16> = messages.filter(|id| CONTROL.get(*id).unwrap().admits_strangers).collect();
-        assert_eq!(
-            open,
-            [JoinRequest::ID, AskState::ID, LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]
-        );
+        let open = |port| CONTROL.open_to_strangers(port).collect::<Vec<_>>();
+        assert_eq!(open(Port::Requests), [JoinRequest::ID, AskState::ID]);
+        assert_eq!(open(Port::Bulk), [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]);
     }
 }

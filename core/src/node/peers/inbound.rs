@@ -162,7 +162,7 @@ impl Node {
     fn request_of_control(self: Arc<Self>, from: PeerInfo, head: &Head, body: Bytes, reply: ReplyTo) {
         let is_member = from.standing == Standing::Member;
         match handlers::CONTROL.get(head.message) {
-            Some(handler) if is_member || handler.admits_strangers => {
+            Some(handler) if is_member || handler.strangers_port.is_some() => {
                 (handler.serve)(self, from, body, reply);
             }
             None if is_member => reply.fail(FailureCode::Unsupported),

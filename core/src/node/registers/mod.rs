@@ -85,7 +85,7 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError`]; `Refused` also if registers are not enabled, or `floor` exceeds 2⁶².
     pub async fn raise_register_tokens(&self, floor: u64) -> Result<(), ChangeError> {
-        let Some(settings) = self.0.sequence.state().await.registers() else {
+        let Some(settings) = self.0.consensus.driver.state().await.registers() else {
             return Err(ChangeError::Refused("the cluster has not enabled registers".into()));
         };
         if floor > TOKEN_FLOOR_MAX {
@@ -122,7 +122,7 @@ impl Node {
     /// member must have the first on disk before the second, or a lagging and a rolled-back voter could fork the log.
     async fn enable_registers(self: &Arc<Self>, n: Option<u8>) -> Result<(), ChangeError> {
         let _one_at_a_time = self.enabling_registers.lock().await;
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         if let Some(n) = n.filter(|n| *n == 0 || *n > state.topology.replicas) {
             let replicas = state.topology.replicas;
             return Err(ChangeError::Refused(format!("n is {n}, and the cluster has {replicas} replicas")));
@@ -136,9 +136,9 @@ impl Node {
             self.all_have_persisted(state.epoch).await?;
             self.raise_format(FORMAT_OF_REGISTERS).await?;
             self.commit_here(Change::UseRegisters(UseRegisters::default())).await?;
-            self.all_have_persisted(self.sequence.state().await.epoch).await?;
+            self.all_have_persisted(self.consensus.driver.state().await.epoch).await?;
         }
-        let since = self.sequence.state().await.epoch;
+        let since = self.consensus.driver.state().await.epoch;
         let settings = n.map(RegisterSettings::of_n).unwrap_or_default();
         let services = self.register_codes().collect();
         self.commit_here(Change::UseRegisters(UseRegisters { settings, services })).await?;
@@ -150,7 +150,7 @@ impl Node {
     async fn commit_here(self: &Arc<Self>, change: Change) -> Result<(), ChangeError> {
         let id = ChangeId(self.shared.env.random_u128());
         self.propose(id, vec![AnyDelta::Change(change)]).await?;
-        match self.sequence.state().await.has_change(id) {
+        match self.consensus.driver.state().await.has_change(id) {
             true => Ok(()),
             false => {
                 Err(ChangeError::Undecided("the change is committed, but has not reached this node".into()))
@@ -160,7 +160,7 @@ impl Node {
 
     /// Brings every member up to `epoch`, and fails with the names of those that do not confirm it.
     async fn all_have_persisted(self: &Arc<Self>, epoch: Epoch) -> Result<(), ChangeError> {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let others = state.topology.members.iter().filter(|member| member.node != self.shared.me);
         let checks = others.map(|member| async move {
             (!self.has_persisted(member.node, epoch).await).then_some(member.name.as_str())
@@ -179,7 +179,7 @@ impl Node {
         let mut have = Epoch(epoch.0.saturating_sub(1));
         // The second attempt starts from the epoch that the member has reported.
         for _ in 0..2 {
-            match self.ask_within(member, &self.sequence.news(have).await, PERSISTED_WITHIN).await {
+            match self.ask_within(member, &self.consensus.driver.news(have).await, PERSISTED_WITHIN).await {
                 Ok(DecidedReply::Persisted { epoch: persisted, .. }) if persisted >= epoch => return true,
                 Ok(DecidedReply::Refused(Refused::Behind { have: reported })) => have = reported,
                 _ => return false,

@@ -38,7 +38,7 @@ impl Node {
         loop {
             self.shared.env.sleep(LOOK_EVERY).await;
             // This comes before the topology, which may predate the use of registers if the node was rolled back.
-            let is_rolled_back = self.safeguards.current().is_unconfirmed;
+            let is_rolled_back = self.consensus.safeguards.current().is_unconfirmed;
             let Some(topology) = self.shared.topology().filter(|_| self.answers_members()) else { continue };
             let bits = topology.placement().bits;
             self.shared.registers.follow_ring(bits);
@@ -146,7 +146,7 @@ impl Node {
         state.retain_accepted_losses(&waiting);
         let mut lost = Vec::new();
         if !waiting.is_empty() {
-            let cluster_state = self.sequence.state().await;
+            let cluster_state = self.consensus.driver.state().await;
             lost = self.lost_majorities(&cluster_state, &cluster_state).await;
             let is_accepted = |index| {
                 Partition::at(index, topology.placement().bits).is_some_and(|it| state.is_loss_accepted(it))

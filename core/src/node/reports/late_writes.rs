@@ -50,7 +50,7 @@ impl Cluster {
     /// Writes that only such a node has reach the others later, with their original timestamps and without a late-write
     /// mark. A caller that reads changes since some time must therefore go back to when all members were up.
     pub async fn away_within(&self, time: Duration) -> Vec<NodeId> {
-        let (shared, state) = (&self.0.shared, self.0.sequence.state().await);
+        let (shared, state) = (&self.0.shared, self.0.consensus.driver.state().await);
         let (peers, now) = (shared.peers(), shared.env.now());
         let was_here = |node: NodeId| {
             let peer = peers.get(&node).filter(|peer| matches!(peer.presence(), Presence::Up(_)));
@@ -65,7 +65,7 @@ impl Cluster {
 
 impl Node {
     async fn belated_since(self: &Arc<Self>, ask: &AskBelated) -> Option<u64> {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let peers = self.shared.peers();
         let is_up = |node| node == self.shared.me || peers.get(&node).is_some_and(|peer| peer.up);
         let up = state.topology.members.iter().map(|member| member.node).filter(|node| is_up(*node));

@@ -104,7 +104,7 @@ impl Cluster {
 
 impl Node {
     async fn repairs(self: &Arc<Self>, ask: &AskRepair) -> Repairs {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let peers = self.shared.peers();
         let mut repairs = Repairs::default();
         for member in &state.topology.members {

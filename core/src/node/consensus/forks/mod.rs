@@ -95,31 +95,31 @@ impl Cluster {
 
 impl Node {
     pub(crate) fn fork(&self) -> Option<Fork> {
-        let (safeguards, lineage) = (self.safeguards.current(), self.shared.topology()?.lineage);
+        let (safeguards, lineage) = (self.consensus.safeguards.current(), self.shared.topology()?.lineage);
         let recorded = safeguards.fork_in(lineage);
-        let mut others: BTreeSet<NodeId> = lock(&self.forks.others).iter().copied().collect();
+        let mut others: BTreeSet<NodeId> = lock(&self.consensus.forks.others).iter().copied().collect();
         others.extend(recorded.iter().flat_map(|fork| &fork.branches).flat_map(|branch| &branch.nodes));
         (recorded.is_some() || !others.is_empty()).then(|| Fork { others: others.into_iter().collect() })
     }
 
     /// Notes that a member has a state of this lineage on another branch.
     pub(crate) fn on_fork(&self, lineage: Lineage) {
-        if lock(&self.forks.evidence).forked.replace(lineage).is_none() {
-            self.forks.noticed.notify_one();
+        if lock(&self.consensus.forks.evidence).forked.replace(lineage).is_none() {
+            self.consensus.forks.noticed.notify_one();
         }
     }
 
     /// Notes that a member follows another lineage.
     pub(crate) fn on_other_lineage(&self, lineage: Lineage, epoch: Epoch) {
-        if lock(&self.forks.evidence).lineages.insert(lineage, epoch).is_none() {
-            self.forks.noticed.notify_one();
+        if lock(&self.consensus.forks.evidence).lineages.insert(lineage, epoch).is_none() {
+            self.consensus.forks.noticed.notify_one();
         }
     }
 
     /// Keeps the node out of service if a fork put it there before the restart and is still unresolved.
     pub(crate) fn withdraw_if_forked(&self, lineage: Lineage) {
         if let Some(why) =
-            self.safeguards.current().fork_in(lineage).and_then(|fork| fork.withdrawal.as_ref())
+            self.consensus.safeguards.current().fork_in(lineage).and_then(|fork| fork.withdrawal.as_ref())
         {
             self.fail(why);
         }
@@ -130,15 +130,15 @@ impl Node {
         let env = &self.shared.env;
         let (mut laggards, mut surveyed) = (Laggards::new(), None::<(Evidence, Instant)>);
         loop {
-            let _ = env.timeout(COMPARE_EVERY, self.forks.noticed.notified()).await;
-            let state = self.sequence.state().await;
+            let _ = env.timeout(COMPARE_EVERY, self.consensus.forks.noticed.notified()).await;
+            let state = self.consensus.driver.state().await;
             if !state.is_formed() {
                 continue;
             }
             if !self.shared.mutants.has_recovery(RecoveryMutant::CompareNoHashes) {
                 self.compare_hashes(&state, &mut laggards).await;
             }
-            let evidence = lock(&self.forks.evidence).clone();
+            let evidence = lock(&self.consensus.forks.evidence).clone();
             let is_known = |(known, at): &(Evidence, Instant)| {
                 let is_news = evidence.lineages.keys().any(|lineage| !known.lineages.contains_key(lineage))
                     || evidence.forked.is_some_and(|lineage| known.forked != Some(lineage));
@@ -149,7 +149,7 @@ impl Node {
             {
                 continue;
             }
-            let evidence = std::mem::take(&mut *lock(&self.forks.evidence));
+            let evidence = std::mem::take(&mut *lock(&self.consensus.forks.evidence));
             self.investigate(&evidence).await;
             surveyed = Some((evidence, env.now()));
         }
@@ -164,7 +164,7 @@ impl Node {
             if lineage != state.lineage || epoch > state.epoch || node == self.shared.me {
                 continue;
             }
-            match self.sequence.root_at(lineage, epoch).await {
+            match self.consensus.driver.root_at(lineage, epoch).await {
                 Some(own) if own != root => self.on_fork(lineage),
                 None if statuses.get(&node) != Some(&Status::Dead) => {
                     unknown
@@ -186,7 +186,7 @@ impl Node {
 
     /// Fetches the states of all members, and acts on them.
     async fn investigate(self: &Arc<Self>, evidence: &Evidence) {
-        let own = self.sequence.state().await;
+        let own = self.consensus.driver.state().await;
         if evidence.forked == Some(own.lineage) {
             // The record comes first, since the survey takes seconds while a member is down.
             self.record_fork(&own, Vec::new(), None).await;
@@ -203,11 +203,12 @@ impl Node {
             };
         }
         let branches = branches(&own, &survey);
-        *lock(&self.forks.others) = branches.iter().flat_map(|branch| branch.nodes.iter().copied()).collect();
+        *lock(&self.consensus.forks.others) =
+            branches.iter().flat_map(|branch| branch.nodes.iter().copied()).collect();
         let is_with_us =
             |node: NodeId| survey.answers.get(&node).is_some_and(|it| !own.conflicts_with(&it.state));
         let has_voters = own.is_majority(own.voters.iter().filter(|voter| is_with_us(voter.node)).count());
-        let safeguards = self.safeguards.current();
+        let safeguards = self.consensus.safeguards.current();
         let is_new = |lineage| lineage != own.lineage && !safeguards.earlier_lineages.contains(&lineage);
         let has_left_us = |branch: &&Branch| {
             let Some(ancestor) = branch.state.ancestor.as_ref().filter(|_| is_new(branch.state.lineage))
@@ -238,8 +239,12 @@ impl Node {
             let has_other_ring =
                 |branches: &[Branch]| branches.iter().any(|branch| !own.has_ring_of(&branch.state));
             // The majority is counted once, so that a restart of one of its members does not stop the others.
-            let was_counted =
-                self.safeguards.current().fork_in(own.lineage).is_some_and(|it| has_other_ring(&it.branches));
+            let was_counted = self
+                .consensus
+                .safeguards
+                .current()
+                .fork_in(own.lineage)
+                .is_some_and(|it| has_other_ring(&it.branches));
             let is_outvoted = has_other_ring(&branches) && !was_counted && !is_majority;
             self.record_fork(&own, branches, is_outvoted.then_some(OUTVOTED)).await;
         } else if survey.is_refused {
@@ -256,7 +261,7 @@ impl Node {
 
     /// Records a fork durably. The states of members that are in none of `branches` stay as they were recorded.
     async fn record_fork(&self, own: &DecidedState, mut branches: Vec<Branch>, withdrawal: Option<&str>) {
-        let before = self.safeguards.current().fork_in(own.lineage).cloned();
+        let before = self.consensus.safeguards.current().fork_in(own.lineage).cloned();
         if before.is_none() {
             tracing::error!(epoch = %own.epoch, "{FORKED}");
         }
@@ -288,15 +293,16 @@ impl Node {
             }
         }
         // This node may have voted in that lineage, and been rolled back to a disk from before it.
-        let may_have_voted = successor.is_voter(self.occupant()) && !self.franchise.is_vouched_for();
+        let may_have_voted =
+            successor.is_voter(self.occupant()) && !self.consensus.eligibility.is_vouched_for();
         if may_have_voted && !self.become_unconfirmed().await {
             return false;
         }
         tracing::warn!(from = %own.lineage, to = %successor.lineage, "this node adopts the state of another lineage");
-        let is_adopted = self.sequence.replace(self, own, successor).await.is_ok();
+        let is_adopted = self.consensus.driver.replace(self, own, successor).await.is_ok();
         if is_adopted {
-            lock(&self.forks.others).clear();
-            self.sequence.announce(self).await;
+            lock(&self.consensus.forks.others).clear();
+            self.consensus.driver.announce(self).await;
             self.change_safeguards(|safeguards| safeguards.fork = None).await;
         }
         is_adopted

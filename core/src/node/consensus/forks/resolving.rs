@@ -56,7 +56,7 @@ impl Node {
         keep: NodeId,
         is_dry_run: bool,
     ) -> Result<ForkResolution, ChangeError> {
-        let own = self.sequence.state().await;
+        let own = self.consensus.driver.state().await;
         let survey = self.survey(&own, &own.topology.members).await;
         let states = self.known_states(&own, &survey);
         let name = |node: NodeId| {
@@ -149,7 +149,9 @@ impl Node {
     /// The state of each member that answers, and the recorded one of each that does not.
     fn known_states(&self, own: &DecidedState, survey: &Survey) -> BTreeMap<NodeId, Arc<DecidedState>> {
         let mut states = BTreeMap::new();
-        for branch in self.safeguards.current().fork_in(own.lineage).iter().flat_map(|fork| &fork.branches) {
+        for branch in
+            self.consensus.safeguards.current().fork_in(own.lineage).iter().flat_map(|fork| &fork.branches)
+        {
             let state = Arc::new(branch.state.clone());
             states.extend(branch.nodes.iter().map(|node| (*node, state.clone())));
         }

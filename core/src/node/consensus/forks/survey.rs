@@ -25,14 +25,14 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Asks for the responder's cluster state.
 #[message(id = 51, reply = StateReply, crate = rondel_proto, released = none)]
-pub(in crate::node) struct AskState {
+pub(crate) struct AskState {
     /// The hash of the requester's state.
     known: Root,
 }
 
 /// The reply to [`AskState`].
 #[wire(crate = rondel_proto, released = none)]
-pub(in crate::node) struct StateReply {
+pub(crate) struct StateReply {
     /// `None` if the state equals the requester's.
     state: Option<DecidedState>,
     is_unconfirmed: bool,
@@ -64,7 +64,7 @@ impl Node {
         from: &PeerInfo,
         AskState { known }: AskState,
     ) -> Outcome {
-        let state = self.sequence.state().await;
+        let state = self.consensus.driver.state().await;
         let is_sender = |member: &Member| member.fingerprint == from.fingerprint;
         if !state.topology.members.iter().any(is_sender) && !state.formers().any(|former| is_sender(&former))
         {
@@ -76,7 +76,7 @@ impl Node {
     }
 
     fn own_answer(&self, state: Arc<DecidedState>) -> Surveyed {
-        let safeguards = self.safeguards.current();
+        let safeguards = self.consensus.safeguards.current();
         Surveyed {
             is_unconfirmed: self.is_unconfirmed(),
             has_fork: safeguards.fork_in(state.lineage).is_some(),

@@ -17,28 +17,28 @@ use rustc_hash::FxHashMap;
 use std::{sync::Arc, time::Instant};
 
 /// A request to a service that has passed the node's admission checks.
-pub(in crate::node) struct ServiceRequest {
-    pub(in crate::node) shared: Arc<Shared>,
+pub(crate) struct ServiceRequest {
+    pub(crate) shared: Arc<Shared>,
     /// The topology under which the request was admitted.
-    pub(in crate::node) topology: Arc<Topology>,
+    pub(crate) topology: Arc<Topology>,
     /// Index of the service, in the schema version that is in use.
-    pub(in crate::node) service: usize,
-    pub(in crate::node) from: NodeId,
-    pub(in crate::node) head: Head,
-    pub(in crate::node) key: Bytes,
-    pub(in crate::node) body: Bytes,
-    pub(in crate::node) deadline: Instant,
+    pub(crate) service: usize,
+    pub(crate) from: NodeId,
+    pub(crate) head: Head,
+    pub(crate) key: Bytes,
+    pub(crate) body: Bytes,
+    pub(crate) deadline: Instant,
 }
 
 type ServiceHandler = Box<dyn Fn(ServiceRequest, ReplyTo) + Send + Sync>;
 
 /// Handlers of the core messages that every service answers outside its vnodes.
 #[derive(Default)]
-pub(in crate::node) struct ServiceTable(FxHashMap<u16, ServiceHandler>);
+pub(crate) struct ServiceTable(FxHashMap<u16, ServiceHandler>);
 
 impl ServiceTable {
     /// Returns the handler of a message, or `None` if the message is for a vnode.
-    pub(in crate::node) fn get(&self, message: u16) -> Option<&ServiceHandler> {
+    pub(crate) fn get(&self, message: u16) -> Option<&ServiceHandler> {
         self.0.get(&message)
     }
 
@@ -64,31 +64,46 @@ impl ServiceTable {
     }
 }
 
+/// One of the two ports on which a node listens for other nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Port {
+    Requests,
+    Bulk,
+}
+
 /// The handler of one control message.
-pub(in crate::node) struct ControlHandler {
-    /// Whether non-members may send the message. Such a handler authenticates the sender itself.
-    pub(in crate::node) admits_strangers: bool,
-    pub(in crate::node) serve: Box<ServeControl>,
+pub(crate) struct ControlHandler {
+    /// The port on which non-members may send the message. Such a handler authenticates the sender itself.
+    pub(crate) strangers_port: Option<Port>,
+    pub(crate) serve: Box<ServeControl>,
 }
 
 type ServeControl = dyn Fn(Arc<Node>, PeerInfo, Bytes, ReplyTo) + Send + Sync;
 
 /// Handlers of the control service's messages. Only members may send a message, unless its handler admits non-members.
 #[derive(Default)]
-pub(in crate::node) struct ControlTable {
+pub(crate) struct ControlTable {
     handlers: FxHashMap<u16, ControlHandler>,
     listed: Vec<Listed>,
 }
 
 impl ControlTable {
     /// Returns the handler of a message, or `None` if this release does not know the message.
-    pub(in crate::node) fn get(&self, message: u16) -> Option<&ControlHandler> {
+    pub(crate) fn get(&self, message: u16) -> Option<&ControlHandler> {
         self.handlers.get(&message)
     }
 
     /// Returns the messages as the handshake announces them, in the order of registration.
-    pub(in crate::node) fn listed(&self) -> &[Listed] {
+    pub(crate) fn listed(&self) -> &[Listed] {
         &self.listed
+    }
+
+    /// Returns the numbers of the messages that non-members may send to a port.
+    pub(crate) fn open_to_strangers(&self, port: Port) -> impl Iterator<Item = u16> {
+        self.listed
+            .iter()
+            .map(|listed| listed.id)
+            .filter(move |id| self.handlers[id].strangers_port == Some(port))
     }
 
     /// Registers a handler that answers at once.
@@ -116,14 +131,14 @@ impl ControlTable {
 
     fn add<M: Message>(&mut self, serve: Box<ServeControl>) -> &mut ControlHandler {
         self.listed.push(Listed::of::<M>());
-        register(&mut self.handlers, M::ID, ControlHandler { admits_strangers: false, serve })
+        register(&mut self.handlers, M::ID, ControlHandler { strangers_port: None, serve })
     }
 }
 
 impl ControlHandler {
-    /// Lets non-members send the message. The transport must let it through too: see `strangers_may` in its configuration.
-    pub(super) fn open_to_strangers(&mut self) {
-        self.admits_strangers = true;
+    /// Lets non-members send the message.
+    pub(super) fn open_to_strangers(&mut self, port: Port) {
+        self.strangers_port = Some(port);
     }
 }
 
