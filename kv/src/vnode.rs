@@ -139,7 +139,7 @@ impl Handle<Put> for KvVnode {
         let seen = bounded((&put.seen).into(), ctx.unix_ms());
         let hlc = ctx.hlc(held.as_ref().map_or(seen, |held| seen.max(object::latest(held))));
         let sibling = Sibling::new(dot, ctx.request_id(), hlc, Wire::decode(&put.content));
-        let keep_siblings = allow_mult && !self.mutants.has(Mutant::DropSibling);
+        let keep_siblings = allow_mult && !self.mutants.breaks(Mutant::DropSibling);
         let object = Object::written(held.as_ref(), &put.context, sibling, keep_siblings, ctx.unix_ms());
         if let Err(refusal) = check_limits(put, &object) {
             return Ok(PutReply::Refused(refusal));

@@ -180,6 +180,6 @@ impl Store {
     }
 
     pub(crate) fn breaks(&self, rule: Mutant) -> bool {
-        self.0.config.mutant == Some(rule)
+        rondel_core::mutant::ENABLED && self.0.config.mutant == Some(rule)
     }
 }

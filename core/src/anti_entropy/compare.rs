@@ -303,7 +303,7 @@ async fn rows_beyond(
     size: SliceSize,
 ) -> Outcome {
     let service = &shared.master.services[part.service];
-    if after.is_none() && !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
+    if after.is_none() && !shared.mutants.breaks(MoveMutant::CompareBeforePass) {
         // Flush the writes that this node admitted before it knew the request's `ver`.
         shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;
     }

@@ -166,7 +166,7 @@ impl Exchange {
             for (pair, likeness) in self.compare_roots(topology, of_peer).await {
                 match likeness {
                     Likeness::Same => drop(compared.insert(pair)),
-                    Likeness::Different if !self.shared.mutants.has_heal(HealMutant::BlindExchange) => {
+                    Likeness::Different if !self.shared.mutants.breaks(HealMutant::BlindExchange) => {
                         suspects.push(pair);
                     }
                     Likeness::Different | Likeness::Unknown => {}

@@ -186,7 +186,7 @@ fn split(placement: &Placement, bits: Bits, mutants: Mutants) -> Placement {
     let highest = highest_version(placement);
     let child = |child: Partition| {
         let (_, parent) = placement.at(child.first());
-        let base = if mutants.has_ring(RingMutant::ChildOfParentVersion) { parent.ver } else { highest };
+        let base = if mutants.breaks(RingMutant::ChildOfParentVersion) { parent.ver } else { highest };
         PartitionSlots { ver: Ver(base.0 + 1), slots: parent.slots.clone() }
     };
     Placement { bits, partitions: bits.partitions().map(child).collect() }

@@ -209,7 +209,7 @@ pub(crate) struct GcState {
 impl GcState {
     pub(crate) fn new(grace_period: Duration, uptime: Arc<Uptime>, mutants: Mutants) -> Self {
         let grace_period =
-            if mutants.has_heal(HealMutant::RemoveYoung) { Duration::ZERO } else { grace_period };
+            if mutants.breaks(HealMutant::RemoveYoung) { Duration::ZERO } else { grace_period };
         Self {
             grace_period,
             uptime,

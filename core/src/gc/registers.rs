@@ -68,7 +68,7 @@ async fn collect(shared: &Arc<Shared>, service: usize, due: DueRow) {
     let target = Target { service, at, n, deadline: shared.env.now() + DEADLINE };
     let (quorums, reach) = (target.quorums(&topology), shared.reach(shared.master.services[service].code));
     let mut owners = quorums.acceptors();
-    if shared.mutants.has_register(RegisterMutant::CollectAtMajority) {
+    if shared.mutants.breaks(RegisterMutant::CollectAtMajority) {
         owners.retain(|(node, _)| reach.up(*node));
     }
     let Some(turn) = owners.iter().position(|(node, _)| *node == shared.me) else { return };

@@ -121,7 +121,7 @@ async fn sift_slice(
         let missing = compare::missing_there(shared, &topology, source, part, places, &digests).await?;
         is_elsewhere.iter_mut().enumerate().for_each(|(row, there)| *there |= !missing.contains(&row));
     }
-    if shared.mutants.has_heal(HealMutant::KeepAtGate) {
+    if shared.mutants.breaks(HealMutant::KeepAtGate) {
         is_elsewhere.fill(true);
     }
     let mut aside = 0;
@@ -140,11 +140,11 @@ async fn sift_slice(
             is_replaced |=
                 theirs.is_some_and(|copy| matches!((of.merge)(&copy.item, &item), Ok(Absorbed::Unchanged)));
         }
-        if is_known && shared.mutants.has_heal(HealMutant::KeepBesideNewer) {
+        if is_known && shared.mutants.breaks(HealMutant::KeepBesideNewer) {
             continue;
         }
         let keeps_hints =
-            shared.mutants.has_ring(RingMutant::ListedKeepsQuarantinedHints) && topology.is_listed(partition);
+            shared.mutants.breaks(RingMutant::ListedKeepsQuarantinedHints) && topology.is_listed(partition);
         if !is_replaced && !keeps_hints {
             remove_hints(shared, &topology, service, &at).await?;
         }

@@ -134,7 +134,7 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
 /// Returns the pause between the two rounds. A replica in flight during the first round has arrived or expired by the
 /// second, even if it waited for its whole deadline on both sides.
 pub(super) fn pause(shared: &Shared) -> Duration {
-    match shared.mutants.has_heal(HealMutant::AskTwiceAtOnce) {
+    match shared.mutants.breaks(HealMutant::AskTwiceAtOnce) {
         true => Duration::ZERO,
         false => shared.requests.deadline_max.max(DELIVERY_DEADLINE) * 2,
     }
@@ -318,7 +318,7 @@ impl<'a> Pass<'a> {
         let missing: Vec<NodeId> =
             missing.into_iter().chain(self.topology.formers().iter().copied()).collect();
         self.held_up_by.extend(&missing);
-        missing.is_empty() || self.shared.mutants.has_heal(HealMutant::RemoveWhileAway)
+        missing.is_empty() || self.shared.mutants.breaks(HealMutant::RemoveWhileAway)
     }
 
     /// Returns the items that this node has held long enough. Rows without a timestamp are rewritten to get one.
@@ -364,7 +364,7 @@ impl<'a> Pass<'a> {
     pub(super) fn asked_about(&self, partition: Partition) -> (Vec<NodeId>, Vec<NodeId>) {
         let owners = self.topology.slots(partition).owners(REPLICAS_MAX).map(|owner| owner.node);
         let owners: Vec<NodeId> = owners.collect::<BTreeSet<_>>().into_iter().collect();
-        let members = match self.shared.mutants.has_heal(HealMutant::AskOwnersOnly) {
+        let members = match self.shared.mutants.breaks(HealMutant::AskOwnersOnly) {
             true => owners.clone(),
             false => self.topology.holders(&[partition], self.shared.mutants).into_iter().collect(),
         };
@@ -446,7 +446,7 @@ impl<'a> Pass<'a> {
         if self::count(self.shared, self.topology.me().store, learn).is_err() {
             return vec![false; count];
         }
-        let silence = self.shared.mutants.has_heal(HealMutant::RemoveWhileAway);
+        let silence = self.shared.mutants.breaks(HealMutant::RemoveWhileAway);
         let yes = |place: usize| {
             let says_yes = |said: &Bytes| said.get(COUNT_BYTES + place) == Some(&1);
             answers.iter().all(|answer| answer.as_ref().map_or(silence, says_yes))

@@ -216,7 +216,7 @@ impl Moving {
     }
 
     fn breaks(&self, mutant: MoveMutant) -> bool {
-        self.shared.mutants.has_move(mutant)
+        self.shared.mutants.breaks(mutant)
     }
 
     fn propose(&mut self, mut steps: Vec<Step>, now: Instant) {
@@ -256,13 +256,13 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
     let filling = entry.phase == Phase::Fill;
     shared.handoff.incoming_slots.begin(at, (!filling).then_some(entry.owner.node), shared.env.now());
     let mut sources = sources(shared, topology, partition, at.1).await?;
-    if shared.mutants.has_move(MoveMutant::FillFromOne) {
+    if shared.mutants.breaks(MoveMutant::FillFromOne) {
         let anybody = topology.members.keys().copied().find(|node| *node != shared.me);
         sources = anybody.map(|node| Source { node, slots: 0 }).into_iter().collect();
     }
     let deadline = || shared.env.now() + PASS_DEADLINE;
     // Requests admitted under an older `ver` must be applied or refused before the comparison begins.
-    if !shared.mutants.has_move(MoveMutant::CompareBeforePass) {
+    if !shared.mutants.breaks(MoveMutant::CompareBeforePass) {
         shared.master.pass(partition, deadline()).await?;
     }
     let services = shared.master.mergeable(topology);
@@ -282,7 +282,7 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
         }
     }
     registers::fetch_slot(shared, topology, partition, at.1).await?;
-    if shared.mutants.has_move(MoveMutant::WholeBeforeDurable) {
+    if shared.mutants.breaks(MoveMutant::WholeBeforeDurable) {
         return Ok(());
     }
     shared.master.pass(partition, deadline()).await
@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn a_slot_has_what_its_owner_had_let_in() {
         assert!(has_it_after(Mutants::default(), a_write_waits));
-        let broken = Mutants::only_move(MoveMutant::CompareBeforePass);
+        let broken = Mutants::of(MoveMutant::CompareBeforePass);
         assert!(!has_it_after(broken, a_write_waits), "the switch works");
     }
 
@@ -377,7 +377,7 @@ mod tests {
     #[test]
     fn a_slot_is_whole_when_it_is_on_the_disk() {
         assert!(has_it_after(Mutants::default(), the_power_goes));
-        let broken = Mutants::only_move(MoveMutant::WholeBeforeDurable);
+        let broken = Mutants::of(MoveMutant::WholeBeforeDurable);
         assert!(!has_it_after(broken, the_power_goes), "the switch works");
     }
 }

@@ -209,7 +209,7 @@ impl Refill {
         n_vals: &BTreeMap<usize, Vec<u8>>,
         gap: Gap,
     ) -> bool {
-        let trusts_sources = self.shared.mutants.has_loss(LossMutant::RebuildFromLostRange);
+        let trusts_sources = self.shared.mutants.breaks(LossMutant::RebuildFromLostRange);
         for piece in pieces(topology, gap) {
             let scans = self.walked.entry((gap, piece.first)).or_default();
             let loss = n_vals.iter().find_map(|(service, n_vals)| {

@@ -122,7 +122,7 @@ impl Fetch<'_> {
             }
             let part =
                 |source: Source| Part { service, partition, slot: self.slot.max(lowest(source.slots)) };
-            if !shared.mutants.has_register(RegisterMutant::CopyKeepsStale) {
+            if !shared.mutants.breaks(RegisterMutant::CopyKeepsStale) {
                 self.purge(service, &sources, &lost).await?;
             }
             for source in sources {
@@ -208,7 +208,7 @@ impl Fetch<'_> {
         let is_lost =
             |n: &u8| *n > self.slot && !Quorums::new(topology.slots(partition), *n).can_promise(is_intact);
         let lost = topology.register_n_vals().filter(is_lost).collect();
-        if shared.mutants.has_register(RegisterMutant::RebuildFromOne) {
+        if shared.mutants.breaks(RegisterMutant::RebuildFromOne) {
             sources.truncate(1);
         }
         (sources, lost)

@@ -141,7 +141,7 @@ impl Transfer<'_> {
     }
 
     fn breaks(&self, mutant: MoveMutant) -> bool {
-        matches!(self.why, Why::Move { .. }) && self.shared.mutants.has_move(mutant)
+        matches!(self.why, Why::Move { .. }) && self.shared.mutants.breaks(mutant)
     }
 
     fn store(&self) -> &dyn Store {

@@ -60,7 +60,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     if services.is_empty() {
         return;
     }
-    if shared.mutants.has_turn(TurnMutant::WakeWhenNoted) {
+    if shared.mutants.breaks(TurnMutant::WakeWhenNoted) {
         for (_, wake) in &services {
             (0..PARTS).for_each(|part| _ = wake.take(part, 0));
         }

@@ -125,8 +125,7 @@ impl Node {
             false if !peers.get(node).is_some_and(|peer| peer.up) => None,
             false => self.shared.transport.run_that_knows(*node, (wire, core_message::ABSORB)),
         };
-        let is_asked = |node: &&NodeId| match self.shared.mutants.has_upgrade(UpgradeMutant::DecideWhileAway)
-        {
+        let is_asked = |node: &&NodeId| match self.shared.mutants.breaks(UpgradeMutant::DecideWhileAway) {
             true => **node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up),
             false => true,
         };

@@ -158,7 +158,7 @@ impl Tally {
     /// Records that a write is in the replica's memory, where it can still be lost.
     pub fn accepted(&mut self, id: AskId) {
         if matches!(self.asks[id.0].state, AskState::Unsent | AskState::Sent) {
-            let lies = self.mutants.has(Mutant::CountMemoryAsDurable);
+            let lies = self.mutants.breaks(Mutant::CountMemoryAsDurable);
             self.change(id, if lies { AskState::Acked } else { AskState::Accepted });
         }
     }
@@ -323,7 +323,7 @@ impl Tally {
 
     fn count(&self, counts: impl Fn(&Ask) -> bool) -> Achieved {
         let mut achieved = count(&self.seats, &self.asks, counts);
-        if self.mutants.has(Mutant::CountStandInAsOwner) {
+        if self.mutants.breaks(Mutant::CountStandInAsOwner) {
             achieved.owners = achieved.slots;
         }
         achieved

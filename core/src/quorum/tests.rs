@@ -144,7 +144,7 @@ fn what_was_in_memory_and_is_lost_counts_no_more() {
 #[test]
 fn a_coordinator_that_counts_memory_as_durable_is_the_mutant_that_it_is_meant_to_be() {
     let quorum = Quorum { durable: 1, ..Quorum::of(2, 3) };
-    let lies = Mutants::only(Mutant::CountMemoryAsDurable);
+    let lies = Mutants::of(Mutant::CountMemoryAsDurable);
     let mut tally = Tally::with_mutants(quorum, &list(&three(), &[]), lies).unwrap();
     for number in [0, 1] {
         tally.accepted(ask_of(&tally, number));

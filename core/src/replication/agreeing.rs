@@ -66,7 +66,7 @@ impl Neighbours {
         asked: &[Lineage],
     ) -> PeerClusters {
         let mut family = PeerClusters { before: asked.to_vec(), asked: Vec::new(), others: Vec::new() };
-        if shared.mutants.has_heal(HealMutant::RemoveWhileLinked) {
+        if shared.mutants.breaks(HealMutant::RemoveWhileLinked) {
             family.asked.clone_from(&family.before);
             return family;
         }
@@ -84,7 +84,7 @@ impl Neighbours {
         let links = links.into_iter().filter(|link| !is_asked(&link.with.lineage));
         for Linked { name, secret, with, terms } in links {
             family.asked.push(with.lineage);
-            if asked.is_empty() || !shared.mutants.has_heal(HealMutant::AskNeighboursOnly) {
+            if asked.is_empty() || !shared.mutants.breaks(HealMutant::AskNeighboursOnly) {
                 family.others.push(Neighbour {
                     name,
                     lineage: with.lineage,
@@ -209,7 +209,7 @@ impl Neighbour {
         kind: u8,
         due: &[Due],
     ) -> Vec<bool> {
-        let silence = shared.mutants.has_heal(HealMutant::RemoveWhileCut);
+        let silence = shared.mutants.breaks(HealMutant::RemoveWhileCut);
         let mut said = Vec::with_capacity(due.len());
         while said.len() < due.len() {
             let left = &due[said.len()..];

@@ -135,7 +135,7 @@ impl<'a> Covers<'a> {
     /// Returns an owner that has every acknowledged write of a partition, with its slots.
     pub(super) fn sole_owner(&self, partition: Partition, mutants: Mutants) -> Option<(NodeId, u16)> {
         let owners = self.owners(partition);
-        if mutants.has_pipe(PipeMutant::StaleOwner) {
+        if mutants.breaks(PipeMutant::StaleOwner) {
             return owners.last().copied();
         }
         owners.first().copied().filter(|_| self.one_is_enough(&owners, partition))

@@ -31,7 +31,7 @@ const READ_MAX: Duration = Duration::from_secs(1);
 /// unreachable from here, or it precedes this node and has forwarded the update.
 fn ties(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Option<Vec<u64>> {
     let owners = routing::coordinators(shared, topology, spec);
-    if shared.mutants.has_turn(TurnMutant::TrustOldReads) {
+    if shared.mutants.breaks(TurnMutant::TrustOldReads) {
         return Some(Vec::new());
     }
     let (first, others) = owners.split_first()?;
@@ -44,7 +44,7 @@ pub(super) async fn catch_up(shared: &Arc<Shared>, topology: &Arc<Topology>, spe
     let (n, partition) = (spec.quorum.n, topology.partition(spec.at.position));
     // A fallback does not catch up: it has only its hints, and owners that are up precede it.
     let is_needless = n == 1 || spec.retry || !topology.is_mine(partition, n);
-    if is_needless || shared.mutants.has_turn(TurnMutant::RunUnread) {
+    if is_needless || shared.mutants.breaks(TurnMutant::RunUnread) {
         return;
     }
     let mark = || {

@@ -478,7 +478,7 @@ impl Reading {
     /// Counts the replicas whose digest matches an item that was merged. A replica that has only sent a different
     /// digest does not count yet, since its item may never arrive.
     fn count_holders(&mut self) {
-        let blind = self.merged.is_some() && self.shared.mutants.has(Mutant::IgnoreDigests);
+        let blind = self.merged.is_some() && self.shared.mutants.breaks(Mutant::IgnoreDigests);
         for asked in &mut self.asked {
             let ReplicaState::Holds(digest) = asked.state else { continue };
             asked.counted |= blind || self.known.contains(&digest);

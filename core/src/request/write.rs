@@ -152,7 +152,7 @@ async fn run(
     let Some(item) = item else {
         return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
     };
-    if again && shared.mutants.has(Mutant::AnswerRetryAtOnce) {
+    if again && shared.mutants.breaks(Mutant::AnswerRetryAtOnce) {
         return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
     }
     replication.send_to_others(&item, mine);
@@ -266,7 +266,7 @@ impl Replication {
         if let Some(trace) = &self.trace {
             trace.replicated();
         }
-        let mine = mine.filter(|_| self.shared.mutants.has(Mutant::AbsorbMine));
+        let mine = mine.filter(|_| self.shared.mutants.breaks(Mutant::AbsorbMine));
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item, mine));
         if self.shared.replication.recent_writes.is_wanted()
             && self.shared.master.services[self.spec.service].is_durable()

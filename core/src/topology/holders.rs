@@ -76,7 +76,7 @@ impl Topology {
     pub(crate) fn holders(&self, partitions: &[Partition], mutants: Mutants) -> BTreeSet<NodeId> {
         let Some(bound) = &self.bound else { return self.members.keys().copied().collect() };
         let listed = partitions.iter().flat_map(|partition| &bound.listed[self.index_of(*partition)]);
-        let draining = bound.draining.keys().filter(|_| !mutants.has_ring(RingMutant::SkipDraining));
+        let draining = bound.draining.keys().filter(|_| !mutants.breaks(RingMutant::SkipDraining));
         listed.chain(draining).copied().filter(|node| self.members.contains_key(node)).collect()
     }
 

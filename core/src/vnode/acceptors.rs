@@ -131,7 +131,7 @@ impl Acceptors {
                     losses.mark(at.position, at.position);
                     continue;
                 };
-                if mutants.has_register(RegisterMutant::CeilingForgotten) {
+                if mutants.breaks(RegisterMutant::CeilingForgotten) {
                     bounds.ceiling = 0;
                 }
                 let acceptor =
@@ -179,10 +179,10 @@ impl Acceptors {
     pub(super) fn is_synced(&self, acceptor: &PartitionAcceptor, at: &RowKey) -> bool {
         let is_row_synced = || {
             self.unsynced_rows[unsynced_index(at)].load(SeqCst) == 0
-                || self.mutants.has_split(SplitMutant::UnsyncedByPartition)
+                || self.mutants.breaks(SplitMutant::UnsyncedByPartition)
         };
         (acceptor.unsynced.load(SeqCst) == 0 && is_row_synced())
-            || self.mutants.has_register(RegisterMutant::AnswerFromMemory)
+            || self.mutants.breaks(RegisterMutant::AnswerFromMemory)
     }
 
     /// Checks that this node may vote on a key with the replication factor `n`, or on all keys if `n` is 0.
@@ -272,7 +272,7 @@ impl Acceptors {
     pub(crate) fn is_lost(&self, partition: Partition) -> bool {
         // The lost ranges come first: a partition is marked before they are cleared.
         let is_marked = || self.has_losses.load(SeqCst) && lock(&self.losses).overlaps(partition);
-        (self.has_gap(partition) || is_marked()) && !self.mutants.has_register(RegisterMutant::LossUnnoticed)
+        (self.has_gap(partition) || is_marked()) && !self.mutants.breaks(RegisterMutant::LossUnnoticed)
     }
 
     /// Whether a lost range of the store affects the partition's registers.

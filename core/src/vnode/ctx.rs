@@ -54,10 +54,10 @@ impl DotSource {
 
     /// Returns the row's actor if this incarnation created it, and otherwise a new one.
     fn actor(&self, mine: Option<Actor>) -> Actor {
-        if self.mutants.has(Mutant::NoBirth) {
+        if self.mutants.breaks(Mutant::NoBirth) {
             return Actor { incarnation: self.incarnation, birth: 0 };
         }
-        mine.filter(|actor| self.bore(*actor) || self.mutants.has(Mutant::AbsorbMine))
+        mine.filter(|actor| self.bore(*actor) || self.mutants.breaks(Mutant::AbsorbMine))
             .unwrap_or_else(|| Actor { incarnation: self.incarnation, birth: self.next() })
     }
 }

@@ -109,7 +109,7 @@ mod tests {
             (Late::AtTheDoor, MoveMutant::AnyVer),
         ] {
             assert_eq!(answer_to_a_late_write(late, Mutants::default()), Err(FailureCode::Stale));
-            assert_eq!(answer_to_a_late_write(late, Mutants::only_move(broken)), Ok(()), "the switch works");
+            assert_eq!(answer_to_a_late_write(late, Mutants::of(broken)), Ok(()), "the switch works");
         }
     }
 }

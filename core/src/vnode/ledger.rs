@@ -175,7 +175,7 @@ impl HintLedger {
         if counts.ring_sizes().all(|size| size == bits) {
             return;
         }
-        let heirs = if mutants.has_split(SplitMutant::HintsOfFirstChild) { 1 } else { usize::MAX };
+        let heirs = if mutants.breaks(SplitMutant::HintsOfFirstChild) { 1 } else { usize::MAX };
         let is_movable =
             |slot: &SlotOf, kept: &mut SlotHints| slot.0.bits() != bits && kept.written_in_walk.is_none();
         for ((partition, slot), kept) in counts.kept.extract_if(.., is_movable).collect::<Vec<_>>() {

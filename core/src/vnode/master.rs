@@ -156,7 +156,7 @@ impl VnodeMaster {
     pub(crate) fn admit(&self, topology: &Topology, service: usize, head: &Head) -> Result<usize, Failure> {
         if core_message::concerns_items(head.message) {
             let partition = topology.partition(head.position);
-            let fenced = match self.context.mutants.has_upgrade(UpgradeMutant::AnyLayout) {
+            let fenced = match self.context.mutants.breaks(UpgradeMutant::AnyLayout) {
                 true => Ok(()),
                 false => former::fence(&self.services, topology, service, partition),
             };
@@ -180,7 +180,7 @@ impl VnodeMaster {
     }
 
     fn lane_bits(&self, seen: Partition) -> Bits {
-        match self.context.mutants.has_split(SplitMutant::LaneByPartition) {
+        match self.context.mutants.breaks(SplitMutant::LaneByPartition) {
             true => seen.bits(),
             false => *self.lane_bits.get_or_init(|| seen.bits()),
         }
@@ -205,7 +205,7 @@ impl VnodeMaster {
             Err(failure) => return reply.send(Err(failure)),
         };
         if let Err(failure) = fence(topology, partition, &head)
-            && !self.context.mutants.has_move(MoveMutant::AnyVer)
+            && !self.context.mutants.breaks(MoveMutant::AnyVer)
         {
             reply.send(Err(failure));
             return;
@@ -230,7 +230,7 @@ impl VnodeMaster {
                     reply.fail(FailureCode::BadRequest);
                     return;
                 }
-                let (n, mine) = take_absorb_head(&mut body, self.context.mutants.has(Mutant::AbsorbMine));
+                let (n, mine) = take_absorb_head(&mut body, self.context.mutants.breaks(Mutant::AbsorbMine));
                 let (stand_in, lazy) = (head.stand_in, head.flags & flags::LAZY != 0);
                 let from = head.flags & (flags::REPAIR | flags::LAZY | flags::KNOWN);
                 let may_be_belated = from == flags::REPAIR;
@@ -263,7 +263,7 @@ impl VnodeMaster {
                 // Check both before and after the lookup: the lane may be rebuilding the range, or the store losing the
                 // file.
                 let lacks = lacked || store.lacks(at.position);
-                let in_gap = lacks && !self.context.mutants.has(Mutant::GapAsEmpty);
+                let in_gap = lacks && !self.context.mutants.breaks(Mutant::GapAsEmpty);
                 if in_gap && !wanted.heedful {
                     content = content.where_rows_are_lacking();
                 }

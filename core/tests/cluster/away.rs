@@ -84,7 +84,7 @@ async fn not_found_while_another_hangs(cluster: &TestCluster, node: u32, other: 
 #[test]
 fn two_that_hung_find_what_the_third_took_alone() {
     assert_eq!(missing_after_a_pause(4, Mutants::default()), [0, 0, 0]);
-    let broken = missing_after_a_pause(4, Mutants::only(Mutant::TrustReturned));
+    let broken = missing_after_a_pause(4, Mutants::of(Mutant::TrustReturned));
     assert!(broken.iter().any(|missing| *missing > 0), "the switch works: {broken:?}");
 }
 
@@ -115,7 +115,7 @@ fn missing_after_racks_fail_in_turn(mutants: Mutants) -> usize {
 #[test]
 fn a_key_on_a_rack_that_is_down_is_not_reported_absent() {
     assert_eq!(missing_after_racks_fail_in_turn(Mutants::default()), 0);
-    assert!(missing_after_racks_fail_in_turn(Mutants::only_recovery(RecoveryMutant::TrustSilentMembers)) > 0);
+    assert!(missing_after_racks_fail_in_turn(Mutants::of(RecoveryMutant::TrustSilentMembers)) > 0);
 }
 
 /// Fallbacks without a slot take the writes, and all owners return at once.
@@ -196,7 +196,7 @@ async fn behind(cluster: &TestCluster, node: u32) -> bool {
 #[test]
 fn owners_whose_hints_were_lost_ask_the_others_until_they_have_been_compared() {
     // Whether both copies are asked before the one that has it depends on chance.
-    let broken = Mutants::only_heal(HealMutant::TrustHints);
+    let broken = Mutants::of(HealMutant::TrustHints);
     let seed = (1..=30).find(|seed| missing_after_hints_were_lost(*seed, broken)[0] > 0);
     let seed = seed.expect("the switch works");
     assert_eq!(missing_after_hints_were_lost(seed, Mutants::default()), [0, 0, 0]);

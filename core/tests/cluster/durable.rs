@@ -22,7 +22,7 @@ const SLOW: f64 = 25_000.0;
 const SOON: Duration = Duration::from_millis(500);
 
 fn cluster(sim: &Sim, broken: Option<Mutant>) -> TestCluster {
-    let mutants = broken.map_or_else(Mutants::default, Mutants::only);
+    let mutants = broken.map_or_else(Mutants::default, Mutants::of);
     TestCluster::with_config(
         sim,
         Shape::of(3),

@@ -225,7 +225,7 @@ fn given_out_after_an_absence(mutants: Mutants) -> Vec<u32> {
 fn an_owner_that_was_away_does_not_give_out_what_others_gave_out_meanwhile() {
     let left = given_out_after_an_absence(Mutants::default());
     assert!(left.chunks(2).all(|queue| *queue == [1, 0]), "{left:?}");
-    let left = given_out_after_an_absence(Mutants::only_turn(TurnMutant::RunUnread));
+    let left = given_out_after_an_absence(Mutants::of(TurnMutant::RunUnread));
     assert!(left.chunks(2).any(|queue| *queue == [1, 1]), "the switch works: {left:?}");
 }
 
@@ -269,7 +269,7 @@ fn given_out_twice_by_two_owners(mutants: Mutants) -> usize {
 #[test]
 fn two_owners_that_cannot_reach_each_other_do_not_give_out_the_same_jobs() {
     assert_eq!(given_out_twice_by_two_owners(Mutants::default()), 0);
-    let twice = given_out_twice_by_two_owners(Mutants::only_turn(TurnMutant::TrustOldReads));
+    let twice = given_out_twice_by_two_owners(Mutants::of(TurnMutant::TrustOldReads));
     assert!(twice > 0, "the switch works");
 }
 

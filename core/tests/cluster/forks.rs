@@ -136,7 +136,7 @@ fn a_voter_that_learns_of_its_rollback_abstains_until_it_has_caught_up() {
         settle(cluster).await;
         decide(cluster, 2, "third").await.expect("the confirmed voter is part of the majority");
     });
-    run(1, Mutants::only_recovery(RecoveryMutant::VoteWhenRolledBack), async |cluster| {
+    run(1, Mutants::of(RecoveryMutant::VoteWhenRolledBack), async |cluster| {
         roll_back_a_voter(cluster, true).await;
         decide(cluster, 2, "second").await.expect("without the rule, the epoch is decided twice");
     });

@@ -77,7 +77,7 @@ fn flooding_one_key_causes_no_refusals_for_other_keys() {
 
 #[test]
 fn without_containment_flooding_one_key_starves_other_keys() {
-    assert_eq!(flood_by_clients(Mutants::only_load(LoadMutant::NoContainment)), (8_192, 0));
+    assert_eq!(flood_by_clients(Mutants::of(LoadMutant::NoContainment)), (8_192, 0));
 }
 
 #[test]

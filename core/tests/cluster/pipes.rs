@@ -162,7 +162,7 @@ fn a_stage_does_not_run_on_an_owner_that_lacks_a_write() {
         found.iter().all(|(total, _)| *total == 1)
     };
     assert!(run(Mutants::default(), &[0, 1, 2], sees_new_writes));
-    assert!(!run(Mutants::only_pipe(PipeMutant::StaleOwner), &[0, 1, 2], sees_new_writes));
+    assert!(!run(Mutants::of(PipeMutant::StaleOwner), &[0, 1, 2], sees_new_writes));
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn total<F: Future<Output = ()>>(
     schedule: impl Fn(TestCluster) -> F,
 ) -> u64 {
     let sim = Sim::new(61);
-    let mutants = broken.map_or_else(Mutants::default, Mutants::only);
+    let mutants = broken.map_or_else(Mutants::default, Mutants::of);
     let cluster = TestCluster::with_config(
         &sim,
         Shape::of(nodes),

@@ -72,8 +72,8 @@ impl Scan<Blobs> for All {
 /// Runs a schedule on a cluster with 16 partitions. Anti-entropy is off, since it would repair what a schedule loses.
 fn run<T>(nodes: u32, broken: Option<SplitMutant>, schedule: impl AsyncFnOnce(&TestCluster) -> T) -> T {
     let sim = Sim::new(52);
-    let mutants = Mutants::only_heal(HealMutant::TrustHints);
-    let mutants = broken.map_or(mutants, |broken| mutants.and(Mutants::only_split(broken)));
+    let mutants = Mutants::of(HealMutant::TrustHints);
+    let mutants = broken.map_or(mutants, |broken| mutants.and(Mutants::of(broken)));
     let cluster = TestCluster::with_config(
         &sim,
         Shape::of(nodes),

@@ -286,7 +286,7 @@ fn every_key_is_woken_whoever_is_killed_moved_or_restarted() {
     assert!(woken.iter().all(|times| *times >= 1), "{woken:?}");
     let once = woken.iter().filter(|times| **times == 1).count();
     assert!(once >= woken.len() - 3, "more than once is rare: {woken:?}");
-    let woken = woken_through_everything(Mutants::only_turn(TurnMutant::WakeWhenNoted));
+    let woken = woken_through_everything(Mutants::of(TurnMutant::WakeWhenNoted));
     assert!(woken.contains(&0), "the switch works");
 }
 

@@ -148,7 +148,7 @@ fn an_entry_that_ends_is_a_change_too() {
 #[test]
 fn owners_that_do_not_tell_are_asked() {
     let sim = Sim::new(323);
-    let cluster = rooms(&sim, 3, Mutants::only_watch(WatchMutant::TellNothing));
+    let cluster = rooms(&sim, 3, Mutants::of(WatchMutant::TellNothing));
     sim.run_until(async {
         cluster.form().await;
         let rooms = cluster.node(0).await.table::<Room>();
@@ -259,7 +259,7 @@ fn wrong_after_faults(seed: u64, mutants: Mutants) -> Vec<(u32, u32, Option<u64>
 #[test]
 fn every_watcher_sees_the_last_value_whatever_befalls_the_owners() {
     assert_eq!(wrong_after_faults(331, Mutants::default()), []);
-    let broken = wrong_after_faults(331, Mutants::only_watch(WatchMutant::DropHastyNews));
+    let broken = wrong_after_faults(331, Mutants::of(WatchMutant::DropHastyNews));
     assert!(!broken.is_empty(), "the switch works");
 }
 
@@ -299,5 +299,5 @@ fn missed_after_a_move(mutants: Mutants) -> usize {
 #[test]
 fn a_watcher_goes_along_with_a_key_that_moves() {
     assert_eq!(missed_after_a_move(Mutants::default()), 0);
-    assert!(missed_after_a_move(Mutants::only_watch(WatchMutant::StayWithOwners)) > 0, "the switch works");
+    assert!(missed_after_a_move(Mutants::of(WatchMutant::StayWithOwners)) > 0, "the switch works");
 }

@@ -122,6 +122,7 @@ impl Client {
         ignores_removals: bool,
     ) -> Result<Option<bool>, UpdateError> {
         let backup = decode(value)?;
+        let ignores_removals = rondel_core::mutant::ENABLED && ignores_removals;
         let has_value = !backup.facts.is_empty();
 
         // A removal on any replica would cover the backup's dots, even if a quorum has collected it.

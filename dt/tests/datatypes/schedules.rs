@@ -52,7 +52,7 @@ fn counted<F: Future<Output = i128>>(
     broken: Mutant,
     schedule: impl Fn(TestCluster) -> F,
 ) -> [i128; 2] {
-    [Mutants::default(), Mutants::only(broken)].map(|mutants| outcome(nodes, mutants, &schedule))
+    [Mutants::default(), Mutants::of(broken)].map(|mutants| outcome(nodes, mutants, &schedule))
 }
 
 async fn client(cluster: &TestCluster, node: u32) -> Client {

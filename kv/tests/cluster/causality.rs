@@ -97,7 +97,7 @@ fn writes_on_both_sides_of_a_split_network_become_siblings() {
 
 #[test]
 fn the_mutant_that_drops_siblings_would_be_noticed() {
-    with_mutants(35, 1, Mutants::only(Mutant::DropSibling), |nodes| async move {
+    with_mutants(35, 1, Mutants::of(Mutant::DropSibling), |nodes| async move {
         let client = nodes.client(0).await;
         put(&client, "a", None).await.unwrap();
         put(&client, "b", None).await.unwrap();

@@ -35,7 +35,7 @@ fn set_up(config: &mut NodeConfig) {
 /// Runs a schedule on five nodes whose partitions have one fallback each.
 fn run<T: Default>(broken: Option<RingMutant>, schedule: impl AsyncFn(&Nodes, Roles) -> T) -> T {
     let (outcome, schedule) = (RefCell::default(), &schedule);
-    let mutants = broken.map_or_else(Mutants::default, Mutants::only_ring);
+    let mutants = broken.map_or_else(Mutants::default, Mutants::of);
     with_all(52, Shape::of(5), mutants, set_up, |nodes| {
         let outcome = &outcome;
         async move {

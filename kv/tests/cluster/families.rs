@@ -28,7 +28,7 @@ fn found<const COUNT: usize, F: Future<Output = Vec<String>>>(
     schedule: impl FnOnce([Nodes; COUNT]) -> F,
 ) -> Vec<String> {
     let found = RefCell::default();
-    let mutants = broken.map_or_else(Mutants::default, Mutants::only_heal);
+    let mutants = broken.map_or_else(Mutants::default, Mutants::of);
     with_clusters(seed, shapes, mutants, set_up, |clusters| async {
         *found.borrow_mut() = schedule(clusters).await;
     });

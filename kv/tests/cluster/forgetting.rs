@@ -40,7 +40,7 @@ fn found<F: Future<Output = Vec<String>>>(
     schedule: impl Fn(Nodes) -> F,
 ) -> Vec<String> {
     let found = RefCell::default();
-    let mutants = broken.map_or_else(Mutants::default, Mutants::only_heal);
+    let mutants = broken.map_or_else(Mutants::default, Mutants::of);
     with_all(311, Shape::of(nodes), mutants, set_up, |nodes| async {
         *found.borrow_mut() = schedule(nodes).await;
     });

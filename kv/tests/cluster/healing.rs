@@ -211,7 +211,7 @@ fn what_was_set_aside_can_be_forgotten() {
 
 #[test]
 fn a_quarantined_item_leaves_no_hint_and_is_restored_to_all_owners() {
-    quarantine_a_hinted_item(Mutants::only_ring(RingMutant::ListedKeepsQuarantinedHints), 1);
+    quarantine_a_hinted_item(Mutants::of(RingMutant::ListedKeepsQuarantinedHints), 1);
     quarantine_a_hinted_item(Mutants::default(), 0);
 }
 

@@ -22,7 +22,7 @@ fn set_up(config: &mut NodeConfig) {
 }
 
 fn with<F: Future<Output = ()>>(nodes: u32, broken: Option<HealMutant>, test: impl FnOnce(Nodes) -> F) {
-    let mutants = broken.map_or_else(Mutants::default, Mutants::only_heal);
+    let mutants = broken.map_or_else(Mutants::default, Mutants::of);
     with_all(321, Shape::of(nodes), mutants, set_up, test);
 }
 

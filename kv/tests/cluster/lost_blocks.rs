@@ -60,7 +60,7 @@ fn reporting_nodes(nodes: &Nodes) -> usize {
 
 #[test]
 fn owners_that_lose_different_blocks_of_one_file_rebuild_each_other() {
-    for mutants in [Mutants::default(), Mutants::only_loss(LossMutant::DiscardDamagedFile)] {
+    for mutants in [Mutants::default(), Mutants::of(LossMutant::DiscardDamagedFile)] {
         with_mutants(1, 3, mutants, |nodes| async move {
             // Two nodes lose the same block, and the third the adjacent one.
             damage_all(&nodes, |node, rows| {
@@ -104,7 +104,7 @@ fn a_block_lost_on_all_owners_is_reported_until_one_accepts_the_loss() {
 
 #[test]
 fn a_file_lost_on_all_owners_never_reads_as_not_found() {
-    for mutants in [Mutants::default(), Mutants::only_loss(LossMutant::RebuildFromLostRange)] {
+    for mutants in [Mutants::default(), Mutants::of(LossMutant::RebuildFromLostRange)] {
         with_mutants(3, 3, mutants, |nodes| async move {
             damage_all(&nodes, |node, _| spoil(&nodes, node, 1, Spoil::Remove)).await;
             let (absent, lost) = absent_and_lost(&nodes).await;

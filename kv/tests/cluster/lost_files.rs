@@ -155,11 +155,11 @@ fn alone(mutants: Mutants) -> (usize, usize) {
 fn what_is_absent_in_a_gap_is_unknown() {
     assert_eq!(alone(Mutants::default()).0, 0);
     // With two members down, the node would refuse for that reason alone.
-    let trusting = Mutants::only_recovery(RecoveryMutant::TrustSilentMembers);
+    let trusting = Mutants::of(RecoveryMutant::TrustSilentMembers);
     let (absent, unknown) = alone(trusting);
     assert_eq!(absent, 0);
     assert!(unknown > 10, "{unknown}");
-    let (absent, _) = alone(trusting.and(Mutants::only(Mutant::GapAsEmpty)));
+    let (absent, _) = alone(trusting.and(Mutants::of(Mutant::GapAsEmpty)));
     assert!(absent > 10, "{absent}");
 }
 

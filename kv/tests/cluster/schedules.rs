@@ -25,7 +25,7 @@ fn outcomes<F: Future<Output = Vec<String>>>(
     broken: Mutant,
     schedule: impl Fn(Nodes) -> F,
 ) -> [Vec<String>; 2] {
-    [Mutants::default(), Mutants::only(broken)].map(|mutants| {
+    [Mutants::default(), Mutants::of(broken)].map(|mutants| {
         let mut left = Vec::new();
         with_mutants(51, nodes, mutants, |nodes| async { left = schedule(nodes).await });
         left

@@ -85,7 +85,7 @@ async fn salvage(cluster: &TestCluster, node: u32) -> rondel_core::node::Salvage
 fn a_returning_node_does_not_delete_the_chunks_of_recovered_heads() {
     let read = |mutants| after_return(mutants, None, async |_, client| client.get("a").await);
     assert_eq!(read(Mutants::default()).unwrap(), old());
-    assert!(matches!(read(Mutants::only_loss(LossMutant::ReturnWithTombstones)), Err(Error::MissingData(_))));
+    assert!(matches!(read(Mutants::of(LossMutant::ReturnWithTombstones)), Err(Error::MissingData(_))));
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl Backups {
         highest_token: u64,
         dry_run: bool,
     ) -> Result<(), ChangeError> {
-        if self.mutant == Some(RestoreMutant::FullMarginInPlace) {
+        if rondel_core::mutant::ENABLED && self.mutant == Some(RestoreMutant::FullMarginInPlace) {
             return self.raise_tokens(types, highest_token, dry_run).await;
         }
         self.raise_token_floor(types, restorable(highest_token)? + IN_PLACE_MARGIN, dry_run).await

@@ -73,7 +73,7 @@ impl DataTypes {
         let quorums = (Reads::default().of_core(&props)?, Writes::default().of_core(&props)?);
         let key = Key::new(kind, name, key).map_err(|_| bad())?;
         let restored = match keep_history {
-            true if mutant == Some(RestoreMutant::MergeOverRemovals) => {
+            true if rondel_core::mutant::ENABLED && mutant == Some(RestoreMutant::MergeOverRemovals) => {
                 self.client.merge_or_supersede(&key, item, (replace, dry_run), quorums, true).await?
             }
             true => self.client.restore_with_history(&key, item, (replace, dry_run), quorums).await?,

@@ -84,7 +84,7 @@ fn phase_after_a_delayed_switch(mutants: Mutants) -> Phase {
 #[test]
 fn a_step_that_is_delayed_past_a_split_does_not_switch_another_range() {
     assert_eq!(phase_after_a_delayed_switch(Mutants::default()), Phase::Dual);
-    let broken = Mutants::only_ring(RingMutant::ChildOfParentVersion);
+    let broken = Mutants::of(RingMutant::ChildOfParentVersion);
     assert_eq!(phase_after_a_delayed_switch(broken), Phase::Switch, "reads go to a node without the data");
 }
 

@@ -280,7 +280,7 @@ impl HintWalk {
     }
 
     fn drops_registers(&self) -> bool {
-        self.holds_registers() && self.shared.mutants.has_loss(LossMutant::DropStrayRegisters)
+        self.holds_registers() && self.shared.mutants.breaks(LossMutant::DropStrayRegisters)
     }
 
     /// Quarantines a stray register if the cluster has lost its write. Returns `None` if the row must stay.
@@ -306,7 +306,7 @@ impl HintWalk {
     }
 
     fn is_licensed(&self) -> bool {
-        !self.shared.mutants.has(Mutant::DropStrayUnlicensed)
+        !self.shared.mutants.breaks(Mutant::DropStrayUnlicensed)
     }
 
     /// Sends a replica to the owners that lack it, and deletes it locally.

@@ -65,7 +65,7 @@ fn removed_after_each_delivery(second: u32, mutants: Mutants) -> [bool; 2] {
 #[test]
 fn a_hint_that_was_written_anew_outlives_the_delivery_of_the_one_before() {
     assert_eq!(removed_after_each_delivery(8, Mutants::default()), [false, true]);
-    let broken = Mutants::only(Mutant::RemoveHintUncompared);
+    let broken = Mutants::of(Mutant::RemoveHintUncompared);
     assert_eq!(removed_after_each_delivery(8, broken), [true, false], "the switch works");
 }
 

@@ -172,7 +172,7 @@ impl Node {
         let (safeguards, eligibility) = (self.consensus.safeguards.current(), &self.consensus.eligibility);
         if safeguards.fork_in(lineage).is_some() {
             Voting::Never
-        } else if self.shared.mutants.has_recovery(RecoveryMutant::VoteWhenRolledBack) {
+        } else if self.shared.mutants.breaks(RecoveryMutant::VoteWhenRolledBack) {
             Voting::Always
         } else if !*eligibility.is_checked.borrow() || eligibility.is_duplicate() {
             Voting::Never
@@ -210,7 +210,7 @@ impl Node {
     /// Whether this run may vote even in a cluster with registers.
     fn is_trusted(&self) -> bool {
         *self.consensus.eligibility.is_confirmed.borrow()
-            || self.shared.mutants.has_register(RegisterMutant::TrustRestartedVoters)
+            || self.shared.mutants.breaks(RegisterMutant::TrustRestartedVoters)
     }
 
     /// Records that no earlier run of this node can have voted on the next entry.

@@ -86,7 +86,7 @@ impl Node {
             self.shared.gc.progress.pass();
             return;
         };
-        if self.shared.mutants.has_heal(HealMutant::PassAtOnce) {
+        if self.shared.mutants.breaks(HealMutant::PassAtOnce) {
             self.learn_removals(topology, &heard);
         }
         if self.is_older_than(topology, &heard) {
@@ -103,7 +103,7 @@ impl Node {
     fn is_older_than(&self, topology: &Topology, heard: &Counts) -> bool {
         let (reaping, me) = (&self.shared.gc.progress, topology.me().store);
         let is_older = reaping.counts().of(me) < heard.of(me);
-        is_older && !reaping.is_lost() && !self.shared.mutants.has_heal(HealMutant::SkipGate)
+        is_older && !reaping.is_lost() && !self.shared.mutants.breaks(HealMutant::SkipGate)
     }
 
     /// Retries the check while the node serves alone. Until a member answers, the node exchanges no data requests with

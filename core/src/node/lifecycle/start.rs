@@ -52,7 +52,6 @@ use crate::{
     },
 };
 use rondel_proto::{
-    Message,
     hello::{Hello, Known},
     id::{Incarnation, Lineage},
 };
@@ -403,7 +402,7 @@ async fn open_store(
     settings: StoreConfig,
     mut options: StoreOptions,
 ) -> Result<Arc<dyn Store>, StartError> {
-    options.discards_corrupt_files = config.mutants.has_loss(crate::mutant::LossMutant::DiscardDamagedFile);
+    options.discards_corrupt_files = config.mutants.breaks(crate::mutant::LossMutant::DiscardDamagedFile);
     let backend = config.store.backend;
     let path = config.data_dir.join(backend.name_in_directory());
     let (disk, directory) = (env.disk(), config.data_dir.clone());
@@ -432,7 +431,7 @@ async fn open_store(
 fn store_config(config: &NodeConfig) -> StoreConfig {
     let settings = config.store.clone();
     #[cfg(feature = "testing")]
-    if config.mutants.has(Mutant::SkipSync) {
+    if config.mutants.breaks(Mutant::SkipSync) {
         let mutant = Some(crate::store::Mutant::SkippedSync);
         return StoreConfig { log: crate::store::LogConfig { mutant, ..settings.log }, ..settings };
     }
@@ -459,7 +458,7 @@ async fn tie_store(env: &Env, data: &Arc<DataDir>, store: &Arc<dyn Store>) -> Re
 }
 
 fn incarnation(config: &NodeConfig, data: &DataDir) -> Incarnation {
-    if config.mutants.has(Mutant::KeepIncarnation) {
+    if config.mutants.breaks(Mutant::KeepIncarnation) {
         return Incarnation(u64::try_from(data.store().0 & u128::from(u64::MAX)).unwrap_or_default());
     }
     data.incarnation()

@@ -40,7 +40,7 @@ pub(crate) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), 
     });
     match known {
         Some(mut known) => {
-            if shared.mutants.has_heal(HealMutant::ForgetCounts) {
+            if shared.mutants.breaks(HealMutant::ForgetCounts) {
                 known.learn(&Counts::default(), |store| store == me);
             }
             shared.gc.progress.is_durable(known.of(me));

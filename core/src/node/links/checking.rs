@@ -40,7 +40,7 @@ impl Cluster {
 impl Node {
     /// Checks that this cluster's data can be merged with that of the cluster that has issued `token`.
     pub(super) async fn check_link(&self, token: &JoinToken, doors: &[LinkDoor]) -> Result<(), LinkError> {
-        let is_skipped = self.shared.mutants.has_recovery(RecoveryMutant::LinkUnchecked);
+        let is_skipped = self.shared.mutants.breaks(RecoveryMutant::LinkUnchecked);
         let Some(carries) = self.links.carries.get().filter(|_| !is_skipped) else { return Ok(()) };
         let unsafe_link = |why: String| LinkError::Change(ChangeError::Refused(why));
         let ours = carries.provenance().await.map_err(unsafe_link)?;

@@ -78,7 +78,7 @@ impl Node {
 
     /// Whether this node has a row or a hint in any of these partitions, which are in ring order.
     async fn holds_any(&self, partitions: &[Partition]) -> Result<bool, Failure> {
-        if self.shared.mutants.has_ring(RingMutant::ReleaseWhileHolding) {
+        if self.shared.mutants.breaks(RingMutant::ReleaseWhileHolding) {
             return Ok(false);
         }
         for run in partitions.chunk_by(|one, next| one.index() + 1 == next.index()) {

@@ -81,7 +81,7 @@ impl Node {
         let positions = lost.keys().copied().chain(corrupt.iter().map(|at| at.position));
         let owned = positions.filter(|position| is_owned(topology, *position));
         let partitions: BTreeSet<u16> = owned.map(|position| topology.partition(position).index()).collect();
-        if !self.shared.mutants.has_register(RegisterMutant::SameVersionAfterLoss) {
+        if !self.shared.mutants.breaks(RegisterMutant::SameVersionAfterLoss) {
             let raise = RaiseVersions { partitions: partitions.into_iter().collect(), by: 1 };
             self.commit_here(Change::raising(raise, topology.placement().bits, topology.format())).await?;
         }

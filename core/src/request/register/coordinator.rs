@@ -309,6 +309,6 @@ impl Batch<'_> {
     }
 
     fn breaks(&self, mutant: RegisterMutant) -> bool {
-        self.shared.mutants.has_register(mutant)
+        self.shared.mutants.breaks(mutant)
     }
 }

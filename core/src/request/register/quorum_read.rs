@@ -54,7 +54,7 @@ pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Tar
 fn proven(shared: &Shared, quorums: Quorums<'_>, phase: &Phase<'_>) -> Option<usize> {
     let reports = &phase.reports;
     let is_complete = |report: &Report| report.item.is_some() || report.header.is_none();
-    if shared.mutants.has_register(RegisterMutant::AnswerWithoutProof) {
+    if shared.mutants.breaks(RegisterMutant::AnswerWithoutProof) {
         let newest = reports.iter().map(|(_, report)| report.ballot()).max()?;
         let has_majority = quorums.can_witness(|node: NodeId| phase.has_agreed(node));
         return reports.iter().position(|(_, it)| has_majority && is_complete(it) && it.ballot() == newest);

@@ -50,7 +50,7 @@ impl<V: Vnode> Follower<V> {
             topology.mark_unchanged();
             peers.mark_unchanged();
             self.find_tellers();
-            if env.now() < not_before && shared.mutants.has_watch(WatchMutant::DropHastyNews) {
+            if env.now() < not_before && shared.mutants.breaks(WatchMutant::DropHastyNews) {
                 followed.begin_read();
             }
             let mut has_failed = false;
@@ -123,7 +123,7 @@ impl<V: Vnode> Follower<V> {
         let shared = self.shared().clone();
         // Keep the previous subscriptions while this node is not ready.
         let Ok(plan) = self.request.plan() else { return };
-        if shared.mutants.has_watch(WatchMutant::StayWithOwners) && !self.tellers.is_empty() {
+        if shared.mutants.breaks(WatchMutant::StayWithOwners) && !self.tellers.is_empty() {
             return;
         }
         let reach = shared.reach(shared.master.services[plan.service].code);

@@ -107,7 +107,7 @@ async fn ask(shared: Arc<Shared>, (node, service): Teller, listen: Listen) -> Re
 
 /// Replies with the subscribed rows that have been written on this node.
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, from: NodeId, body: Bytes) -> Outcome {
-    if shared.mutants.has_watch(WatchMutant::TellNothing) {
+    if shared.mutants.breaks(WatchMutant::TellNothing) {
         return Err(Failure::new(FailureCode::Unsupported));
     }
     let asked = Msg::<Listen>::from_bytes(body);

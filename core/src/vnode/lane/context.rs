@@ -48,12 +48,12 @@ impl LaneContext {
     /// Returns whether `at` is in a lost range. All writes to a row go through its lane, so the lane can check after
     /// the lookup.
     pub(crate) fn is_gap(&self, service: &ErasedService, at: &RowKey) -> bool {
-        self.store(service.storage).lacks(at.position) && !self.mutants.has(Mutant::GapAsEmpty)
+        self.store(service.storage).lacks(at.position) && !self.mutants.breaks(Mutant::GapAsEmpty)
     }
 
     /// Attaches an owner's staleness report to its response to a fetch.
     pub(crate) fn with_lack(&self, wanted: FetchOptions, at: &RowKey, answer: Outcome) -> Outcome {
-        let is_told = wanted.heedful && wanted.as_owner && !self.mutants.has(Mutant::TrustReturned);
+        let is_told = wanted.heedful && wanted.as_owner && !self.mutants.breaks(Mutant::TrustReturned);
         let lack = is_told.then(|| self.missed.lacks(Arcs::at(at.position), self.env.now())).flatten();
         match lack {
             Some(lack) => answer.map(|answer| fetch::with_lack(&lack, &answer)),

@@ -127,7 +127,7 @@ impl KeyRows {
         for (at, value) in self.beside {
             side.stage(at, value);
         }
-        let hints = self.hints.filter(|_| !context.mutants.has(Mutant::LoseHint));
+        let hints = self.hints.filter(|_| !context.mutants.breaks(Mutant::LoseHint));
         let Some((slots, digest)) = hints.filter(|(slots, _)| *slots != 0) else { return };
         let of_slots = |slots: u16| (0..16u8).filter(move |slot| slots >> slot & 1 == 1);
         let others = u16::MAX.unbounded_shr(16_u32.saturating_sub(target.n.into())) & !slots;

@@ -114,7 +114,7 @@ impl Mailbox {
         }
         // The lane takes jobs in order, so the mailbox holds the newest ones.
         backlog.keep_newest(queued);
-        let contains = !self.mutants.has_load(LoadMutant::NoContainment);
+        let contains = !self.mutants.breaks(LoadMutant::NoContainment);
         let is_hot = backlog.counts.get(&job.at).is_some_and(|count| *count > KEY_JOBS_MAX);
         if contains && is_hot && queued >= CONTAIN_FROM && is_client_request(&job.op) {
             return Some((Rejection::HotKey, job));

@@ -121,7 +121,7 @@ impl Lane {
                 Event::Tidy => self.tidy_up(),
                 Event::Closed => return,
             }
-            let early = self.context.mutants.has(Mutant::AcknowledgeBeforeDurable);
+            let early = self.context.mutants.breaks(Mutant::AcknowledgeBeforeDurable);
             self.durable.submit(early);
             self.memory.submit(early);
         }
@@ -229,7 +229,7 @@ impl Lane {
         }
         if let Some(topology) = topology.as_deref().filter(|topology| !topology.is_listed(job.partition))
             && job.op.may_add_rows(row.is_some())
-            && !context.mutants.has_ring(RingMutant::AcceptUnlisted)
+            && !context.mutants.breaks(RingMutant::AcceptUnlisted)
         {
             let refusal = job.fence.unlisted(topology, job.partition);
             return job.fail(refusal);
@@ -239,8 +239,8 @@ impl Lane {
                 .fail(Failure::because(FailureCode::Unsupported, "registers change only through Paxos"));
         }
         if let Op::RemoveHint { expected } = &job.op {
-            let removed =
-                row.is_some_and(|row| row == *expected || context.mutants.has(Mutant::RemoveHintUncompared));
+            let removed = row
+                .is_some_and(|row| row == *expected || context.mutants.breaks(Mutant::RemoveHintUncompared));
             if removed {
                 self.side(service.storage).stage(job.at.clone(), None);
             }
@@ -341,7 +341,7 @@ impl Lane {
 
     /// A replica's answer to a read.
     fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: FetchOptions) -> Outcome {
-        let is_hidden = self.context.mutants.has(Mutant::CorruptAsNotFound);
+        let is_hidden = self.context.mutants.breaks(Mutant::CorruptAsNotFound);
         let answer = match &family.held {
             Content::Unreadable if is_hidden => Ok(Bytes::from_static(&[0])),
             held => fetch::answer(target.service, target.at, held, wanted, family.in_gap),
@@ -355,7 +355,7 @@ impl Lane {
         if let Some(topology) = &self.topology {
             former::fence(&self.context.services, topology, job.service, job.partition)?;
         }
-        let is_open = mutants.has_move(MoveMutant::FenceAtDoorOnly) || mutants.has_move(MoveMutant::AnyVer);
+        let is_open = mutants.breaks(MoveMutant::FenceAtDoorOnly) || mutants.breaks(MoveMutant::AnyVer);
         match &self.topology {
             // The removal requires an unchanged partition version, so that no request starts to rely on the replica
             // meanwhile.

@@ -88,7 +88,7 @@ impl HintKnowledge {
     }
 
     fn mark_uncompared(&mut self, mutants: Mutants) {
-        if !mutants.has_heal(HealMutant::TrustHints) {
+        if !mutants.breaks(HealMutant::TrustHints) {
             self.comparisons.after_absence.add(Arcs::ALL);
         }
     }
@@ -279,8 +279,8 @@ impl MissedWrites {
             known.back_at = Some(now);
         }
 
-        let trusts_silence = self.mutants.has_heal(HealMutant::TrustHints)
-            || self.mutants.has_recovery(RecoveryMutant::TrustSilentMembers);
+        let trusts_silence = self.mutants.breaks(HealMutant::TrustHints)
+            || self.mutants.breaks(RecoveryMutant::TrustSilentMembers);
         if known.discovery.is_current(round) && !trusts_silence && known.presumed.apply(reports, down) {
             // The member that is back may have the write as an owner, without a hint.
             known.mark_uncompared(self.mutants);

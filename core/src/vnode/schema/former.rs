@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn nothing_is_answered_in_a_layout_that_lacks_what_was_acknowledged() {
         assert_eq!(answer_to_who_has_not_heard(Mutants::default()), Err(FailureCode::Stale));
-        let broken = answer_to_who_has_not_heard(Mutants::only_upgrade(UpgradeMutant::AnyLayout));
+        let broken = answer_to_who_has_not_heard(Mutants::of(UpgradeMutant::AnyLayout));
         let nameless = [&[ITEM][..], &Unnamed { number: 7 }.encode()].concat();
         assert_eq!(broken, Ok(nameless.into()), "the switch works");
     }

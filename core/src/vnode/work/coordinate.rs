@@ -65,7 +65,7 @@ impl Lane {
                 return Ok(Executed { reply, item: Some(item), again: true, mine });
             }
         }
-        if retry && !self.context.mutants.has(Mutant::RunForgottenRetry) {
+        if retry && !self.context.mutants.breaks(Mutant::RunForgottenRetry) {
             return Err(Failure::new(FailureCode::Forgotten));
         }
         let Ran { reply, put, actor } = self.call(family, target, call, (message, body), true)?;
@@ -135,7 +135,7 @@ impl Lane {
 
     /// Mutant: keeps `mine` after its row is gone.
     fn remember_ghost(&mut self, at: &RowKey, mine: Option<Actor>) {
-        if let Some(mine) = mine.filter(|_| self.context.mutants.has(Mutant::KeepMine)) {
+        if let Some(mine) = mine.filter(|_| self.context.mutants.breaks(Mutant::KeepMine)) {
             self.ghosts.insert(at.clone(), mine);
         }
     }

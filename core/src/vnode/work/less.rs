@@ -29,7 +29,7 @@ impl Lane {
         let (service, at) = (target.service, target.at);
         let is_old = self.side(service.storage).age_of(digest).is_some_and(|held| held >= age);
         let settled = match family.held.item() {
-            _ if self.context.mutants.has_heal(HealMutant::RemoveUncompared) => Settled::Nothing,
+            _ if self.context.mutants.breaks(HealMutant::RemoveUncompared) => Settled::Nothing,
             Some((item, _)) if is_old && !family.is_hinted && !family.held.is_partial() => {
                 (service.settled)(item, self.context.uptime.cautious_unix_ms())
             }

@@ -98,7 +98,7 @@ impl RegisterRow<'_> {
         let (context, Target { at, n, partition, .. }) = (self.context, self.target);
         let held = match (context.acceptors.may_vote(self.topology, *partition, *n), self.held()) {
             (Err(Abstention::Unverified), _) => return Err(unverified()),
-            (Ok(()), Err(_)) if context.mutants.has_register(RegisterMutant::CorruptIsAbsent) => None,
+            (Ok(()), Err(_)) if context.mutants.breaks(RegisterMutant::CorruptIsAbsent) => None,
             (Err(Abstention::Lost), _) | (_, Err(_)) => return Ok(Answer::Lost),
             (Ok(()), Ok(held)) => held,
         };
@@ -111,7 +111,7 @@ impl RegisterRow<'_> {
                 Answer::Row(Report { token_floor, ..report(context, held.as_ref(), true) })
             }),
             Action::Accept(item) => {
-                let ignores_promise = context.mutants.has_register(RegisterMutant::PromiseIgnored);
+                let ignores_promise = context.mutants.breaks(RegisterMutant::PromiseIgnored);
                 let admitted = acceptor.accept(&at.key, held_ballot, item.ballot);
                 admitted.or_else(|round| if ignores_promise { Ok(()) } else { Err(round) }).map(|()| {
                     let quorums = Quorums::new(self.topology.slots(*partition), *n);
@@ -124,7 +124,7 @@ impl RegisterRow<'_> {
                 if let Some((held, _)) =
                     held.filter(|(it, _)| held_ballot == Some(ballot) && it.payload.is_none())
                 {
-                    if !context.mutants.has_register(RegisterMutant::CollectWithoutFloor) {
+                    if !context.mutants.breaks(RegisterMutant::CollectWithoutFloor) {
                         acceptor.collect(ballot, held.token.to_native());
                     }
                     self.rows.after = After::Gone;

@@ -24,7 +24,7 @@ impl StoreFiles {
         identity: Option<&[(&str, u128)]>,
         why: &dyn fmt::Display,
     ) -> Result<Option<Tables>, OpenError> {
-        if self.discards_corrupt_files {
+        if cfg!(feature = "testing") && self.discards_corrupt_files {
             return Ok(None);
         }
         self.remove_unfinished(disk, number)?;

@@ -28,8 +28,8 @@ fn missing<F: Future<Output = usize>>(
 ) -> usize {
     let sim = Sim::new(71);
     // Anti-entropy would otherwise repair what the handoff omits.
-    let mutants = Mutants::only_heal(HealMutant::TrustHints);
-    let mutants = broken.map_or(mutants, |broken| mutants.and(Mutants::only_move(broken)));
+    let mutants = Mutants::of(HealMutant::TrustHints);
+    let mutants = broken.map_or(mutants, |broken| mutants.and(Mutants::of(broken)));
     // One schedule finds rows in the data files by their bytes.
     let mut options = StoreOptions::default();
     options.compression = Compression::Off;

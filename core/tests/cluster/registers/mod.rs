@@ -81,8 +81,8 @@ fn number(value: u64) -> Number {
 /// Runs a scenario on a formed cluster, with at most one rule broken. Anti-entropy is off, since it would repair the
 /// replicas that a scenario leaves behind on purpose.
 fn run<T>(nodes: u32, mutant: Option<RegisterMutant>, scenario: impl AsyncFnOnce(&TestCluster) -> T) -> T {
-    let mutants = mutant.map_or_else(Mutants::default, Mutants::only_register);
-    run_with(nodes, mutants.and(Mutants::only_heal(HealMutant::BlindExchange)), scenario)
+    let mutants = mutant.map_or_else(Mutants::default, Mutants::of);
+    run_with(nodes, mutants.and(Mutants::of(HealMutant::BlindExchange)), scenario)
 }
 
 fn run_with<T>(nodes: u32, mutants: Mutants, scenario: impl AsyncFnOnce(&TestCluster) -> T) -> T {

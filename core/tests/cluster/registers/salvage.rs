@@ -22,8 +22,7 @@ async fn lose(cluster: &TestCluster, lost: [u32; 2], operator: u32) {
 /// Checks that a value survives a schedule, and that it does not if stray registers are deleted without proof.
 fn needs_strays(survives: impl AsyncFn(&TestCluster) -> bool) {
     assert!(run(5, None, &survives));
-    let mutants =
-        Mutants::only_heal(HealMutant::BlindExchange).and(Mutants::only_loss(LossMutant::DropStrayRegisters));
+    let mutants = Mutants::of(HealMutant::BlindExchange).and(Mutants::of(LossMutant::DropStrayRegisters));
     assert!(!run_with(5, mutants, &survives));
 }
 

@@ -74,5 +74,5 @@ fn a_value_accepted_before_a_split_is_not_read_before_it_is_on_disk() {
         !read.is_ok_and(|found| found.is_some_and(|found| found.value.value == 2))
     };
     assert!(run_with(3, Mutants::default(), is_correct));
-    assert!(!run_with(3, Mutants::only_split(SplitMutant::UnsyncedByPartition), is_correct));
+    assert!(!run_with(3, Mutants::of(SplitMutant::UnsyncedByPartition), is_correct));
 }

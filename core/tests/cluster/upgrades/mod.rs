@@ -561,7 +561,7 @@ fn the_cluster_decides_by_itself_once_all_members_have_known_the_layout_for_a_wh
 #[test]
 fn a_layout_is_not_decided_for_while_a_member_is_away() {
     for (mutants, is_decided) in
-        [(Mutants::default(), false), (Mutants::only_upgrade(UpgradeMutant::DecideWhileAway), true)]
+        [(Mutants::default(), false), (Mutants::of(UpgradeMutant::DecideWhileAway), true)]
     {
         let sim = Sim::new(5);
         let roll = Roll::with_mutants(&sim, Shape::of(3), 1, mutants);
@@ -583,7 +583,7 @@ fn a_layout_is_not_decided_for_while_a_member_is_away() {
 #[test]
 fn a_node_that_numbers_its_messages_by_an_old_state_says_so_and_serves_after_another_start() {
     let sim = Sim::new(7);
-    let mutants = Mutants::only_upgrade(UpgradeMutant::DecideWhileAway);
+    let mutants = Mutants::of(UpgradeMutant::DecideWhileAway);
     let roll = Roll::with_mutants(&sim, Shape::of(3), 1, mutants);
     sim.run_until(async {
         roll.cluster.form().await;

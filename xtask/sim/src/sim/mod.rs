@@ -128,11 +128,11 @@ impl Options {
         if self.combined {
             combined::all_mutants().into_iter().map(|(name, mutants, _)| (name, mutants)).collect()
         } else if self.strong {
-            RegisterMutant::ALL.map(|(mutant, name)| (name, Mutants::only_register(mutant))).into()
+            RegisterMutant::ALL.map(|(mutant, name)| (name, Mutants::of(mutant))).into()
         } else if self.links {
-            OF_LINKS.map(|(mutant, name)| (name, Mutants::only_heal(mutant))).into()
+            OF_LINKS.map(|(mutant, name)| (name, Mutants::of(mutant))).into()
         } else {
-            Mutant::ALL.map(|(mutant, name)| (name, Mutants::only(mutant))).into()
+            Mutant::ALL.map(|(mutant, name)| (name, Mutants::of(mutant))).into()
         }
     }
 }

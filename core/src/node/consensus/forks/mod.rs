@@ -135,7 +135,7 @@ impl Node {
             if !state.is_formed() {
                 continue;
             }
-            if !self.shared.mutants.has_recovery(RecoveryMutant::CompareNoHashes) {
+            if !self.shared.mutants.breaks(RecoveryMutant::CompareNoHashes) {
                 self.compare_hashes(&state, &mut laggards).await;
             }
             let evidence = lock(&self.consensus.forks.evidence).clone();
@@ -197,7 +197,7 @@ impl Node {
             theirs.lineage != own.lineage && (theirs.descends_from(&own) || theirs.has_dropped(&own))
         };
         if let Some(successor) = states().filter(continues).max_by_key(|theirs| theirs.epoch) {
-            return match self.shared.mutants.has_recovery(RecoveryMutant::StayBehind) {
+            return match self.shared.mutants.breaks(RecoveryMutant::StayBehind) {
                 true => self.fail(LEFT_BEHIND),
                 false => drop(self.adopt_branch(&own, DecidedState::clone(successor)).await),
             };

@@ -21,8 +21,8 @@ impl ServiceMutant {
 
 /// Returns the name and the switches of each mutant.
 pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<ServiceMutant>)> {
-    let recovery = |name, mutant| (name, Mutants::only_recovery(mutant), None);
-    let loss = |name, mutant| (name, Mutants::only_loss(mutant), None);
+    let recovery = |name, mutant| (name, Mutants::of(mutant), None);
+    let loss = |name, mutant| (name, Mutants::of(mutant), None);
     let s3 = |name, mutant| (name, Mutants::default(), Some(ServiceMutant::S3(mutant)));
     let restore = |name, mutant| (name, Mutants::default(), Some(ServiceMutant::Restore(mutant)));
     vec![
@@ -41,7 +41,7 @@ pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<Servic
         recovery("link-unchecked", RecoveryMutant::LinkUnchecked),
         (
             "restore-without-history",
-            Mutants::only_recovery(RecoveryMutant::LinkUnchecked),
+            Mutants::of(RecoveryMutant::LinkUnchecked),
             Some(ServiceMutant::RestoreWithoutHistory),
         ),
     ]
