@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    task::JoinSet,
 };
 
 const SOON: Duration = Duration::from_millis(200);
@@ -46,18 +45,39 @@ fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
 #[test]
 fn large_bodies_wait_for_each_other() {
     let bytes = 2 << 20;
-    let limits = HttpLimits { body_bytes_max: bytes, bodies_bytes_max: bytes, ..HttpLimits::default() };
+    let limits = HttpLimits {
+        body_bytes_max: bytes,
+        bodies_bytes_max: bytes,
+        transfer: SOON,
+        ..HttpLimits::default()
+    };
     with_listener(limits, async |at, _| {
-        let mut writers = JoinSet::new();
-        for writer in 0..8 {
-            writers.spawn(async move { put(at, &writer.to_string(), bytes).await });
-        }
-        writers.join_all().await;
+        // The listener asks for a body once it has reserved the memory.
+        let announce = async || {
+            let head = head("k", bytes);
+            let mut client = TcpStream::connect(at).await.unwrap();
+            client.write_all(head.trim_ascii_end()).await.unwrap();
+            client.write_all(b"\r\nExpect: 100-continue\r\n\r\n").await.unwrap();
+
+            let mut status = [0; 12];
+            client.read_exact(&mut status).await.unwrap();
+            (client, status)
+        };
+
+        let (mut first, status) = announce().await;
+        assert_eq!(&status, b"HTTP/1.1 100");
+        assert_eq!(&announce().await.1, b"HTTP/1.1 503", "the wait for memory must time out");
+        put(at, "small", 10).await;
+
+        first.write_all(&vec![0; bytes]).await.unwrap();
+        first.shutdown().await.unwrap();
+        assert!(told(first).await.contains("HTTP/1.1 204 "));
+        put(at, "next", bytes).await;
     });
 }
 
 #[test]
-fn who_finds_no_place_is_told_so() {
+fn a_connection_beyond_the_limit_gets_status_503() {
     with_listener(HttpLimits { connections_max: 1, ..HttpLimits::default() }, async |at, _| {
         let mut first = TcpStream::connect(at).await.unwrap();
         first.write_all(b"GET /ping HTTP/1.1\r\nHost: n\r\n\r\n").await.unwrap();
