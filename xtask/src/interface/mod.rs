@@ -4,9 +4,13 @@
 //! The sources are parsed, not compiled, so the listing is the same with every toolchain. The `unreachable_pub` lint
 //! ensures that every `pub` item is reachable from outside its crate.
 
+mod crates;
+mod renames;
+
 use anyhow::{Context, ensure};
 use clap::Args;
 use quote::ToTokens;
+use renames::Renames;
 use std::{
     collections::BTreeSet,
     fs,
@@ -20,34 +24,6 @@ use xtask::cargo::root;
 
 pub(crate) const LOCK: &str = "interface.lock";
 const HEADING: &str = "# The public items of all crates, as the releases have them. `cargo xtask tidy` compares: what stands here stays.";
-/// The folders of the crates that others build on, each with the name under which its items are listed, and where other
-/// crates find them from there. Core has had its parts in crates of their own only since the second release.
-const CRATES: [(&str, &str, Option<&str>); 24] = [
-    ("access", "access", Some("")),
-    ("buckets", "buckets", Some("")),
-    ("client", "client", Some("")),
-    ("client/backup", "backup", Some("")),
-    ("client/import", "import", Some("")),
-    ("core", "core", Some("")),
-    ("core/app", "app", Some("")),
-    ("core/env", "core", Some("env::")),
-    ("core/sim", "core", None),
-    ("core/store", "core", Some("store::")),
-    ("dt", "dt", Some("")),
-    ("kv", "kv", Some("")),
-    ("kv/mapreduce", "mapreduce", Some("")),
-    ("kv/script", "script", Some("")),
-    ("kv/search", "search", Some("")),
-    ("kv/search/fulltext", "fulltext", Some("")),
-    ("proto", "proto", Some("")),
-    ("proto/macros", "proto", Some("")),
-    ("proto/pki", "pki", Some("")),
-    ("s3", "s3", Some("")),
-    ("server", "server", Some("")),
-    ("server/admin", "admin", Some("")),
-    ("server/node", "node", Some("")),
-    ("server/s3", "s3-api", Some("")),
-];
 
 /// A struct whose name has one of these endings holds options, and options get added.
 const OPTION_SUFFIXES: [&str; 4] = ["Options", "Config", "Settings", "Limits"];
@@ -90,6 +66,7 @@ struct Listing {
     exhaustive: BTreeSet<String>,
     /// The crate and name of each struct and enum that other crates cannot name.
     private: BTreeSet<(String, String)>,
+    renames: Renames,
 }
 
 impl Listing {
@@ -105,9 +82,11 @@ impl Listing {
     }
 
     fn violations(&self, released: &BTreeSet<&str>) -> Vec<String> {
-        let missing =
-            released.iter().filter(|line| !self.lines.contains(**line) && !self.is_internal(line, released));
-        let exhaustive = self.exhaustive.iter().filter(|line| !released.contains(line.as_str()));
+        let is_kept = |line: &str| self.renames.spellings(line).iter().any(|line| self.lines.contains(line));
+        let known: BTreeSet<String> = released.iter().flat_map(|line| self.renames.spellings(line)).collect();
+
+        let missing = released.iter().filter(|line| !is_kept(line) && !self.is_internal(line, released));
+        let exhaustive = self.exhaustive.difference(&known);
         let missing =
             missing.map(|line| format!("programs that were written against a release need `{line}`"));
         let exhaustive = exhaustive.map(|line| {
@@ -123,12 +102,9 @@ impl Listing {
 
 fn listing(root: &Path) -> anyhow::Result<Listing> {
     let mut listing = Listing::default();
-    for (folder, of, public) in CRATES {
-        let library = root.join(folder).join("src/lib.rs");
-        if library.is_file() {
-            let mut of_crate = Lines { of, listing: &mut listing };
-            read(&library, &root.join(folder).join("src"), public, &mut of_crate)?;
-        }
+    for library in crates::published(root)? {
+        let mut of_crate = Lines { of: &library.name, listing: &mut listing };
+        read(&library.sources.join("lib.rs"), &library.sources, library.path, &mut of_crate)?;
     }
     ensure!(!listing.lines.is_empty(), "{} has no crates", root.display());
     Ok(listing)
@@ -158,6 +134,7 @@ fn read(path: &Path, modules: &Path, public: Option<&str>, lines: &mut Lines<'_>
 
 fn items(items: &[Item], modules: &Path, public: Option<&str>, lines: &mut Lines<'_>) -> anyhow::Result<()> {
     for item in items {
+        lines.listing.renames.record(item);
         match item {
             Item::Mod(module) if !is_of_tests(&module.attrs) => {
                 let name = module.ident.to_string();
@@ -398,11 +375,30 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir_all(folder.path().join("core/src")).unwrap();
         fs::write(folder.path().join("core/src/lib.rs"), source).unwrap();
+        fs::write(folder.path().join("Cargo.toml"), "workspace.members = ['core']").unwrap();
+        fs::write(folder.path().join("core/Cargo.toml"), "package.name = 'rondel-core'").unwrap();
         listing(folder.path()).unwrap()
     }
 
     fn listed(source: &str) -> Vec<String> {
         listing_of(source).lines.iter().map(|line| line.trim_start_matches("core: ").to_owned()).collect()
+    }
+
+    #[test]
+    fn a_renamed_type_needs_an_alias_and_all_its_methods() {
+        let released = listing_of("pub enum Old { A } impl Old { pub fn f(a: Old) {} }").lines;
+        let is_compatible = |rest: &str| {
+            let listing = listing_of(&format!("pub enum New {{ A }} {rest}"));
+            listing.violations(&released.iter().map(String::as_str).collect()).is_empty()
+        };
+
+        let methods = "impl New { pub fn f(a: New) {} }";
+        assert!(!is_compatible(methods));
+        for alias in ["pub use New as Old;", "#[deprecated] pub type Old = New;"] {
+            assert!(is_compatible(&format!("{alias} {methods}")));
+            assert!(!is_compatible(alias));
+            assert!(!is_compatible(&format!("pub mod elsewhere {{ {alias} }} {methods}")));
+        }
     }
 
     #[test]
