@@ -22,7 +22,7 @@ const READ_AT_ONCE: usize = 32;
 
 /// A user's traffic: requests and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Asked {
+pub struct Traffic {
     /// The number of requests.
     pub requests: u64,
     /// Bytes of keys and values received from the user.
@@ -31,7 +31,7 @@ pub struct Asked {
     pub bytes_out: u64,
 }
 
-impl Asked {
+impl Traffic {
     /// Returns the sum of both.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
@@ -51,7 +51,7 @@ pub struct Line {
     /// The bucket, bucket type or cluster that the line accounts for.
     pub on: Target,
     /// The user's traffic.
-    pub asked: Asked,
+    pub asked: Traffic,
     /// The stored data: its daily peak, averaged over the days that were sampled.
     pub held: Total,
 }
@@ -69,8 +69,14 @@ impl Bills {
     ///
     /// # Errors
     /// [`RequestError`], which says whether it may have been added.
-    pub async fn add(&self, month: Month, user: &str, on: &Target, asked: Asked) -> Result<(), RequestError> {
-        let Asked { requests, bytes_in, bytes_out } = asked;
+    pub async fn add(
+        &self,
+        month: Month,
+        user: &str,
+        on: &Target,
+        asked: Traffic,
+    ) -> Result<(), RequestError> {
+        let Traffic { requests, bytes_in, bytes_out } = asked;
         let add = Add { requests, bytes_in, bytes_out, ends_ms: month.ends_ms() };
         self.0.update(key(month, user, on), add).await
     }
@@ -197,10 +203,10 @@ pub struct Of {
 }
 
 impl Used {
-    fn asked(&self) -> Asked {
-        self.asked.values().fold(Asked::default(), |all, part| {
+    fn asked(&self) -> Traffic {
+        self.asked.values().fold(Traffic::default(), |all, part| {
             let Counted { requests, bytes_in, bytes_out } = *part;
-            all.plus(Asked { requests, bytes_in, bytes_out })
+            all.plus(Traffic { requests, bytes_in, bytes_out })
         })
     }
 
@@ -330,7 +336,7 @@ mod tests {
         let sim = Sim::new(27);
         let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.table::<Used>(Storage::Durable));
         let (month, _) = Month::at(sim.node_env(0).unix_ms());
-        let (on, asked) = (bucket(b"default", b"carts"), Asked { requests: 2, bytes_in: 30, bytes_out: 4 });
+        let (on, asked) = (bucket(b"default", b"carts"), Traffic { requests: 2, bytes_in: 30, bytes_out: 4 });
         sim.run_until(async {
             cluster.form().await;
             for node in 0..3 {
@@ -347,7 +353,7 @@ mod tests {
             cluster.start(0);
             cluster.settle().await.unwrap();
             let lines = Bills::of(&cluster.node(0).await).lines(month).await.unwrap();
-            let all = Asked { requests: 60, bytes_in: 900, bytes_out: 120 };
+            let all = Traffic { requests: 60, bytes_in: 900, bytes_out: 120 };
             let nothing = Total::default();
             assert_eq!(
                 lines,
@@ -356,7 +362,7 @@ mod tests {
                     Line {
                         user: None,
                         on: on.clone(),
-                        asked: Asked::default(),
+                        asked: Traffic::default(),
                         held: Total { items: 4, bytes: 50 }
                     },
                     Line { user: Some("ann".to_owned()), on, asked: all, held: nothing },

@@ -79,14 +79,14 @@ impl Demands {
 
 /// The aggregator's state: the latest reports, by user and node, and the latest usage of the quotas.
 #[derive(Debug, Clone, Default)]
-pub struct Told(Arc<Mutex<BTreeMap<String, ByNode>>>, Arc<Mutex<UsageCache>>);
+pub struct DemandReports(Arc<Mutex<BTreeMap<String, ByNode>>>, Arc<Mutex<UsageCache>>);
 
 /// Each node's latest report, with its time.
 type ByNode = BTreeMap<NodeId, (u64, Demand)>;
 
 /// The aggregator's vnode.
 #[derive(Debug)]
-pub struct DemandVnode(Told);
+pub struct DemandVnode(DemandReports);
 
 impl DemandVnode {
     pub(crate) fn usage(&self) -> MutexGuard<'_, UsageCache> {
@@ -98,9 +98,9 @@ impl Stateless for DemandVnode {}
 
 impl Vnode for DemandVnode {
     const NAME: &'static str = "demand";
-    type Config = Told;
+    type Config = DemandReports;
 
-    fn open(told: &Told, _: Partition) -> Result<Self, BoxError> {
+    fn open(told: &DemandReports, _: Partition) -> Result<Self, BoxError> {
         Ok(Self(told.clone()))
     }
 
@@ -135,8 +135,9 @@ mod tests {
     #[test]
     fn each_node_hears_what_the_others_have_told_lately() {
         let sim = Sim::new(28);
-        let cluster =
-            TestCluster::new(&sim, Shape::of(4), |node| node.service::<DemandVnode>(Told::default()));
+        let cluster = TestCluster::new(&sim, Shape::of(4), |node| {
+            node.service::<DemandVnode>(DemandReports::default())
+        });
         sim.run_until(async {
             cluster.form().await;
             let tell = async |node: u32, requests| {

@@ -4,7 +4,7 @@
 //! needs the secret itself to check a signature, so secrets are stored in clear text.
 
 use crate::{
-    Access, AccessError, Login, On, Permission, Who,
+    Access, AccessError, Login, On, Permission, Principal,
     who::{KeyHolder, Kind},
 };
 use rondel_core::{
@@ -169,7 +169,7 @@ impl Access {
     /// [`Permission::SetBucket`] on a type does not extend to its buckets here. It lets a user create buckets, and must
     /// not let that user write the policies of everyone else's.
     #[must_use]
-    pub fn is_granted_to_key(&self, who: &Who, permission: Permission, on: On<'_>) -> bool {
+    pub fn is_granted_to_key(&self, who: &Principal, permission: Permission, on: On<'_>) -> bool {
         let Some(Login(Kind::Key(holder))) = &who.login else { return false };
         let directory = self.directory();
         let person = directory.person(&holder.name).filter(|person| person.id == holder.id);

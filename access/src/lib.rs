@@ -22,10 +22,10 @@ mod review;
 mod shared_usage;
 mod who;
 
-pub use bills::{Asked, Bills, Line, Used};
+pub use bills::{Bills, Line, Traffic, Used};
 pub use certificates::{CertificateStamp, ClientCertificate, Fingerprint, Issuer};
 pub use changes::{AccessError, Change};
-pub use demand::{Demand, DemandVnode, Demands, Told};
+pub use demand::{Demand, DemandReports, DemandVnode, Demands};
 pub use directory::{Authority, Proof, Role, Security};
 pub use grants::Target;
 pub use keys::{AccessKey, KeyError, S3_TYPE};
@@ -35,7 +35,19 @@ pub use noted::WouldRefuse;
 pub use permission::{INDEX_TYPE, On, Permission, SCHEMA_TYPE, UnknownPermission};
 pub use quotas::{Limited, Quota, Quotas};
 pub use shared_usage::{QuotaUsage, SharedUsage};
-pub use who::{Denied, Login, LoginError, Who};
+pub use who::{Denied, Login, LoginError, Principal};
+
+/// The earlier name of [`Traffic`].
+#[deprecated = "renamed to `Traffic`"]
+pub type Asked = Traffic;
+
+/// The earlier name of [`DemandReports`].
+#[deprecated = "renamed to `DemandReports`"]
+pub type Told = DemandReports;
+
+/// The earlier name of [`Principal`].
+#[deprecated = "renamed to `Principal`"]
+pub type Who = Principal;
 
 use backoff::LoginBackoff;
 use directory::{Directory, Person, SERVICE};
@@ -57,7 +69,7 @@ const WAITING_MAX: usize = 1_000;
 /// Adds the services for usage accounting and rate limiting to a node.
 #[must_use]
 pub fn counting(builder: Builder) -> Builder {
-    builder.table::<Used>(Storage::Durable).service::<DemandVnode>(Told::default())
+    builder.table::<Used>(Storage::Durable).service::<DemandVnode>(DemandReports::default())
 }
 
 /// Access control for a node: its cluster's users and their permissions. Cheap to clone.
@@ -144,7 +156,7 @@ impl Access {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn may(&self, who: &Who, needs: &[Permission], on: On<'_>) -> Result<(), Denied> {
+    pub fn may(&self, who: &Principal, needs: &[Permission], on: On<'_>) -> Result<(), Denied> {
         let directory = self.directory();
         let security = self.security_of(&directory);
         if security == Security::Off {
@@ -176,7 +188,7 @@ impl Access {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn knows(&self, who: &Who) -> Result<(), Denied> {
+    pub fn knows(&self, who: &Principal) -> Result<(), Denied> {
         let directory = self.directory();
         let is_known = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => true,
@@ -213,7 +225,7 @@ impl Access {
     }
 }
 
-fn denied(who: &Who, person: Option<&Person>, permission: Permission, on: On<'_>) -> Denied {
+fn denied(who: &Principal, person: Option<&Person>, permission: Permission, on: On<'_>) -> Denied {
     match person {
         Some(person) => Denied::Lacks { user: person.name.to_string(), permission, on: on.to_string() },
         None if who.is_private => Denied::NeedsLogin,

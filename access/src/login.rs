@@ -3,7 +3,7 @@
 //! A wrong password delays the next attempt for the same user and address, without delaying clients that know the right one.
 
 use crate::{
-    Access, ClientCertificate, Login, LoginError, Proof, Who,
+    Access, ClientCertificate, Login, LoginError, Principal, Proof,
     directory::Person,
     who::{Credential, Kind, Session},
 };
@@ -99,7 +99,7 @@ impl Access {
 
     /// Whether a client has logged in, and its user, password, certificate or source has been revoked since.
     #[must_use]
-    pub fn is_revoked(&self, who: &Who) -> bool {
+    pub fn is_revoked(&self, who: &Principal) -> bool {
         matches!(&who.login, Some(Login(Kind::User(session))) if self.directory().person_of(session).is_none())
     }
 

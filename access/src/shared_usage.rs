@@ -150,14 +150,15 @@ impl Handle<ShareUsage> for DemandVnode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Target, Told};
+    use crate::{DemandReports, Target};
     use rondel_core::testing::{Shape, Sim, TestCluster};
 
     #[test]
     fn one_node_measures_what_all_nodes_want() {
         let sim = Sim::new(29);
-        let cluster =
-            TestCluster::new(&sim, Shape::of(3), |node| node.service::<DemandVnode>(Told::default()));
+        let cluster = TestCluster::new(&sim, Shape::of(3), |node| {
+            node.service::<DemandVnode>(DemandReports::default())
+        });
         let (all, user) = (Limited::On(Target::Any), Limited::User("ann".to_owned()));
         let age_max = Duration::from_secs(5);
         sim.run_until(async {

@@ -9,7 +9,7 @@ use std::{
 
 /// The identity of the client that sends a request.
 #[derive(Debug, Clone, Default)]
-pub struct Who {
+pub struct Principal {
     /// The client's address; `None` if the connection is already closed.
     pub from: Option<SocketAddr>,
     /// Whether the connection is safe from eavesdropping and tampering. A login counts only on such a connection.
@@ -18,7 +18,7 @@ pub struct Who {
     pub login: Option<Login>,
 }
 
-impl Who {
+impl Principal {
     /// Returns the identity of the local user who owns the node's data directory, and therefore has full access anyway.
     #[must_use]
     pub fn owner_of_the_machine() -> Self {
@@ -42,7 +42,7 @@ impl Who {
     }
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Principal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.login {
             Some(Login(Kind::Machine)) => out.write_str("this machine"),

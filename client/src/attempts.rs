@@ -18,7 +18,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A retry policy: how often a request is tried, and after which failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Persistence {
+pub struct RetryPolicy {
     /// Total number of attempts, at least 1. Each goes to the next server.
     pub attempts: u32,
     /// Whether to retry after a server's error response, which may be transient just after a node has failed. Permanent
@@ -29,7 +29,7 @@ pub struct Persistence {
 /// The attempts of one request.
 pub(crate) struct Attempts {
     servers: Arc<Servers>,
-    persistence: Persistence,
+    persistence: RetryPolicy,
     /// The owners of the request's key that are still to be tried, before the seeds. The first has this attempt.
     owners: VecDeque<Route>,
     /// The router that chose the owners.
@@ -46,12 +46,12 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    pub(crate) fn new(servers: &Arc<Servers>, persistence: Persistence) -> Self {
+    pub(crate) fn new(servers: &Arc<Servers>, persistence: RetryPolicy) -> Self {
         Self::starting_at(servers, persistence, servers.choose())
     }
 
     /// Starts with the seed that has this index.
-    pub(crate) fn starting_at(servers: &Arc<Servers>, persistence: Persistence, seed: usize) -> Self {
+    pub(crate) fn starting_at(servers: &Arc<Servers>, persistence: RetryPolicy, seed: usize) -> Self {
         Self {
             servers: servers.clone(),
             persistence,

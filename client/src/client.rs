@@ -1,7 +1,7 @@
 //! The cluster client: connection pooling, load balancing, and retries where they are safe.
 
 use crate::{
-    attempts::{Attempts, Persistence},
+    attempts::{Attempts, RetryPolicy},
     bucket::Bucket,
     connection::Connection,
     error::{ConnectionError, Error},
@@ -25,7 +25,7 @@ pub struct Options {
     /// Whether requests go to the servers round robin. Otherwise they go to the first reachable one. Default: true.
     pub spread: bool,
     /// The retry policy. Default: five attempts, also after transient error responses.
-    pub persistence: Persistence,
+    pub persistence: RetryPolicy,
 }
 
 impl Default for Options {
@@ -34,7 +34,7 @@ impl Default for Options {
             timeout: Duration::from_secs(10),
             connections: 16,
             spread: true,
-            persistence: Persistence { attempts: 5, despite_refusals: true },
+            persistence: RetryPolicy { attempts: 5, despite_refusals: true },
         }
     }
 }
@@ -112,7 +112,7 @@ impl Client {
 
     /// Sets this handle's retry policy.
     #[must_use]
-    pub fn persisting(mut self, persistence: Persistence) -> Self {
+    pub fn persisting(mut self, persistence: RetryPolicy) -> Self {
         self.options.persistence = persistence;
         self
     }
@@ -262,7 +262,7 @@ mod tests {
             let client = Client::new([TestServer::dead_address().await, server.address.clone()]);
             let found = client.bucket("b").get("k").await.unwrap().unwrap();
             assert_eq!(found.value().text(), Some("k"));
-            let once = Persistence { attempts: 1, despite_refusals: false };
+            let once = RetryPolicy { attempts: 1, despite_refusals: false };
             let client = client.persisting(once);
             for _ in 0..4 {
                 client.bucket("b").get("k").await.expect("it is asked last for a while");
@@ -278,7 +278,7 @@ mod tests {
             {
                 let refusal = frame(&RpbErrorResp { errmsg: text.into(), errcode: 0 });
                 let server = TestServer::start(move |_| Some(refusal.clone())).await;
-                let persistence = Persistence { attempts: 3, despite_refusals };
+                let persistence = RetryPolicy { attempts: 3, despite_refusals };
                 let client = Client::new([&server.address]).persisting(persistence);
                 let error = client.bucket("b").get("k").await.unwrap_err();
                 assert!(error.is_refusal());
@@ -298,7 +298,7 @@ mod tests {
             ] {
                 let refusal = frame(&RpbErrorResp { errmsg: text.into(), errcode: 0 });
                 let server = TestServer::start(move |_| Some(refusal.clone())).await;
-                let persistence = Persistence { attempts: 2, despite_refusals: true };
+                let persistence = RetryPolicy { attempts: 2, despite_refusals: true };
                 let client = Client::new([&server.address]).persisting(persistence);
                 let error = client.typed_bucket("counters", "b").counter("k").add(1).await.unwrap_err();
                 assert_eq!((error.attempts, error.is_unknown()), (attempts, false), "{text}");
@@ -316,7 +316,7 @@ mod tests {
             for hosts in [[&server.address, &dead], [&dead, &server.address]] {
                 for attempts in [3, 4] {
                     let client =
-                        Client::new(hosts).persisting(Persistence { attempts, despite_refusals: true });
+                        Client::new(hosts).persisting(RetryPolicy { attempts, despite_refusals: true });
                     let error = client.bucket("b").put("k", "v", &Context::default()).await.unwrap_err();
                     assert!(error.is_refusal() && error.is_unknown(), "{error}");
                     assert_eq!((&error.host, error.attempts), (&server.address, attempts));

@@ -67,7 +67,7 @@ mod test_server;
 #[doc(hidden)]
 pub mod tls;
 
-pub use attempts::Persistence;
+pub use attempts::RetryPolicy;
 pub use bucket::{Bucket, Match, Matches, Quorums, Terms};
 pub use client::{Client, Options};
 pub use connection::{Connection, Found, Listing};
@@ -80,6 +80,10 @@ pub use runtime::Elapsed;
 pub use search::{Document, IndexDefinition, SearchIndex, SearchQuery, SearchResults};
 pub use socket::Login;
 pub use tls::BadCertificate;
+
+/// The earlier name of [`RetryPolicy`].
+#[deprecated = "renamed to `RetryPolicy`"]
+pub type Persistence = RetryPolicy;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]

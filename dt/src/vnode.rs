@@ -19,7 +19,8 @@ use rondel_core::{
     },
     ring::Partition,
     vnode::{
-        BoxError, Ctx, Digest, Handle, Held, Index, Merged, Refusal, Registry, Scan, Settled, State, Vnode,
+        BoxError, Ctx, Digest, Handle, Index, Merged, Refusal, Registry, Scan, Settled, State, StoredItem,
+        Vnode,
     },
 };
 use std::collections::BTreeSet;
@@ -107,9 +108,9 @@ impl Vnode for DtVnode {
 impl Handle<Update> for DtVnode {
     fn handle(&mut self, update: &Msg<Update>, ctx: &mut Ctx<'_, Facts>) -> Result<Updated, Refusal> {
         let held = match ctx.held() {
-            Held::Absent => Facts::default(),
-            Held::Item(item) => item.to_owned(),
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Absent => Facts::default(),
+            StoredItem::Item(item) => item.to_owned(),
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         let update = update.to_owned();
         if let Some(seen) = &update.seen {
@@ -175,9 +176,9 @@ pub(crate) fn changed(
 impl Handle<Restore> for DtVnode {
     fn handle(&mut self, restore: &Msg<Restore>, ctx: &mut Ctx<'_, Facts>) -> Result<RestoreReply, Refusal> {
         let held = match ctx.held() {
-            Held::Absent => Facts::default(),
-            Held::Item(item) => item.to_owned(),
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Absent => Facts::default(),
+            StoredItem::Item(item) => item.to_owned(),
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         let Restore { seen, facts, replace } = restore.to_owned();
         // Use a new dot: replicas may have recorded the old ones as removed.
@@ -209,14 +210,14 @@ impl Handle<MergeBackup> for DtVnode {
     ) -> Result<RestoreReply, Refusal> {
         let MergeBackup { facts, replace } = merge.to_owned();
         let merged = match ctx.held() {
-            Held::Absent => facts,
-            Held::Unreadable => return Err(Refusal::Unreadable),
-            Held::Item(held)
+            StoredItem::Absent => facts,
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Item(held)
                 if !replace && !held.facts.is_empty() && !facts.vector.descends(&held.vector) =>
             {
                 return Ok(RestoreReply::Stays);
             }
-            Held::Item(held) => match facts::merge(&held, &Msg::new(&facts)) {
+            StoredItem::Item(held) => match facts::merge(&held, &Msg::new(&facts)) {
                 Merged::Held => held.to_owned(),
                 Merged::Incoming => facts,
                 Merged::Both(both) => both,

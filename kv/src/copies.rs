@@ -6,7 +6,7 @@ use rondel_core::{
     message,
     node::ServedSlot,
     proto::{Msg, id::NodeId},
-    vnode::{Ctx, Handle, Held, Refusal, State},
+    vnode::{Ctx, Handle, Refusal, State, StoredItem},
     wire,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -49,9 +49,9 @@ pub struct CopyAt {
 impl Handle<LookAt> for KvVnode {
     fn handle(&mut self, _: &Msg<LookAt>, ctx: &mut Ctx<'_, Object>) -> Result<HeldCopy, Refusal> {
         Ok(match ctx.held() {
-            Held::Absent => HeldCopy::Absent,
-            Held::Unreadable => HeldCopy::Damaged,
-            Held::Item(item) => HeldCopy::Object {
+            StoredItem::Absent => HeldCopy::Absent,
+            StoredItem::Unreadable => HeldCopy::Damaged,
+            StoredItem::Item(item) => HeldCopy::Object {
                 digest: Self::digest(ctx.key(), &item).0,
                 siblings: u32::try_from(item.siblings.len()).unwrap_or(u32::MAX),
                 bytes: item.bytes().len() as u64,

@@ -62,7 +62,7 @@ pub enum PutError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
     /// The read that precedes the delete failed. Nothing was done.
-    #[error("what is to be deleted can't be read: {0}")]
+    #[error("cannot read the object before deleting it: {0}")]
     Read(#[source] GetError),
     /// Writing the tombstone failed.
     #[error(transparent)]

@@ -22,7 +22,7 @@ use rondel_core::{
         id::{Actor, Incarnation},
     },
     request::{Need, Options, RequestError},
-    vnode::{Ctx, Handle, Held, Merged, Refusal, Registry},
+    vnode::{Ctx, Handle, Merged, Refusal, Registry, StoredItem},
 };
 use std::{sync::LazyLock, time::Duration};
 
@@ -56,12 +56,12 @@ impl Handle<Restore> for KvVnode {
     fn handle(&mut self, restore: &Msg<Restore>, ctx: &mut Ctx<'_, Object>) -> Result<bool, Refusal> {
         let Restore { object, replace } = restore.to_owned();
         let held = match ctx.held() {
-            Held::Absent => {
+            StoredItem::Absent => {
                 ctx.put(&object);
                 return Ok(true);
             }
-            Held::Item(held) => held,
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Item(held) => held,
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         let is_unseen_value = |sibling: &Sibling| !sibling.is_deleted() && !object.vector.covers(sibling.dot);
         if !replace && view(&held, ctx.unix_ms()).iter().any(is_unseen_value) {

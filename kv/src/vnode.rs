@@ -22,7 +22,8 @@ use rondel_core::{
     },
     ring::Partition,
     vnode::{
-        BoxError, Ctx, Digest, Handle, Held, Index, Merged, Refusal, Registry, Scan, Settled, State, Vnode,
+        BoxError, Ctx, Digest, Handle, Index, Merged, Refusal, Registry, Scan, Settled, State, StoredItem,
+        Vnode,
     },
 };
 
@@ -123,9 +124,9 @@ impl Vnode for KvVnode {
 impl Handle<Put> for KvVnode {
     fn handle(&mut self, put: &Msg<Put>, ctx: &mut Ctx<'_, Object>) -> Result<PutReply, Refusal> {
         let held = match ctx.held() {
-            Held::Absent => None,
-            Held::Item(item) => Some(item),
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Absent => None,
+            StoredItem::Item(item) => Some(item),
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         let allow_mult = put.allow_mult;
         if let Err(refusal) = check_condition(put, held.as_ref(), ctx.unix_ms()) {

@@ -8,7 +8,9 @@ use rondel_core::{
     reply::{Failure, FailureCode},
     request::{IndexEntry, IndexPage, IndexQuery, Need, Options, RequestError},
     ring::Partition,
-    vnode::{BoxError, Ctx, Digest, Handle, Held, Index, Merged, Refusal, Registry, Settled, State, Vnode},
+    vnode::{
+        BoxError, Ctx, Digest, Handle, Index, Merged, Refusal, Registry, Settled, State, StoredItem, Vnode,
+    },
     wire,
 };
 use std::time::Duration;
@@ -141,7 +143,7 @@ impl Vnode for ChunkVnode {
 
 impl Handle<WriteChunk> for ChunkVnode {
     fn handle(&mut self, write: &Msg<WriteChunk>, ctx: &mut Ctx<'_, Chunk>) -> Result<(), Refusal> {
-        let is_deleted = matches!(ctx.held(), Held::Item(held) if held.key.is_empty());
+        let is_deleted = matches!(ctx.held(), StoredItem::Item(held) if held.key.is_empty());
         ctx.put(&if is_deleted { Chunk::default() } else { write.to_owned().chunk });
         Ok(())
     }

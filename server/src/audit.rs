@@ -4,7 +4,7 @@
 //! repeated denial or login is written once a minute, with a count, because every HTTP request carries a login.
 
 use metrics::{Counter, Recorder, counter, describe_counter};
-use rondel_access::Who;
+use rondel_access::Principal;
 use rondel_core::env::Env;
 use serde_json::{Map, Value, json};
 use std::{
@@ -36,7 +36,7 @@ const REFUSED_CHARS_MAX: usize = 1_000;
 #[derive(Debug, Clone)]
 pub struct Event<'a> {
     /// The client that made the request.
-    pub who: &'a Who,
+    pub who: &'a Principal,
     /// The action: a permission, an admin resource, or `login`.
     pub what: &'a str,
     /// The target of the action, such as a bucket.
@@ -223,7 +223,7 @@ mod tests {
         let (path, moved) = (folder.path().join("audit"), folder.path().join("audit.1"));
         crate::rt::single_threaded().unwrap().block_on(async {
             let audit = Audit::new(&Env::production(), Some(path.clone()), &NoopRecorder).unwrap();
-            let who = Who::default();
+            let who = Principal::default();
             let event = |result, on: &str| Event {
                 who: &who,
                 what: "riak_kv.get",
@@ -264,7 +264,7 @@ mod tests {
         let path = folder.path().join("audit");
         crate::rt::single_threaded().unwrap().block_on(async {
             let audit = Audit::new(&Env::production(), Some(path.clone()), &NoopRecorder).unwrap();
-            let who = Who::default();
+            let who = Principal::default();
             let event =
                 |result, on: String| Event { who: &who, what: "login", on: Some(on), result, more: None };
             let name = |number| format!("{number:0>60000}");

@@ -144,7 +144,7 @@ const ALIVE: u8 = END - 1;
 
 /// The bytes are not a valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not what a backup consists of")]
+#[error("malformed backup data")]
 pub struct BadFrame;
 
 impl Frame {
@@ -415,12 +415,18 @@ impl Backups {
     }
 
     /// Returns the write time of the oldest late write that has arrived since `since_ms`, or `None` if there was none.
-    /// Both times are in milliseconds since 1970: see [`Cluster::belated_since`].
-    pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
+    /// Both times are in milliseconds since 1970: see [`Cluster::late_writes_since`].
+    pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64> {
         if self.old_writes.may_have_come_since(since_ms) {
             return Some(0);
         }
-        self.registry.cluster().belated_since(since_ms).await
+        self.registry.cluster().late_writes_since(since_ms).await
+    }
+
+    /// The earlier name of [`late_writes_since`](Self::late_writes_since).
+    #[deprecated = "renamed to `late_writes_since`"]
+    pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
+        self.late_writes_since(since_ms).await
     }
 
     /// Returns the property sets that belong to a backup, by service. Those of `rondel-kv` are the bucket properties.

@@ -20,7 +20,7 @@ use hyper::{
     body::{Body, Incoming},
 };
 use metrics::{Counter, Gauge};
-use rondel_access::{Access, Asked, On, Who};
+use rondel_access::{Access, On, Principal};
 use rondel_core::env::{Env, Listener};
 use std::{
     io,
@@ -89,7 +89,7 @@ impl Gateway {
         config: ListenerConfig,
         respond: R,
     ) where
-        R: Fn(Who, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        R: Fn(Principal, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<B>> + Send + 'static,
         B: Body<Data = Bytes, Error = io::Error> + Send + 'static,
     {
@@ -128,15 +128,16 @@ impl Gateway {
     ///
     /// # Errors
     /// The user has exceeded a rate limit. A later retry can succeed.
-    pub fn admit(&self, who: &Who, on: On<'_>) -> Result<Traffic, LimitError> {
+    pub fn admit(&self, who: &Principal, on: On<'_>) -> Result<Traffic, LimitError> {
         let guard = &self.0.guard;
         let bandwidth = guard.quotas().admit(who).map_err(|error| LimitError(error.to_string()))?;
-        let meter = guard.meter(who, on, bandwidth, Asked { requests: 1, ..Asked::default() });
+        let request = rondel_access::Traffic { requests: 1, ..Default::default() };
+        let meter = guard.meter(who, on, bandwidth, request);
         Ok(Traffic { gateway: self.clone(), who: who.clone(), bandwidth, meter: Mutex::new(meter) })
     }
 
     /// Waits for the client's turn in the fair queue. Requests wait only while the node is overloaded.
-    pub async fn turn(&self, who: &Who) -> Turn {
+    pub async fn turn(&self, who: &Principal) -> Turn {
         Turn { _held: self.0.guard.turn(who).await }
     }
 
@@ -162,7 +163,7 @@ pub struct Turn {
 /// Meters the bytes of one request for billing and bandwidth limits. Counts are flushed on drop.
 pub struct Traffic {
     gateway: Gateway,
-    who: Who,
+    who: Principal,
     bandwidth: Option<u64>,
     meter: Mutex<Meter>,
 }

@@ -18,8 +18,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
 use metrics::NoopRecorder;
 use rondel_access::{
-    Access, Asked, ClientCertificate, Denied, INDEX_TYPE, LoginAttempt, LoginError, Month, On, Permission,
-    Security, Who,
+    Access, ClientCertificate, Denied, INDEX_TYPE, LoginAttempt, LoginError, Month, On, Permission,
+    Principal, Security, Traffic,
 };
 use rondel_core::{Cluster, env::Env, request::RequestError};
 use rondel_kv::{Bucket, InvalidProp, PropsChange, PropsError};
@@ -127,12 +127,12 @@ impl Guard {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn may_attach(&self, who: &Who, change: &PropsChange, on: On<'_>) -> Result<(), Denied> {
+    pub fn may_attach(&self, who: &Principal, change: &PropsChange, on: On<'_>) -> Result<(), Denied> {
         change.search_index().map_or(Ok(()), |index| self.may_attach_index(who, index, on))
     }
 
     /// A search shows the fields of every attached bucket, so the client must be allowed to read the bucket.
-    pub(crate) fn may_attach_index(&self, who: &Who, index: &str, on: On<'_>) -> Result<(), Denied> {
+    pub(crate) fn may_attach_index(&self, who: &Principal, index: &str, on: On<'_>) -> Result<(), Denied> {
         let index = index_bucket(index);
         self.may_on(
             who,
@@ -162,10 +162,10 @@ impl Guard {
     ///
     /// # Errors
     /// The user has exceeded a rate limit.
-    pub fn admit_search(&self, who: &Who, index: &str) -> Result<(), impl std::error::Error + use<>> {
+    pub fn admit_search(&self, who: &Principal, index: &str) -> Result<(), impl std::error::Error + use<>> {
         let index = index_bucket(index);
         let on = index.as_ref().map_or(On::Type(INDEX_TYPE), On::Bucket);
-        let request = Asked { requests: 1, ..Asked::default() };
+        let request = Traffic { requests: 1, ..Traffic::default() };
         self.quotas.admit(who).map(|bandwidth| self.meter(who, on, bandwidth, request).settle())
     }
 
@@ -174,7 +174,7 @@ impl Guard {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn may_set_hooks(&self, who: &Who, change: &PropsChange, on: On<'_>) -> Result<(), Denied> {
+    pub fn may_set_hooks(&self, who: &Principal, change: &PropsChange, on: On<'_>) -> Result<(), Denied> {
         if names_script(change, "postcommit") {
             self.may_on(who, &[Permission::MapReduce, Permission::Put, Permission::Delete], On::Cluster)?;
         }
@@ -214,7 +214,7 @@ impl Guard {
     }
 
     /// Returns the meter for an admitted request.
-    pub(crate) fn meter(&self, who: &Who, on: On<'_>, bandwidth: Option<u64>, asked: Asked) -> Meter {
+    pub(crate) fn meter(&self, who: &Principal, on: On<'_>, bandwidth: Option<u64>, asked: Traffic) -> Meter {
         Meter {
             ledger: self.ledger.clone(),
             quotas: self.quotas.clone(),
@@ -241,7 +241,7 @@ impl Guard {
     }
 
     /// Waits for the client's turn in the fair queue. Requests wait only while the node is overloaded.
-    pub(crate) async fn turn(&self, who: &Who) -> Turn {
+    pub(crate) async fn turn(&self, who: &Principal) -> Turn {
         self.shares.turn(who).await
     }
 
@@ -252,8 +252,8 @@ impl Guard {
 
     /// Returns the identity of a client that has not logged in.
     #[must_use]
-    pub fn guest(&self, line: &Line, from: Option<SocketAddr>) -> Who {
-        Who { from, is_private: line.is_tls() || self.allows_plain_login(from), login: None }
+    pub fn guest(&self, line: &Line, from: Option<SocketAddr>) -> Principal {
+        Principal { from, is_private: line.is_tls() || self.allows_plain_login(from), login: None }
     }
 
     /// Whether a client at this address may log in without TLS.
@@ -266,7 +266,7 @@ impl Guard {
 
     /// Whether a client has logged in, and that login has been revoked since.
     #[must_use]
-    pub fn is_revoked(&self, who: &Who) -> bool {
+    pub fn is_revoked(&self, who: &Principal) -> bool {
         self.access.as_ref().is_some_and(|access| access.is_revoked(who))
     }
 
@@ -277,10 +277,10 @@ impl Guard {
     #[deprecated(note = "this ignores the revocation of certificates; use `authenticate_request`")]
     pub async fn who(
         &self,
-        guest: &Who,
+        guest: &Principal,
         certificate: Option<&str>,
         authorization: Option<&[u8]>,
-    ) -> Result<Who, LoginError> {
+    ) -> Result<Principal, LoginError> {
         self.authenticate_request(guest, certificate.map(ClientCertificate::named).as_ref(), authorization)
             .await
     }
@@ -291,10 +291,10 @@ impl Guard {
     /// [`LoginError`].
     pub async fn authenticate_request(
         &self,
-        guest: &Who,
+        guest: &Principal,
         certificate: Option<&Arc<ClientCertificate>>,
         authorization: Option<&[u8]>,
-    ) -> Result<Who, LoginError> {
+    ) -> Result<Principal, LoginError> {
         let security = self.security();
         // A login does not count on a connection that could be overheard.
         if security == Security::Off || !guest.is_private || guest.login.is_some() {
@@ -319,7 +319,7 @@ impl Guard {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn knows(&self, who: &Who) -> Result<(), Denied> {
+    pub fn knows(&self, who: &Principal) -> Result<(), Denied> {
         self.access.as_ref().map_or(Ok(()), |access| access.knows(who))
     }
 
@@ -327,7 +327,7 @@ impl Guard {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn may(&self, who: &Who, permission: Permission) -> Result<(), Denied> {
+    pub fn may(&self, who: &Principal, permission: Permission) -> Result<(), Denied> {
         self.may_on(who, &[permission], On::Cluster)
     }
 
@@ -335,7 +335,7 @@ impl Guard {
     ///
     /// # Errors
     /// [`Denied`].
-    pub fn may_on(&self, who: &Who, needs: &[Permission], on: On<'_>) -> Result<(), Denied> {
+    pub fn may_on(&self, who: &Principal, needs: &[Permission], on: On<'_>) -> Result<(), Denied> {
         let Some(access) = &self.access else { return Ok(()) };
         let outcome = access.may(who, needs, on);
         if let Err(denied) = &outcome {
@@ -375,11 +375,11 @@ impl Guard {
     /// [`LoginError`].
     pub async fn authenticate(
         &self,
-        guest: &Who,
+        guest: &Principal,
         name: &str,
         password: &[u8],
         certificate: Option<&Arc<ClientCertificate>>,
-    ) -> Result<Who, LoginError> {
+    ) -> Result<Principal, LoginError> {
         self.try_log_in(guest, name, password, certificate, true).await
     }
 
@@ -390,29 +390,29 @@ impl Guard {
     #[deprecated(note = "this ignores the revocation of certificates; use `authenticate`")]
     pub async fn log_in(
         &self,
-        guest: &Who,
+        guest: &Principal,
         name: &str,
         password: &[u8],
         certificate: Option<&str>,
-    ) -> Result<Who, LoginError> {
+    ) -> Result<Principal, LoginError> {
         self.authenticate(guest, name, password, certificate.map(ClientCertificate::named).as_ref()).await
     }
 
     /// With `waits`, a login after wrong passwords waits out its backoff. Otherwise it is refused at once.
     async fn try_log_in(
         &self,
-        guest: &Who,
+        guest: &Principal,
         name: &str,
         password: &[u8],
         certificate: Option<&Arc<ClientCertificate>>,
         waits: bool,
-    ) -> Result<Who, LoginError> {
+    ) -> Result<Principal, LoginError> {
         let (Some(access), Some(from)) = (&self.access, guest.from) else { return Err(LoginError::Wrong) };
         let mut attempt = LoginAttempt::new(name, password, from.ip().to_canonical());
         (attempt.certificate, attempt.waits) = (certificate, waits);
         let login = access.authenticate(attempt).await;
         let more = login.is_err().then(|| name.chars().take(NOTED_CHARS_MAX).collect::<String>().into());
-        let who = Who { login: login.as_ref().ok().cloned(), ..guest.clone() };
+        let who = Principal { login: login.as_ref().ok().cloned(), ..guest.clone() };
         let result = if login.is_ok() { "ok" } else { "denied" };
         self.note(&Event { who: &who, what: "login", on: None, result, more });
         login.map(|_| who)

@@ -2,7 +2,7 @@
 
 use crate::usage::Usage;
 use futures_util::{StreamExt as _, future::ready, stream};
-use rondel_access::{Asked, Bills, Month, Target};
+use rondel_access::{Bills, Month, Target, Traffic};
 use rondel_core::{
     Cluster,
     env::Env,
@@ -39,7 +39,7 @@ type Of = (Option<Arc<str>>, Target);
 #[derive(Default)]
 struct Lines {
     month: Option<Month>,
-    asked: FxHashMap<Of, Asked>,
+    asked: FxHashMap<Of, Traffic>,
     bytes: usize,
 }
 
@@ -88,7 +88,7 @@ impl Ledger {
     }
 
     /// Adds traffic to a line.
-    pub(crate) fn add(&self, of: Of, asked: Asked) {
+    pub(crate) fn add(&self, of: Of, asked: Traffic) {
         if self.0.book.get().is_none() {
             return;
         }
@@ -152,7 +152,7 @@ impl Ledger {
 }
 
 impl Lines {
-    fn add(&mut self, of: Of, asked: Asked) {
+    fn add(&mut self, of: Of, asked: Traffic) {
         if let Some(line) = self.asked.get_mut(&of) {
             *line = line.plus(asked);
             return;
@@ -172,8 +172,8 @@ impl Lines {
     }
 
     /// Takes the unflushed traffic with its month. Later traffic counts for the month `now`.
-    fn take(&mut self, now: Month) -> (Month, Vec<(Of, Asked)>) {
-        let is_new = |asked: &Asked| *asked != Asked::default();
+    fn take(&mut self, now: Month) -> (Month, Vec<(Of, Traffic)>) {
+        let is_new = |asked: &Traffic| *asked != Traffic::default();
         let new = self.asked.iter_mut().filter(|(_, asked)| is_new(asked));
         let lines = new.map(|(of, asked)| (of.clone(), std::mem::take(asked))).collect();
         let month = self.month.replace(now).unwrap_or(now);
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn lines_are_added_up_until_they_are_written_and_belong_to_their_month() {
         let [december, january] = ["2026-12", "2027-01"].map(|month| month.parse::<Month>().unwrap());
-        let (mut lines, one) = (Lines::default(), Asked { requests: 1, bytes_in: 2, bytes_out: 3 });
+        let (mut lines, one) = (Lines::default(), Traffic { requests: 1, bytes_in: 2, bytes_out: 3 });
         lines.take(december);
         let of = || (Some(Arc::from("ann")), bucket("carts"));
         lines.add(of(), one);
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn whoever_asks_for_ever_new_buckets_fills_nothing() {
-        let (mut lines, one) = (Lines::default(), Asked { requests: 1, ..Asked::default() });
+        let (mut lines, one) = (Lines::default(), Traffic { requests: 1, ..Traffic::default() });
         let asked = 1_000;
         for number in 0..asked {
             let name = [format!("{number} ").into_bytes(), vec![b'x'; 50_000]].concat();

@@ -39,6 +39,8 @@ pub mod usage;
 
 pub use guard::Guard;
 pub use operations::copies;
+pub use rondel_access::Principal;
+#[expect(deprecated, reason = "a released name")]
 pub use rondel_access::Who;
 
 use interfaces::Interface;

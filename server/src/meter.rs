@@ -2,7 +2,7 @@
 //! whichever interface they use.
 
 use crate::{guard::Guard, ledger::Ledger, quotas::Quotas};
-use rondel_access::{Asked, Denied, On, Permission, Target, Who};
+use rondel_access::{Denied, On, Permission, Principal, Target, Traffic};
 use std::sync::Arc;
 
 /// Meters one request. Counts that are not [flushed](Self::settle) yet are flushed on drop, so failed requests count
@@ -17,7 +17,7 @@ pub(crate) struct Meter {
     pub(crate) bandwidth: Option<u64>,
     /// Whether the response is sent without its body.
     pub(crate) is_for_head: bool,
-    pub(crate) asked: Asked,
+    pub(crate) asked: Traffic,
     /// Set for listings and queries, whose responses can outlast the client's permission.
     pub(crate) permit: Option<Box<Permit>>,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Meter {
 /// The permissions under which a streamed response is sent.
 pub(crate) struct Permit {
     pub(crate) guard: Guard,
-    pub(crate) who: Who,
+    pub(crate) who: Principal,
     pub(crate) needs: &'static [Permission],
 }
 
@@ -50,7 +50,7 @@ impl Meter {
     /// Flushes the counts so far.
     pub(crate) fn settle(&mut self) {
         let asked = std::mem::take(&mut self.asked);
-        if asked == Asked::default() {
+        if asked == Traffic::default() {
             return;
         }
         if let Some(limit) = self.bandwidth {
@@ -61,7 +61,7 @@ impl Meter {
 
     /// Discards the counts, because the request will be repeated.
     pub(crate) fn forget(mut self) {
-        self.asked = Asked::default();
+        self.asked = Traffic::default();
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{
     rates::{Beyond, Limits, Rates},
     usage::{Measurement, Usage},
 };
-use rondel_access::{Access, Limited, On, Quota, QuotaUsage, Quotas as All, S3_TYPE, Target, Who};
+use rondel_access::{Access, Limited, On, Principal, Quota, QuotaUsage, Quotas as All, S3_TYPE, Target};
 use rondel_core::{env::Env, request::Total};
 use rondel_kv::Bucket;
 use std::{
@@ -194,12 +194,12 @@ impl Quotas {
 
     /// Counts a request against its user's rate limit. Returns the user's bandwidth limit in bytes per second, if any: the
     /// caller must then [count](Self::count) the bytes.
-    pub(crate) fn admit(&self, who: &Who) -> Result<Option<u64>, QuotaError> {
+    pub(crate) fn admit(&self, who: &Principal) -> Result<Option<u64>, QuotaError> {
         self.with_quotas(|quotas| self.pace(quotas, who))
     }
 
     /// Whether a client's user has a limit on its request rate or its bandwidth.
-    pub(crate) fn is_rate_limited(&self, who: &Who) -> bool {
+    pub(crate) fn is_rate_limited(&self, who: &Principal) -> bool {
         let Some(quotas) = self.0.access.as_ref().map(Access::quotas) else { return false };
         let quota = quotas.get(&Limited::User(who.user().unwrap_or(GUEST).to_owned()));
         quota.is_some_and(|quota| quota.requests.is_some() || quota.bandwidth.is_some())
@@ -232,7 +232,7 @@ impl Quotas {
         quotas.map_or_else(|| Ok(T::default()), |quotas| check(&quotas))
     }
 
-    fn pace(&self, quotas: &All, who: &Who) -> Result<Option<u64>, QuotaError> {
+    fn pace(&self, quotas: &All, who: &Principal) -> Result<Option<u64>, QuotaError> {
         let user = who.user().unwrap_or(GUEST);
         let Some(quota) = quotas.get(&Limited::User(user.to_owned())) else { return Ok(None) };
         let limits = Limits { requests: quota.requests, bytes: quota.bandwidth };
@@ -310,7 +310,7 @@ mod tests {
     };
     use bytes::Bytes;
     use futures_util::{FutureExt as _, StreamExt as _, stream};
-    use rondel_access::Asked;
+    use rondel_access::Traffic;
     use rondel_core::testing::Sim;
 
     #[test]
@@ -319,9 +319,9 @@ mod tests {
         let quotas = Quotas::new(&sim.node_env(0), None);
         let limit = Quota { requests: Some(10), ..Quota::default() };
         let all = All::from([(Limited::User(GUEST.to_owned()), limit)]);
-        let served = (0..100).filter(|_| quotas.pace(&all, &Who::default()).is_ok()).count();
+        let served = (0..100).filter(|_| quotas.pace(&all, &Principal::default()).is_ok()).count();
         assert_eq!(served, 10);
-        let error = quotas.pace(&all, &Who::default()).unwrap_err().to_string();
+        let error = quotas.pace(&all, &Principal::default()).unwrap_err().to_string();
         assert!(error.contains("guest may send 10 requests a second"), "{error}");
     }
 
@@ -337,15 +337,15 @@ mod tests {
             quotas: quotas.clone(),
             user: None,
             on: Target::Any,
-            bandwidth: quotas.pace(&all, &Who::default()).unwrap(),
+            bandwidth: quotas.pace(&all, &Principal::default()).unwrap(),
             is_for_head: false,
-            asked: Asked::default(),
+            asked: Traffic::default(),
         };
         let names = [vec![Bytes::from(vec![b'x'; 100])], Vec::new()].map(Ok);
         let list: Parts<Vec<Bytes>> = Box::pin(stream::iter(names));
         let mut list = list.metered(meter);
         assert!(list.next().now_or_never().is_some());
-        assert!(quotas.pace(&all, &Who::default()).is_err());
+        assert!(quotas.pace(&all, &Principal::default()).is_err());
     }
 
     #[test]

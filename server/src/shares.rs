@@ -4,7 +4,7 @@
 //! serves clients round-robin, however many connections each has. Clients are distinguished by user, and guests by
 //! address.
 
-use rondel_access::Who;
+use rondel_access::Principal;
 use rondel_core::env::Env;
 use rustc_hash::FxHashMap;
 use std::{
@@ -45,7 +45,7 @@ enum Asker {
 }
 
 impl Asker {
-    fn of(who: &Who) -> Self {
+    fn of(who: &Principal) -> Self {
         match who.user() {
             Some(user) => Self::User(user.to_owned()),
             None => Self::Guest(who.from.map(|from| from.ip())),
@@ -121,7 +121,7 @@ impl Shares {
     }
 
     /// Waits until a client's request may start.
-    pub(crate) async fn turn(&self, who: &Who) -> Turn {
+    pub(crate) async fn turn(&self, who: &Principal) -> Turn {
         if !self.0.is_busy.load(Ordering::Relaxed) {
             return self.begin();
         }
@@ -211,8 +211,8 @@ mod tests {
     use futures_util::{FutureExt as _, future::BoxFuture};
     use rondel_core::testing::Sim;
 
-    fn guest(last: u8) -> Who {
-        Who { from: Some(([10, 0, 0, last], 1).into()), ..Who::default() }
+    fn guest(last: u8) -> Principal {
+        Principal { from: Some(([10, 0, 0, last], 1).into()), ..Principal::default() }
     }
 
     #[test]
@@ -249,7 +249,7 @@ mod tests {
         let sim = Sim::new(1);
         let shares = Shares::new(&sim.node_env(0));
         shares.0.is_busy.store(true, Ordering::Relaxed);
-        let admitted = |who: Who| {
+        let admitted = |who: Principal| {
             let turns: Vec<Turn> = (0..1000).map_while(|_| shares.turn(&who).now_or_never()).collect();
             turns.len()
         };

@@ -4,7 +4,7 @@ mod requests;
 mod search;
 
 use crate::{
-    Guard, Who,
+    Guard, Principal,
     audit::Audit,
     http,
     interfaces::Node,
@@ -13,7 +13,7 @@ use crate::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use metrics::NoopRecorder;
-use rondel_access::{Access, Asked, Change, Month, Target};
+use rondel_access::{Access, Change, Month, Target, Traffic};
 use rondel_core::{
     Cluster,
     testing::{Shape, Sim, TestCluster},
@@ -92,7 +92,7 @@ impl TestNode {
     }
 
     /// Returns the guests' traffic so far.
-    async fn asked(&self) -> Asked {
+    async fn asked(&self) -> Traffic {
         let month = Month::at(self.node.env().unix_ms()).0;
         let lines = self.guard.usage_of(month).await.unwrap();
         let bucket = Target::of("default", Some("b")).unwrap();
@@ -107,14 +107,14 @@ fn of_an_answer_only_the_values_are_counted_that_leave() {
         assert!(served.http("PUT", &[], "12345").await.starts_with("HTTP/1.1 204"));
         let read = served.http("GET", &[], "").await;
         assert!(read.ends_with("12345"), "{read}");
-        assert_eq!(served.asked().await, Asked { requests: 2, bytes_in: 6, bytes_out: 5 });
+        assert_eq!(served.asked().await, Traffic { requests: 2, bytes_in: 6, bytes_out: 5 });
         let tag = read.lines().find(|line| line.starts_with("Etag: ")).unwrap();
         let known = tag.replace("Etag", "If-None-Match");
         assert!(served.http("GET", &[&known], "").await.starts_with("HTTP/1.1 304"));
         assert!(served.http("HEAD", &[], "").await.contains("Content-Length: 5"));
 
         let (riak, who) =
-            (KvService::new(&served.node, served.client.clone(), served.guard.clone()), Who::default());
+            (KvService::new(&served.node, served.client.clone(), served.guard.clone()), Principal::default());
         let get = RpbGetReq { bucket: "b".into(), key: "k".into(), ..RpbGetReq::default() };
         let vclock = riak.get(&who, get.clone()).await.unwrap().vclock;
         assert_eq!(served.asked().await.bytes_out, 10);
@@ -145,7 +145,7 @@ fn a_listing_ends_when_its_permission_is_revoked() {
         let begin = async || {
             server
                 .call(
-                    &Who::default(),
+                    &Principal::default(),
                     crate::operations::Keys {
                         bucket: rondel_kv::Bucket::typed("default", "b").unwrap(),
                         timeout: None,
@@ -168,7 +168,7 @@ fn until_security_is_closed_whoever_sends_an_old_password_is_a_guest_at_once() {
         let change = Change { password: Some("new".into()), ..Change::default() };
         access.add("ann", false, &change).await.unwrap();
         access.enable(false).await.unwrap();
-        let client = Who { from: Some(([10, 0, 0, 1], 1).into()), is_private: true, login: None };
+        let client = Principal { from: Some(([10, 0, 0, 1], 1).into()), is_private: true, login: None };
         let said = format!("Basic {}", BASE64_STANDARD.encode("ann:old"));
         let user = async || {
             guard

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn signed(access: &Access, key: &AccessKey, from: IpAddr) -> Option<Who> {
+fn signed(access: &Access, key: &AccessKey, from: IpAddr) -> Option<Principal> {
     access.log_in_with_key(&key.id, from).map(|(login, _)| by(login))
 }
 

@@ -37,8 +37,8 @@ fn names(names: &[&str]) -> Vec<String> {
 }
 
 /// A client that has logged in over TLS.
-fn by(login: Login) -> Who {
-    Who { login: Some(login), is_private: true, from: None }
+fn by(login: Login) -> Principal {
+    Principal { login: Some(login), is_private: true, from: None }
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn what_is_granted_on_one_node_holds_on_the_others_and_only_that() {
             "Permission denied: User 'ann' does not have 'riak_kv.put' on default/carts"
         );
         assert!(other.may(&ann, &[Permission::Get], On::Bucket(&prices)).is_err());
-        let plain = Who { is_private: false, ..ann.clone() };
+        let plain = Principal { is_private: false, ..ann.clone() };
         assert_eq!(other.may(&plain, &[Permission::Get], On::Bucket(&carts)), Err(Denied::NeedsTls));
         one.remove("ann", false).await.unwrap();
         assert_eq!(
@@ -102,7 +102,7 @@ fn a_name_that_is_given_again_has_nothing_of_the_one_before() {
 fn guests_may_do_what_they_did_until_it_is_closed_and_it_is_told_what_that_refuses() {
     in_a_cluster(async |cluster| {
         let access = access(cluster, 0).await;
-        let guest = Who::default();
+        let guest = Principal::default();
         assert_eq!(access.may(&guest, &[Permission::Administer], On::Cluster), Ok(()), "security is off");
         access.enable(false).await.unwrap();
         assert_eq!(access.may(&guest, &[Permission::Administer], On::Cluster), Err(Denied::NeedsTls));
@@ -120,7 +120,10 @@ fn guests_may_do_what_they_did_until_it_is_closed_and_it_is_told_what_that_refus
         access.enable(false).await.unwrap();
         assert_eq!(access.security(), Security::Closed, "to turn it on again opens nothing");
         assert_eq!(access.may(&guest, &[Permission::Get], On::Type(b"default")), Err(Denied::NeedsTls));
-        assert_eq!(access.may(&Who::owner_of_the_machine(), &[Permission::Administer], On::Cluster), Ok(()));
+        assert_eq!(
+            access.may(&Principal::owner_of_the_machine(), &[Permission::Administer], On::Cluster),
+            Ok(())
+        );
         access.disable().await.unwrap();
         assert_eq!(access.may(&guest, &[Permission::Get], On::Type(b"default")), Ok(()));
     });

@@ -9,7 +9,7 @@ async fn with_ann(access: &Access) {
     access.enable(true).await.unwrap();
 }
 
-fn reads(access: &Access, who: &Who) -> bool {
+fn reads(access: &Access, who: &Principal) -> bool {
     let reads = access.may(who, &[Permission::Get], On::Cluster).is_ok();
     assert_eq!((access.knows(who).is_ok(), access.is_revoked(who)), (reads, !reads));
     reads
@@ -19,7 +19,7 @@ fn certificate(serial: u8, issuer: Issuer) -> Arc<ClientCertificate> {
     ClientCertificate::new("ann", Fingerprint::of(&[serial]), issuer)
 }
 
-async fn present(access: &Access, certificate: &Arc<ClientCertificate>) -> Option<Who> {
+async fn present(access: &Access, certificate: &Arc<ClientCertificate>) -> Option<Principal> {
     let attempt = LoginAttempt { certificate: Some(certificate), ..LoginAttempt::new("ann", b"", HERE) };
     access.authenticate(attempt).await.ok().map(by)
 }

@@ -77,7 +77,7 @@ impl Buckets {
     }
 
     /// Returns the types and buckets that may be over-replicated because `n_val` was lowered. The application removes
-    /// the surplus with [`Service::hold_in_fewer`](rondel_core::request::Service::hold_in_fewer), and then calls
+    /// the surplus with [`Service::reduce_replicas`](rondel_core::request::Service::reduce_replicas), and then calls
     /// [`Buckets::note_no_surplus`].
     #[must_use]
     pub fn surplus_copies(&self) -> Vec<SurplusCopies> {

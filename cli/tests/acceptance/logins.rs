@@ -4,7 +4,7 @@
 use crate::harness::{Authority, Dev, Http, Node, PATIENCE, begin_tls, eventually, member, rondel};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::BytesMut;
-use rondel_client::{Bucket, Client, Context, Login, Options, Persistence, messages::RpbAuthReq};
+use rondel_client::{Bucket, Client, Context, Login, Options, RetryPolicy, messages::RpbAuthReq};
 use rondel_proto::riak::pbc;
 use serde_json::Value;
 use std::{
@@ -251,10 +251,10 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Tries nothing twice.
-const ONCE: Persistence = Persistence { attempts: 1, despite_refusals: false };
+const ONCE: RetryPolicy = RetryPolicy { attempts: 1, despite_refusals: false };
 
 /// The bucket.
-fn carts(hosts: &[String], login: Option<&Login>, persistence: Persistence) -> Bucket {
+fn carts(hosts: &[String], login: Option<&Login>, persistence: RetryPolicy) -> Bucket {
     let options = Options { timeout: PATIENCE, persistence, ..Options::default() };
     Client::with_login(hosts, options, login).bucket("carts")
 }

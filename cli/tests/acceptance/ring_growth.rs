@@ -3,7 +3,7 @@
 use crate::harness::{Dev, RONDEL, Running, eventually, member, rondel};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use nix::sys::signal::Signal;
-use rondel_client::{Client, Context, Error, Persistence, Routing, SearchQuery, Value};
+use rondel_client::{Client, Context, Error, RetryPolicy, Routing, SearchQuery, Value};
 use std::{
     collections::BTreeSet,
     fs,
@@ -47,7 +47,7 @@ fn archived(number: usize) -> Vec<u8> {
 /// Returns a client that does not retry, so that every failed request fails the test.
 fn client(dev: &Dev, names: &[&str]) -> Client {
     let client = Client::new(names.iter().map(|name| dev.address(name, "pb")));
-    client.persisting(Persistence { attempts: 1, despite_refusals: false })
+    client.persisting(RetryPolicy { attempts: 1, despite_refusals: false })
 }
 
 #[track_caller]

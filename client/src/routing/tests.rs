@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Client, Context, Persistence,
+    Client, Context, RetryPolicy,
     test_server::{TestServer, frame, run},
 };
 use bytes::BytesMut;
@@ -242,7 +242,7 @@ fn failed_owners_are_followed_by_the_others_and_then_by_the_seed() {
         mock.connect().await;
         lock(&mock.script).dead.insert(first);
         assert_eq!(mock.writer("k").await, (first + 1) % 4);
-        let once = Persistence { attempts: 1, despite_refusals: false };
+        let once = RetryPolicy { attempts: 1, despite_refusals: false };
         let bucket = mock.client.clone().persisting(once).bucket("b");
         bucket.put("k", "v", &Context::default()).await.expect("the failed owner is not asked again");
         lock(&mock.script).dead.extend(0..SEED);
@@ -275,7 +275,7 @@ fn members_that_are_unreachable_unavailable_or_foreign_get_no_requests() {
         });
         lock(&mock.script).foreign.insert(3);
         assert_eq!(mock.connect().await.connected, 0);
-        let once = Persistence { attempts: 1, despite_refusals: false };
+        let once = RetryPolicy { attempts: 1, despite_refusals: false };
         let mock = Mock { client: mock.client.persisting(once), ..mock };
         for key in 0..20 {
             assert_eq!(mock.writer(&key.to_string()).await, SEED);

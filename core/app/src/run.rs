@@ -233,7 +233,7 @@ async fn served(
         outcome = &mut program => return Some(outcome),
         () = signals.next() => false,
         () = node.left() => true,
-        () = has_run_short(node) => return Some(Err(SHORT.into())),
+        () = is_out_of_resources(node) => return Some(Err(SHORT.into())),
     };
     told.is_stopping.store(true, Ordering::Relaxed);
     stop.send_replace(true);
@@ -256,10 +256,10 @@ async fn served(
 }
 
 /// Completes if the node goes out of service for lack of disk space or file descriptors, which a restart may fix.
-async fn has_run_short(node: &Running) {
+async fn is_out_of_resources(node: &Running) {
     let mut state = node.state();
     let has_failed = state.wait_for(|state| matches!(state, NodeState::Failed(_))).await.is_ok();
-    if !has_failed || !node.has_run_short() {
+    if !has_failed || !node.is_out_of_resources() {
         std::future::pending().await
     }
 }

@@ -317,7 +317,7 @@ pub fn give_way() {
 
 /// The error of a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the time was up")]
+#[error("timed out")]
 pub struct Elapsed;
 
 /// Blocking work panicked, or was cancelled by a shutdown.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     dispatch::{Outgoing, Shared},
-    handoff::transfer::{Transfer, Why},
+    handoff::transfer::{Transfer, TransferKind},
     mutant::HealMutant,
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Arcs, Occupant, Partition, PartitionSlots, REPLICAS_MAX},
@@ -343,7 +343,7 @@ impl Exchange {
             first,
             last,
             own_slots: slots.written_slots(me, REPLICAS_MAX),
-            why: Why::Exchange,
+            why: TransferKind::Exchange,
         };
         transfer.run().await
     }

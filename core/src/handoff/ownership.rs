@@ -8,7 +8,7 @@
 use super::{
     order::MoveOrder,
     registers,
-    transfer::{Transfer, Why},
+    transfer::{Transfer, TransferKind},
 };
 use crate::{
     anti_entropy::compare::{Part, Source},
@@ -276,7 +276,10 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
                 first: partition.first(),
                 last: partition.last(),
                 own_slots: topology.my_slots(partition),
-                why: Why::Move { walk: number * services.len() + place, of: sources.len() * services.len() },
+                why: TransferKind::Move {
+                    walk: number * services.len() + place,
+                    of: sources.len() * services.len(),
+                },
             };
             walk.run().await?;
         }

@@ -20,7 +20,7 @@ use crate::{
     dispatch::Shared,
     handoff::{
         hinted::look_again,
-        transfer::{Transfer, Why},
+        transfer::{Transfer, TransferKind},
     },
     maintenance::reindex,
     mutant::LossMutant,
@@ -418,7 +418,7 @@ impl Piece {
         let Self { partition, first, last, own_slots, .. } = *self;
         let slot = self.lowest_slot();
         let (from, part) = (Source::owner(topology, partition, of), Part { service, partition, slot });
-        Transfer { shared, topology, from, part, first, last, own_slots, why: Why::Refill }
+        Transfer { shared, topology, from, part, first, last, own_slots, why: TransferKind::Refill }
     }
 }
 

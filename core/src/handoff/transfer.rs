@@ -50,7 +50,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The purpose of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum TransferKind {
     /// Rebuild of lost rows. It requests all rows, because memory may hold rows that the disk has lost, and it accepts
     /// a source that has lost rows too.
     Refill,
@@ -75,7 +75,7 @@ pub(crate) struct Transfer<'a> {
     pub(crate) last: Position,
     /// Mask of the slots as whose owner this node stores the rows.
     pub(crate) own_slots: u16,
-    pub(crate) why: Why,
+    pub(crate) why: TransferKind,
 }
 
 impl Transfer<'_> {
@@ -134,14 +134,14 @@ impl Transfer<'_> {
     /// wait.
     async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         let entry = self.topology.slots(self.part.partition).slots.get(usize::from(self.part.slot));
-        let waits = matches!(self.why, Why::Move { .. })
+        let waits = matches!(self.why, TransferKind::Move { .. })
             && entry.is_some_and(|entry| entry.phase != Phase::Fill)
             && self.shared.master.demand.is_high(self.shared.env.now());
         if waits { self.shared.handoff.pacing.turn().await } else { None }
     }
 
     fn breaks(&self, mutant: MoveMutant) -> bool {
-        matches!(self.why, Why::Move { .. }) && self.shared.mutants.breaks(mutant)
+        matches!(self.why, TransferKind::Move { .. }) && self.shared.mutants.breaks(mutant)
     }
 
     fn store(&self) -> &dyn Store {
@@ -155,14 +155,14 @@ impl Transfer<'_> {
         lost: &mut Vec<Range<RowKey>>,
     ) -> Result<Difference, Failure> {
         let (shared, topology, after) = (self.shared, self.topology, after.as_ref());
-        if let Why::Move { .. } = self.why {
+        if let TransferKind::Move { .. } = self.why {
             while self.store().admission() >= Admission::Full {
                 shared.env.sleep(FULL_PAUSE).await;
             }
         } else {
             turn::comes(&shared.env, self.store()).await;
         }
-        let slice = if self.why == Why::Refill {
+        let slice = if self.why == TransferKind::Refill {
             let Part { service, partition, slot } = self.part;
             let wanted = SliceRange { service, partition, first: self.first, last: self.last, slot };
             // A cursor before the range is redundant.
@@ -183,7 +183,7 @@ impl Transfer<'_> {
         };
         let bytes = bytes_of(&slice.copies);
         shared.handoff.transfer_limit.take(&shared.env, bytes).await;
-        if self.why == Why::Refill {
+        if self.why == TransferKind::Refill {
             // Charging less has the effect of the higher rate that a large store gets.
             let limit = &shared.handoff.refill_limit;
             let percent = scaled_rate(100, self.store().data_bytes());
@@ -195,15 +195,15 @@ impl Transfer<'_> {
     fn count(&self, copies: &[Copy], next: Option<&RowPlace>) {
         let (rows, bytes, metrics) = (copies.len() as u64, bytes_of(copies), &self.shared.metrics);
         match self.why {
-            Why::Refill => {
+            TransferKind::Refill => {
                 metrics.refilled_rows.increment(rows);
                 metrics.refilled_bytes.increment(bytes);
             }
-            Why::Exchange => {
+            TransferKind::Exchange => {
                 metrics.exchanged_bytes.increment(bytes);
                 self.shared.anti_entropy.comparisons.fetched(rows, bytes);
             }
-            Why::Move { walk, of } => {
+            TransferKind::Move { walk, of } => {
                 metrics.moved_rows.increment(rows);
                 metrics.moved_bytes.increment(bytes);
                 let (first, last) = (self.part.partition.first().0, self.part.partition.last().0);
@@ -225,13 +225,13 @@ impl Transfer<'_> {
 
     /// Merges replicas into the local rows.
     async fn absorb(&self, copies: Vec<Copy>) -> Result<(), Failure> {
-        let lazy = matches!(self.why, Why::Move { .. });
+        let lazy = matches!(self.why, TransferKind::Move { .. });
         let is_quiet = lazy && !self.shared.master.demand.is_high(self.shared.env.now());
         let at_once = if is_quiet { ABSORBED_WHILE_QUIET } else { ABSORBED_AT_ONCE };
         let why = match self.why {
-            Why::Refill => flags::KNOWN,
-            Why::Exchange => 0,
-            Why::Move { .. } => flags::LAZY,
+            TransferKind::Refill => flags::KNOWN,
+            TransferKind::Exchange => 0,
+            TransferKind::Move { .. } => flags::LAZY,
         };
         let absorb = |copy| absorb(self.shared, self.topology, self.part, self.own_slots, copy, why);
         stream::iter(copies).map(Ok).try_for_each_concurrent(at_once, absorb).await
@@ -249,7 +249,7 @@ impl Transfer<'_> {
     }
 
     async fn leave_room(&self, begun: Instant) {
-        if let Why::Move { .. } = self.why {
+        if let TransferKind::Move { .. } = self.why {
             self.shared.leave_room(begun).await;
         }
     }

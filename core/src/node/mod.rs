@@ -9,6 +9,7 @@
 
 mod config;
 mod consensus;
+mod deprecated;
 mod gc_horizon;
 mod lifecycle;
 mod links;
@@ -223,7 +224,7 @@ impl Cluster {
     /// Whether the node is out of service only because its disk was full or the process ran out of file descriptors. No
     /// data is lost, and the node serves again if it is restarted after the shortage.
     #[must_use]
-    pub fn has_run_short(&self) -> bool {
+    pub fn is_out_of_resources(&self) -> bool {
         let progress = self.0.shared.durable.progress();
         let failed = progress.borrow().failed.as_ref().is_some_and(crate::store::StoreError::is_shortage);
         failed && self.0.shared.withdrawn().is_some()
@@ -276,8 +277,8 @@ impl Cluster {
 
     /// Returns the members at whose address a different node answers, or that belong to another cluster.
     #[must_use]
-    pub fn estranged(&self) -> Vec<NodeId> {
-        self.0.shared.transport.estranged()
+    pub fn mismatched_members(&self) -> Vec<NodeId> {
+        self.0.shared.transport.mismatched_members()
     }
 
     /// Returns the members whose bulk address this node has repeatedly failed to reach. Hinted handoff and anti-entropy

@@ -22,7 +22,7 @@ pub struct Sent<R> {
 }
 
 /// The request kind of a generated `#[read]` method: a quorum read of entry `E` with a result of type `R`.
-pub struct Asked<E, R>(pub(super) Box<dyn Question<E, R>>);
+pub struct ReadCall<E, R>(pub(super) Box<dyn Question<E, R>>);
 
 /// A read that can be repeated, for watches.
 pub(super) trait Question<E, R>: Send {
@@ -46,7 +46,7 @@ impl<R> fmt::Debug for Sent<R> {
     }
 }
 
-impl<E, R> fmt::Debug for Asked<E, R> {
+impl<E, R> fmt::Debug for ReadCall<E, R> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("Asked")
     }
@@ -80,8 +80,8 @@ impl<E: Entry> Service<Keyed<E>> {
         &self,
         key: impl AsRef<[u8]>,
         read: impl FnOnce(&E) -> R + Clone + Send + 'static,
-    ) -> Request<Keyed<E>, Asked<E, R>> {
-        self.request(key, Asked(Box::new(read)))
+    ) -> Request<Keyed<E>, ReadCall<E, R>> {
+        self.request(key, ReadCall(Box::new(read)))
     }
 }
 
@@ -103,12 +103,12 @@ impl<V: Vnode, R: Wire> IntoFuture for Request<V, Sent<R>> {
     }
 }
 
-impl<E: Entry, R: Send + 'static> IntoFuture for Request<Keyed<E>, Asked<E, R>> {
+impl<E: Entry, R: Send + 'static> IntoFuture for Request<Keyed<E>, ReadCall<E, R>> {
     type Output = Result<R, RequestError>;
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { service, key, options, by_first_owner, kind: Asked(read) } = self;
+        let Self { service, key, options, by_first_owner, kind: ReadCall(read) } = self;
         let request = Request { service, key, options, by_first_owner, kind: () };
         Box::pin(async move {
             let found = request.found().await?;

@@ -39,10 +39,14 @@ pub(crate) mod watch;
 pub(crate) mod write;
 
 pub use crate::{quorum::Achieved, store::Total};
-pub use calls::{Asked, Sent};
+pub use calls::{ReadCall, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use query::{Candidate, CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX};
 pub use watch::Watch;
+
+/// The earlier name of [`ReadCall`].
+#[deprecated = "renamed to `ReadCall`"]
+pub type Asked<E, R> = ReadCall<E, R>;
 
 pub(crate) use loss::is_of_a_lost_node;
 
@@ -211,9 +215,15 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// [`RequestError`]; nothing was changed.
     #[doc(alias = "replication factor")]
-    pub async fn hold_in_fewer(&self, key: impl AsRef<[u8]>, n: u8) -> Result<bool, RequestError> {
+    pub async fn reduce_replicas(&self, key: impl AsRef<[u8]>, n: u8) -> Result<bool, RequestError> {
         let plan = self.read(key).n(n).need(Need::Count(1)).plan()?;
         Ok(fewer::keep(&self.shared, &plan, plan.service).await)
+    }
+
+    /// The earlier name of [`reduce_replicas`](Self::reduce_replicas).
+    #[deprecated = "renamed to `reduce_replicas`"]
+    pub async fn hold_in_fewer(&self, key: impl AsRef<[u8]>, n: u8) -> Result<bool, RequestError> {
+        self.reduce_replicas(key, n).await
     }
 
     /// Runs a coverage query over every item that was written with at least the default [`n`](Request::n).

@@ -12,7 +12,7 @@ pub(crate) mod listen;
 #[cfg(test)]
 mod tests;
 
-use super::{Asked, Options, ReadEntry, ReadItem, Request, RequestError, Service};
+use super::{Options, ReadCall, ReadEntry, ReadItem, Request, RequestError, Service};
 use crate::{
     dispatch::{Shared, WatchedValue, What},
     table::{Entry, Keyed, Read},
@@ -72,10 +72,10 @@ impl<R> Watch<R> {
     }
 }
 
-impl<E: Entry, R: PartialEq + Send + 'static> Request<Keyed<E>, Asked<E, R>> {
+impl<E: Entry, R: PartialEq + Send + 'static> Request<Keyed<E>, ReadCall<E, R>> {
     /// Watches the key: repeats the read whenever the entry changes, until the [`Watch`] is dropped.
     pub fn watch(self) -> Watch<R> {
-        let Self { service, key, options, kind: Asked(question), by_first_owner } = self;
+        let Self { service, key, options, kind: ReadCall(question), by_first_owner } = self;
         let answers = of_entries(move |entry| question.again().ask(entry));
         Request { service, key, options, kind: (), by_first_owner }.watched(answers)
     }

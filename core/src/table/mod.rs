@@ -11,7 +11,8 @@ use crate::ring::Partition;
 use crate::{
     reply::Failure,
     vnode::{
-        BoxError, Ctx, Handle, Held, Index, Layouts, Merged, Refusal, Registry, State, Vnode, run_handler,
+        BoxError, Ctx, Handle, Index, Layouts, Merged, Refusal, Registry, State, StoredItem, Vnode,
+        run_handler,
     },
 };
 use bytes::Bytes;
@@ -187,9 +188,9 @@ fn wake<E: Entry, M: Update<E>>(
     ctx: &mut Ctx<'_, E>,
 ) -> Result<Bytes, Failure> {
     let wakes_ms = match ctx.held() {
-        Held::Absent => None,
-        Held::Item(item) => item.to_owned().wakes_ms(),
-        Held::Unreadable => return Err(Refusal::Unreadable.into()),
+        StoredItem::Absent => None,
+        StoredItem::Item(item) => item.to_owned().wakes_ms(),
+        StoredItem::Unreadable => return Err(Refusal::Unreadable.into()),
     };
     match wakes_ms {
         Some(at) if at <= ctx.unix_ms() => run_handler::<Keyed<E>, M>(vnode, message, ctx),
@@ -216,9 +217,9 @@ impl<E: Entry, M: Update<E>> Handle<M> for Keyed<E> {
             assert!(M::WRITE, "an update changes its entry: declare its message `#[message(id = .., write)]`")
         };
         let mut entry = match ctx.held() {
-            Held::Absent => E::default(),
-            Held::Item(item) => item.to_owned(),
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Absent => E::default(),
+            StoredItem::Item(item) => item.to_owned(),
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         let reply = M::update(message, &mut entry, ctx)?;
         ctx.put(&entry);

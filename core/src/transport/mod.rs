@@ -325,9 +325,9 @@ impl Transport {
     }
 
     /// Returns the peers at whose address another node answers, or that belong to another cluster.
-    pub(crate) fn estranged(&self) -> Vec<NodeId> {
+    pub(crate) fn mismatched_members(&self) -> Vec<NodeId> {
         let peers = self.0.shared.peers.all();
-        peers.iter().filter(|remote| remote.is_estranged()).map(|remote| remote.node).collect()
+        peers.iter().filter(|remote| remote.is_mismatched_members()).map(|remote| remote.node).collect()
     }
 
     /// Returns the peers that respond but follow another lineage.

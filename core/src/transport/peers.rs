@@ -424,11 +424,11 @@ impl Remote {
     }
 
     pub(super) fn is_on_other_lineage(&self) -> bool {
-        self.is_estranged() && lock(&self.state).is_other_lineage
+        self.is_mismatched_members() && lock(&self.state).is_other_lineage
     }
 
     /// Whether another node answers at the peer's address, or the peer belongs to another cluster.
-    pub(super) fn is_estranged(&self) -> bool {
+    pub(super) fn is_mismatched_members(&self) -> bool {
         let state = lock(&self.state);
         state.told && !state.link.as_ref().is_some_and(|link| link.connected())
     }

@@ -3,7 +3,7 @@
 use super::{
     handle::Refusal,
     service::ErasedService,
-    state::{Held, Merged, State},
+    state::{Merged, State, StoredItem},
     time::clock::NodeClock,
 };
 use crate::{
@@ -206,15 +206,15 @@ impl<I: Wire> Ctx<'_, I> {
 
     /// Returns this replica's item for the key, including what this handler has put.
     #[must_use]
-    pub fn held(&self) -> Held<I> {
+    pub fn held(&self) -> StoredItem<I> {
         if let Some(put) = &self.cell.put {
             return read_item(put.clone());
         }
         match &self.cell.content {
-            Content::Absent => Held::Absent,
-            Content::Unreadable | Content::Newer => Held::Unreadable,
+            Content::Absent => StoredItem::Absent,
+            Content::Unreadable | Content::Newer => StoredItem::Unreadable,
             Content::Row(Row { body: Body::Item(item), .. }) => read_item(item.clone()),
-            Content::Row(_) => Held::Unreadable,
+            Content::Row(_) => StoredItem::Unreadable,
         }
     }
 
@@ -267,8 +267,8 @@ impl<I: Wire> Ctx<'_, I> {
     }
 }
 
-fn read_item<I: Wire>(bytes: Bytes) -> Held<I> {
-    Msg::from_bytes(bytes).map_or(Held::Unreadable, Held::Item)
+fn read_item<I: Wire>(bytes: Bytes) -> StoredItem<I> {
+    Msg::from_bytes(bytes).map_or(StoredItem::Unreadable, StoredItem::Item)
 }
 
 /// Merges an incoming item into the local one. A local item that does not decode is replaced.

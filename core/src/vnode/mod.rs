@@ -36,6 +36,10 @@ pub(crate) use ledger::{HintLedger, SlotOf};
 pub(crate) use missed::{MissedWrites, StalenessReport};
 pub use schema::layouts::Layouts;
 pub(crate) use service::ErasedService;
-pub use state::{Digest, Held, Merged, Settled, State, Stateless};
+pub use state::{Digest, Merged, Settled, State, Stateless, StoredItem};
 pub(crate) use time::{clock::NodeClock, uptime::Uptime};
 pub(crate) use work::register::{RegisterOp, unverified};
+
+/// The deprecated name of [`StoredItem`]. It is no type alias, because programs could not import variants through one.
+#[doc(hidden)]
+pub use StoredItem as Held;

@@ -55,7 +55,7 @@ pub enum Settled<I> {
 
 /// What a replica holds for a key.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Held<I: Wire> {
+pub enum StoredItem<I: Wire> {
     /// The replica has no row for the key.
     Absent,
     /// An item.
@@ -107,7 +107,7 @@ pub trait State: Send + 'static {
 
     /// Returns the time of the item's latest write in Unix milliseconds, if the item records it. Core uses it to track
     /// late writes, which a query for recent changes would miss. See
-    /// [`Cluster::belated_since`](crate::Cluster::belated_since).
+    /// [`Cluster::late_writes_since`](crate::Cluster::late_writes_since).
     #[doc(alias = "late write")]
     fn written_ms(item: &Msg<Self::Item>) -> Option<u64> {
         let _ = item;

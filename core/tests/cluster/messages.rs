@@ -6,7 +6,7 @@ use rondel_core::{
     request::{Merge, Need, RequestError, Requirement, Service},
     ring::Partition,
     testing::{Link, Shape, Sim, TestCluster},
-    vnode::{BoxError, Ctx, Handle, Held, Merged, Refusal, Registry, Scan, State, Vnode},
+    vnode::{BoxError, Ctx, Handle, Merged, Refusal, Registry, Scan, State, StoredItem, Vnode},
     wire,
 };
 use std::{collections::BTreeSet, future::IntoFuture, time::Duration};
@@ -70,9 +70,9 @@ impl Handle<Scribble> for Notes {
 impl Handle<Measure> for Notes {
     fn handle(&mut self, measure: &Msg<Measure>, ctx: &mut Ctx<'_, Note>) -> Result<u64, Refusal> {
         let bytes = match ctx.held() {
-            Held::Item(note) => note.text.len() as u64,
-            Held::Absent => 0,
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Item(note) => note.text.len() as u64,
+            StoredItem::Absent => 0,
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         match bytes >= measure.at_least.to_native() {
             true => Ok(bytes),

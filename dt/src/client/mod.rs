@@ -208,12 +208,18 @@ impl Client {
     }
 
     /// Reduces a value's replicas to its first `n` slots. Returns false if the call must be retried: see
-    /// [`Service::hold_in_fewer`].
+    /// [`Service::reduce_replicas`].
     ///
     /// # Errors
     /// [`RequestError`]; nothing was changed.
+    pub async fn reduce_replicas(&self, key: &Key, n: u8) -> Result<bool, RequestError> {
+        self.service.reduce_replicas(self.row(key), n).await
+    }
+
+    /// The earlier name of [`reduce_replicas`](Self::reduce_replicas).
+    #[deprecated = "renamed to `reduce_replicas`"]
     pub async fn hold_in_fewer(&self, key: &Key, n: u8) -> Result<bool, RequestError> {
-        self.service.hold_in_fewer(self.row(key), n).await
+        self.reduce_replicas(key, n).await
     }
 
     async fn run(

@@ -176,7 +176,7 @@ fn collection_ignores_a_released_member_and_its_old_data_directory_is_quarantine
         assert!(delete_and_collect(nodes, roles).await);
         disk.restore(&copy);
         assert!(!is_resurrected(nodes, roles).await);
-        let restored = nodes.node(0).await.restore_set_aside().await;
+        let restored = nodes.node(0).await.restore_quarantined().await;
         assert_eq!(restored.values().sum::<u64>(), 1);
         assert!(exists(nodes, 0, KEY, Some(Need::All)).await && !has_rows(nodes, roles.unlisted).await);
     });

@@ -156,7 +156,7 @@ async fn put_a_disk_back(nodes: &Nodes) {
 
 /// Each member's quarantined keys, sorted.
 async fn set_aside(nodes: &Nodes) -> Vec<u64> {
-    let mut aside: Vec<u64> = nodes.node(0).await.set_aside().await.into_values().collect();
+    let mut aside: Vec<u64> = nodes.node(0).await.quarantined().await.into_values().collect();
     aside.sort_unstable();
     aside
 }
@@ -185,7 +185,7 @@ fn an_old_copy_of_a_disk_brings_back_nothing_that_was_deleted() {
         assert_nothing_is_back(&nodes).await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 1]);
         // The operator restores the quarantined row.
-        nodes.node(0).await.restore_set_aside().await;
+        nodes.node(0).await.restore_quarantined().await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 0]);
         nodes.control().sleep(COMPARED).await;
         for node in 0..3 {
@@ -201,10 +201,10 @@ fn what_was_set_aside_can_be_forgotten() {
         nodes.start(2);
         nodes.client(2).await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 1]);
-        let forgotten = nodes.node(0).await.discard_set_aside().await;
+        let forgotten = nodes.node(0).await.discard_quarantined().await;
         assert_eq!(forgotten.into_values().sum::<u64>(), 1);
         assert_eq!(set_aside(&nodes).await, [0, 0, 0]);
-        nodes.node(0).await.restore_set_aside().await;
+        nodes.node(0).await.restore_quarantined().await;
         assert_nothing_is_back(&nodes).await;
     });
 }
@@ -246,7 +246,7 @@ fn quarantine_a_hinted_item(mutants: Mutants, hints_left: usize) {
         }
         nodes.come_to_rest().await;
 
-        nodes.node(0).await.restore_set_aside().await;
+        nodes.node(0).await.restore_quarantined().await;
         for owner in owners {
             assert_eq!(items(&nodes, owner).await.len(), 1, "node {owner}");
         }
@@ -304,7 +304,7 @@ fn a_clock_that_is_ahead_keeps_no_node_out() {
         }
         nodes.start(0);
         nodes.come_to_rest().await;
-        assert_eq!(nodes.node(1).await.set_aside().await.into_values().sum::<u64>(), 0);
+        assert_eq!(nodes.node(1).await.quarantined().await.into_values().sum::<u64>(), 0);
     });
 }
 

@@ -108,7 +108,7 @@ impl Calls {
             let kinds = kinds.iter().map(|kind| format!("`#[{kind}]`")).collect::<Vec<_>>().join(" or ");
             return Err(Error::new_spanned(
                 &block.self_ty,
-                format!("no method has {kinds}: nobody could ask anything"),
+                format!("no method has {kinds}: the service would accept no request"),
             ));
         }
         Ok(Self { of, all })

@@ -60,7 +60,7 @@ pub(crate) fn expand(args: &TableArgs, mut block: ItemImpl) -> Result<TokenStrea
             let kind = if call.number.is_some() {
                 quote! { Sent<#reply> }
             } else {
-                quote! { Asked<#of, #reply> }
+                quote! { ReadCall<#of, #reply> }
             };
             quote! { #core::request::Request<#core::table::Keyed<#of>, #core::request::#kind> }
         },

@@ -35,7 +35,7 @@ pub(crate) fn start(
     // A new registry has objects and CRDTs. Further services are added with `ServiceRegistry::with`.
     let registry = ServiceRegistry::new(cluster, client.clone()).with_s3(s3);
     cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
-    cluster.reach_for_links(config.advertise_links);
+    cluster.advertise_to_links(config.advertise_links);
     cluster.env().spawn("copies", copies::run_with_registry(registry.clone()));
     (client, registry)
 }

@@ -14,7 +14,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn can_go_on(cluster: &Cluster, config: &Config) {
     let (mut state, env) = (cluster.state(), cluster.env());
     let failed = state.wait_for(|state| matches!(state, NodeState::Failed(_))).await.is_ok();
-    if !failed || !cluster.has_run_short() {
+    if !failed || !cluster.is_out_of_resources() {
         return std::future::pending().await;
     }
     tracing::warn!("the node is out of disk space or file descriptors, and resumes once some are free");

@@ -10,7 +10,7 @@ pub(crate) use action::Action;
 pub(crate) use documents::DocumentCache;
 
 use crate::policy::{Effect, Policy, PolicyError, Request};
-use rondel_access::{On, Permission, S3_TYPE, Who};
+use rondel_access::{On, Permission, Principal, S3_TYPE};
 use rondel_s3::{Bucket, Owner};
 use rondel_server::{audit::Event, gateway::Gateway};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
@@ -19,7 +19,7 @@ use std::{net::IpAddr, sync::Arc};
 /// The client of a request: a user whose signature was verified, or an anonymous client.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
-    pub(crate) who: Who,
+    pub(crate) who: Principal,
     user_id: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ impl Gate {
     }
 
     /// Returns the caller of a request on the connection of `guest`. The signature by `key_id` must have been verified.
-    pub(crate) fn identify(&self, guest: &Who, key_id: Option<&str>) -> S3Result<Caller> {
+    pub(crate) fn identify(&self, guest: &Principal, key_id: Option<&str>) -> S3Result<Caller> {
         let mut caller = Caller { who: guest.clone(), user_id: None };
         let Some(key_id) = key_id else { return Ok(caller) };
         let access = self.gateway.access().zip(caller.address());
@@ -149,7 +149,7 @@ impl Gate {
     }
 
     /// Records that a request's credentials were refused.
-    pub(crate) fn audit_failed_login(&self, guest: &Who, key_id: Option<&str>) {
+    pub(crate) fn audit_failed_login(&self, guest: &Principal, key_id: Option<&str>) {
         let more =
             Some(key_id.map_or_else(|| "S3 signature".into(), |id| format!("S3 access key {id}").into()));
         self.gateway.audit(&Event { who: guest, what: "login", on: None, result: "denied", more });

@@ -30,7 +30,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Body as _, Incoming};
 use metrics::Metrics;
 use query::Query;
-use rondel_access::Who;
+use rondel_access::Principal;
 use rondel_core::env::{Env, Listener};
 use rondel_s3::Store;
 use rondel_server::{
@@ -128,7 +128,11 @@ impl Service {
         gateway.serve(listener, stop, config, respond).await;
     }
 
-    async fn respond(self: Arc<Self>, guest: Who, request: Request<Incoming>) -> Response<ResponseBody> {
+    async fn respond(
+        self: Arc<Self>,
+        guest: Principal,
+        request: Request<Incoming>,
+    ) -> Response<ResponseBody> {
         let started = self.env.now();
         let has_body = !request.body().is_end_stream();
         // Old versions of botocore misread the next response on a connection if they got no `100 Continue`.

@@ -3,7 +3,7 @@
 use super::{Http, query::Query, refusal::Refusal};
 use crate::{
     meter::{Meter, Metered},
-    operations::{Error, Operation, Who},
+    operations::{Error, Operation, Principal},
     riak,
 };
 use axum::{
@@ -20,14 +20,14 @@ use serde_json::Value;
 /// A parsed request, with its client and its listener.
 pub(super) struct ParsedRequest<'a> {
     pub(super) http: &'a Http,
-    pub(super) who: Who,
+    pub(super) who: Principal,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
     pub(super) query: Query,
 }
 
 impl<'a> ParsedRequest<'a> {
-    pub(super) fn new(http: &'a Http, who: Who, head: Parts) -> Result<Self, Refusal> {
+    pub(super) fn new(http: &'a Http, who: Principal, head: Parts) -> Result<Self, Refusal> {
         let query = Query::read(head.uri.query())?;
         Ok(Self { http, who, method: head.method, headers: head.headers, query })
     }

@@ -3,13 +3,13 @@
 use super::refusal::Refusal;
 use crate::{guard::Guard, operations::error_code};
 use axum::http::{HeaderMap, StatusCode, header};
-use rondel_access::{ClientCertificate, LoginError, Who};
+use rondel_access::{ClientCertificate, LoginError, Principal};
 use std::sync::Arc;
 
 /// A client's identity as established by its connection.
 #[derive(Clone)]
 pub(crate) struct ConnectionIdentity {
-    pub(crate) guest: Who,
+    pub(crate) guest: Principal,
     pub(super) certificate: Option<Arc<ClientCertificate>>,
 }
 
@@ -18,7 +18,7 @@ pub(super) async fn who(
     guard: &Guard,
     met: &ConnectionIdentity,
     headers: &HeaderMap,
-) -> Result<Who, Refusal> {
+) -> Result<Principal, Refusal> {
     let authorization = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
     let who = guard.authenticate_request(&met.guest, met.certificate.as_ref(), authorization).await;
     who.map_err(|error| match error {

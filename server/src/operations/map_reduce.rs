@@ -1,6 +1,6 @@
 //! MapReduce jobs. A job may read many buckets, so it checks the client's permissions on each as its keys arrive.
 
-use super::{Needs, On, Operation, Parts, Permission, Who, error::Error, services::Services};
+use super::{Needs, On, Operation, Parts, Permission, Principal, error::Error, services::Services};
 use crate::guard::Guard;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -21,7 +21,7 @@ pub(crate) struct RunJob {
 
 struct JobClient {
     guard: Guard,
-    who: Who,
+    who: Principal,
 }
 
 /// Returns a node's MapReduce engine, or Riak's error for a node on which it is disabled.
@@ -31,7 +31,7 @@ pub(crate) fn engine(guard: &Guard) -> Result<&MapReduce, Error> {
 
 impl RunJob {
     /// Parses a job, unless MapReduce is disabled.
-    pub(crate) async fn parse(guard: &Guard, who: &Who, json: Bytes) -> Result<Self, Error> {
+    pub(crate) async fn parse(guard: &Guard, who: &Principal, json: Bytes) -> Result<Self, Error> {
         let (engine, bytes) = (engine(guard)?.clone(), json.len());
         let job = engine.parse(json).await?;
         Ok(Self { job, bytes, engine, client: JobClient { guard: guard.clone(), who: who.clone() } })

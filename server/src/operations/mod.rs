@@ -32,7 +32,7 @@ pub(crate) use queries::{KeysFrom, Query, has_terms, is_bucket_index};
 pub(crate) use ring::{Ring, RingLineage};
 pub(crate) use services::Services;
 
-pub(crate) use rondel_access::{On, Permission, Who};
+pub(crate) use rondel_access::{On, Permission, Principal};
 
 use crate::{
     audit::Event,
@@ -43,7 +43,7 @@ use crate::{
     usage::Usage,
 };
 use futures_util::{Stream, StreamExt as _, stream};
-use rondel_access::{Asked, Denied};
+use rondel_access::{Denied, Traffic};
 use rondel_core::Cluster;
 use rondel_kv::{Bucket, Client, PropsChange};
 use std::{future::Future, pin::Pin, sync::Arc};
@@ -161,7 +161,7 @@ impl Server {
     /// Runs an operation on behalf of a client.
     pub(crate) async fn call<O: Operation<Answer: Metered>>(
         &self,
-        who: &Who,
+        who: &Principal,
         asked: O,
     ) -> Result<O::Answer, Error> {
         let (answer, meter) = self.ask(who, asked).await?;
@@ -169,7 +169,11 @@ impl Server {
     }
 
     /// Runs an operation, and also returns the meter that counts the bytes of its response.
-    pub(crate) async fn ask<O: Operation>(&self, who: &Who, asked: O) -> Result<(O::Answer, Meter), Error> {
+    pub(crate) async fn ask<O: Operation>(
+        &self,
+        who: &Principal,
+        asked: O,
+    ) -> Result<(O::Answer, Meter), Error> {
         let needs = asked.needs();
         let bandwidth = self.admit(who, &needs, O::IS_REQUEST)?;
         if let Some(n_val) = asked.raised_replicas(&self.services) {
@@ -197,7 +201,8 @@ impl Server {
         let changes = needs.all.iter().find(|permission| verb.is_some() || CHANGES.contains(permission));
         let changes =
             changes.map(|permission| (permission.word(), needs.on.to_string(), self.guard.is_audited()));
-        let counted = Asked { requests: O::IS_REQUEST.into(), bytes_in: asked.brings() as u64, bytes_out: 0 };
+        let counted =
+            Traffic { requests: O::IS_REQUEST.into(), bytes_in: asked.brings() as u64, bytes_out: 0 };
         let mut meter = self.guard.meter(who, needs.on, bandwidth, counted);
         if needs.all.iter().any(|permission| STREAMED.contains(permission)) {
             meter.permit =
@@ -214,7 +219,7 @@ impl Server {
     }
 
     /// Refuses an operation that would fail whatever its body. A full quota does not count: the body may shrink a value.
-    pub(crate) fn check<O: Operation>(&self, who: &Who, asked: &O) -> Result<(), Error> {
+    pub(crate) fn check<O: Operation>(&self, who: &Principal, asked: &O) -> Result<(), Error> {
         self.admit(who, &asked.needs(), false)?;
         asked.check(&self.services)
     }
@@ -227,7 +232,7 @@ impl Server {
     /// Checks permissions, and returns the user's bandwidth limit, if any.
     ///
     /// With `counts`, the call counts against the user's request rate limit.
-    fn admit(&self, who: &Who, needs: &Needs<'_>, counts: bool) -> Result<Option<u64>, Error> {
+    fn admit(&self, who: &Principal, needs: &Needs<'_>, counts: bool) -> Result<Option<u64>, Error> {
         if let On::Type(name) = needs.on {
             limits::check_type_name(name)?;
         }

@@ -3,7 +3,7 @@
 use super::{KvService, PbService, Shared, bounds};
 use crate::{
     batch::{ResponseBudget, read_all, write_all},
-    operations::Who,
+    operations::Principal,
     riak::default_type,
 };
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use rondel_proto::riak::{
 /// Decodes and runs a batch. Each item counts in the metrics as a request that took as long as the batch.
 pub(super) async fn answer<S: PbService>(
     shared: &Shared<S>,
-    who: &Who,
+    who: &Principal,
     payload: Bytes,
 ) -> Result<RondelBatchResp, RiakError> {
     let began = shared.env.now();
@@ -33,7 +33,7 @@ pub(super) async fn answer<S: PbService>(
 }
 
 /// Runs the items of a batch.
-pub(super) async fn run(service: &KvService, who: &Who, request: RondelBatchReq) -> RondelBatchResp {
+pub(super) async fn run(service: &KvService, who: &Principal, request: RondelBatchReq) -> RondelBatchResp {
     let budget = &ResponseBudget::default();
     let get = |item: Bytes| async move { service.get_within(who, decode(item)?, Some(budget)).await };
     let gets = read_all(request.gets, budget, get).await;
@@ -56,7 +56,7 @@ fn keyed(item: Bytes) -> (Option<[Bytes; 3]>, Result<RpbPutReq, RiakError>) {
 
 async fn put(
     service: &KvService,
-    who: &Who,
+    who: &Principal,
     request: Result<RpbPutReq, RiakError>,
     budget: &ResponseBudget,
 ) -> Result<RpbPutResp, RiakError> {

@@ -5,7 +5,7 @@
 //! input is drained so that the client receives the error. Each response is sent as soon as it is complete. Pipelined
 //! requests wait in the socket and in a buffer of at most one frame.
 
-use super::{BATCH_CODE, BUDGET_UNIT_BYTES, PbService, Shared, Who, see_off};
+use super::{BATCH_CODE, BUDGET_UNIT_BYTES, PbService, Principal, Shared, see_off};
 use crate::{
     connection_limit::SEE_OFF_MAX,
     operations::error_code,
@@ -97,7 +97,7 @@ impl From<RiakError> for Refusal {
 pub(super) struct Connection<'a, S> {
     shared: &'a Shared<S>,
     line: Line,
-    who: Who,
+    who: Principal,
     logins_left: u8,
     received: BytesMut,
     out: BytesMut,
@@ -379,7 +379,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let (guard, certificate) = (&self.shared.guard, self.line.client_certificate().cloned());
         let refused = |text: &str| Err(RiakError::coded(ErrorCode::Unauthenticated, text));
         let Ok(name) = str::from_utf8(&said.user) else { return refused("Authentication failed") };
-        let guest = Who { login: None, ..self.who.clone() };
+        let guest = Principal { login: None, ..self.who.clone() };
         if !guest.is_private {
             return refused("Security is enabled, please STARTTLS first");
         }

@@ -1,7 +1,7 @@
 //! Secondary index queries over Protocol Buffers. Reference: riak_kv_pb_csbucket.erl, riak_kv_pb_index.erl.
 
 use crate::{
-    operations::{Error, Query, Server, Who, has_terms, is_bucket_index, parts},
+    operations::{Error, Principal, Query, Server, has_terms, is_bucket_index, parts},
     riak::{bucket, timeout},
 };
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use rondel_proto::riak::{RiakError, messages::*};
 /// Streams the results of a query. The last part has the continuation, if there are more.
 pub(super) fn query(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbIndexReq,
 ) -> impl Stream<Item = Result<RpbIndexResp, RiakError>> + Send + use<> {
     let is_range = request.qtype == IndexQueryType::Range as i32;

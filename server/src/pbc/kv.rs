@@ -17,8 +17,8 @@ use crate::{
     guard::Guard,
     meter::Metered as _,
     operations::{
-        BucketProps, Buckets, Delete, Error, Fetch, FoundValue, Get, Keys, Preflist, Put, ResetBucketProps,
-        Ring, RingLineage, Server, SetBucketProps, SetTypeProps, TypeProps, Update, Who, parts,
+        BucketProps, Buckets, Delete, Error, Fetch, FoundValue, Get, Keys, Preflist, Principal, Put,
+        ResetBucketProps, Ring, RingLineage, Server, SetBucketProps, SetTypeProps, TypeProps, Update, parts,
     },
     riak::{RawReadQuorums, RawWriteQuorums, SERVER_VERSION, bucket, context, default_type, timeout},
 };
@@ -52,7 +52,7 @@ impl KvService {
     /// Reads an object. Returns `None` if it does not fit into the `budget` of a batch.
     pub(super) async fn get_within(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbGetReq,
         budget: Option<&ResponseBudget>,
     ) -> Result<Option<RpbGetResp>, RiakError> {
@@ -100,7 +100,7 @@ impl KvService {
     /// Writes an object. The response omits contents that do not fit into the `budget` of a batch.
     pub(super) async fn put_within(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbPutReq,
         budget: Option<&ResponseBudget>,
     ) -> Result<RpbPutResp, RiakError> {
@@ -146,7 +146,7 @@ impl KvService {
     }
 
     /// Reads a CRDT, or a legacy counter of Riak 1.4.
-    async fn read(&self, who: &Who, request: DtFetchReq) -> Result<DtFetchResp, Error> {
+    async fn read(&self, who: &Principal, request: DtFetchReq) -> Result<DtFetchResp, Error> {
         let with_context = request.include_context();
         let asked = Fetch {
             bucket: bucket(Some(request.r#type), request.bucket)?,
@@ -167,7 +167,7 @@ impl KvService {
     }
 
     /// Updates a CRDT, or increments a legacy counter of Riak 1.4.
-    async fn change(&self, who: &Who, request: DtUpdateReq) -> Result<DtUpdateResp, Error> {
+    async fn change(&self, who: &Principal, request: DtUpdateReq) -> Result<DtUpdateResp, Error> {
         let (with_context, return_value) = (request.include_context(), request.return_body());
         let asked = Update {
             change: data_types::change(request.op)?,
@@ -197,23 +197,23 @@ impl PbService for KvService {
         }
     }
 
-    async fn get(&self, who: &Who, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
+    async fn get(&self, who: &Principal, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
         self.get_within(who, request, None).await?.ok_or(RiakError::TooLarge)
     }
 
     fn put(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbPutReq,
     ) -> impl Future<Output = Result<RpbPutResp, RiakError>> + Send {
         self.put_within(who, request, None)
     }
 
-    async fn batch(&self, who: &Who, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {
+    async fn batch(&self, who: &Principal, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {
         Ok(super::batch::run(self, who, request).await)
     }
 
-    async fn delete(&self, who: &Who, request: RpbDelReq) -> Result<(), RiakError> {
+    async fn delete(&self, who: &Principal, request: RpbDelReq) -> Result<(), RiakError> {
         let (n_val, sloppy_quorum, timeout) =
             (request.n_val, request.sloppy_quorum, timeout(request.timeout));
         let asked = Delete {
@@ -244,15 +244,19 @@ impl PbService for KvService {
         Ok(())
     }
 
-    async fn fetch(&self, who: &Who, request: DtFetchReq) -> Result<DtFetchResp, RiakError> {
+    async fn fetch(&self, who: &Principal, request: DtFetchReq) -> Result<DtFetchResp, RiakError> {
         Ok(self.read(who, request).await?)
     }
 
-    async fn update(&self, who: &Who, request: DtUpdateReq) -> Result<DtUpdateResp, RiakError> {
+    async fn update(&self, who: &Principal, request: DtUpdateReq) -> Result<DtUpdateResp, RiakError> {
         Ok(self.change(who, request).await?)
     }
 
-    async fn counter(&self, who: &Who, request: RpbCounterGetReq) -> Result<RpbCounterGetResp, RiakError> {
+    async fn counter(
+        &self,
+        who: &Principal,
+        request: RpbCounterGetReq,
+    ) -> Result<RpbCounterGetResp, RiakError> {
         let RpbCounterGetReq { bucket, key, r, pr, basic_quorum, notfound_ok, node_confirms } = request;
         let request = DtFetchReq {
             r#type: default_type(),
@@ -271,7 +275,7 @@ impl PbService for KvService {
 
     async fn count(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbCounterUpdateReq,
     ) -> Result<RpbCounterUpdateResp, RiakError> {
         let RpbCounterUpdateReq { bucket, key, amount, w, dw, pw, returnvalue, node_confirms } = request;
@@ -293,7 +297,7 @@ impl PbService for KvService {
 
     fn map_reduce(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbMapRedReq,
     ) -> impl Stream<Item = Result<RpbMapRedResp, RiakError>> + Send {
         super::map_reduce::run(self.server.clone(), who.clone(), request)
@@ -301,7 +305,7 @@ impl PbService for KvService {
 
     fn list_keys(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbListKeysReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send {
         let (server, who) = (self.server.clone(), who.clone());
@@ -314,7 +318,7 @@ impl PbService for KvService {
 
     fn list_buckets(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbListBucketsReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send {
         let (server, who) = (self.server.clone(), who.clone());
@@ -325,36 +329,44 @@ impl PbService for KvService {
         buckets.map(|batch| batch.map_err(of_list))
     }
 
-    async fn bucket_props(&self, who: &Who, request: RpbGetBucketReq) -> Result<RpbBucketProps, RiakError> {
+    async fn bucket_props(
+        &self,
+        who: &Principal,
+        request: RpbGetBucketReq,
+    ) -> Result<RpbBucketProps, RiakError> {
         let bucket = bucket(request.r#type, request.bucket).map_err(Error::from)?;
         let props = self.server.call(who, BucketProps { bucket }).await.map_err(of_props)?;
         Ok(props::told(&props))
     }
 
-    async fn type_props(&self, who: &Who, request: RpbGetBucketTypeReq) -> Result<RpbBucketProps, RiakError> {
+    async fn type_props(
+        &self,
+        who: &Principal,
+        request: RpbGetBucketTypeReq,
+    ) -> Result<RpbBucketProps, RiakError> {
         let props = self.server.call(who, TypeProps { kind: request.r#type }).await.map_err(of_props)?;
         Ok(props::told(&props))
     }
 
-    async fn set_bucket_props(&self, who: &Who, request: RpbSetBucketReq) -> Result<(), RiakError> {
+    async fn set_bucket_props(&self, who: &Principal, request: RpbSetBucketReq) -> Result<(), RiakError> {
         let bucket = bucket(request.r#type, request.bucket).map_err(Error::from)?;
         let asked = SetBucketProps { bucket, change: props::meant(&request.props)? };
         self.server.call(who, asked).await.map_err(of_props)
     }
 
-    async fn reset_bucket_props(&self, who: &Who, request: RpbResetBucketReq) -> Result<(), RiakError> {
+    async fn reset_bucket_props(&self, who: &Principal, request: RpbResetBucketReq) -> Result<(), RiakError> {
         let bucket = bucket(request.r#type, request.bucket).map_err(Error::from)?;
         self.server.call(who, ResetBucketProps { bucket }).await.map_err(of_props)
     }
 
-    async fn set_type_props(&self, who: &Who, request: RpbSetBucketTypeReq) -> Result<(), RiakError> {
+    async fn set_type_props(&self, who: &Principal, request: RpbSetBucketTypeReq) -> Result<(), RiakError> {
         let asked = SetTypeProps { kind: request.r#type, change: props::meant(&request.props)? };
         self.server.call(who, asked).await.map_err(of_props)
     }
 
     fn index(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbIndexReq,
     ) -> impl Stream<Item = Result<RpbIndexResp, RiakError>> + Send {
         super::index::query(&self.server, who, request)
@@ -362,31 +374,39 @@ impl PbService for KvService {
 
     fn objects(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbCSBucketReq,
     ) -> impl Stream<Item = Result<RpbCSBucketResp, RiakError>> + Send {
         super::objects::objects(&self.server, who, request)
     }
 
-    async fn search(&self, who: &Who, request: RpbSearchQueryReq) -> Result<RpbSearchQueryResp, RiakError> {
+    async fn search(
+        &self,
+        who: &Principal,
+        request: RpbSearchQueryReq,
+    ) -> Result<RpbSearchQueryResp, RiakError> {
         Ok(search::query(&self.server, who, request).await?)
     }
 
     async fn search_indexes(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaIndexGetReq,
     ) -> Result<RpbYokozunaIndexGetResp, RiakError> {
         Ok(search::indexes(&self.server, who, request).await?)
     }
 
-    async fn create_search_index(&self, who: &Who, request: RpbYokozunaIndexPutReq) -> Result<(), RiakError> {
+    async fn create_search_index(
+        &self,
+        who: &Principal,
+        request: RpbYokozunaIndexPutReq,
+    ) -> Result<(), RiakError> {
         Ok(search::create_index(&self.server, who, request).await?)
     }
 
     async fn delete_search_index(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaIndexDeleteReq,
     ) -> Result<(), RiakError> {
         Ok(search::delete_index(&self.server, who, request).await?)
@@ -394,19 +414,23 @@ impl PbService for KvService {
 
     async fn search_schema(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaSchemaGetReq,
     ) -> Result<RpbYokozunaSchemaGetResp, RiakError> {
         Ok(search::schema(&self.server, who, request).await?)
     }
 
-    async fn put_search_schema(&self, who: &Who, request: RpbYokozunaSchemaPutReq) -> Result<(), RiakError> {
+    async fn put_search_schema(
+        &self,
+        who: &Principal,
+        request: RpbYokozunaSchemaPutReq,
+    ) -> Result<(), RiakError> {
         Ok(search::put_schema(&self.server, who, request).await?)
     }
 
     async fn preflist(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbGetBucketKeyPreflistReq,
     ) -> Result<Vec<RpbBucketKeyPreflistItem>, RiakError> {
         let bucket = bucket(request.r#type, request.bucket).map_err(Error::from)?;
@@ -419,7 +443,7 @@ impl PbService for KvService {
         Ok(slots.into_iter().map(item).collect())
     }
 
-    async fn ring(&self, who: &Who, request: RondelRingReq) -> Result<RondelRingResp, RiakError> {
+    async fn ring(&self, who: &Principal, request: RondelRingReq) -> Result<RondelRingResp, RiakError> {
         if request.lineage_only {
             return Ok(self.server.call(who, RingLineage).await?);
         }

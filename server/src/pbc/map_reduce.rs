@@ -1,6 +1,6 @@
 //! MapReduce over Protocol Buffers. Reference: riak_kv_pb_mapred.erl.
 
-use crate::operations::{Error, RunJob, Server, Who, parts};
+use crate::operations::{Error, Principal, RunJob, Server, parts};
 use futures_util::{Stream, StreamExt as _, future::ready};
 use rondel_mapreduce::{Event, JobError};
 use rondel_proto::riak::{
@@ -12,7 +12,7 @@ use serde_json::json;
 /// Runs a job, and returns its frames without the final `done`. A progress report is a frame without a phase.
 pub(super) fn run(
     server: Server,
-    who: Who,
+    who: Principal,
     request: RpbMapRedReq,
 ) -> impl Stream<Item = Result<RpbMapRedResp, RiakError>> + Send {
     let events = parts(async move {

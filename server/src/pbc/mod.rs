@@ -26,7 +26,7 @@ use super::{
     connection_limit::{ConnectionLimit, Idlers, see_off},
     guard::Guard,
     interfaces::{Node, Serve},
-    operations::Who,
+    operations::Principal,
 };
 use bytes::{Bytes, BytesMut};
 use connection::Connection;
@@ -59,108 +59,112 @@ pub trait PbService: Send + Sync + 'static {
     /// Reads an object.
     fn get(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbGetReq,
     ) -> impl Future<Output = Result<RpbGetResp, RiakError>> + Send;
 
     /// Writes an object.
     fn put(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbPutReq,
     ) -> impl Future<Output = Result<RpbPutResp, RiakError>> + Send;
 
     /// Deletes an object.
-    fn delete(&self, who: &Who, request: RpbDelReq) -> impl Future<Output = Result<(), RiakError>> + Send;
+    fn delete(
+        &self,
+        who: &Principal,
+        request: RpbDelReq,
+    ) -> impl Future<Output = Result<(), RiakError>> + Send;
 
     /// Reads a CRDT.
     fn fetch(
         &self,
-        who: &Who,
+        who: &Principal,
         request: DtFetchReq,
     ) -> impl Future<Output = Result<DtFetchResp, RiakError>> + Send;
 
     /// Updates a CRDT.
     fn update(
         &self,
-        who: &Who,
+        who: &Principal,
         request: DtUpdateReq,
     ) -> impl Future<Output = Result<DtUpdateResp, RiakError>> + Send;
 
     /// Reads a counter of Riak 1.4.
     fn counter(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbCounterGetReq,
     ) -> impl Future<Output = Result<RpbCounterGetResp, RiakError>> + Send;
 
     /// Increments a counter of Riak 1.4.
     fn count(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbCounterUpdateReq,
     ) -> impl Future<Output = Result<RpbCounterUpdateResp, RiakError>> + Send;
 
     /// Lists the keys of a bucket, in batches. An error is the last item.
     fn list_keys(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbListKeysReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send;
 
     /// Lists the non-empty buckets of a type, in batches. An error is the last item.
     fn list_buckets(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbListBucketsReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send;
 
     /// Returns the properties of a bucket.
     fn bucket_props(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbGetBucketReq,
     ) -> impl Future<Output = Result<RpbBucketProps, RiakError>> + Send;
 
     /// Returns the properties of a bucket type.
     fn type_props(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbGetBucketTypeReq,
     ) -> impl Future<Output = Result<RpbBucketProps, RiakError>> + Send;
 
     /// Overrides properties for one bucket.
     fn set_bucket_props(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbSetBucketReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send;
 
     /// Resets a bucket to the properties of its type.
     fn reset_bucket_props(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbResetBucketReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send;
 
     /// Changes the properties of a bucket type.
     fn set_type_props(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbSetBucketTypeReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send;
 
     /// Streams the results of a secondary index query. An error is the last item; the last part has the continuation.
     fn index(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbIndexReq,
     ) -> impl Stream<Item = Result<RpbIndexResp, RiakError>> + Send;
 
     /// Streams the objects of a bucket. An error is the last item; otherwise the last part has `done`.
     fn objects(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbCSBucketReq,
     ) -> impl Stream<Item = Result<RpbCSBucketResp, RiakError>> + Send;
 
@@ -168,7 +172,7 @@ pub trait PbService: Send + Sync + 'static {
     /// every job.
     fn map_reduce(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbMapRedReq,
     ) -> impl Stream<Item = Result<RpbMapRedResp, RiakError>> + Send {
         let _ = (who, request);
@@ -178,7 +182,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Searches an index. The default refuses the request.
     fn search(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbSearchQueryReq,
     ) -> impl Future<Output = Result<RpbSearchQueryResp, RiakError>> + Send {
         let _ = (who, request);
@@ -188,7 +192,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Returns one search index, or all. The default refuses the request.
     fn search_indexes(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaIndexGetReq,
     ) -> impl Future<Output = Result<RpbYokozunaIndexGetResp, RiakError>> + Send {
         let _ = (who, request);
@@ -198,7 +202,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Creates a search index. The default refuses the request.
     fn create_search_index(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaIndexPutReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send {
         let _ = (who, request);
@@ -208,7 +212,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Deletes a search index. The default refuses the request.
     fn delete_search_index(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaIndexDeleteReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send {
         let _ = (who, request);
@@ -218,7 +222,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Returns a search schema. The default refuses the request.
     fn search_schema(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaSchemaGetReq,
     ) -> impl Future<Output = Result<RpbYokozunaSchemaGetResp, RiakError>> + Send {
         let _ = (who, request);
@@ -228,7 +232,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Stores a search schema. The default refuses the request.
     fn put_search_schema(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbYokozunaSchemaPutReq,
     ) -> impl Future<Output = Result<(), RiakError>> + Send {
         let _ = (who, request);
@@ -238,14 +242,14 @@ pub trait PbService: Send + Sync + 'static {
     /// Returns the active preference list of a key.
     fn preflist(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RpbGetBucketKeyPreflistReq,
     ) -> impl Future<Output = Result<Vec<RpbBucketKeyPreflistItem>, RiakError>> + Send;
 
     /// Returns the ring, for clients that send requests to the owners of their keys. The default refuses the request.
     fn ring(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RondelRingReq,
     ) -> impl Future<Output = Result<RondelRingResp, RiakError>> + Send {
         let _ = (who, request);
@@ -255,7 +259,7 @@ pub trait PbService: Send + Sync + 'static {
     /// Runs a batch of gets or puts. The default refuses the request, and clients then send single requests.
     fn batch(
         &self,
-        who: &Who,
+        who: &Principal,
         request: RondelBatchReq,
     ) -> impl Future<Output = Result<RondelBatchResp, RiakError>> + Send {
         let _ = (who, request);

@@ -10,7 +10,7 @@
 use super::{contents::contents, index::refuse_coverage};
 use crate::{
     meter::Metered as _,
-    operations::{Error, Fetch, FoundValue, Get, KeysFrom, Prefetch, Server, Who},
+    operations::{Error, Fetch, FoundValue, Get, KeysFrom, Prefetch, Principal, Server},
     riak::{RawReadQuorums, bucket, timeout},
 };
 use bytes::Bytes;
@@ -41,7 +41,7 @@ const PREFETCH_KEYS_MIN: usize = 256;
 /// Streams the objects. The last part has `done`, and a continuation if more objects may follow the limit.
 pub(super) fn objects(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbCSBucketReq,
 ) -> impl Stream<Item = Result<RpbCSBucketResp, RiakError>> + Send + use<> {
     let left = request.max_results.and_then(|most| usize::try_from(most).ok());
@@ -120,7 +120,7 @@ impl ObjectPages {
 #[derive(Clone)]
 struct Reader {
     server: Server,
-    who: Who,
+    who: Principal,
     bucket: Bucket,
     reads: RawReadQuorums,
     only_keys: bool,
@@ -134,7 +134,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(server: &Server, who: &Who, request: &RpbCSBucketReq) -> Result<Self, Error> {
+    fn new(server: &Server, who: &Principal, request: &RpbCSBucketReq) -> Result<Self, Error> {
         refuse_coverage(request.cover_context.as_ref())?;
         Ok(Self {
             server: server.clone(),

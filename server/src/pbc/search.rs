@@ -1,7 +1,7 @@
 //! Full-text search over Protocol Buffers. References: yz_pb_search.erl, yz_pb_admin.erl.
 
 use crate::operations::{
-    Error, Server, Who,
+    Error, Principal, Server,
     search::{
         CreateIndex, DeleteIndex, GetIndex, GetSchema, ListIndexes, Named, PutSchema, ROWS_DEFAULT,
         SearchIndex, field_names, invalid, requires_all_terms, text,
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 pub(super) async fn query(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     query: RpbSearchQueryReq,
 ) -> Result<RpbSearchQueryResp, Error> {
     let operation = SearchIndex::new(Named::index(server.guard(), &query.index)?, request(&query)?);
@@ -74,7 +74,7 @@ fn document(fields: Vec<(String, Value)>) -> RpbSearchDoc {
 
 pub(super) async fn indexes(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbYokozunaIndexGetReq,
 ) -> Result<RpbYokozunaIndexGetResp, Error> {
     let indexes = match request.name.filter(|name| !name.is_empty()) {
@@ -91,7 +91,7 @@ pub(super) async fn indexes(
 
 pub(super) async fn create_index(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbYokozunaIndexPutReq,
 ) -> Result<(), Error> {
     let RpbYokozunaIndex { name, schema, n_val } = request.index;
@@ -101,7 +101,7 @@ pub(super) async fn create_index(
 
 pub(super) async fn delete_index(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbYokozunaIndexDeleteReq,
 ) -> Result<(), Error> {
     server.call(who, DeleteIndex(Named::index(server.guard(), &request.name)?)).await
@@ -109,7 +109,7 @@ pub(super) async fn delete_index(
 
 pub(super) async fn schema(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbYokozunaSchemaGetReq,
 ) -> Result<RpbYokozunaSchemaGetResp, Error> {
     let xml = server.call(who, GetSchema(Named::schema(server.guard(), &request.name)?)).await?;
@@ -118,7 +118,7 @@ pub(super) async fn schema(
 
 pub(super) async fn put_schema(
     server: &Server,
-    who: &Who,
+    who: &Principal,
     request: RpbYokozunaSchemaPutReq,
 ) -> Result<(), Error> {
     let RpbYokozunaSchema { name, content } = request.schema;

@@ -34,7 +34,7 @@ impl PbService for InMap {
         RpbGetServerInfoResp { node: Some("in map".into()), server_version: Some("2.2.3".into()) }
     }
 
-    async fn get(&self, _: &Who, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
+    async fn get(&self, _: &Principal, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
         match &request.key[..] {
             b"" => return Err(RiakError::EmptyKey),
             b"held" => {
@@ -47,36 +47,36 @@ impl PbService for InMap {
         Ok(RpbGetResp { content: content.into_iter().collect(), ..RpbGetResp::default() })
     }
 
-    async fn put(&self, _: &Who, request: RpbPutReq) -> Result<RpbPutResp, RiakError> {
+    async fn put(&self, _: &Principal, request: RpbPutReq) -> Result<RpbPutResp, RiakError> {
         let key = request.key.unwrap_or_else(|| "made".into());
         self.objects.lock().unwrap().insert(key, request.content);
         Ok(RpbPutResp::default())
     }
 
-    async fn delete(&self, _: &Who, request: RpbDelReq) -> Result<(), RiakError> {
+    async fn delete(&self, _: &Principal, request: RpbDelReq) -> Result<(), RiakError> {
         self.objects.lock().unwrap().remove(&request.key);
         Ok(())
     }
 
-    async fn fetch(&self, _: &Who, _: DtFetchReq) -> Result<DtFetchResp, RiakError> {
+    async fn fetch(&self, _: &Principal, _: DtFetchReq) -> Result<DtFetchResp, RiakError> {
         Err(RiakError::NoDataType)
     }
 
-    async fn update(&self, _: &Who, _: DtUpdateReq) -> Result<DtUpdateResp, RiakError> {
+    async fn update(&self, _: &Principal, _: DtUpdateReq) -> Result<DtUpdateResp, RiakError> {
         Err(RiakError::NoDataType)
     }
 
-    async fn counter(&self, _: &Who, _: RpbCounterGetReq) -> Result<RpbCounterGetResp, RiakError> {
+    async fn counter(&self, _: &Principal, _: RpbCounterGetReq) -> Result<RpbCounterGetResp, RiakError> {
         Ok(RpbCounterGetResp::default())
     }
 
-    async fn count(&self, _: &Who, _: RpbCounterUpdateReq) -> Result<RpbCounterUpdateResp, RiakError> {
+    async fn count(&self, _: &Principal, _: RpbCounterUpdateReq) -> Result<RpbCounterUpdateResp, RiakError> {
         Err(RiakError::CounterNeedsSiblings)
     }
 
     fn list_keys(
         &self,
-        _: &Who,
+        _: &Principal,
         request: RpbListKeysReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send {
         let keys: Vec<_> = self.objects.lock().unwrap().keys().map(|key| Ok(vec![key.clone()])).collect();
@@ -86,42 +86,50 @@ impl PbService for InMap {
 
     fn list_buckets(
         &self,
-        _: &Who,
+        _: &Principal,
         _: RpbListBucketsReq,
     ) -> impl Stream<Item = Result<Vec<Bytes>, RiakError>> + Send {
         stream::iter([Ok(vec!["one".into()]), Ok(vec![]), Ok(vec!["two".into()])])
     }
 
-    async fn bucket_props(&self, _: &Who, request: RpbGetBucketReq) -> Result<RpbBucketProps, RiakError> {
+    async fn bucket_props(
+        &self,
+        _: &Principal,
+        request: RpbGetBucketReq,
+    ) -> Result<RpbBucketProps, RiakError> {
         match request.r#type {
             Some(name) => Err(RiakError::NoBucketType(name.to_vec())),
             None => Ok(RpbBucketProps { n_val: Some(3), ..RpbBucketProps::default() }),
         }
     }
 
-    async fn type_props(&self, _: &Who, _: RpbGetBucketTypeReq) -> Result<RpbBucketProps, RiakError> {
+    async fn type_props(&self, _: &Principal, _: RpbGetBucketTypeReq) -> Result<RpbBucketProps, RiakError> {
         Ok(RpbBucketProps { allow_mult: Some(true), ..RpbBucketProps::default() })
     }
 
-    async fn set_bucket_props(&self, _: &Who, _: RpbSetBucketReq) -> Result<(), RiakError> {
+    async fn set_bucket_props(&self, _: &Principal, _: RpbSetBucketReq) -> Result<(), RiakError> {
         Err(RiakError::InvalidProps("no".to_owned()))
     }
 
-    async fn reset_bucket_props(&self, _: &Who, _: RpbResetBucketReq) -> Result<(), RiakError> {
+    async fn reset_bucket_props(&self, _: &Principal, _: RpbResetBucketReq) -> Result<(), RiakError> {
         Ok(())
     }
 
-    async fn set_type_props(&self, _: &Who, _: RpbSetBucketTypeReq) -> Result<(), RiakError> {
+    async fn set_type_props(&self, _: &Principal, _: RpbSetBucketTypeReq) -> Result<(), RiakError> {
         Ok(())
     }
 
-    fn index(&self, _: &Who, _: RpbIndexReq) -> impl Stream<Item = Result<RpbIndexResp, RiakError>> + Send {
+    fn index(
+        &self,
+        _: &Principal,
+        _: RpbIndexReq,
+    ) -> impl Stream<Item = Result<RpbIndexResp, RiakError>> + Send {
         stream::empty()
     }
 
     fn objects(
         &self,
-        _: &Who,
+        _: &Principal,
         _: RpbCSBucketReq,
     ) -> impl Stream<Item = Result<RpbCSBucketResp, RiakError>> + Send {
         stream::empty()
@@ -129,7 +137,7 @@ impl PbService for InMap {
 
     async fn preflist(
         &self,
-        _: &Who,
+        _: &Principal,
         _: RpbGetBucketKeyPreflistReq,
     ) -> Result<Vec<RpbBucketKeyPreflistItem>, RiakError> {
         Ok(Vec::new())

@@ -172,7 +172,7 @@ impl BucketService for DataTypes {
         Box::pin(async move {
             let key = Key::new(bucket.kind(), bucket.name(), key);
             let (Ok(props), Ok(key)) = (self.buckets.props(bucket), key) else { return false };
-            self.client.hold_in_fewer(&key, props.n_val).await == Ok(true)
+            self.client.reduce_replicas(&key, props.n_val).await == Ok(true)
         })
     }
 }

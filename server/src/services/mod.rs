@@ -139,7 +139,7 @@ pub trait BucketService: Send + Sync + 'static {
     fn contains<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8], reads: Reads) -> BoxFuture<'a, bool>;
 
     /// Removes the replicas of a key beyond its bucket's `n_val`, after that was lowered. Returns false if the server must
-    /// try again. See [`hold_in_fewer`](rondel_core::request::Service::hold_in_fewer).
+    /// try again. See [`reduce_replicas`](rondel_core::request::Service::reduce_replicas).
     fn remove_surplus<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8]) -> BoxFuture<'a, bool>;
 
     /// Returns whether cross-cluster replication carries the service's rows. By default it does.

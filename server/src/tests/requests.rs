@@ -2,7 +2,7 @@
 
 use super::{HTTP_PORT, TestNode, in_a_cluster};
 use crate::{
-    Who,
+    Principal,
     pbc::{KvService, PbService as _},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -73,7 +73,7 @@ fn raising_the_replica_count_needs_the_operate_permission() {
         access.add("ann", false, &change).await.unwrap();
         access.grant(&[Permission::SetBucket, Permission::SetBucketType], &Target::Any, &ann).await.unwrap();
         access.enable(true).await.unwrap();
-        let guest = Who { from: Some(([10, 0, 0, 1], 1).into()), is_private: true, login: None };
+        let guest = Principal { from: Some(([10, 0, 0, 1], 1).into()), is_private: true, login: None };
         let login = format!("Basic {}", BASE64_STANDARD.encode("ann:pw"));
         let (who, pb) =
             (guard.authenticate_request(&guest, None, Some(login.as_bytes())).await.unwrap(), served.pb());
@@ -224,7 +224,7 @@ fn http_options_that_change_the_result_are_honoured_or_refused() {
 fn protocol_buffers_options_that_are_not_supported_are_refused() {
     in_a_cluster(async |served| {
         served.create_maps().await;
-        let (pb, who) = (served.pb(), Who::default());
+        let (pb, who) = (served.pb(), Principal::default());
         let all = RpbIndexReq { bucket: "b".into(), index: "$bucket".into(), ..RpbIndexReq::default() };
         for (query, part) in [
             (RpbIndexReq { return_body: Some(true), ..all.clone() }, "return_body"),

@@ -1,7 +1,7 @@
 //! The search API over both protocols, and its permissions, in a simulated cluster.
 
 use super::{TestNode, in_a_cluster, in_a_cluster_with};
-use crate::{Guard, Who, pbc::PbService as _};
+use crate::{Guard, Principal, pbc::PbService as _};
 use futures_util::StreamExt as _;
 use metrics::NoopRecorder;
 use rondel_access::{Month, Permission, Target};
@@ -56,7 +56,7 @@ impl TestNode {
     async fn job(&self, query: &str) -> Result<Vec<String>, RiakError> {
         let job = json!({ "inputs": { "index": "people", "query": query }, "query": [] }).to_string();
         let request = RpbMapRedReq { request: job.into(), content_type: "application/json".into() };
-        let (pb, who, mut keys) = (self.pb(), Who::default(), Vec::new());
+        let (pb, who, mut keys) = (self.pb(), Principal::default(), Vec::new());
         let mut frames = pin!(pb.map_reduce(&who, request));
         while let Some(frame) = frames.next().await {
             let values: Vec<Value> = serde_json::from_slice(&frame?.response.unwrap()).unwrap();
@@ -88,7 +88,7 @@ fn both_protocols_and_a_job_find_the_same_objects() {
             filter: Some("age_i:30".into()),
             ..query("*:*")
         };
-        let found = served.pb().search(&Who::default(), request).await.unwrap();
+        let found = served.pb().search(&Principal::default(), request).await.unwrap();
         let pair =
             |key: &'static str, value: &'static str| RpbPair { key: key.into(), value: Some(value.into()) };
         let fields = vec![pair("age_i", "30"), pair("tags_ss", "a"), pair("tags_ss", "b")];
@@ -145,7 +145,7 @@ fn errors_have_a_status_and_name_their_cause() {
         ] {
             served.expect(request, status, part).await;
         }
-        let (pb, who) = (served.pb(), Who::default());
+        let (pb, who) = (served.pb(), Principal::default());
         let error = async |request| pb.search(&who, request).await.unwrap_err().to_string();
         assert_eq!(
             error(RpbSearchQueryReq { index: "none".into(), ..query("a") }).await,
@@ -173,7 +173,7 @@ fn permissive_mode_does_not_let_guests_search_or_administer() {
     in_a_cluster_with(with_search, async |served| {
         served.index_people().await;
         served.access.enable(false).await.unwrap();
-        let (pb, who) = (served.pb(), Who::default());
+        let (pb, who) = (served.pb(), Principal::default());
         let create = |name: &'static str| RpbYokozunaIndexPutReq {
             index: RpbYokozunaIndex { name: name.into(), schema: None, n_val: None },
             timeout: None,
@@ -206,7 +206,7 @@ fn attaching_needs_the_index_and_the_right_to_read_the_bucket_also_through_a_res
         served.expect(("PUT", "/search/index/people", "", ""), 204, "").await;
         let of_type = PropsChange::from_json(&serde_json::from_str(ATTACH).unwrap()).unwrap();
         served.client.set_type_props(b"maps", &of_type).await.unwrap();
-        let (pb, who) = (served.pb(), Who::default());
+        let (pb, who) = (served.pb(), Principal::default());
         let set = async |bucket: &'static str, index: &'static str| {
             let props = RpbBucketProps { search_index: Some(index.into()), ..RpbBucketProps::default() };
             pb.set_bucket_props(

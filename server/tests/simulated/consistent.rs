@@ -8,7 +8,7 @@ use rondel_dt::DtVnode;
 use rondel_kv::{Bucket, Client, Config, ConsistentObject, KvVnode, PropsChange, VnodeConfig};
 use rondel_proto::riak::messages::{RpbContent, RpbDelReq, RpbPutReq};
 use rondel_server::{
-    Guard, Who,
+    Guard, Principal,
     audit::Audit,
     pbc::{KvService, PbLimits, PbService as _},
     tls::{Tls, TlsFiles},
@@ -33,7 +33,7 @@ fn consistent_keys_are_listed_and_count_towards_quotas() {
             (node.env(), Access::new(&node, false), Client::new(&node, Config::default()));
         let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".into()], &NoopRecorder);
         let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
-        let (pb, who) = (KvService::new(&node, kv.clone(), guard), Who::default());
+        let (pb, who) = (KvService::new(&node, kv.clone(), guard), Principal::default());
         let consistent = PropsChange::from_json(&serde_json::json!({ "consistent": true })).unwrap();
         kv.create_type(b"locks", &consistent).await.unwrap();
         kv.activate_type(b"locks").await.unwrap();

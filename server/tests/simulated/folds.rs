@@ -9,7 +9,7 @@ use rondel_dt::DtVnode;
 use rondel_kv::{Bucket, Client, Config, Content, KvVnode, PropsChange, PutOptions, VnodeConfig};
 use rondel_proto::riak::messages::*;
 use rondel_server::{
-    Guard, Who,
+    Guard, Principal,
     audit::Audit,
     pbc::{KvService, PbService as _},
     tls::{Tls, TlsFiles},
@@ -82,7 +82,7 @@ impl Node {
     async fn fold(&self, request: RpbCSBucketReq) -> Result<(Vec<RpbIndexObject>, usize), String> {
         let before = self.gets();
         let objects =
-            self.pb.objects(&Who::default(), request).map_ok(|part| part.objects).try_concat().await;
+            self.pb.objects(&Principal::default(), request).map_ok(|part| part.objects).try_concat().await;
         Ok((objects.map_err(|error| error.to_string())?, self.gets() - before))
     }
 
@@ -100,7 +100,7 @@ impl Node {
 #[test]
 fn a_fold_returns_what_gets_return_and_gets_only_large_objects_and_counters() {
     run(async |cluster, node| {
-        let who = Who::default();
+        let who = Principal::default();
         let soon_ms = cluster.node(0).await.env().unix_ms() + 1_000;
         let expiring = || Content { expires_at_ms: Some(soon_ms), ..Content::text("expired") };
         node.put(1, Content::text("sibling")).await;

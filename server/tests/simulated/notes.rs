@@ -8,7 +8,7 @@ use rondel_core::{
     proto::{Msg, id::Position},
     request::{IndexPage, IndexQuery, RequestError, Service, Total},
     ring::Partition,
-    vnode::{BoxError, Ctx, Handle, Held, Index, Merged, Refusal, Registry, Scan, State, Vnode},
+    vnode::{BoxError, Ctx, Handle, Index, Merged, Refusal, Registry, Scan, State, StoredItem, Vnode},
     wire,
 };
 use rondel_kv::{ListOptions, Restored};
@@ -75,9 +75,9 @@ impl Vnode for NoteVnode {
 impl Handle<Write> for NoteVnode {
     fn handle(&mut self, write: &Msg<Write>, ctx: &mut Ctx<'_, Note>) -> Result<(), Refusal> {
         let held = match ctx.held() {
-            Held::Absent => Vec::new(),
-            Held::Item(note) => note.text.to_vec(),
-            Held::Unreadable => return Err(Refusal::Unreadable),
+            StoredItem::Absent => Vec::new(),
+            StoredItem::Item(note) => note.text.to_vec(),
+            StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         ctx.put(&Note { text: held.max(write.text.to_vec()) });
         Ok(())
@@ -187,6 +187,6 @@ impl BucketService for Notes {
     }
 
     fn remove_surplus<'a>(&'a self, bucket: &'a Bucket, key: &'a [u8]) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.0.hold_in_fewer(bucket.row(key).unwrap(), N_VAL).await == Ok(true) })
+        Box::pin(async move { self.0.reduce_replicas(bucket.row(key).unwrap(), N_VAL).await == Ok(true) })
     }
 }

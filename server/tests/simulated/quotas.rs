@@ -12,7 +12,7 @@ use rondel_dt::DtVnode;
 use rondel_kv::{Bucket, Client, Config, Content, KvVnode, PropsChange, PutOptions, VnodeConfig};
 use rondel_proto::riak::messages::{RpbContent, RpbPutReq};
 use rondel_server::{
-    Guard, Who,
+    Guard, Principal,
     audit::Audit,
     pbc::{KvService, PbService as _},
     tls::{Tls, TlsFiles},
@@ -53,7 +53,7 @@ impl Listener {
     async fn put(&self, bucket: &'static str) -> Result<(), String> {
         let content = RpbContent { value: "v".into(), ..RpbContent::default() };
         let put = RpbPutReq { bucket: bucket.into(), key: Some("k".into()), content, ..RpbPutReq::default() };
-        self.pb.put(&Who::default(), put).await.map(drop).map_err(|error| error.to_string())
+        self.pb.put(&Principal::default(), put).await.map(drop).map_err(|error| error.to_string())
     }
 }
 

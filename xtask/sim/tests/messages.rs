@@ -2,7 +2,7 @@
 
 #![expect(deprecated, reason = "released nodes may still run the deprecated counter table")]
 
-use rondel_access::{DemandVnode, Told, Used};
+use rondel_access::{DemandReports, DemandVnode, Used};
 use rondel_core::{
     table::Keyed,
     testing::{schemas_of, schemas_of_core, schemas_of_register, schemas_of_table},
@@ -25,7 +25,7 @@ fn released_messages_stay_what_they_are() {
         schemas_of::<Keyed<Counter>>(()),
         schemas_of::<DtVnode>(()),
         schemas_of_table::<Used>(),
-        schemas_of::<DemandVnode>(Told::default()),
+        schemas_of::<DemandVnode>(DemandReports::default()),
         schemas_of_register::<ConsistentObject>(),
     ];
     let known = known.concat();

@@ -2,7 +2,7 @@
 
 use super::{BenchArgs, timeout};
 use crate::{commands::kv::Overwrite, failure::failure, output::message};
-use rondel_client::{Client, ConnectionError, Options, Persistence};
+use rondel_client::{Client, ConnectionError, Options, RetryPolicy};
 use rondel_proto::riak::{
     Coded,
     messages::{RpbPutReq, RpbPutResp},
@@ -29,7 +29,7 @@ impl Routed {
             timeout: timeout(args),
             connections: args.connections as usize,
             spread: true,
-            persistence: Persistence { attempts: 1, despite_refusals: false },
+            persistence: RetryPolicy { attempts: 1, despite_refusals: false },
         };
         let client = Client::with_login(&args.hosts, options, args.login.as_ref())
             .with_routing(rondel_client::Routing::Owners);

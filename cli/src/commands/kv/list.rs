@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use clap::Args;
-use rondel_client::{Error, Persistence};
+use rondel_client::{Error, RetryPolicy};
 use rondel_import::text_or_base64;
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbIndexReq, RpbListBucketsReq, RpbListKeysReq};
 use serde::Serialize;
@@ -150,7 +150,7 @@ async fn in_order(options: &Options, bucket: &Bytes, names: &mut Names<'_>) -> a
         if request.continuation.is_none() {
             break;
         }
-        client = client.persisting(Persistence { attempts: ATTEMPTS, despite_refusals: true });
+        client = client.persisting(RetryPolicy { attempts: ATTEMPTS, despite_refusals: true });
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use rondel_client::{Client, ConnectionError, Error, Persistence};
+use rondel_client::{Client, ConnectionError, Error, RetryPolicy};
 use rondel_proto::riak::QuorumArg;
 use std::time::Duration;
 
@@ -107,14 +107,14 @@ impl Connection {
     pub(super) fn client(&self) -> anyhow::Result<Client> {
         let hosts = self.hosts.resolve()?;
         let attempts = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
-        let persistence = Persistence { attempts, despite_refusals: false };
+        let persistence = RetryPolicy { attempts, despite_refusals: false };
         let options = rondel_client::Options { spread: false, persistence, ..self.options() };
         Ok(Client::with_login(hosts, options, credentials::login()?.as_ref()))
     }
 
     /// Returns a client for bulk work, which spreads concurrent requests over all servers and retries them.
     fn busy_client(&self, attempts: u32, connections: usize) -> anyhow::Result<Client> {
-        let persistence = Persistence { attempts, despite_refusals: true };
+        let persistence = RetryPolicy { attempts, despite_refusals: true };
         let options = rondel_client::Options { persistence, connections, ..self.options() };
         Ok(Client::with_login(self.hosts.resolve()?, options, credentials::login()?.as_ref()))
     }

@@ -8,7 +8,7 @@ use crate::{
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
-use rondel_client::{Client, Error, Persistence};
+use rondel_client::{Client, Error, RetryPolicy};
 use rondel_import::text_or_base64;
 use rondel_proto::riak::messages::{IndexQueryType, RpbIndexReq, RpbIndexResp, RpbPair};
 use serde::Serialize;
@@ -82,7 +82,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             next => request.continuation = next,
         }
         has_begun = true;
-        client = client.persisting(Persistence { attempts: ATTEMPTS, despite_refusals: true });
+        client = client.persisting(RetryPolicy { attempts: ATTEMPTS, despite_refusals: true });
     }
 }
 

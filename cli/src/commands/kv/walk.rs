@@ -2,7 +2,7 @@
 
 use super::Connection;
 use bytes::Bytes;
-use rondel_client::{Client, Persistence};
+use rondel_client::{Client, RetryPolicy};
 use rondel_proto::riak::messages::{RpbCSBucketReq, RpbIndexObject};
 use std::io;
 
@@ -70,7 +70,7 @@ impl BucketWalk {
             }
             if let Some(last) = last {
                 (self.request.start_key, self.request.start_incl) = (last, Some(false));
-                let persistence = Persistence { attempts: ATTEMPTS, despite_refusals: true };
+                let persistence = RetryPolicy { attempts: ATTEMPTS, despite_refusals: true };
                 self.client = self.client.clone().persisting(persistence);
             }
         }

@@ -15,7 +15,7 @@ use crate::{
 use child::Child;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use lease::{Acquisition, Grant, Lease, LeaseError, Loss};
-use rondel_client::{Client, Persistence};
+use rondel_client::{Client, RetryPolicy};
 use serde::Serialize;
 use std::{
     ffi::OsString,
@@ -90,7 +90,7 @@ impl Options {
         let failures_max = hosts.len() * FAILURES_PER_HOST;
         let client = self.client(hosts)?;
         let attempts = u32::try_from(failures_max).unwrap_or(u32::MAX);
-        let retrying = client.clone().persisting(Persistence { attempts, despite_refusals: true });
+        let retrying = client.clone().persisting(RetryPolicy { attempts, despite_refusals: true });
         let admin = self.hosts.admin_hosts(&self.admin);
         bucket_type::prepare(&retrying, &self.bucket_type, admin, output).await?;
 
@@ -125,7 +125,7 @@ impl Options {
     fn client(&self, hosts: Vec<String>) -> anyhow::Result<Client> {
         let options = rondel_client::Options {
             timeout: (self.ttl / 6).clamp(Duration::from_millis(500), Duration::from_secs(10)),
-            persistence: Persistence { attempts: 1, despite_refusals: false },
+            persistence: RetryPolicy { attempts: 1, despite_refusals: false },
             ..rondel_client::Options::default()
         };
         Ok(Client::with_login(hosts, options, credentials::login()?.as_ref()))

@@ -280,9 +280,9 @@ impl Executor<'_> {
 
     async fn set_aside(&self, restore: bool, discard: bool) -> Result<String> {
         let (counts, outcome) = match (restore, discard) {
-            (true, _) => (self.cluster.restore_set_aside().await, "restored"),
-            (_, true) => (self.cluster.discard_set_aside().await, "discarded"),
-            _ => (self.cluster.set_aside().await, "set aside"),
+            (true, _) => (self.cluster.restore_quarantined().await, "restored"),
+            (_, true) => (self.cluster.discard_quarantined().await, "discarded"),
+            _ => (self.cluster.quarantined().await, "set aside"),
         };
         let members = self.cluster.members().borrow().members.clone();
         let line = |member: &Member| match counts.get(&member.node) {

@@ -57,20 +57,19 @@ impl Cluster {
     ///
     /// A member quarantines an item if its data directory predates a garbage collection and no other member has the
     /// item. It also quarantines a stray register whose write an accepted loss has dropped.
-    #[doc(alias = "quarantine")]
-    pub async fn set_aside(&self) -> BTreeMap<NodeId, u64> {
+    pub async fn quarantined(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: false }).await
     }
 
     /// Restores all quarantined items as ordinary data. Returns their number on each member that answers.
     #[doc(alias = "quarantine")]
-    pub async fn restore_set_aside(&self) -> BTreeMap<NodeId, u64> {
+    pub async fn restore_quarantined(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: true, discard: false }).await
     }
 
     /// Discards all quarantined items. Returns their number on each member that answers.
     #[doc(alias = "quarantine")]
-    pub async fn discard_set_aside(&self) -> BTreeMap<NodeId, u64> {
+    pub async fn discard_quarantined(&self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: true }).await
     }
 }

@@ -283,8 +283,8 @@ impl Cluster {
 
     /// Sets the IP address at which remote clusters reach this node's bulk port. `None` uses the address that its own
     /// cluster uses. The change is committed in the background, as soon as possible.
-    pub fn reach_for_links(&self, master: Option<IpAddr>) {
-        self.0.keep(self.0.shared.env.spawn("link-host", self.0.clone().tell_link_host(master)));
+    pub fn advertise_to_links(&self, host: Option<IpAddr>) {
+        self.0.keep(self.0.shared.env.spawn("link-host", self.0.clone().tell_link_host(host)));
     }
 
     /// Offers a bidirectional replication link, and returns a token that another cluster can accept once, within a day.
@@ -461,9 +461,9 @@ impl Node {
         topology.map_err(|why| LinkError::Change(ChangeError::Undecided(why)))
     }
 
-    async fn tell_link_host(self: Arc<Self>, master: Option<IpAddr>) {
+    async fn tell_link_host(self: Arc<Self>, host: Option<IpAddr>) {
         let (hosts, me) = (Cluster(self.clone()).properties_of(LINK_HOSTS), self.shared.me.to_string());
-        let set = master.map(|master| PropertySet::new(1, master.to_string().into_bytes()));
+        let set = host.map(|host| PropertySet::new(1, host.to_string().into_bytes()));
         while self.topology_for_links().is_err()
             || hosts.change(&me, |_| Ok::<_, ChangeError>(set.clone())).await.is_err()
         {

@@ -40,8 +40,8 @@ impl Cluster {
     /// The result may overstate the write's age by up to a factor of two, and marks are kept for a week. Members that
     /// do not answer are skipped: a write that only they have is marked again when the other owners receive it.
     #[doc(alias = "late write")]
-    pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
-        self.0.belated_since(&AskBelated { since_ms }).await
+    pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64> {
+        self.0.late_writes_since(&AskBelated { since_ms }).await
     }
 
     /// Returns the members that this node has not seen up for all of the last `time`, and the forcibly removed nodes
@@ -49,7 +49,7 @@ impl Cluster {
     ///
     /// Writes that only such a node has reach the others later, with their original timestamps and without a late-write
     /// mark. A caller that reads changes since some time must therefore go back to when all members were up.
-    pub async fn away_within(&self, time: Duration) -> Vec<NodeId> {
+    pub async fn down_within(&self, time: Duration) -> Vec<NodeId> {
         let (shared, state) = (&self.0.shared, self.0.consensus.driver.state().await);
         let (peers, now) = (shared.peers(), shared.env.now());
         let was_here = |node: NodeId| {
@@ -64,7 +64,7 @@ impl Cluster {
 }
 
 impl Node {
-    async fn belated_since(self: &Arc<Self>, ask: &AskBelated) -> Option<u64> {
+    async fn late_writes_since(self: &Arc<Self>, ask: &AskBelated) -> Option<u64> {
         let state = self.consensus.driver.state().await;
         let peers = self.shared.peers();
         let is_up = |node| node == self.shared.me || peers.get(&node).is_some_and(|peer| peer.up);

@@ -93,7 +93,7 @@ fn a_stray_register_with_a_lost_write_is_quarantined_and_can_be_restored() {
         keys.retain(|key| owners_of(key).contains(&third));
         lose(cluster, [third, NEWCOMER], STALE).await;
 
-        let restored: u64 = cluster.node(STALE).await.restore_set_aside().await.into_values().sum();
+        let restored: u64 = cluster.node(STALE).await.restore_quarantined().await.into_values().sum();
         let mut all_exist = true;
         for key in &keys {
             all_exist &= numbers(cluster, STALE).await.get(key).await.unwrap().is_some();

@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream};
 use rondel_access::{Access, ClientCertificate, Denied, LoginError, On, Permission};
 use rondel_core::env::Env;
 use rondel_kv::{Bucket, PropsChange};
-use rondel_server::{Guard, Who, audit::Event};
+use rondel_server::{Guard, Principal, audit::Event};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
@@ -38,7 +38,7 @@ struct Inner {
 /// A client's identity as established by its connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
-    pub(crate) guest: Who,
+    pub(crate) guest: Principal,
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
 }
 
@@ -68,7 +68,7 @@ impl Authorizer {
     }
 
     /// Checks that a client may read a bucket.
-    pub(super) fn may_read(&self, who: &Who, bucket: &Bucket) -> Result<(), ErrorResponse> {
+    pub(super) fn may_read(&self, who: &Principal, bucket: &Bucket) -> Result<(), ErrorResponse> {
         let Some(guard) = self.guard() else { return Ok(()) };
         guard.may_on(who, &[Permission::Get], On::Bucket(bucket)).map_err(|denied| ErrorResponse {
             status: StatusCode::FORBIDDEN,
@@ -80,7 +80,7 @@ impl Authorizer {
     /// Checks that a client may set the script hooks that a change of a bucket type names.
     pub(super) fn may_set_hooks(
         &self,
-        who: &Who,
+        who: &Principal,
         kind: &str,
         change: &PropsChange,
     ) -> Result<(), ErrorResponse> {
@@ -95,7 +95,7 @@ impl Authorizer {
     /// Checks that a client may attach the search index that a change of a bucket type names, and that it exists.
     pub(super) fn may_attach(
         &self,
-        who: &Who,
+        who: &Principal,
         kind: &str,
         change: &PropsChange,
     ) -> Result<(), ErrorResponse> {
@@ -109,14 +109,14 @@ impl Authorizer {
     }
 
     /// Whether a client may view the cluster, for routes that also serve clients that may not.
-    pub(super) fn shows_cluster(&self, who: &Who) -> bool {
+    pub(super) fn shows_cluster(&self, who: &Principal) -> bool {
         let access = self.guard().and_then(Guard::access);
         access.is_none_or(|access| access.may(who, &[Permission::View], On::Cluster).is_ok())
     }
 
     /// Whether a client may see the bucket names of a type. With [`On::Cluster`], whether it may see all names,
     /// including those of users.
-    pub(super) fn shows_names(&self, who: &Who, on: On<'_>) -> bool {
+    pub(super) fn shows_names(&self, who: &Principal, on: On<'_>) -> bool {
         let access = self.guard().and_then(Guard::access);
         let may = |access: &Access, permission, on| access.may(who, &[permission], on).is_ok();
         access.is_none_or(|access| {
@@ -126,7 +126,12 @@ impl Authorizer {
 
     /// Admits a client that has the needed permission. If none is needed, admits any client that has logged in or may
     /// view the cluster.
-    async fn admit(&self, caller: &Caller, said: Option<&[u8]>, needs: Needs) -> Result<Who, ErrorResponse> {
+    async fn admit(
+        &self,
+        caller: &Caller,
+        said: Option<&[u8]>,
+        needs: Needs,
+    ) -> Result<Principal, ErrorResponse> {
         let Needs { permission: needs, tells_of_start } = needs;
         let Some(guard) = self.0.guard.get() else {
             // Only routes that report the start admit guests now: the node may become ready before the request's body
@@ -142,7 +147,7 @@ impl Authorizer {
             return Ok(caller.guest.clone());
         };
         let is_private = caller.guest.is_private || guard.allows_plain_login(caller.guest.from);
-        let guest = Who { is_private, ..caller.guest.clone() };
+        let guest = Principal { is_private, ..caller.guest.clone() };
         let who = guard.authenticate_request(&guest, caller.certificate.as_ref(), said).await;
         let who = who.map_err(|error| ErrorResponse {
             status: match error {
@@ -263,7 +268,7 @@ async fn serve(authorizer: &Authorizer, needs: Needs, mut request: Request, next
 }
 
 /// Breaks off a body, such as a backup, once the client has lost the permission for it.
-fn while_permitted(body: Body, guard: Guard, who: Who, needed: Permission) -> Body {
+fn while_permitted(body: Body, guard: Guard, who: Principal, needed: Permission) -> Body {
     let chunks = body.into_data_stream().chain(stream::iter([Ok(Bytes::new())]));
     Body::from_stream(chunks.map(move |chunk| {
         guard.may(&who, needed).map_err(axum::Error::new)?;
@@ -378,7 +383,7 @@ mod tests {
             })
             .await;
             let needs = Needs { permission: Some(Permission::Administer), tells_of_start: false };
-            let owner = Caller { guest: Who::owner_of_the_machine(), certificate: None };
+            let owner = Caller { guest: Principal::owner_of_the_machine(), certificate: None };
             assert!(authorizer.admit(&owner, None, needs).await.is_ok());
         });
     }
@@ -435,7 +440,7 @@ mod tests {
                 assert!(told.starts_with("HTTP/1.1 200"), "{told}");
             })
             .await;
-            let last = Event { who: &Who::default(), what: "last", on: None, result: "ok", more: None };
+            let last = Event { who: &Principal::default(), what: "last", on: None, result: "ok", more: None };
             guard.note_change(&last, true);
             let written = || fs::read_to_string(&log).unwrap_or_default();
             while !written().ends_with('\n') || !written().contains("last") {

@@ -112,7 +112,7 @@ async fn belated(
     State(node): State<Arc<NodeAdmin>>,
     Query(Since { since_ms }): Query<Since>,
 ) -> Answer<Belated> {
-    Ok(Json(Belated { written_ms: backups(&node)?.belated_since(since_ms).await }))
+    Ok(Json(Belated { written_ms: backups(&node)?.late_writes_since(since_ms).await }))
 }
 
 async fn members(
@@ -120,7 +120,7 @@ async fn members(
     Query(Within { within_ms }): Query<Within>,
 ) -> Answer<Members> {
     let cluster = running(&node)?;
-    let away = cluster.away_within(Duration::from_millis(within_ms)).await;
+    let away = cluster.down_within(Duration::from_millis(within_ms)).await;
     let members = cluster.members().borrow().members.iter().map(|member| member.node.to_string()).collect();
     Ok(Json(Members { members, away: away.iter().map(ToString::to_string).collect() }))
 }

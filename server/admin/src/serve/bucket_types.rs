@@ -17,7 +17,7 @@ use rondel_access::{
     S3_TYPE,
 };
 use rondel_kv::{Client, NameError, PropsChange, PropsError};
-use rondel_server::Who;
+use rondel_server::Principal;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ async fn types(State(node): State<Arc<NodeAdmin>>) -> Answer<BucketTypes> {
 async fn create(
     State(node): State<Arc<NodeAdmin>>,
     Extension(authorizer): Extension<Authorizer>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
@@ -101,7 +101,7 @@ async fn activate(
 async fn update(
     State(node): State<Arc<NodeAdmin>>,
     Extension(authorizer): Extension<Authorizer>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);

@@ -15,7 +15,7 @@ use axum::{
 };
 use rondel_access::{On, Permission::Operate};
 use rondel_mapreduce::{JobId, Jobs};
-use rondel_server::{Guard, Who};
+use rondel_server::{Guard, Principal};
 use std::{cmp::Reverse, sync::Arc};
 
 type Context = (Authorizer, Arc<NodeAdmin>);
@@ -48,7 +48,10 @@ fn local(authorizer: &Authorizer) -> Option<&Jobs> {
     Some(authorizer.guard()?.map_reduce()?.jobs())
 }
 
-async fn list(State((authorizer, node)): State<Context>, Extension(who): Extension<Who>) -> Answer<JobList> {
+async fn list(
+    State((authorizer, node)): State<Context>,
+    Extension(who): Extension<Principal>,
+) -> Answer<JobList> {
     let cluster = running(&node)?;
     let others = status_rpc::of_others::<Vec<Job>, _>(cluster, AskJobs {}).await;
     let members = cluster.status().members.into_iter();
@@ -67,7 +70,7 @@ async fn list(State((authorizer, node)): State<Context>, Extension(who): Extensi
 
 async fn stop(
     State((authorizer, node)): State<Context>,
-    who: Extension<Who>,
+    who: Extension<Principal>,
     wanted: Result<Json<StopJob>, JsonRejection>,
 ) -> Answer<Job> {
     let Json(StopJob { id: text }) = wanted?;

@@ -9,7 +9,7 @@ use axum::{
 };
 use rondel_core::env::{Env, Listener};
 use rondel_server::{
-    Who,
+    Principal,
     tls::{Line, Tls},
 };
 use std::{io, sync::Arc, time::Duration};
@@ -52,7 +52,7 @@ impl AdminListener {
                     let line = env_of_task.timeout(SILENCE_MAX, tls.meet(stream)).await;
                     drop(place);
                     let Ok(Ok(line)) = line else { return };
-                    let guest = Who { from: Some(from), is_private: line.is_tls(), login: None };
+                    let guest = Principal { from: Some(from), is_private: line.is_tls(), login: None };
                     let certificate = line.client_certificate().cloned();
                     // The receiver is gone once the node stops.
                     let _ = met.send((line, Caller { guest, certificate })).await;
@@ -89,7 +89,7 @@ impl Connected<IncomingStream<'_, UnixListener>> for Caller {
     fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
         let uid = stream.io().peer_cred().map(|peer| peer.uid());
         let is_owner = uid.is_ok_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
-        let guest = if is_owner { Who::owner_of_the_machine() } else { Who::default() };
+        let guest = if is_owner { Principal::owner_of_the_machine() } else { Principal::default() };
         Self { guest, certificate: None }
     }
 }

@@ -177,7 +177,7 @@ impl NodeAdmin {
     /// The cluster as this node sees it.
     pub(super) fn told(&self, cluster: &Cluster) -> Status {
         let (known, members) = (cluster.status(), cluster.members().borrow().clone());
-        let mut told = status(&known, &cluster.estranged(), &self.rates);
+        let mut told = status(&known, &cluster.mismatched_members(), &self.rates);
         for node in cluster.unreachable_for_transfers() {
             let of = members.members.iter().find(|member| member.node == node);
             let to = told.node.connections.iter_mut().find(|to| of.is_some_and(|of| of.name == to.member));
@@ -260,7 +260,7 @@ impl NodeAdmin {
         {
             return items;
         }
-        let asked = cluster.env().timeout(ASIDE_WITHIN, cluster.set_aside()).await;
+        let asked = cluster.env().timeout(ASIDE_WITHIN, cluster.quarantined()).await;
         let items = asked.map_or(0, |items| items.values().sum());
         *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, items));
         items

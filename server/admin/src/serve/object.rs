@@ -15,7 +15,7 @@ use axum::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use rondel_access::Who;
+use rondel_access::Principal;
 use rondel_core::Cluster;
 use rondel_kv::{Bucket, CopyAt, DEFAULT_TYPE, GetError, GetOptions, HeldCopy, Sibling};
 use serde::{Deserialize, Serialize};
@@ -85,7 +85,7 @@ struct Copy {
 async fn look_up(
     authorizer: Authorizer,
     State(node): State<Arc<NodeAdmin>>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     Query(asked): Query<KeyQuery>,
 ) -> Answer<Object> {
     let cluster = running(&node)?;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use rondel_access::{
     Access, Limited, On,
     Permission::{Administer, View},
-    S3_TYPE, Target, Who,
+    Principal, S3_TYPE, Target,
 };
 use rondel_core::request::Total;
 use rondel_s3::BucketSummary;
@@ -74,7 +74,7 @@ pub(super) fn usage_by_owner(buckets: &[(BucketSummary, Total)], access: &Access
 }
 
 /// Lists the quotas, without those of users and buckets whose names the client may not see.
-async fn quotas(State(node): State<Node>, Extension(who): Extension<Who>) -> Answer<Quotas> {
+async fn quotas(State(node): State<Node>, Extension(who): Extension<Principal>) -> Answer<Quotas> {
     let all = node.access()?.quotas();
     let is_shown = |of: &Limited| match of {
         Limited::On(Target::Bucket(it)) => node.authorizer.shows_names(&who, On::Type(it.kind())),
@@ -186,7 +186,7 @@ struct Of {
 
 async fn usage(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     Query(Of { r#type }): Query<Of>,
 ) -> Answer<Usage> {
     let usage = usage_of(&node.node)?;
@@ -226,7 +226,7 @@ async fn usage(
 
 async fn month(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     Path(month): Path<String>,
 ) -> Answer<Month> {
     let month: rondel_access::Month = month.parse().map_err(|error| bad(error, "name a year and a month"))?;
@@ -256,7 +256,7 @@ fn line(line: rondel_access::Line) -> Line {
         Target::Bucket(it) => (Some(&it.kind()[..]), Some(&it.name()[..])),
     };
     let ((r#type, type_base64), (bucket, bucket_base64)) = (named(kind), named(bucket));
-    let rondel_access::Asked { requests, bytes_in, bytes_out } = line.asked;
+    let rondel_access::Traffic { requests, bytes_in, bytes_out } = line.asked;
     let (user, kept) = (line.user, kept(line.held));
     Line { user, r#type, type_base64, bucket, bucket_base64, requests, bytes_in, bytes_out, kept }
 }

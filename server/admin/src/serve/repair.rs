@@ -54,7 +54,7 @@ async fn now(
 
 async fn set_aside(State(node): State<Arc<NodeAdmin>>) -> Answer<SetAside> {
     let cluster = running(&node)?;
-    Ok(Json(aside(cluster, &cluster.set_aside().await, false)))
+    Ok(Json(aside(cluster, &cluster.quarantined().await, false)))
 }
 
 async fn deal_with_aside(
@@ -63,8 +63,8 @@ async fn deal_with_aside(
 ) -> Answer<SetAside> {
     let (cluster, Json(AsideFate { restore })) = (running(&node)?, fate?);
     let items = match restore {
-        true => cluster.restore_set_aside().await,
-        false => cluster.discard_set_aside().await,
+        true => cluster.restore_quarantined().await,
+        false => cluster.discard_quarantined().await,
     };
     Ok(Json(aside(cluster, &items, true)))
 }

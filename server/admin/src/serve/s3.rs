@@ -28,7 +28,7 @@ use rondel_access::{
 };
 use rondel_core::request::Total;
 use rondel_s3::{BucketSummary, Error, Owner, Store, SweepReport};
-use rondel_server::Who;
+use rondel_server::Principal;
 use serde::Deserialize;
 use serde_json::json;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ fn sweep(report: SweepReport) -> Sweep {
     Sweep { chunks, stray_chunks, orphaned_keys, deleted_chunks, is_stopped }
 }
 
-async fn overview(State(node): State<Node>, Extension(who): Extension<Who>) -> Answer<Overview> {
+async fn overview(State(node): State<Node>, Extension(who): Extension<Principal>) -> Answer<Overview> {
     let (cluster, access, usage) = (running(&node.node)?, node.access()?, usage_of(&node.node)?);
     let Some(store) = node.node.s3() else { return Ok(Json(Overview::default())) };
     let (buckets, others) =
@@ -196,7 +196,7 @@ async fn check(
 
 async fn collect(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     request: JsonBody<GcRequest>,
 ) -> Answer<GcReport> {
     let (cluster, store, Json(GcRequest { now, force })) = (running(&node.node)?, store(&node)?, request?);
@@ -212,7 +212,7 @@ async fn collect(
 
 async fn copy_unreferenced(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     request: JsonBody<LostFoundRequest>,
 ) -> Answer<LostFoundReport> {
     let store = store(&node)?;
@@ -226,7 +226,7 @@ async fn copy_unreferenced(
 
 async fn set_owner(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     request: JsonBody<SetOwner>,
 ) -> Answer<SetOwner> {
     let (store, Json(request)) = (store(&node)?, request?);

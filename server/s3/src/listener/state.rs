@@ -1,6 +1,6 @@
 //! The state of one request that the listener, admission and the bodies share.
 
-use rondel_access::Who;
+use rondel_access::Principal;
 use rondel_server::gateway::{Traffic, Turn};
 use s3s::S3Error;
 use std::sync::{
@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// The state of a request. It lives until the response has been sent.
 pub(super) struct RequestState {
     /// The identity of the connection.
-    pub(super) guest: Who,
+    pub(super) guest: Principal,
     admitted: OnceLock<Admitted>,
     received: AtomicU64,
     has_unread_body: AtomicBool,
@@ -37,7 +37,7 @@ struct Held {
 }
 
 impl RequestState {
-    pub(super) fn new(guest: Who, has_body: bool) -> Self {
+    pub(super) fn new(guest: Principal, has_body: bool) -> Self {
         Self {
             guest,
             admitted: OnceLock::new(),

@@ -140,11 +140,11 @@ fn the_backup_after_a_restore_with_old_timestamps_reaches_back_to_them() {
         let rows = all(&mut source.backups.rows(0)).await;
         old.control().sleep(SETTLE).await;
         let (other, before_ms) = (Node::of(new, 1).await, target.cluster.env().unix_ms());
-        assert_eq!(other.backups.belated_since(before_ms).await, None);
+        assert_eq!(other.backups.late_writes_since(before_ms).await, None);
         target.restore(&rows, false, true).await;
         assert_eq!(all(&mut other.backups.rows(before_ms)).await, []);
-        assert_eq!(other.backups.belated_since(before_ms).await, Some(0));
-        assert_eq!(other.backups.belated_since(before_ms + 3_600_000).await, None);
+        assert_eq!(other.backups.late_writes_since(before_ms).await, Some(0));
+        assert_eq!(other.backups.late_writes_since(before_ms + 3_600_000).await, None);
     });
 }
 

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::commands::kv::{get::distinct, token_of};
 use bytes::Bytes;
-use rondel_client::{Client, Error, Persistence};
+use rondel_client::{Client, Error, RetryPolicy};
 use rondel_proto::riak::messages::{
     RpbGetBucketReq, RpbGetBucketResp, RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp,
 };
@@ -38,7 +38,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Returns a writer that makes up to `attempts` attempts for each record.
     pub(super) fn new(client: &Client, attempts: u32) -> Self {
-        let with = |attempts| client.clone().persisting(Persistence { attempts, despite_refusals: true });
+        let with = |attempts| client.clone().persisting(RetryPolicy { attempts, despite_refusals: true });
         Self {
             first: with(1),
             later: with(attempts.saturating_sub(1).max(1)),

@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Returns the reachable members that follow another lineage: either they or this node have missed a recovery. They
-    /// are a subset of the [estranged](Cluster::estranged) members.
+    /// are a subset of the [mismatched](Cluster::mismatched_members) members.
     #[must_use]
     pub fn on_other_lineage(&self) -> Vec<NodeId> {
         self.0.shared.transport.on_other_lineage()

@@ -19,7 +19,7 @@ use rondel_access::{
     SCHEMA_TYPE,
 };
 use rondel_kv::{Bucket, Client, DEFAULT_TYPE, PropsChange, PropsError};
-use rondel_server::Who;
+use rondel_server::Principal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ pub(super) struct SchemaName {
 
 pub(super) async fn create(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     body: Result<Json<IndexChange>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(IndexChange { index, schema }) = body?;
@@ -48,7 +48,7 @@ pub(super) async fn create(
 
 pub(super) async fn delete(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     body: Result<Json<IndexChange>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(IndexChange { index, .. }) = body?;
@@ -59,7 +59,7 @@ pub(super) async fn delete(
 
 pub(super) async fn schema(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     query: Result<Query<SchemaName>, QueryRejection>,
 ) -> Answer<Schema> {
     let Query(SchemaName { name }) = query.map_err(|rejection| invalid(rejection.body_text()))?;
@@ -70,7 +70,7 @@ pub(super) async fn schema(
 
 pub(super) async fn put_schema(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     body: Result<Json<Schema>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(Schema { name, xml }) = body?;
@@ -81,7 +81,7 @@ pub(super) async fn put_schema(
 
 pub(super) async fn attach(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     body: Result<Json<AttachmentChange>, JsonRejection>,
 ) -> Answer<Attached> {
     let Json(AttachmentChange { index, source }) = body?;
@@ -95,7 +95,7 @@ pub(super) async fn attach(
 
 pub(super) async fn detach(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     body: Result<Json<AttachmentChange>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(AttachmentChange { index, source }) = body?;
@@ -130,7 +130,12 @@ impl<'a> Target<'a> {
 
     /// Returns the change that sets `search_index`, if the client could also make it through Riak's API. There, only an
     /// operator changes the default type.
-    fn authorize(&self, context: &Context, who: &Who, index: &str) -> Result<PropsChange, ErrorResponse> {
+    fn authorize(
+        &self,
+        context: &Context,
+        who: &Principal,
+        index: &str,
+    ) -> Result<PropsChange, ErrorResponse> {
         match &self.bucket {
             Some(_) => context.require(who, SetBucket, self.on())?,
             None if self.bucket_type.as_bytes() == DEFAULT_TYPE => {

@@ -24,7 +24,7 @@ use rondel_access::{
 };
 use rondel_kv::Bucket;
 use rondel_search::{Attachment, Error, Search};
-use rondel_server::{Guard, Who};
+use rondel_server::{Guard, Principal};
 use std::sync::Arc;
 
 /// The state of the routes.
@@ -74,7 +74,7 @@ pub(super) fn shards(node: &str, search: &Search) -> Vec<Shard> {
 }
 
 /// Lists the indexes that a client may search or change, or all if it may view the cluster.
-async fn list(State(context): State<Context>, Extension(who): Extension<Who>) -> Answer<IndexList> {
+async fn list(State(context): State<Context>, Extension(who): Extension<Principal>) -> Answer<IndexList> {
     let (cluster, search) = (running(&context.node)?, context.search()?);
     let shows_cluster = context.authorizer.shows_cluster(&who);
     let mut definitions = search.definitions().indexes();
@@ -131,14 +131,14 @@ impl Context {
     }
 
     /// Checks a permission, and records a refusal in the audit log.
-    fn require(&self, who: &Who, needs: Permission, on: On<'_>) -> Result<(), ErrorResponse> {
+    fn require(&self, who: &Principal, needs: Permission, on: On<'_>) -> Result<(), ErrorResponse> {
         self.guard()?.may_on(who, &[needs], on).map_err(forbidden)
     }
 
     /// Checks a permission on the `index` or `schema` with this name.
     fn require_on(
         &self,
-        who: &Who,
+        who: &Principal,
         needs: Permission,
         kind: &'static [u8],
         name: &str,
@@ -149,7 +149,7 @@ impl Context {
     }
 
     /// Whether a client has a permission on an index. The audit log does not record the question.
-    fn has(&self, who: &Who, needs: Permission, index: &str) -> bool {
+    fn has(&self, who: &Principal, needs: Permission, index: &str) -> bool {
         let access = self.authorizer.guard().and_then(Guard::access);
         let resource = Bucket::typed(INDEX_TYPE, index.to_owned());
         access

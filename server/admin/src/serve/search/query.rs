@@ -12,7 +12,7 @@ use axum::{
 };
 use rondel_access::{INDEX_TYPE, Permission::SearchQuery};
 use rondel_search::Request;
-use rondel_server::Who;
+use rondel_server::Principal;
 use serde_json::{Map, Value};
 use std::str::FromStr;
 
@@ -35,7 +35,7 @@ struct Parameters {
 
 pub(super) async fn run(
     State(context): State<Context>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     query: Result<Query<Vec<(String, String)>>, QueryRejection>,
 ) -> Answer<Results> {
     let Query(pairs) = query.map_err(|rejection| invalid(rejection.body_text()))?;

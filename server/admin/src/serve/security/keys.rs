@@ -10,7 +10,7 @@ use crate::{
 };
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use rondel_access::KeyError;
-use rondel_server::Who;
+use rondel_server::Principal;
 use serde_json::json;
 
 const SEE_KEYS: &str = "`rondel security keys` lists all access keys";
@@ -23,7 +23,7 @@ pub(super) async fn list(State(node): State<Node>) -> Answer<AccessKeys> {
 
 pub(super) async fn add(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     request: JsonBody<AddKey>,
 ) -> Answer<NewKey> {
     let (access, Json(AddKey { user, id, secret })) = (node.access()?, request?);
@@ -38,7 +38,7 @@ pub(super) async fn add(
 
 pub(super) async fn delete(
     State(node): State<Node>,
-    Extension(who): Extension<Who>,
+    Extension(who): Extension<Principal>,
     request: JsonBody<DeleteKey>,
 ) -> Answer<Outcome> {
     let (access, Json(DeleteKey { id })) = (node.access()?, request?);

@@ -19,7 +19,7 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, Security as Is, Target};
-use rondel_server::{Who, audit::Event};
+use rondel_server::{Principal, audit::Event};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Node {
 
     /// Adds a successful change of S3 or its keys to the audit log, with its target. It does so while security is off
     /// too, because S3 always checks permissions.
-    pub(super) fn audit(&self, who: &Who, what: &str, on: String, more: Value) {
+    pub(super) fn audit(&self, who: &Principal, what: &str, on: String, more: Value) {
         if let Some(guard) = self.authorizer.guard() {
             guard.note_change(&Event { who, what, on: Some(on), result: "ok", more: Some(more) }, true);
         }
