@@ -87,6 +87,18 @@ impl Output {
         }
     }
 
+    /// Writes a warning to standard error. In JSON mode it is one line, `{"warning": text}`.
+    pub(crate) fn warn(&self, text: impl fmt::Display) {
+        let text = text.to_string();
+        let line = match self.format {
+            Format::Text => format!("warning: {}", visible(text.as_bytes())),
+            Format::Json => json!({ "warning": text }).to_string(),
+        };
+
+        // A failure to write to standard error cannot be reported.
+        let _ = writeln!(io::stderr().lock(), "{line}");
+    }
+
     /// Writes an error to standard error.
     pub(crate) fn error(&self, error: &anyhow::Error) {
         let mut text = Vec::new();

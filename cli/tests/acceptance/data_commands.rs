@@ -18,6 +18,7 @@ fn data_commands_refuse_slips_and_report_what_they_did() {
     delete_reports_surviving_values_and_deleted_counters(&node);
     csv_export_imports_into_another_bucket_unchanged(&node, folder.path());
     piped_import_stops_at_a_record_of_another_bucket(&node);
+    import_warns_once_of_records_that_keep_their_own_bucket(&node);
     shell_keeps_json_from_a_windows_script(&node);
     data_type_commands_refuse_other_types_and_absent_elements(&node);
     watch_shows_changes_of_data_types(&node);
@@ -93,6 +94,19 @@ fn piped_import_stops_at_a_record_of_another_bucket(node: &Node) {
     feed(node, "kv import - --bucket piped --replace --ttl 1h", rows).fails(2, &told);
     assert_eq!(run(node, "kv ls piped", &[]).ok(), "a\n");
     assert!(json(&run(node, "kv ttl piped a --format json", &[]).ok())["ttl_s"].is_u64());
+}
+
+fn import_warns_once_of_records_that_keep_their_own_bucket(node: &Node) {
+    let rows = b"bucket,key,value\n,a,1\nown,b,2\nown,c,3\n";
+    let warning = ["line 3 names the bucket `own`", "--into given"];
+
+    let import = feed(node, "kv import - --bucket given --format json", rows);
+    assert!(json(&import.err)["warning"].is_string(), "{import:?}");
+    assert_eq!(json(&import.warns(&warning))["imported"], 3);
+    assert_eq!(run(node, "kv ls given", &[]).ok(), "a\n");
+    assert_eq!(run(node, "kv get own c", &[]).ok().trim_end(), "3");
+
+    feed(node, "kv import - --bucket given --replace --verify", rows).warns(&warning);
 }
 
 fn shell_keeps_json_from_a_windows_script(node: &Node) {

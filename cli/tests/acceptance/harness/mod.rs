@@ -165,6 +165,14 @@ impl Ended {
         self.out
     }
 
+    /// Its output, if it succeeded with a warning that has all these words.
+    #[track_caller]
+    pub(crate) fn warns(self, words: &[&str]) -> String {
+        assert!(self.err.contains("warning"), "no warning in {self:?}");
+        assert!(words.iter().all(|word| self.err.contains(*word)), "not all of {words:?} in {self:?}");
+        self.ok()
+    }
+
     /// Its error, if it failed with this exit code and an error that has all these words.
     #[track_caller]
     pub(crate) fn fails(self, code: i32, words: &[&str]) -> String {

@@ -11,7 +11,7 @@ use rondel_import::{Item, Row};
 /// Flags that say where records go.
 #[derive(Args, Debug, Clone)]
 pub(super) struct Destination {
-    /// The bucket; a file whose records name another one is refused [default: the bucket that each record names]
+    /// The bucket of records that name none. One that names another goes there with a warning, or is refused with --replace
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     bucket: Option<String>,
     /// Import every record into this bucket, ignoring the bucket that it names
@@ -29,8 +29,8 @@ impl Destination {
     /// Returns the bucket for a record that passed [`Self::check`], or `None` if nothing names one.
     pub(super) fn bucket(&self, item: &Item) -> Option<Bytes> {
         let flag = |name: &Option<String>| name.clone().map(Bytes::from);
-        let forced = flag(&self.into).or_else(|| flag(&self.bucket));
-        forced.or_else(|| item.bucket.clone()).or_else(|| flag(&self.default_bucket))
+        let default = || flag(&self.bucket).or_else(|| flag(&self.default_bucket));
+        flag(&self.into).or_else(|| item.bucket.clone()).or_else(default)
     }
 
     /// Returns the bucket type of all records, or `None` for the default type.
@@ -38,22 +38,30 @@ impl Destination {
         self.bucket_type.clone().map(Bytes::from)
     }
 
-    /// Fails with [`Kind::Usage`] if the record names another bucket than `--bucket`, or a type while `--type` is absent.
-    pub(super) fn check(&self, row: &Row) -> anyhow::Result<()> {
-        let (line, Ok(item)) = (row.line, &row.item) else { return Ok(()) };
-        if let (Some(named), Some(flag)) = (&item.bucket, &self.bucket)
-            && named != flag
-        {
-            let (named, word) = (visible(named), shell_word(flag));
-            return Err(failure_of(
-                Kind::Usage,
-                format!("line {line} names the bucket `{named}`, but --bucket is `{flag}`"),
-                format!(
-                    "give --into {word} in place of --bucket to import every record there, or --default-bucket {word} \
-                     to import records into the buckets that they name"
-                ),
-            ));
+    /// Returns a message and advice if the record names another bucket than `--bucket`.
+    pub(super) fn conflict(&self, line: u64, item: &Item) -> Option<(String, String)> {
+        let flag = self.bucket.as_ref()?;
+        let named = item.bucket.as_ref().filter(|named| *named != flag)?;
+
+        let word = shell_word(flag);
+        let message = format!("line {line} names the bucket `{}`, but --bucket is `{flag}`", visible(named));
+        let advice = format!(
+            "give --into {word} in place of --bucket to import every record there, or --default-bucket {word} \
+             to import records into the buckets that they name"
+        );
+        Some((message, advice))
+    }
+
+    /// Fails with [`Kind::Usage`] if the record names a type while `--type` is absent, or if the import `overwrites` values
+    /// and the record names another bucket than `--bucket`.
+    pub(super) fn check(&self, row: &Row, overwrites: bool) -> anyhow::Result<()> {
+        let Ok(item) = &row.item else { return Ok(()) };
+        let line = row.line;
+
+        if overwrites && let Some((message, advice)) = self.conflict(line, item) {
+            return Err(failure_of(Kind::Usage, message, advice));
         }
+
         match item.bucket_type.as_deref().filter(|named| self.bucket_type.is_none() && *named != b"default") {
             None => Ok(()),
             Some(named) => Err(failure_of(

@@ -144,6 +144,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         superseded: Cell::new(0),
         mismatches: RefCell::default(),
         ignored_columns: RefCell::default(),
+        warned_of_bucket: Cell::new(false),
         failures: Failures::default(),
         bytes: Cell::new(0),
     };
@@ -197,6 +198,7 @@ struct Import<'a> {
     superseded: Cell<u64>,
     mismatches: RefCell<Mismatches>,
     ignored_columns: RefCell<Vec<String>>,
+    warned_of_bucket: Cell<bool>,
     failures: Failures,
     bytes: Cell<u64>,
 }
@@ -243,6 +245,7 @@ impl Import<'_> {
             self.fail(*line, "it names no bucket, and --bucket is not given");
             return true;
         };
+        self.warn_of_other_bucket(*line, item);
         if self.skip_if_expired(*line, item) {
             return true;
         }
@@ -286,6 +289,17 @@ impl Import<'_> {
             _ => return false,
         }
         true
+    }
+
+    /// Warns about the first record that names another bucket than `--bucket`.
+    fn warn_of_other_bucket(&self, line: u64, item: &Item) {
+        if !self.warned_of_bucket.get()
+            && let Some((message, advice)) = self.options.destination.conflict(line, item)
+        {
+            self.warned_of_bucket.set(true);
+            let warning = format!("{message}: such records keep their own bucket; {advice}");
+            self.progress.suspend(|| self.output.warn(&warning));
+        }
     }
 
     fn ignore_columns(&self, columns: &FieldNames) {

@@ -67,6 +67,7 @@ pub(super) fn start(
         options: read_options(options),
         skip: options.skip,
         destination: options.destination.clone(),
+        overwrites: options.replace && !options.verify,
     };
     let (room, runtime) =
         (Arc::new(Semaphore::new(HELD_KIB_MAX as usize)), tokio::runtime::Handle::current());
@@ -96,6 +97,8 @@ struct Source {
     options: ReadOptions,
     skip: u64,
     destination: Destination,
+    /// Whether the import replaces stored values.
+    overwrites: bool,
 }
 
 impl Source {
@@ -124,7 +127,7 @@ impl Source {
             if records <= self.skip {
                 return ControlFlow::Continue(());
             }
-            checked = self.destination.check(&row);
+            checked = self.destination.check(&row, self.overwrites);
             if checked.is_err() { ControlFlow::Break(()) } else { take(row, records - 1, read_bytes.get()) }
         });
         read.map_err(errors::read_failure).with_context(|| format!("cannot read all of {}", self.name))?;

@@ -270,7 +270,7 @@ fn an_import_that_stops_says_where_to_go_on() {
 }
 
 #[test]
-fn a_file_that_names_another_bucket_or_type_is_refused_before_any_write() {
+fn replacing_in_another_bucket_or_importing_another_type_is_refused_before_any_write() {
     let server = TestServer::start_in_background();
     let other_bucket = format!(r#"{}{{"bucket":"live","key":"k","value":"old"}}"#, lines(600));
     let told = refusal(&server, &other_bucket, &["--replace"]);
