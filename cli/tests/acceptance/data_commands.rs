@@ -15,6 +15,7 @@ fn data_commands_refuse_slips_and_report_what_they_did() {
         rondel(["bucket-type", "create", name, property, "--activate", "--admin", node.admin()]).ok();
     }
     empty_arguments_and_empty_input_change_nothing(&node);
+    empty_input_that_destroys_nothing_only_warns(&node);
     delete_reports_surviving_values_and_deleted_counters(&node);
     csv_export_imports_into_another_bucket_unchanged(&node, folder.path());
     piped_import_stops_at_a_record_of_another_bucket(&node);
@@ -65,6 +66,16 @@ fn empty_arguments_and_empty_input_change_nothing(node: &Node) {
     run(node, "kv query users name_bin ann --term", &[]).fails(2, &["no flag `--term`"]);
 }
 
+fn empty_input_that_destroys_nothing_only_warns(node: &Node) {
+    for line in ["kv put markers done", "kv set markers done"] {
+        feed(node, line, b"").warns(&["storing an empty value"]);
+    }
+
+    let counted = run(node, "kv erase markers --dry-run --format json --prefix", &[""]);
+    assert_eq!(json(&counted.warns(&["--prefix is empty"]))["erased"], 1);
+    assert_eq!(run(node, "kv get markers done", &[]).ok().trim_end(), "");
+}
+
 fn delete_reports_surviving_values_and_deleted_counters(node: &Node) {
     let stored = json(&run(node, "kv set b k old --format json", &[]).ok());
     run(node, "kv set b k new", &[]).ok();
@@ -102,7 +113,7 @@ fn import_warns_once_of_records_that_keep_their_own_bucket(node: &Node) {
 
     let import = feed(node, "kv import - --bucket given --format json", rows);
     assert!(json(&import.err)["warning"].is_string(), "{import:?}");
-    assert_eq!(json(&import.warns(&warning))["imported"], 3);
+    assert_eq!(json(&import.warns(&warning))["records"], 3);
     assert_eq!(run(node, "kv ls given", &[]).ok(), "a\n");
     assert_eq!(run(node, "kv get own c", &[]).ok().trim_end(), "3");
 

@@ -75,7 +75,7 @@ pub(crate) struct Options {
 
 /// Deletes the selected keys, and fails at the first that cannot be deleted.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
-    let prefix = options.prefix()?;
+    let prefix = options.prefix(output)?;
     let client = options.connection.busy_client(ATTEMPTS, CONCURRENCY)?;
     let erased = Cell::new(EraseReport { dry_run: options.dry_run, ..EraseReport::default() });
     let work = options.erase_pages(&client, &prefix, &erased, output);
@@ -96,9 +96,13 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 }
 
 impl Options {
-    fn prefix(&self) -> anyhow::Result<Bytes> {
+    fn prefix(&self, output: Output) -> anyhow::Result<Bytes> {
         match self.prefix.as_deref() {
             None => Ok(Bytes::new()),
+            Some(prefix) if prefix.is_empty() && self.dry_run => {
+                output.warn("--prefix is empty, and matches every key; without --dry-run it is refused");
+                Ok(Bytes::new())
+            }
             Some(prefix) if prefix.is_empty() => Err(failure_of(
                 Kind::Usage,
                 "--prefix is empty, and would match every key",

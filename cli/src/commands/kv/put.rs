@@ -17,9 +17,10 @@ use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use clap::Args;
+use rondel_client::Client;
 use rondel_proto::riak::{
     QuorumArg,
-    messages::{RpbContent, RpbPair, RpbPutReq},
+    messages::{RpbContent, RpbGetReq, RpbPair, RpbPutReq},
 };
 use serde::Serialize;
 use std::{
@@ -50,7 +51,7 @@ pub(crate) struct Options {
 pub(crate) struct Write {
     #[command(flatten)]
     address: Address,
-    /// The value [default: standard input, which must not be empty]
+    /// The value [default: standard input; if that is empty, the key must hold no data]
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
     /// Read the value from a file
@@ -123,6 +124,12 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         request_id: Some(client.new_request_id()),
         ..RpbPutReq::default()
     };
+
+    if bytes == 0 && options.value.is_none() && options.file.is_none() {
+        check_holds_no_data(&client, &request).await?;
+        output.warn("no value is given, and standard input is empty; storing an empty value");
+    }
+
     let mut overwrite = Overwrite::default();
     let written = client.converse(async |connection, _| match replace {
         true => overwrite.attempt(connection, &request).await,
@@ -144,6 +151,28 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         words,
         shown: object.shown(),
     })?)
+}
+
+/// Fails if the key has a value that is not empty. Empty input often comes from a failed command, and must not replace data.
+async fn check_holds_no_data(client: &Client, put: &RpbPutReq) -> anyhow::Result<()> {
+    let request = RpbGetReq {
+        bucket: put.bucket.clone(),
+        key: put.key.clone().unwrap_or_default(),
+        r#type: put.r#type.clone(),
+        timeout: put.timeout,
+        ..RpbGetReq::default()
+    };
+    let read = client.converse(async |connection, _| connection.get(&request).await);
+    let stored = read.await.map_err(super::gave_up)?;
+
+    if stored.content.iter().all(|content| content.value.is_empty()) {
+        return Ok(());
+    }
+    Err(failure_of(
+        Kind::Usage,
+        "no value is given, standard input is empty, and the key holds data; nothing was stored",
+        "give the value after the key; '' stores an empty one",
+    ))
 }
 
 fn already_exists(object: &ObjectNames, words: &str) -> anyhow::Error {
@@ -181,13 +210,6 @@ fn value(options: &Write, output: Output) -> anyhow::Result<Bytes> {
         output.note("reading the value from standard input; end it with Ctrl-D");
     }
     let value = read_bounded(io::stdin().lock()).context("cannot read the value from standard input")?;
-    if value.is_empty() {
-        return Err(failure_of(
-            Kind::Usage,
-            "no value is given, and standard input is empty; nothing was stored",
-            "give the value after the key; '' stores an empty one",
-        ));
-    }
     within_limit(value)
 }
 
