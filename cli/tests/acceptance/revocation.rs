@@ -64,11 +64,13 @@ fn security_commands_report_what_they_have_not_done() {
         assert!(ended.code == Some(0) && ended.err.contains(warning), "{ended:?}");
     };
     let remains = "ann still has riak_kv.get by the grant on default/carts to ann";
-    security(&node, "revoke riak_kv.get on any from ann").fails(1, &["nothing has changed", remains]);
+    let absent = security(&node, "revoke riak_kv.get on any from ann");
+    assert_eq!(absent.warns(&["nothing was removed", remains]), "nothing has changed\n");
+    warns("revoke riak_kv.get on default crats from ann --format json", "nothing was removed");
     warns("revoke riak_kv.get on any from ann --if-exists", remains);
     security(&node, "grant riak_kv.get on default to all").ok();
     warns("revoke riak_kv.get on default/carts from ann", "by the grant on default to all");
-    security(&node, "alter-user ann").fails(1, &["no change is named"]);
+    warns("alter-user ann", "no change is named");
 
     security(&node, "alter-user ann Password=secret").ok();
     assert!(!security(&node, "users").ok().contains("secret"));
@@ -83,7 +85,7 @@ fn security_commands_report_what_they_have_not_done() {
     assert!(security(&node, "sources").ok().contains("nowhere"));
     assert_eq!(metrics(), 401);
     security(&node, "del-user bob").fails(1, &["has the last source"]);
-    security(&node, "del-source bob 10.0.0.0/16").fails(1, &["bob has no source 10.0.0.0/16"]);
+    warns("del-source bob 10.0.0.0/16", "bob has no source 10.0.0.0/16");
     warns("del-source bob 10.0.0.0/8", "all users can log in from anywhere");
 
     // The node asks for the body once it has authorized the headers.

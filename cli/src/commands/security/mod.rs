@@ -121,7 +121,7 @@ pub(crate) struct Words {
 pub(crate) struct Revoke {
     #[command(flatten)]
     grant: Words,
-    /// Succeed even if there is no such grant
+    /// Do not warn if there is no such grant
     #[arg(long)]
     if_exists: bool,
 }
@@ -146,7 +146,7 @@ pub(crate) struct DelSource {
     whose: Vec<String>,
     /// A network in CIDR notation, such as 10.0.0.0/8
     network: String,
-    /// Succeed even if there is no such source
+    /// Do not warn if there is no such source
     #[arg(long)]
     if_exists: bool,
     #[command(flatten)]
@@ -274,7 +274,7 @@ fn warn(output: Output, warnings: &[String]) {
     warnings.iter().for_each(|warning| output.note(format!("warning: {warning}")));
 }
 
-/// Reports a removal. One that found nothing to remove fails, unless `if_exists`.
+/// Reports a removal. One that found nothing to remove warns, unless `if_exists`.
 fn removed(
     output: Output,
     done: &str,
@@ -282,17 +282,12 @@ fn removed(
     if_exists: bool,
     advice: &str,
 ) -> anyhow::Result<()> {
-    match outcome.unchanged {
-        None => done_with(output, done, outcome.warnings),
-        Some(_) if if_exists => done_with(output, "nothing has changed", outcome.warnings),
-        Some(cause) => {
-            let causes: Vec<String> = [cause].into_iter().chain(outcome.warnings).collect();
-            Err(failure(
-                format!("nothing has changed: {}", causes.join("; ")),
-                format!("{advice}, or add --if-exists"),
-            ))
-        }
+    let Some(cause) = outcome.unchanged else { return done_with(output, done, outcome.warnings) };
+
+    if !if_exists {
+        output.warn(format!("nothing was removed: {cause}; check the spelling, and {advice}"));
     }
+    done_with(output, "nothing has changed", outcome.warnings)
 }
 
 async fn apply(hosts: &AdminHosts, path: &str, request: &impl Serialize) -> anyhow::Result<Outcome> {

@@ -40,11 +40,9 @@ pub(super) async fn change(
 ) -> anyhow::Result<()> {
     let Change { name, options, password_stdin, hosts } = wanted;
     if r#do == RoleAction::Alter && options.is_empty() && !password_stdin {
-        return Err(failure(
-            "no change is named",
-            "give NAME=VALUE, such as groups=web, or --password-stdin",
-        ));
+        output.warn("no change is named; give NAME=VALUE, such as groups=web, or --password-stdin");
     }
+
     let mut request = request(r#do, name, is_group);
     for option in &options {
         add_option(&mut request, option)?;
