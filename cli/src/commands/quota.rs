@@ -1,7 +1,12 @@
 //! `rondel quota`: storage quotas of buckets and bucket types, and rate limits of users.
 
 use super::cluster::{change, get};
-use crate::{failure::Advise, output::Output, rt, targets::AdminHosts};
+use crate::{
+    failure::{Advise, Kind, kind},
+    output::Output,
+    rt,
+    targets::AdminHosts,
+};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use rondel_admin::api::{
@@ -89,7 +94,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         let (hosts, quota, done) = match command {
             Command::List(hosts) => return Ok(output.report(&get::<Quotas>(&hosts, PATH).await?)?),
             Command::Set(Set { of, limits, hosts }) => {
-                let quota = read(of.scope(&hosts, output).await?, &limits).advise(|| {
+                let quota = read(of.scope(&hosts, output).await?, &limits, output).advise(|| {
                     "for example: `rondel quota set --bucket carts bytes=10GiB objects=1000000`".to_owned()
                 })?;
                 (hosts, quota, "the quota is set; it takes effect within seconds")
@@ -99,7 +104,15 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 (hosts, Quota { of, ..Quota::default() }, "the quota is removed")
             }
         };
-        let answer: Value = change(&hosts, PATH, &quota).await?;
+
+        let answer = match change::<Value>(&hosts, PATH, &quota).await {
+            Err(error) if is_absent_quota(&error) => {
+                output.warn("nothing was removed: there is no such quota; check the spelling against `rondel quota list`");
+                return super::security::done(output, "nothing has changed");
+            }
+            answer => answer?,
+        };
+
         for limit in answer["lifted"].as_array().into_iter().flatten().filter_map(Value::as_str) {
             output.note(format!(
                 "warning: the earlier limit on {limit} is lifted, because it was not given again"
@@ -109,7 +122,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     })
 }
 
-fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
+/// Whether the node found no quota to remove. An unknown route or bucket type has the same status.
+fn is_absent_quota(error: &anyhow::Error) -> bool {
+    kind(error) == Kind::NotFound && error.to_string().contains("no such quota")
+}
+
+fn read(of: QuotaScope, limits: &[String], output: Output) -> anyhow::Result<Quota> {
     let mut quota = Quota { of, ..Quota::default() };
     for limit in limits {
         let (name, value) = limit.split_once('=').with_context(|| {
@@ -126,8 +144,13 @@ fn read(of: QuotaScope, limits: &[String]) -> anyhow::Result<Quota> {
             },
             "objects" => (&mut quota.objects, number()?),
             "requests" => (&mut quota.requests, number()?),
-            "bandwidth" => match parse_rate(value) {
-                Ok(bytes) => (&mut quota.bandwidth, bytes),
+            "bandwidth" => match parse_bytes(value) {
+                Ok(bytes) => {
+                    if let Err(why) = parse_rate(value) {
+                        output.warn(format!("bandwidth {why}; it is taken as bytes"));
+                    }
+                    (&mut quota.bandwidth, bytes)
+                }
                 Err(why) => bail!("bandwidth {why}"),
             },
             _ => bail!("unknown limit `{name}`: expected bytes, objects, requests or bandwidth"),
@@ -143,16 +166,17 @@ mod tests {
 
     #[test]
     fn limits_are_read_with_their_units_and_odd_ones_are_named() {
+        let output = Output::new(crate::output::Format::Text);
         let read = |limits: &[&str]| {
-            read(QuotaScope::default(), &limits.iter().map(ToString::to_string).collect::<Vec<_>>())
+            read(QuotaScope::default(), &limits.iter().map(ToString::to_string).collect::<Vec<_>>(), output)
         };
         let quota = read(&["bytes=2GiB", "objects=7"]).unwrap();
         assert_eq!((quota.bytes, quota.objects, quota.requests), (Some(2 << 30), Some(7), None));
         let quota = read(&["requests=5", "bandwidth=3MiB"]).unwrap();
         assert_eq!((quota.requests, quota.bandwidth), (Some(5), Some(3 << 20)));
+        assert_eq!(read(&["bandwidth=80Mb"]).unwrap().bandwidth, Some(80_000_000));
         for (wrong, told) in [
             (&["bytes=1 quart"][..], "not a unit"),
-            (&["bandwidth=100Mb"], "bits or bytes"),
             (&["objects=many"], "not an integer"),
             (&["objects"], "expected NAME=NUMBER"),
             (&["keys=1"], "unknown limit `keys`"),

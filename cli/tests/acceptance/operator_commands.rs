@@ -1,4 +1,4 @@
-//! Operator commands against one node: the spellings that they accept, and that they fail when they did nothing.
+//! Operator commands against one node: the spellings that they accept, and that they say so when they did nothing.
 
 use crate::harness::{Dev, Ended, RONDEL, eventually, free_ports, json, rondel};
 use nix::{
@@ -50,7 +50,9 @@ fn quotas(admin: &dyn Fn(&str) -> Ended) {
     let quotas = json(&admin("quota ls --format json").ok());
     assert_eq!((&quotas["quotas"][0]["bucket"], quotas["quotas"].get(1)), (&"carts".into(), None));
     admin("quota del --bucket default/carts").ok();
-    admin("quota remove --bucket carts").fails(4, &["no such quota"]);
+    assert_eq!(admin("quota remove --bucket carts").warns(&["no such quota"]), "nothing has changed\n");
+    admin("quota set --user guest bandwidth=80Mb").warns(&["taken as bytes"]);
+    assert_eq!(admin("quota remove --user guest").ok(), "the quota is removed\n");
     let literal = admin("quota set --bucket logs/2026 objects=5");
     assert!(literal.err.contains("no bucket type `logs`"), "{literal:?}");
     assert!(admin("quota ls").ok().contains("default/logs/2026"));
