@@ -97,12 +97,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Update(Properties { name, properties, hosts }) => {
                 let props = read(&properties)?;
                 if props.is_empty() {
-                    let advice = "give at least one NAME=VALUE, such as allow_mult=false";
-                    return Err(failure_of(
-                        Kind::Usage,
-                        "no property is given, so nothing would change",
-                        advice,
-                    ));
+                    output.warn(
+                        "no property is given, so nothing changes; give NAME=VALUE, such as allow_mult=false",
+                    );
                 }
                 set(&hosts, "update", TypeChange { name: name.clone(), props }, output).await?;
                 Ok(output.report(&Confirmation { name, done: "updated" })?)

@@ -63,7 +63,7 @@ fn bucket_types(admin: &dyn Fn(&str) -> Ended) {
     admin("bucket-type create t ttl=6M").fails(1, &["6m for minutes", "180d"]);
     let created = admin("bucket-type create t tll=1h --activate");
     assert!(created.err.contains("`tll` has no effect"), "{created:?}");
-    admin("bucket-type update t ").fails(2, &["no property is given"]);
+    assert_eq!(admin("bucket-type update t ").warns(&["no property is given"]), "t updated\n");
     assert!(admin("bucket-type ls").ok().contains("\nt "));
 }
 
