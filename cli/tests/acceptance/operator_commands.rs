@@ -74,12 +74,19 @@ fn bench(dev: &Dev) {
         run(&format!("bench --warmup 0 --seconds 1 --connections 1 --keys 3 --rate 20 {flags}"))
     };
     run("kv put users ann hello").ok();
-    bench("--bucket users").fails(1, &["holds other data", "`ann`", "--force"]);
-    assert_eq!(run("kv list users").ok(), "ann\n");
-    bench("--bucket users --force").ok();
-    // The second run finds the keys of the first.
-    bench("--bucket scratch --preload").ok();
-    bench("--bucket scratch").ok();
+    bench("--bucket users --preload --elements 5").warns(&[
+        "holds other data",
+        "`ann`",
+        "--elements has no effect",
+    ]);
+    assert_eq!(run("kv list users").ok().lines().count(), 4);
+    assert_eq!(run("kv get users ann").ok().trim_end(), "hello");
+
+    // The second run in `scratch` finds the keys of the first.
+    for flags in ["--bucket users --force", "--bucket scratch --preload", "--bucket scratch"] {
+        let ended = bench(flags);
+        assert!(ended.code == Some(0) && !ended.err.contains("holds other data"), "{ended:?}");
+    }
     bench("--type nope").fails(1, &["no request succeeded"]);
 }
 

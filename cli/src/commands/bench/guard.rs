@@ -1,10 +1,7 @@
-//! Keeps a benchmark from writing into a bucket that holds an application's data.
+//! Warns before a benchmark writes into a bucket that holds an application's data.
 
 use super::{BUCKET_DEFAULT, BenchArgs, timeout, workload::is_bench_key};
-use crate::{
-    failure::failure,
-    output::{Output, message, visible},
-};
+use crate::output::{Output, message, visible};
 use bytes::Bytes;
 use rondel_client::{Connection, ConnectionError};
 use rondel_proto::riak::messages::RpbListKeysReq;
@@ -12,24 +9,24 @@ use rondel_proto::riak::messages::RpbListKeysReq;
 /// The check ends after this many keys, so that it is quick in a large bucket.
 const KEYS_MAX: usize = 10_000;
 
-/// Fails if the load would write into a bucket that has keys that no benchmark wrote.
+/// Warns if the load writes into a bucket that has keys that no benchmark wrote. The load leaves those keys unchanged.
 ///
-/// The default bucket is not checked. A listing may be forbidden or need nodes that are down, so its failure is only a
-/// warning.
-pub(super) async fn check_bucket(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
+/// The default bucket is not checked. A listing may be forbidden or need nodes that are down, so its failure is no error.
+pub(super) async fn check_bucket(args: &BenchArgs, output: Output) {
     if args.force || args.bucket == BUCKET_DEFAULT || !args.writes() {
-        return Ok(());
+        return;
     }
+
     let bucket = visible(args.bucket.as_bytes());
     match foreign_key(args).await {
-        Ok(None) => Ok(()),
-        Ok(Some(key)) => Err(failure(
-            format!("the bucket `{bucket}` holds other data, such as the key `{}`", visible(&key)),
-            "name an empty bucket, or add --force to write the benchmark's keys into this one",
+        Ok(None) => {}
+        Ok(Some(key)) => output.warn(format!(
+            "the bucket `{bucket}` holds other data, such as the key `{}`; the benchmark writes its own keys, from \
+             key-000000000000, into it. --force skips this check",
+            visible(&key)
         )),
         Err(error) => {
             output.note(format!("cannot check `{bucket}` for other data: {}", message(&error.into())));
-            Ok(())
         }
     }
 }

@@ -52,6 +52,8 @@ const PRELOAD_ATTEMPTS: u32 = 20;
 
 /// The bucket that is assumed to hold only benchmark data.
 const BUCKET_DEFAULT: &str = "bench";
+const VALUE_SIZE_DEFAULT: u32 = 1024;
+const ELEMENTS_DEFAULT: u32 = 10;
 
 /// What load to make.
 #[derive(Debug, Clone, clap::Args)]
@@ -83,7 +85,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 5)]
     pub(crate) warmup: u32,
     /// Size of a value, in bytes
-    #[arg(long, default_value_t = 1024, conflicts_with = "datatype", value_parser = clap::value_parser!(u32).range(0..=50_000_000))]
+    #[arg(long, default_value_t = VALUE_SIZE_DEFAULT, value_parser = clap::value_parser!(u32).range(0..=50_000_000))]
     pub(crate) value_size: u32,
     /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
@@ -97,7 +99,7 @@ pub(crate) struct BenchArgs {
     /// Bucket
     #[arg(long, default_value = BUCKET_DEFAULT, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) bucket: String,
-    /// Write into a --bucket even if it holds other data
+    /// Do not check whether --bucket holds other data
     #[arg(long)]
     pub(crate) force: bool,
     /// Bucket type
@@ -126,7 +128,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_enum, requires = "bucket_type", conflicts_with = "blind")]
     pub(crate) datatype: Option<Datatype>,
     /// Elements of a set: a preload adds them all, and each write adds one of them again
-    #[arg(long, default_value_t = 10, requires = "datatype", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, default_value_t = ELEMENTS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) elements: u32,
     /// Request timeout, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
@@ -140,10 +142,25 @@ impl BenchArgs {
     fn writes(&self) -> bool {
         self.read_share < 1.0 || self.preload
     }
+
+    /// Returns a warning if a flag differs from its default, and does not apply to this load.
+    fn ignored_flag(&self) -> Option<&'static str> {
+        match self.datatype {
+            Some(_) if self.value_size != VALUE_SIZE_DEFAULT => {
+                Some("--value-size has no effect with --datatype")
+            }
+            None if self.elements != ELEMENTS_DEFAULT => Some("--elements has no effect without --datatype"),
+            _ => None,
+        }
+    }
 }
 
 /// Runs the load and writes what was measured. Fails after the report if every request failed.
 pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
+    if let Some(warning) = args.ignored_flag() {
+        output.warn(warning);
+    }
+
     args.hosts = args.servers.resolve()?;
     args.login = credentials::login()?;
     let report = rt::single_threaded()?.block_on(measure(args, output))?;
@@ -161,12 +178,12 @@ pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
 /// Runs the load.
 ///
 /// # Errors
-/// An argument out of range, no server at the first host, a bucket with other data, or a preload that can't be finished.
+/// An argument out of range, no server at the first host, or a preload that can't be finished.
 /// Errors during the load are counted in the report instead.
 async fn measure(mut args: BenchArgs, output: Output) -> anyhow::Result<BenchReport> {
     check(&args)?;
     let server = server_name(&args).await?;
-    guard::check_bucket(&args, output).await?;
+    guard::check_bucket(&args, output).await;
     if args.routing == Routing::Owners {
         args.routed = Some(Routed::connect(&args).await?);
     }
@@ -519,9 +536,11 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_that_would_be_ignored_is_refused() {
-        assert!(Line::try_parse_from(["bench", "--elements=5"]).is_err());
-        assert!(Line::try_parse_from(["bench", "--type=s", "--datatype=set", "--value-size=5"]).is_err());
-        assert!(Line::try_parse_from(["bench", "--type=s", "--datatype=set", "--elements=5"]).is_ok());
+    fn an_ignored_flag_is_accepted_with_a_warning() {
+        let with_sets = |flag: &str| args(&["--type=s", "--datatype=set", flag]).ignored_flag();
+
+        assert!(args(&["--elements=5"]).ignored_flag().unwrap().contains("--elements"));
+        assert!(with_sets("--value-size=5").unwrap().contains("--value-size"));
+        assert_eq!(with_sets("--elements=5"), None);
     }
 }
