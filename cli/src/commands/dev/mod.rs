@@ -52,25 +52,24 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Refuses flags that would have no effect.
-    fn check(&self) -> anyhow::Result<()> {
-        let configures = self.nodes.is_some() || self.base_port.is_some() || self.s3 || !self.set.is_empty();
-        if self.steer.is_some() && configures {
+    /// Returns a warning if a flag has no effect. Fails for S3 flags that cannot be honoured.
+    fn check(&self) -> anyhow::Result<Option<String>> {
+        let mut keys = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
+        if (self.s3 && self.steer.is_some()) || keys.clone().any(|key| key == S3_LISTENER) {
             return Err(failure_of(
                 Kind::Usage,
-                "--nodes, --base-port, --s3 and --set have no effect on a running cluster",
-                "leave them out here, and give them to the `rondel dev` that starts the cluster",
+                format!("`rondel dev` sets {S3_LISTENER} itself, when it starts the cluster"),
+                "give --s3 to the `rondel dev` that starts the cluster, or run the nodes with `rondel start`",
             ));
         }
-        let mut keys = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
-        match keys.find(|key| OWN_KEYS.contains(key) || *key == S3_LISTENER) {
-            Some(key) => Err(failure_of(
-                Kind::Usage,
-                format!("`rondel dev` sets {key} itself, for each node"),
-                "use --dir, --nodes, --base-port and --s3, or run the nodes with `rondel start`",
-            )),
-            None => Ok(()),
+
+        let configures = self.nodes.is_some() || self.base_port.is_some() || !self.set.is_empty();
+        if self.steer.is_some() && configures {
+            return Ok(Some("--nodes, --base-port and --set have no effect on a running cluster".into()));
         }
+
+        let own_key = keys.find(|key| OWN_KEYS.contains(key));
+        Ok(own_key.map(|key| format!("--set {key} has no effect: `rondel dev` sets it for each node")))
     }
 }
 
@@ -101,7 +100,10 @@ struct Which {
 /// Runs a cluster until interrupted, or sends a command to a running one.
 pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     debug_assert_eq!((NODES_DEFAULT, BASE_PORT_DEFAULT), (3, 18_000), "the help texts say so");
-    options.check()?;
+    if let Some(warning) = options.check()? {
+        output.warn(warning);
+    }
+
     let runtime = rt::single_threaded()?;
     runtime.block_on(async {
         match options.steer {
@@ -236,20 +238,23 @@ mod tests {
     use crate::args::{self, Command};
 
     #[test]
-    fn flags_that_would_have_no_effect_are_refused() {
-        let is_taken = |line: &str| match args::parse(line.split(' ')).unwrap().command {
-            Command::Dev(options) => options.check().is_ok(),
-            other => panic!("{other:?}"),
+    fn flags_without_effect_warn_and_misplaced_s3_flags_are_refused() {
+        let check = |flags: &str| {
+            let line = format!("rondel dev {flags}");
+            match args::parse(line.split(' ')).unwrap().command {
+                Command::Dev(options) => options.check(),
+                other => panic!("{other:?}"),
+            }
         };
-        assert!(is_taken("rondel dev --nodes 2 --set log.level=debug") && is_taken("rondel dev add --dir d"));
-        for flags in [
-            "--nodes 2 add",
-            "--s3 add",
-            "--set listen.s3=127.0.0.1:1",
-            "--set log.level=debug start node1",
-            "--set listen.pb=127.0.0.1:1",
-        ] {
-            assert!(!is_taken(&format!("rondel dev {flags}")), "{flags}");
+
+        for flags in ["--nodes 2 --set log.level=debug", "add --dir d"] {
+            assert_eq!(check(flags).unwrap(), None, "{flags}");
+        }
+        for flags in ["--nodes 2 add", "--set log.level=debug start node1", "--set listen.pb=127.0.0.1:1"] {
+            assert!(check(flags).unwrap().unwrap().contains("no effect"), "{flags}");
+        }
+        for flags in ["--s3 add", "--set listen.s3=127.0.0.1:1"] {
+            assert!(check(flags).is_err(), "{flags}");
         }
     }
 }
