@@ -3,6 +3,7 @@
 use crate::{
     args,
     failure::{Kind, failure_of},
+    output::Output,
 };
 use anyhow::Context;
 use clap::{Args, Command, ValueEnum};
@@ -79,7 +80,7 @@ fn find<'a>(root: &'a mut Command, words: &[String]) -> anyhow::Result<&'a mut C
 }
 
 /// Prints the main man page, or writes all pages into a directory.
-pub(crate) fn man(options: &Man) -> anyhow::Result<()> {
+pub(crate) fn man(options: &Man, output: Output) -> anyhow::Result<()> {
     let Some(dir) = &options.dir else {
         return Ok(clap_mangen::Man::new(args::command()).render(&mut io::stdout().lock())?);
     };
@@ -87,12 +88,9 @@ pub(crate) fn man(options: &Man) -> anyhow::Result<()> {
     if let Some(word) = dir.to_str().filter(|word| *word != "man" && !dir.exists())
         && args::command().find_subcommand(word).is_some()
     {
-        return Err(failure_of(
-            Kind::Usage,
-            format!("`{word}` is a command, and `rondel man` takes a directory"),
-            format!("`rondel help {word}` explains the command; give ./{word} to create such a directory"),
-        ));
+        output.warn(format!("writing the manual into ./{word}; `rondel help {word}` explains the command"));
     }
+
     fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(args::command(), dir))
         .with_context(|| format!("cannot write the manual to {}", dir.display()))
@@ -143,14 +141,8 @@ mod tests {
         }
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("man1");
-        man(&Man { dir: Some(dir.clone()) }).unwrap();
+        man(&Man { dir: Some(dir.clone()) }, Output::new(crate::output::Format::Text)).unwrap();
         assert_eq!(fs::read_dir(&dir).unwrap().count(), pages(&args::command()));
         assert!(fs::read_to_string(dir.join("rondel-kv-get.1")).unwrap().contains("rondel kv get"));
-    }
-
-    #[test]
-    fn man_with_the_name_of_a_command_creates_no_folder() {
-        let error = man(&Man { dir: Some("kv".into()) }).unwrap_err();
-        assert!(advice(&error).unwrap().contains("`rondel help kv`"));
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Kv(command) => kv::run(command, output),
         Command::Link(options) => link::run(options, output),
         Command::Lock(options) => lock::run(&options, output),
-        Command::Man(options) => manual::man(&options),
+        Command::Man(options) => manual::man(&options, output),
         Command::Mapreduce(options) => mapreduce::run(&options, output),
         Command::New(options) => new::run(&options, output),
         Command::Quota(command) => quota::run(command, output),

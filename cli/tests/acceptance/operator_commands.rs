@@ -1,6 +1,6 @@
 //! Operator commands against one node: the spellings that they accept, and that they say so when they did nothing.
 
-use crate::harness::{Dev, Ended, RONDEL, eventually, free_ports, json, rondel};
+use crate::harness::{Dev, Ended, RONDEL, Running, eventually, free_ports, json, rondel};
 use nix::{
     fcntl::{FcntlArg, OFlag, fcntl},
     pty::{Winsize, openpty},
@@ -117,6 +117,15 @@ fn top(admin: &str, key: &[u8]) {
     assert!(eventually("the end of top", || top.try_wait().unwrap()).success());
     top.wait().unwrap();
     assert_eq!(mode(), original);
+}
+
+#[test]
+fn man_warns_about_a_directory_that_is_named_like_a_command() {
+    let folder = tempfile::tempdir().unwrap();
+    let man = Running::spawn(Command::new(RONDEL).args(["man", "kv"]).current_dir(folder.path()));
+
+    man.ended().warns(&["`rondel help kv`"]);
+    assert!(folder.path().join("kv/rondel.1").exists());
 }
 
 #[test]
