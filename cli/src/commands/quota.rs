@@ -90,6 +90,7 @@ impl Of {
 
 /// Runs a `rondel quota` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
+    let is_removal = matches!(command, Command::Remove { .. });
     rt::single_threaded()?.block_on(async {
         let (hosts, quota, done) = match command {
             Command::List(hosts) => return Ok(output.report(&get::<Quotas>(&hosts, PATH).await?)?),
@@ -106,7 +107,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         };
 
         let answer = match change::<Value>(&hosts, PATH, &quota).await {
-            Err(error) if is_absent_quota(&error) => {
+            Err(error) if is_removal && kind(&error) == Kind::NotFound => {
                 output.warn("nothing was removed: there is no such quota; check the spelling against `rondel quota list`");
                 return super::security::done(output, "nothing has changed");
             }
@@ -120,11 +121,6 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         }
         super::security::done(output, done)
     })
-}
-
-/// Whether the node found no quota to remove. An unknown route or bucket type has the same status.
-fn is_absent_quota(error: &anyhow::Error) -> bool {
-    kind(error) == Kind::NotFound && error.to_string().contains("no such quota")
 }
 
 fn read(of: QuotaScope, limits: &[String], output: Output) -> anyhow::Result<Quota> {
