@@ -31,7 +31,7 @@ const SCHEMA_UPGRADE_SEEDS: &str = "200";
 pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     let mut bench_tests = cargo(["test", "--locked", "--no-fail-fast"])?;
     bench_tests.args(BENCH_PACKAGES.iter().flat_map(|package| ["--package", package]));
-    let mut schema_upgrades = tests(&["--test=cluster", "upgrades::rolls::"])?;
+    let mut schema_upgrades = tests(&["--test=scenarios", "upgrades::rolls::"])?;
     schema_upgrades.env("ROLLS", SCHEMA_UPGRADE_SEEDS);
     let mut steps = vec![
         Step::new("deny", cargo(["deny", "--locked", "check", "bans", "licenses", "sources"])?),

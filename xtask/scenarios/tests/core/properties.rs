@@ -1,0 +1,71 @@
+//! Property sets: named, per-service values that all members agree on.
+
+use crate::core::counter::Count;
+use rondel_core::{
+    consensus::{PROPERTY_SET_BYTES_MAX, PropertySet},
+    node::ChangeError,
+    table::{Entry, Keyed},
+    testing::{Shape, Sim, TestCluster},
+    vnode::{Registry, Storage},
+    wire,
+};
+use std::time::Duration;
+
+/// Its name begins as the other's.
+#[wire]
+#[derive(Default, PartialEq)]
+struct Other {}
+
+impl Entry for Other {
+    const NAME: &'static str = "count-too";
+
+    fn merge(&mut self, _: Self) {}
+
+    fn messages(_: &mut Registry<Keyed<Self>>) {}
+}
+
+fn one_more(held: Option<&PropertySet>) -> Result<Option<PropertySet>, ChangeError> {
+    let count = held.and_then(|set| set.properties.first()).copied().unwrap_or(0);
+    Ok(Some(PropertySet::new(3, vec![count + 1])))
+}
+
+#[test]
+fn changes_that_meet_are_all_made_and_known_by_all_members_that_answer() {
+    let sim = Sim::new(81);
+    let cluster = TestCluster::new(&sim, Shape::of(5), |node| {
+        node.table::<Count>(Storage::Durable).table::<Other>(Storage::Memory)
+    });
+    sim.run_until(async {
+        cluster.form().await;
+        let mut sets = Vec::new();
+        for node in cluster.nodes() {
+            sets.push(cluster.node(node).await.properties::<Keyed<Count>>());
+        }
+        // Until then the first node is the only voter.
+        sim.sleep(Duration::from_secs(10)).await;
+        cluster.kill(4);
+        let changes = sets[..4].iter().flat_map(|set| [set.change("n", one_more), set.change("n", one_more)]);
+        for made in futures_util::future::join_all(changes).await {
+            made.unwrap();
+        }
+        for set in &sets[..4] {
+            assert_eq!(set.current().get("n").unwrap().properties, [8]);
+        }
+        let others = cluster.node(0).await.properties::<Keyed<Other>>();
+        assert_eq!(others.current().iter().count(), 0, "it belongs to another service");
+        others.change("n", one_more).await.unwrap();
+        assert_eq!(sets[1].current().iter().map(|(name, _)| name).collect::<Vec<_>>(), ["n"]);
+
+        let before = sets[2].current();
+        let too_large = |_: Option<&PropertySet>| {
+            Ok::<_, ChangeError>(Some(PropertySet::new(3, vec![0; PROPERTY_SET_BYTES_MAX])))
+        };
+        let refused = sets[3].change("large", too_large).await.unwrap_err();
+        assert!(refused.to_string().contains("at most 65536 are allowed"), "{refused}");
+        assert!(before.is_same(&sets[2].current()), "nothing has changed");
+        sets[3].change("n", |_| Ok::<_, ChangeError>(None)).await.unwrap();
+        assert!(sets[0].current().get("n").is_none());
+        assert!(others.current().get("n").is_some());
+    });
+    assert_eq!(sim.panicked_work(), 0);
+}

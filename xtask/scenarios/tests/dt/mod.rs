@@ -1,0 +1,7 @@
+//! CRDTs on simulated clusters.
+
+#![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+mod counter;
+mod faults;
+mod schedules;

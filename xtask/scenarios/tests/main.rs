@@ -1,0 +1,11 @@
+//! Scripted scenarios on simulated clusters, with one module for each crate.
+//!
+//! They share one executable, so that generic code is compiled and linked once, and all cores stay busy until the last test.
+
+mod core;
+mod dt;
+mod kv;
+mod mapreduce;
+mod s3;
+mod search;
+mod server;
