@@ -25,5 +25,7 @@ pub mod schema;
 
 pub use message::{Message, Msg, Wire};
 pub use rkyv;
+#[doc(hidden)]
+pub use rondel_macros::boxed;
 pub use rondel_macros::{Mergeable, message, table, vnode, wire};
 pub use schema::Schema;

@@ -10,7 +10,10 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rondel_core::request::{Candidate, IndexQuery};
+use rondel_core::{
+    proto::boxed,
+    request::{Candidate, IndexQuery},
+};
 
 /// The maximum number of items and common prefixes in a page.
 const LIMIT_MAX: usize = 1_000;
@@ -181,6 +184,7 @@ impl Store {
     }
 
     /// Lists the keys that have an entry in [`Field::Objects`] or [`Field::Uploads`].
+    #[boxed]
     pub(crate) async fn list_heads(
         &self,
         bucket: u64,

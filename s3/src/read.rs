@@ -12,7 +12,7 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use rondel_core::proto::Msg;
+use rondel_core::proto::{Msg, boxed};
 use std::{collections::VecDeque, iter::Peekable, ops::Range};
 use tokio::sync::oneshot;
 
@@ -97,6 +97,7 @@ impl Store {
     }
 
     /// Returns the pieces that hold an object's data.
+    #[boxed]
     pub(crate) async fn pieces(&self, head: &HeadKey, content: &Content) -> Result<Vec<Piece>, Error> {
         let (upload, manifest) = match content {
             Content::Inline(_) => return Ok(Vec::new()),
@@ -136,6 +137,7 @@ impl Store {
         Ok(stream::try_unfold(reader, Reader::next).boxed())
     }
 
+    #[boxed]
     async fn read_extent(&self, head: &HeadKey, Extent { at, len, wanted }: Extent) -> Result<Bytes, Error> {
         if let Some(bytes) = self.read_chunk(at).await?.filter(|bytes| bytes.len() == len) {
             return Ok(bytes.slice(wanted));

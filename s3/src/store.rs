@@ -10,6 +10,7 @@ use rondel_core::{
     consensus::PropertySet,
     env::Env,
     node::{Builder, ChangeError, Properties},
+    proto::boxed,
     register::Registers,
     request::{Service, Total},
 };
@@ -159,6 +160,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no member has counted its rows yet.
+    #[boxed]
     pub async fn usage(&self, buckets: &[u64]) -> Result<Vec<Total>, Error> {
         let prefixes: Vec<Vec<u8>> = buckets.iter().map(|id| id.to_be_bytes().to_vec()).collect();
         let heads = self.heads()?.totals(&prefixes).await?;

@@ -35,6 +35,7 @@ use rondel_core::{
 };
 use rondel_dt::{DtVnode, UpdateError};
 use rondel_kv::{Client, KvVnode, PutError, Restored};
+use rondel_proto::boxed;
 use rondel_search::Definitions;
 use serde::{Deserialize, Serialize};
 
@@ -360,6 +361,7 @@ impl Backups {
 
     /// Restores many rows, and returns the outcome of each. With [`RestoreOptions::keep_history`], those whose keys the
     /// cluster has never known are merged in batches.
+    #[boxed]
     pub async fn restore_all(
         &self,
         rows: &[Row],

@@ -14,7 +14,10 @@ use crate::{
     vnode::Vnode,
 };
 use futures_util::future::join_all;
-use rondel_proto::id::{Epoch, NodeId};
+use rondel_proto::{
+    boxed,
+    id::{Epoch, NodeId},
+};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -213,6 +216,7 @@ fn change_to(state: &DecidedState, name: &str, wanted: Option<PropertySet>) -> A
 
 impl Node {
     /// Sends the entries after `since` to every member that is up, and waits for the acknowledgements.
+    #[boxed]
     pub(super) async fn until_known(self: &Arc<Self>, since: Epoch) {
         let peers = self.shared.peers();
         let up = peers.iter().filter(|(_, peer)| peer.up).map(|(node, _)| *node);

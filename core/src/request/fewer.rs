@@ -16,10 +16,14 @@ use crate::{
 };
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
-use rondel_proto::frame::{Head, flags};
+use rondel_proto::{
+    boxed,
+    frame::{Head, flags},
+};
 use std::sync::Arc;
 
 /// Lowers N to that of `plan`. Returns `false` if an owner can't report its item now, or holds a different one.
+#[boxed]
 pub(super) async fn keep(shared: &Arc<Shared>, plan: &Plan, service: usize) -> bool {
     let topology = &plan.topology;
     let slots = topology.slots(topology.partition(plan.at.position));

@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
-use rondel_proto::{Msg, Wire, id::NodeId, wire};
+use rondel_proto::{Msg, Wire, boxed, id::NodeId, wire};
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -99,6 +99,7 @@ pub(super) async fn confirms_versions(
 }
 
 /// Collects the reports of `holders`. Returns `None` unless all of them respond.
+#[boxed]
 pub(super) async fn ask_all(
     shared: &Arc<Shared>,
     topology: &Topology,

@@ -10,7 +10,7 @@ use crate::{
     vnode::fence::newer_ver,
 };
 use bytes::Bytes;
-use rondel_proto::{frame::Head, id::NodeId};
+use rondel_proto::{boxed, frame::Head, id::NodeId};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -57,6 +57,7 @@ pub(super) async fn one(
 }
 
 /// Asks every replica that is up and waits for all of them.
+#[boxed]
 pub(super) async fn all(
     shared: &Arc<Shared>,
     plan: &Plan,
@@ -83,6 +84,7 @@ pub(super) async fn all(
 }
 
 /// Asks every replica that is up, and returns the replies once a quorum has responded.
+#[boxed]
 pub(super) async fn quorum(
     shared: &Arc<Shared>,
     plan: &Plan,

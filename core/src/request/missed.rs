@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rondel_proto::{Msg, Wire, id::NodeId, wire};
+use rondel_proto::{Msg, Wire, boxed, id::NodeId, wire};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 #[cfg(doc)]
@@ -253,6 +253,7 @@ pub(crate) async fn ask_about(
     ask_holders(shared, topology, Holders::of(shared, topology, partitions)).await
 }
 
+#[boxed]
 async fn ask_holders(
     shared: &Arc<Shared>,
     topology: &Topology,

@@ -38,7 +38,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{
-    Msg, Wire,
+    Msg, Wire, boxed,
     id::{NodeId, Position, Ver},
     wire,
 };
@@ -246,6 +246,7 @@ struct Asking<'a> {
 
 impl Asking<'_> {
     /// Returns the next non-empty page, or the last page.
+    #[boxed]
     async fn next_page(mut self, topology: Arc<Topology>) -> Result<CandidatePage, RequestError> {
         loop {
             let (page, reached) = self.page(topology.clone()).await?;

@@ -31,6 +31,7 @@ use consult::{Consulted, Trust};
 use fast::FastRead;
 use repair::Repair;
 use rondel_proto::{
+    boxed,
     frame::{Head, flags},
     id::{NodeId, Ver},
 };
@@ -90,6 +91,7 @@ impl RawFound {
     }
 }
 
+#[boxed]
 pub(crate) async fn read(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -100,6 +102,7 @@ pub(crate) async fn read(
 
 /// Reads an item that may have fewer replicas than `spec` says. Read repair would copy it to slots that later writes and
 /// deletes do not reach.
+#[boxed]
 pub(crate) async fn read_without_repair(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,

@@ -19,6 +19,7 @@ use crate::{
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{
+    boxed,
     frame::{Head, flags},
     id::NodeId,
 };
@@ -32,6 +33,7 @@ const QUORUM_BYTES: usize = 6;
 const ACHIEVED_BYTES: usize = 4;
 
 /// Runs an update on the best coordinator.
+#[boxed]
 pub(crate) async fn update(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,

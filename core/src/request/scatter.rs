@@ -14,6 +14,7 @@ use crate::{
 };
 use futures_util::future::join_all;
 use rondel_proto::{
+    boxed,
     id::{NodeId, Position, Ver},
     wire,
 };
@@ -173,6 +174,7 @@ impl Scatter<'_> {
     }
 
     /// Returns the plan, and the partitions that too few owners can answer for.
+    #[boxed]
     async fn plan(&self, topology: &Topology, unfit: &Unfit) -> (Plan, Vec<(u16, Failure)>) {
         let of = (self.service, self.n);
         let partitions: Vec<Partition> = match self.within {

@@ -16,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rondel_proto::{
-    Msg, Wire,
+    Msg, Wire, boxed,
     id::{NodeId, Position},
     wire,
 };
@@ -157,6 +157,7 @@ fn share_of(counted: u64, copies: usize) -> i128 {
 }
 
 /// Replies with this node's totals.
+#[boxed]
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let bad = |why: &dyn std::fmt::Display| Failure::because(FailureCode::BadRequest, why);
     let asked = Msg::<Asked>::from_bytes(body).map_err(|error| bad(&error))?.to_owned().0;

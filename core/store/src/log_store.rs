@@ -39,7 +39,7 @@ use bytes::Bytes;
 use collector::Collector;
 use queue::Queue;
 use rondel_env::{BoxFuture, Courtesy, Env, TaskHandle, is_shortage};
-use rondel_proto::id::Position;
+use rondel_proto::{boxed, id::Position};
 use std::{
     fmt, io,
     ops::Range,
@@ -141,6 +141,7 @@ impl LogStore {
     ///
     /// # Errors
     /// As for [`LogStore::open`].
+    #[boxed]
     pub async fn open_with(
         env: &Env,
         directory: &Path,

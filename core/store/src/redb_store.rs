@@ -19,7 +19,7 @@ use super::{
 };
 use bytes::Bytes;
 use rondel_env::{BoxFuture, Env};
-use rondel_proto::id::Position;
+use rondel_proto::{boxed, id::Position};
 use std::{
     path::Path,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -41,6 +41,7 @@ impl RedbStore {
     ///
     /// # Errors
     /// [`OpenError`]. The file is unchanged, except by redb's own recovery.
+    #[boxed]
     pub async fn open(env: &Env, path: &Path, config: StoreConfig) -> Result<Self, OpenError> {
         let began = env.now();
         let (disk, at, writing) = (env.disk(), path.to_owned(), Writing::default());

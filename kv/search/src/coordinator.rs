@@ -18,6 +18,7 @@ use rondel_core::{
     env::Env,
     local::{CoverageOptions, Scope},
     pipe::JobThreads,
+    proto::boxed,
 };
 use rondel_dt::DtVnode;
 use rondel_fulltext::{
@@ -109,6 +110,7 @@ impl Coordinator {
         }
     }
 
+    #[boxed]
     pub(crate) async fn query(&self, request: &Request) -> Result<Response, Error> {
         let started = self.env.now();
         let outcome = self.limited(self.respond(request)).await;

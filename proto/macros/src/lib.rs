@@ -4,6 +4,7 @@
 //! The first two add rkyv's derives and the type's two schema hashes (see `rondel_proto::schema`). They use the rkyv
 //! that `rondel_proto` re-exports, so user crates need not depend on it.
 
+mod boxed;
 mod calls;
 mod mergeable;
 mod shape;
@@ -86,6 +87,18 @@ pub fn vnode(name: TokenStream, block: TokenStream) -> TokenStream {
 pub fn mergeable(item: TokenStream) -> TokenStream {
     let item = parse_macro_input!(item as syn::DeriveInput);
     mergeable::expand(&item).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Compiles an `async fn` once, in its own crate, at the cost of one allocation per call. For Rondel's own crates.
+///
+/// The body of a plain `async fn` is compiled in every crate that awaits it, at that crate's optimisation level. A `pub`
+/// function must be in an `impl` block, and keeps its signature; any other returns a boxed future.
+#[doc(hidden)]
+#[proc_macro_attribute]
+pub fn boxed(arguments: TokenStream, function: TokenStream) -> TokenStream {
+    parse_macro_input!(arguments as syn::parse::Nothing);
+    let function = parse_macro_input!(function as syn::ItemFn);
+    boxed::expand(function).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
 struct WireArgs {

@@ -13,7 +13,7 @@ pub(crate) use operations::{Change, Edit, NewVersion, Outcome, Source};
 use crate::{Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId};
 use rondel_core::{
     Cluster,
-    proto::Msg,
+    proto::{Msg, boxed},
     register::{LostWrite, Operations, Register, RegisterError, SalvageOutcome},
     vnode::Index,
     wire,
@@ -165,11 +165,13 @@ impl Register for Head {
 
 impl Store {
     /// Reads a head. The result reflects every change that was acknowledged before the call.
+    #[boxed]
     pub(crate) async fn read_head(&self, key: &HeadKey) -> Result<Head, Error> {
         Ok(self.heads()?.get(key.encode()).await?.map(|found| found.value).unwrap_or_default())
     }
 
     /// Changes a head atomically, and returns the version that the change concerns, if any.
+    #[boxed]
     pub(crate) async fn edit_head(&self, key: &HeadKey, change: Change) -> Result<Outcome, Error> {
         let heads = if change.frees_room() { self.heads()?.frees_room() } else { self.heads()? };
         let edit = Edit { change, nonce: self.env().random_u64() };

@@ -23,6 +23,7 @@ use rondel_admin::serve::{AdminServer, StartedNode, StatusCache};
 use rondel_core::{
     env::Env,
     node::{Builder, Cluster, NodeState, StartPhase},
+    proto::boxed,
 };
 use rondel_mapreduce::{Launcher, MapReduce, Scripts};
 use rondel_s3::Store;
@@ -114,6 +115,7 @@ impl StartingNode {
     ///
     /// # Errors
     /// The data directory or the addresses for peers can't be used, or the cluster refuses the node.
+    #[boxed]
     pub async fn start(self) -> Result<Node, NodeError> {
         let Self { env, config, admin, tls, .. } = self;
         if guesses(&config) && config.cluster.port() != 0 {

@@ -10,6 +10,7 @@ use futures_util::StreamExt as _;
 use rondel_buckets::{escaped, unescaped};
 use rondel_core::{node::MemberState, register::Register as _, request::RequestError};
 use rondel_kv::ConsistentObject;
+use rondel_proto::boxed;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,6 +115,7 @@ impl Rows {
     ///
     /// # Errors
     /// [`RequestError`]: too few replicas of a partition are available, or an `n_val` was lowered during the backup.
+    #[boxed]
     pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
         loop {
             let Some(Scan { service, n, pages }) = &mut self.current else {

@@ -17,7 +17,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
 };
 use rondel_proto::{
-    Wire,
+    Wire, boxed,
     id::{Epoch, Lineage, NodeId},
 };
 use std::{
@@ -129,6 +129,7 @@ impl ConsensusDriver {
         self.decide(node, AnyProposal { change, deltas: Vec::new() }, ATTEMPT_MAX * 2).await.is_ok()
     }
 
+    #[boxed]
     async fn decide(
         &self,
         node: &Arc<Node>,
@@ -252,6 +253,7 @@ impl ConsensusDriver {
     }
 
     /// Fetches the committed entries that a peer has and this node lacks.
+    #[boxed]
     pub(crate) async fn pull(&self, node: &Arc<Node>, from: NodeId) {
         let pull = self.driver.lock().await.replica.pull();
         let Ok(StatePullReply::Catchup(catchup)) = node.ask(from, &pull).await else { return };

@@ -16,7 +16,7 @@ use crate::{
     reply::Outcome,
 };
 use bytes::Bytes;
-use rondel_proto::{Msg, Wire, id::NodeId, message, wire};
+use rondel_proto::{Msg, Wire, boxed, id::NodeId, message, wire};
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -92,6 +92,7 @@ pub(crate) fn strikes_off(propose: &Bytes, former: NodeId) -> bool {
 
 impl Node {
     /// Commits a change, through a voter or from this node. On success it is durable on a majority of the voters.
+    #[boxed]
     pub(crate) async fn propose(
         self: &Arc<Self>,
         id: ChangeId,
@@ -195,6 +196,7 @@ impl Node {
     }
 
     /// Raises the state's format, which excludes the releases that can't read it.
+    #[boxed]
     pub(crate) async fn raise_format(self: &Arc<Self>, format: u32) -> Result<(), ChangeError> {
         let state = self.consensus.driver.state().await;
         if state.format >= format {

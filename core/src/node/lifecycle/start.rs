@@ -52,6 +52,7 @@ use crate::{
     },
 };
 use rondel_proto::{
+    boxed,
     hello::{Hello, Known},
     id::{Incarnation, Lineage},
 };
@@ -244,6 +245,7 @@ impl Builder {
     ///
     /// # Panics
     /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
+    #[boxed]
     pub async fn start(self) -> Result<Cluster, StartError> {
         let Self { env, mut config, recorder, services, formers, upgrade_after, store_options, seeds, phase } =
             self;

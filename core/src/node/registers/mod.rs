@@ -15,7 +15,10 @@ use crate::{
     topology::Topology,
 };
 use futures_util::future::join_all;
-use rondel_proto::id::{Epoch, NodeId};
+use rondel_proto::{
+    boxed,
+    id::{Epoch, NodeId},
+};
 use std::{sync::Arc, time::Duration};
 
 /// How long all members may take to persist the entry that enables registers.
@@ -52,6 +55,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError::Refused`] names the members that are down or run an earlier release.
+    #[boxed]
     pub async fn enable_registers(&self, n: u8) -> Result<(), ChangeError> {
         if self.0.has_enabled(Some(n)) {
             return Ok(());

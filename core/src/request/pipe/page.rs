@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream};
-use rondel_proto::{Msg, Wire, frame::KEY_BYTES_MAX, id::NodeId};
+use rondel_proto::{Msg, Wire, boxed, frame::KEY_BYTES_MAX, id::NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -61,6 +61,7 @@ pub(super) struct Page {
 
 impl Page {
     /// Runs the first round of a page.
+    #[boxed]
     pub(super) async fn begin(route: Arc<Route>, inputs: Vec<Input>) -> Result<Self, RequestError> {
         for Input { key, data, .. } in &inputs {
             if key.len() > KEY_BYTES_MAX {
@@ -86,6 +87,7 @@ impl Page {
     }
 
     /// Returns the next outputs in the order of their inputs, or `None` after the last.
+    #[boxed]
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, RequestError> {
         self.progressed = self.route.shared.env.now();
         while self.delivered < self.inputs.len() {

@@ -23,7 +23,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{
-    Msg, Wire,
+    Msg, Wire, boxed,
     frame::{Head, flags},
     id::NodeId,
 };
@@ -63,6 +63,7 @@ impl Target {
 }
 
 /// Reads a register: in one round trip if a majority agrees, and otherwise in a round of its coordinator.
+#[boxed]
 pub(crate) async fn read(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>, RegisterError> {
     let started = shared.env.now();
     target.count_arrival(shared);
@@ -89,6 +90,7 @@ pub(super) async fn read_raw(shared: &Arc<Shared>, target: &Target) -> Result<Ra
 }
 
 /// Runs an operation on the register's coordinator, and returns its encoded reply.
+#[boxed]
 pub(crate) async fn update(
     shared: &Arc<Shared>,
     target: &Target,
