@@ -89,6 +89,7 @@ pub mod staleness;
 pub mod table;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod thread_safe;
 #[doc(hidden)]
 pub mod topology;
 #[doc(hidden)]

@@ -55,6 +55,7 @@ use crate::{
     mutant::Mutants,
     reply::{FailureCode, Outcome, ReplyTo},
     store::{Admission, Store},
+    thread_safe::thread_safe,
     topology::Topology,
     transport::Transport,
     vnode::{
@@ -119,6 +120,31 @@ pub(crate) struct Shared {
     rng: Mutex<Rng>,
     request_ids: RequestIds,
 }
+
+thread_safe!(Shared {
+    env,
+    me,
+    master,
+    durable,
+    memory,
+    transport,
+    bulk,
+    metrics,
+    mutants,
+    handoff,
+    replication,
+    requests,
+    peers,
+    lifecycle,
+    routing,
+    anti_entropy,
+    gc,
+    maintenance,
+    registers,
+    stages,
+    rng,
+    request_ids
+});
 
 /// The fields of [`Shared`] that depend on the node's configuration or on what it opened at startup.
 pub(crate) struct Parts {

@@ -67,6 +67,7 @@ use crate::{
     request::{Service, Table},
     ring::Occupant,
     table::{Entry, Keyed},
+    thread_safe::thread_safe,
     topology::{Member, Topology},
     vnode::{NodeClock, Vnode, schema::former},
 };
@@ -131,6 +132,27 @@ pub(crate) struct Node {
     enabling_registers: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<TaskHandle>>,
 }
+
+thread_safe!(Node {
+    shared,
+    life,
+    health,
+    reluctance,
+    consensus,
+    data,
+    clock,
+    name,
+    founder_token,
+    hello,
+    lead,
+    members,
+    catalog,
+    links,
+    addresses,
+    advertised,
+    enabling_registers,
+    tasks
+});
 
 impl Cluster {
     /// Returns the node's data directory. An application may keep files in a subdirectory of it.
