@@ -24,6 +24,7 @@ mod data_types;
 mod deployment;
 mod doctor;
 mod durability;
+mod error_codes;
 mod failures;
 mod fallbacks;
 mod harness;

@@ -1,0 +1,48 @@
+//! Error codes, as clients of both protocols receive them from a real node.
+
+use crate::harness::{Dev, Http, json};
+use rondel_client::{Client, ErrorCode, messages::*};
+
+#[test]
+fn both_protocols_say_whether_a_retry_helps() {
+    let dev = Dev::start(1);
+    over_http(&mut Http::connect(&dev.address("node1", "http")));
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(over_protocol_buffers(dev.address("node1", "pb")));
+}
+
+fn over_http(http: &mut Http) {
+    let is_json = ["Content-Type: application/json"];
+    for (method, path, expected) in [
+        ("GET", "/buckets/b/keys/absent", ["not_found", "false", "false"]),
+        ("GET", "/types/absent/buckets/b/keys/k", ["unknown_bucket_type", "false", "false"]),
+        ("GET", "/buckets/b/index/a_bin/x?max_results=0", ["invalid_request", "false", "false"]),
+        ("PUT", "/buckets/b/keys/k?node_confirms=2", ["quorum_unmet", "true", "true"]),
+    ] {
+        let response = http.ask(method, path, &is_json, b"");
+        let headers = ["X-Rondel-Error", "X-Rondel-Outcome-Unknown", "X-Rondel-Retryable"];
+        assert_eq!(headers.map(|name| response.header(name)), expected, "{path}");
+    }
+
+    let batch = http.ask("POST", "/buckets/b/batch/get", &is_json, br#"{"keys":["k",""]}"#);
+    let results = json(str::from_utf8(&batch.body).unwrap());
+    assert_eq!(results["results"][1]["code"], "invalid_request", "{results}");
+}
+
+async fn over_protocol_buffers(address: String) {
+    let client = Client::new([address]);
+
+    let query = RpbIndexReq {
+        bucket: "b".into(),
+        index: "$bucket".into(),
+        max_results: Some(0),
+        ..RpbIndexReq::default()
+    };
+    let error = client.call::<RpbIndexResp>(&query).await.unwrap_err();
+    assert_eq!((error.code(), error.attempts), (Some(ErrorCode::InvalidRequest), 1));
+    assert_eq!(error.cause.to_string(), "max_results must be at least 1");
+
+    let errors = client.typed_bucket("absent", "b").get_many(["a", "b"]).await;
+    assert_eq!(errors[1].as_ref().unwrap_err().code(), Some(ErrorCode::UnknownBucketType));
+}
