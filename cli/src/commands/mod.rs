@@ -34,6 +34,13 @@ pub(crate) mod usage;
 
 use crate::{args::Command, output::Output};
 
+/// Returns the warning with which `dev`, `start` and `bench` begin, if this is a debug build.
+fn debug_build_warning() -> Option<&'static str> {
+    cfg!(debug_assertions).then_some(
+        "this is an unoptimised debug build, and several times slower than a release; use `cargo build --release` for measurements and real data",
+    )
+}
+
 /// Dispatches a command.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {

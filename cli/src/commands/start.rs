@@ -103,6 +103,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         "fix these settings; `rondel config describe` shows the valid values of each key".into()
     })?;
     logging::start(config.log_format, &config.log_filter)?;
+    if let Some(warning) = super::debug_build_warning() {
+        tracing::warn!("{warning}");
+    }
+
     memory::in_small_pages();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.workers)

@@ -77,6 +77,7 @@ fn bench(dev: &Dev) {
     bench("--bucket users --preload --elements 5").warns(&[
         "holds other data",
         "`ann`",
+        "debug build",
         "--elements has no effect",
     ]);
     assert_eq!(run("kv list users").ok().lines().count(), 4);

@@ -183,6 +183,9 @@ pub(crate) fn run(mut args: BenchArgs, output: Output) -> anyhow::Result<()> {
 async fn measure(mut args: BenchArgs, output: Output) -> anyhow::Result<BenchReport> {
     check(&args)?;
     let server = server_name(&args).await?;
+    if let Some(warning) = super::debug_build_warning() {
+        output.warn(warning);
+    }
     guard::check_bucket(&args, output).await;
     if args.routing == Routing::Owners {
         args.routed = Some(Routed::connect(&args).await?);

@@ -108,7 +108,12 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
     runtime.block_on(async {
         match options.steer {
             Some(steer) => Box::pin(steer_one(&options.dir, steer, output)).await,
-            None => Box::pin(supervise(&options, output)).await,
+            None => {
+                if let Some(warning) = super::debug_build_warning() {
+                    output.warn(warning);
+                }
+                Box::pin(supervise(&options, output)).await
+            }
         }
     })
 }
