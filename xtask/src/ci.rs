@@ -6,7 +6,7 @@ use crate::{
     runner::{Runner, Step, TestCount},
     seeds::{self, Kind},
     test,
-    test_build::{self, Artifacts},
+    test_build::{self, Artifacts, Scope},
 };
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
@@ -41,7 +41,7 @@ pub(crate) struct Options {
 /// Runs the checks.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let Some(package) = &options.package else {
-        return run_stages(&[test::steps, steps], options.from.as_deref());
+        return run_stages(Scope::All, &[test::steps, steps], options.from.as_deref());
     };
     let known = cargo(["pkgid", "--package", package])?.output().context("cannot start cargo")?;
     ensure!(
@@ -59,12 +59,12 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Builds, and runs the stages one after the other, beginning at the step named `from`.
-pub(crate) fn run_stages(stages: &[Stage], from: Option<&str>) -> anyhow::Result<()> {
+pub(crate) fn run_stages(scope: Scope, stages: &[Stage], from: Option<&str>) -> anyhow::Result<()> {
     let mut runner = Runner::new()?;
-    if !runner.stage(vec![Step::new("build", test_build::command()?)], STEP_TIMEOUT)? {
+    if !runner.stage(vec![Step::new("build", test_build::command(scope)?)], STEP_TIMEOUT)? {
         return conclude(&mut runner);
     }
-    let built = Artifacts::of(test_build::command()?)?;
+    let built = Artifacts::of(test_build::command(scope)?)?;
     let mut stages: Vec<Vec<Step>> = stages.iter().map(|stage| stage(&built)).collect::<Result<_, _>>()?;
     if let Some(from) = from.filter(|from| *from != "build") {
         skip_until(&mut stages, from)?;
@@ -79,7 +79,14 @@ pub(crate) fn run_stages(stages: &[Stage], from: Option<&str>) -> anyhow::Result
 fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut processes = test::process_tests(built)?;
     processes.args(test::MAIN_PROCESS_TESTS.iter().flat_map(|name| ["--skip", name]));
-    let mut steps = vec![Step::new("processes", processes).expecting(TestCount::AtLeastOne)];
+    let mut programs = test_build::cargo_test(Scope::All)?;
+    programs.arg("--no-fail-fast").args(built.program_tests());
+
+    let mut steps = vec![
+        Step::new("processes", processes).expecting(TestCount::AtLeastOne),
+        Step::new("programs", programs).expecting(TestCount::AtLeastOne),
+        Step::new("budget", forward::own_command("budget")?),
+    ];
     steps.extend(lints(&["--workspace"])?.into_iter().map(Step::in_background));
     steps.push(Step::new("package", outside::packaging()?).in_background());
     for (name, arguments) in seeds::replays()? {

@@ -1,6 +1,6 @@
 //! Runs the tasks of the packages `xtask-sim` and `xtask-bench`, which are built only when they are needed.
 
-use crate::test_build::{self, Artifacts};
+use crate::test_build::{self, Artifacts, Scope};
 use anyhow::Context;
 use clap::Args;
 use std::{env, ffi::OsString, os::unix::process::CommandExt, process::Command};
@@ -19,7 +19,7 @@ pub(crate) fn to_sim(task: &str, arguments: &ForwardedArgs) -> anyhow::Result<()
     // Cargo builds a package's program for its integration tests. Selecting the package alone would change the
     // features of its dependencies, and compile them a second time.
     let build = || -> anyhow::Result<Command> {
-        let mut command = test_build::cargo_test()?;
+        let mut command = test_build::cargo_test(Scope::FirstTier)?;
         command.args(["--test", "messages", "--no-run"]);
         Ok(command)
     };

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
+mod budget;
 mod ci;
 mod dist;
 mod doc;
@@ -37,6 +38,8 @@ enum Task {
     Fix,
     /// Check the architecture's invariants and the house rules
     Tidy,
+    /// Check that the README's commands share one build, and that it is within xtask/budget.toml
+    Budget(budget::Options),
     /// Build the documentation; a warning is an error
     Doc(doc::Options),
     /// List the public items of all crates
@@ -70,6 +73,7 @@ fn main() -> ExitCode {
         Task::Soak(options) => soak::run(&options),
         Task::Fix => fix::run(),
         Task::Tidy => tidy::run(),
+        Task::Budget(options) => budget::run(&options),
         Task::Doc(options) => doc::run(&options),
         Task::Interface(options) => interface::run(&options),
         Task::Dist(options) => dist::run(&options),

@@ -4,7 +4,7 @@ use crate::{
     ci,
     runner::{Step, TestCount},
     seeds::{self, Kind},
-    test_build::{self, Artifacts},
+    test_build::{self, Artifacts, Scope},
 };
 use clap::Args;
 use std::process::Command;
@@ -44,19 +44,22 @@ pub(crate) struct Options {
 /// Runs the tier, or the tests that the arguments select.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     if options.rest.is_empty() {
-        return ci::run_stages(&[steps], None);
+        return ci::run_stages(Scope::FirstTier, &[steps], None);
     }
-    let mut command =
-        if options.names_a_package() { cargo(["test", "--locked"])? } else { test_build::cargo_test()? };
+    let mut command = if options.names_a_package() {
+        cargo(["test", "--locked"])?
+    } else {
+        test_build::cargo_test(Scope::All)?
+    };
     command.args(&options.rest);
     run_cargo(command)
 }
 
 /// The steps of this tier that follow the build.
 pub(crate) fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
-    let mut unit = test_build::cargo_test()?;
-    unit.arg("--no-fail-fast").args(built.all_tests_except(PROCESS_TESTS));
-    let mut doc = test_build::cargo_test()?;
+    let mut unit = test_build::cargo_test(Scope::FirstTier)?;
+    unit.arg("--no-fail-fast").args(built.first_tier_tests_except(PROCESS_TESTS));
+    let mut doc = test_build::cargo_test(Scope::FirstTier)?;
     doc.args(["--no-fail-fast", "--doc"]);
     let mut processes = process_tests(built)?;
     processes.args(MAIN_PROCESS_TESTS);

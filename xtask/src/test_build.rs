@@ -1,11 +1,12 @@
-//! The one build that all tests and CI's simulations share.
+//! The one build that `cargo dev`, all tests and CI's simulations share.
 //!
-//! Cargo unifies features over the selected packages, so every command here selects the same ones. Any other selection
-//! would compile the dependencies again.
+//! Cargo unifies features over the selected packages, and compiles a dependency again for each set of features. The binary's
+//! feature `test-build` therefore enables all that the tests do, and [`budget`](crate::budget) checks that.
 
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 use std::{
+    collections::BTreeSet,
     env,
     path::{Path, PathBuf},
     process::Command,
@@ -13,15 +14,31 @@ use std::{
 use xtask::cargo::{cargo, root};
 
 const WRAPPER: &str = "RUSTC_WRAPPER";
+const FEATURE: &str = "--features=rondel/test-build";
 
 /// Packages outside the test build. CI lints them, and the soak runs their tests.
 pub(crate) const BENCH_PACKAGES: [&str; 2] = ["xtask-bench", "xtask-load"];
 
+/// How much of the test build a command needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Without the examples and the programs of earlier releases.
+    FirstTier,
+    All,
+}
+
+/// The build of `cargo dev`.
+pub(crate) fn product() -> anyhow::Result<Command> {
+    cargo(["build", "--locked", FEATURE])
+}
+
 /// `cargo test` for the packages of the test build.
-pub(crate) fn cargo_test() -> anyhow::Result<Command> {
-    let mut command = cargo(["test", "--locked", "--workspace"])?;
+pub(crate) fn cargo_test(scope: Scope) -> anyhow::Result<Command> {
+    let mut command = cargo(["test", "--locked", "--workspace", FEATURE])?;
     command.args(BENCH_PACKAGES.iter().flat_map(|package| ["--exclude", package]));
-    // Cargo's fingerprints ignore the wrapper, so a plain `cargo test` shares this build.
+    command.args((scope == Scope::FirstTier).then_some("--exclude=xtask-released*"));
+
+    // Cargo's fingerprints ignore the wrapper, so `cargo dev` shares this build.
     if env::var_os(WRAPPER).is_none() {
         command.env(WRAPPER, root()?.join("xtask/rustc-wrapper.sh"));
     }
@@ -29,21 +46,29 @@ pub(crate) fn cargo_test() -> anyhow::Result<Command> {
 }
 
 /// The command that builds every test, and the programs that tests start.
-pub(crate) fn command() -> anyhow::Result<Command> {
-    let mut command = cargo_test()?;
-    command.arg("--no-run");
+pub(crate) fn command(scope: Scope) -> anyhow::Result<Command> {
+    let mut command = cargo_test(scope)?;
+    command.arg("--no-run").args((scope == Scope::FirstTier).then_some("--tests"));
     Ok(command)
 }
 
-/// The executables that a cargo command has built.
+/// The libraries and executables that a cargo command has built.
 pub(crate) struct Artifacts(Vec<Artifact>);
 
-/// The part of cargo's `compiler-artifact` message that describes an executable.
+/// A part of cargo's `compiler-artifact` message.
 #[derive(Deserialize)]
 struct Artifact {
     target: Target,
     profile: Profile,
-    executable: PathBuf,
+    package_id: String,
+    filenames: Vec<PathBuf>,
+    executable: Option<PathBuf>,
+}
+
+impl Artifact {
+    fn tests_a_program(&self) -> bool {
+        self.target.name == "processes" || self.package_id.contains("#xtask-released")
+    }
 }
 
 #[derive(Deserialize)]
@@ -80,11 +105,42 @@ impl Artifacts {
         self.find(name, true)
     }
 
-    /// The flags with which `cargo test` selects every test executable but the integration test `excluded`.
-    pub(crate) fn all_tests_except(&self, excluded: &str) -> Vec<String> {
-        let targets = self.0.iter().filter(|artifact| artifact.profile.test).map(|artifact| &artifact.target);
+    /// The names and files of the libraries.
+    pub(crate) fn libraries(&self) -> impl Iterator<Item = (&str, &Path)> {
+        let files =
+            self.0.iter().filter_map(|built| Some((&*built.target.name, &**built.filenames.first()?)));
+        files.filter(|(_, file)| file.extension().is_some_and(|extension| extension == "rlib"))
+    }
+
+    /// The crates of this build that `other` does not use. A file's name has a hash of its features and dependencies.
+    pub(crate) fn absent_from(&self, other: &Self) -> Vec<&str> {
+        let files: BTreeSet<&PathBuf> = other.0.iter().flat_map(|built| &built.filenames).collect();
+        let absent = self.0.iter().filter(|built| !built.filenames.iter().any(|file| files.contains(file)));
+        absent.map(|built| &*built.target.name).collect()
+    }
+
+    pub(crate) fn package_count(&self) -> usize {
+        self.0.iter().map(|built| &built.package_id).collect::<BTreeSet<_>>().len()
+    }
+
+    pub(crate) fn test_count(&self) -> usize {
+        self.0.iter().filter(|built| built.profile.test).count()
+    }
+
+    /// The flags with which `cargo test` selects the tests that need [`Scope::All`]: those of examples and released programs.
+    pub(crate) fn program_tests(&self) -> Vec<String> {
+        self.test_flags(Artifact::tests_a_program)
+    }
+
+    /// The flags with which `cargo test` selects the other tests, except for the integration test `excluded`.
+    pub(crate) fn first_tier_tests_except(&self, excluded: &str) -> Vec<String> {
+        self.test_flags(|built| !built.tests_a_program() && built.target.name != excluded)
+    }
+
+    fn test_flags(&self, is_selected: impl Fn(&Artifact) -> bool) -> Vec<String> {
+        let targets =
+            self.0.iter().filter(|built| built.profile.test && is_selected(built)).map(|built| &built.target);
         let flags = targets.filter_map(|Target { name, kind }| match kind.first()?.as_str() {
-            "test" if name == excluded => None,
             kind @ ("test" | "example" | "bench") => Some(format!("--{kind}={name}")),
             "bin" => Some(format!("--bin={name}")),
             _ => Some("--lib".to_owned()),
@@ -96,8 +152,11 @@ impl Artifacts {
     }
 
     fn find(&self, name: &str, is_test: bool) -> anyhow::Result<&Path> {
-        let found = self.0.iter().find(|built| built.target.name == name && built.profile.test == is_test);
-        found.map(|built| &*built.executable).with_context(|| format!("cargo has not built `{name}`"))
+        let mut found =
+            self.0.iter().filter(|built| built.target.name == name && built.profile.test == is_test);
+        found
+            .find_map(|built| built.executable.as_deref())
+            .with_context(|| format!("cargo has not built `{name}`"))
     }
 }
 
@@ -108,19 +167,23 @@ mod tests {
     fn artifacts(built: &[(&str, &str, bool)]) -> Artifacts {
         let message = |(name, kind, test): &(&str, &str, bool)| {
             let target = serde_json::json!({ "name": name, "kind": [kind] });
-            let executable = format!("/{name}-{test}");
-            serde_json::json!({ "target": target, "profile": { "test": test }, "executable": executable })
-                .to_string()
+            let file = format!("/{name}-{test}");
+            let message = serde_json::json!({
+                "target": target,
+                "profile": { "test": test },
+                "package_id": name,
+                "filenames": [file],
+                "executable": (*test || *kind != "lib").then_some(&file),
+            });
+            message.to_string()
         };
-        let library = r#"{"target":{"name":"a","kind":["lib"]},"profile":{"test":false},"executable":null}"#;
-        let lines =
-            built.iter().map(message).chain([library.into(), r#"{"reason":"build-finished"}"#.into()]);
+        let lines = built.iter().map(message).chain([r#"{"reason":"build-finished"}"#.into()]);
         Artifacts::parse(&lines.collect::<Vec<_>>().join("\n"))
     }
 
     #[test]
     fn a_program_is_told_apart_from_its_unit_tests() {
-        let built = artifacts(&[("sim", "bin", true), ("sim", "bin", false)]);
+        let built = artifacts(&[("sim", "bin", true), ("sim", "bin", false), ("a", "lib", false)]);
         assert_eq!(built.program("sim").unwrap(), Path::new("/sim-false"));
         assert_eq!(built.test("sim").unwrap(), Path::new("/sim-true"));
         assert!(built.program("a").unwrap_err().to_string().contains("`a`"));
@@ -135,10 +198,20 @@ mod tests {
             ("cluster", "test", true),
             ("cluster", "test", true),
             ("acceptance", "test", true),
+            ("processes", "test", true),
             ("chat", "example", true),
             ("count", "example", false),
         ]);
         let expected = ["--bin=rondel", "--example=chat", "--lib", "--test=cluster"];
-        assert_eq!(built.all_tests_except("acceptance"), expected);
+        assert_eq!(built.first_tier_tests_except("acceptance"), expected);
+        assert_eq!(built.program_tests(), ["--test=processes"]);
+    }
+
+    #[test]
+    fn a_library_that_is_compiled_into_another_file_is_found() {
+        let libraries = [("core", "lib", false), ("kv", "lib", false)];
+        let mut tests = artifacts(&libraries);
+        tests.0[1].filenames = vec!["/kv-with-other-features".into()];
+        assert_eq!(artifacts(&libraries).absent_from(&tests), ["kv"]);
     }
 }

@@ -66,7 +66,7 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
 }
 
 fn tests(arguments: &[&str]) -> anyhow::Result<Command> {
-    let mut command = test_build::cargo_test()?;
+    let mut command = test_build::cargo_test(test_build::Scope::FirstTier)?;
     command.args(arguments);
     Ok(command)
 }

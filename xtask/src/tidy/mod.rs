@@ -6,6 +6,7 @@
 mod links;
 mod manifests;
 mod metrics;
+mod profiles;
 mod rules;
 mod source;
 
@@ -68,6 +69,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         findings.extend(rules::check(source));
     }
     findings.extend(metrics::check(&sources, &read(&root.join(metrics::PAGE))?));
+    findings.extend(profiles::check(&read(&root.join("Cargo.toml"))?)?);
     findings.extend(rules::missing_paths(&root));
     let violations = interface::violations()?.into_iter();
     findings.extend(violations.map(|text| Finding { path: interface::LOCK.into(), line: 0, text }));
