@@ -5,6 +5,7 @@
 use super::options::RequestError;
 use crate::reply::{Failure, FailureCode};
 use bytes::Bytes;
+use rondel_proto::id::NodeId;
 
 /// Precedes the key in the failure's detail.
 const KEY_PREFIX: &[u8] = b"no quorum can read the row ";
@@ -26,7 +27,13 @@ impl RequestError {
         detail.starts_with(KEY_PREFIX).then(|| detail.slice(KEY_PREFIX.len()..))
     }
 
-    /// Counts the replicas that have failed a request because their row is corrupt.
+    /// Whether a request has failed because this node's row is corrupt.
+    pub(super) fn is_corrupt_on(&self, node: NodeId) -> bool {
+        let Self::Unmet { failures, .. } = self else { return false };
+        failures.iter().any(|(of, failure)| *of == node && failure.code == FailureCode::Corrupt)
+    }
+
+    /// Counts the nodes that have failed a request because their row is corrupt.
     pub(super) fn corrupt_replicas(&self) -> usize {
         let Self::Unmet { failures, .. } = self else { return 0 };
         failures.iter().filter(|(_, failure)| failure.code == FailureCode::Corrupt).count()

@@ -21,7 +21,7 @@ use crate::{
     mutant::{Mutant, SplitMutant},
     quorum::{Quorum, ReadRule},
     reply::{Failure, FailureCode, Outcome},
-    ring::Partition,
+    ring::{Partition, Use},
     store::{
         Gap, RangeQuery, Store,
         row::{Body, Row},
@@ -338,9 +338,18 @@ impl Scan {
             rule: ReadRule { notfound_ok: true, basic_quorum: false },
             deadline: self.shared.env.now() + PAGE_DEADLINE,
         };
-        let found = read::read_without_repair(&self.shared, &self.topology(), spec).await;
+        let topology = self.topology();
+        let found = read::read_without_repair(&self.shared, &topology, spec).await;
         let found = found.map_err(|error| {
-            let is_corrupt = error.corrupt_replicas() > usize::from(self.n - need);
+            // In a small cluster, one node holds several replicas.
+            let owners = topology.preference_list(topology.partition(position)).strict(
+                self.n.into(),
+                Use::Read,
+                |_| true,
+            );
+            let is_corrupt_on_all = owners.unserved() == 0
+                && owners.entries().iter().all(|owner| error.is_corrupt_on(owner.node));
+            let is_corrupt = is_corrupt_on_all || error.corrupt_replicas() > usize::from(self.n - need);
             Failure::because(if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady }, error)
         })?;
         let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;

@@ -322,6 +322,15 @@ fn with_configured_clusters<const N: usize>(
     configure: fn(&mut NodeConfig),
     test: impl AsyncFnOnce(&[TestCluster; N]),
 ) {
+    with_clusters_of(3, seed, configure, test);
+}
+
+fn with_clusters_of<const N: usize>(
+    nodes: u32,
+    seed: u64,
+    configure: fn(&mut NodeConfig),
+    test: impl AsyncFnOnce(&[TestCluster; N]),
+) {
     let sim = Sim::new(seed);
     let services = |builder: Builder| {
         builder
@@ -331,7 +340,7 @@ fn with_configured_clusters<const N: usize>(
     };
     let mut first_numbers = (0..).step_by(100);
     let clusters = [(); N].map(|()| {
-        TestCluster::with_config(&sim, Shape::of(3), services, move |_, config| configure(config))
+        TestCluster::with_config(&sim, Shape::of(nodes), services, move |_, config| configure(config))
             .numbered_from(first_numbers.next().unwrap())
     });
     sim.run_until(async {
