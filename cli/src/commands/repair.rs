@@ -107,7 +107,8 @@ async fn salvage(options: &Salvage, output: Output) -> anyhow::Result<()> {
     if report.unreadable > 0 {
         return Err(failure(
             "some data is corrupt or incomplete, and was not salvaged",
-            "run the command again with the directories of all removed nodes, or restore a backup",
+            "the node's log names the S3 objects. Give the directories of all removed nodes in one command. If you did, or \
+             `rondel s3 gc --force` has deleted the data, restore a backup or use the copies of `rondel s3 lost-found`",
         ));
     }
     Ok(())

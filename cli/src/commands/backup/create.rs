@@ -36,7 +36,7 @@ impl CreateReport {
             let damaged = counted(self.copy.skipped.len() as u64, "damaged object");
             return Err(failure(
                 format!("the backup {} has skipped {damaged}", self.copy.name),
-                "run `rondel doctor`, and restore or delete the damaged objects. This backup is kept, and has all others",
+                "follow the advice of `rondel doctor`, and then restore or delete the damaged objects. This backup is kept, and has all others",
             ));
         }
 

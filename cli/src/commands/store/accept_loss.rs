@@ -2,7 +2,8 @@
 
 use super::{Target, advised};
 use crate::{
-    output::{Output, Report},
+    failure::failure,
+    output::{Output, Report, counted},
     rt,
 };
 use clap::Args;
@@ -32,7 +33,15 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         let discarded = store.discard_corrupt_rows(&env).await?;
         Ok(LossReport { lacking_ppm, damaged_rows: discarded.rows, corrupt_files: discarded.corrupt_files })
     });
-    output.report(&advised(accepted)?)?;
+    let report = advised(accepted)?;
+
+    output.report(&report)?;
+    if report.corrupt_files > 0 {
+        return Err(failure(
+            format!("new corruption in {} was not accepted", counted(report.corrupt_files, "data file")),
+            "start the node, so that it repairs what it can; repeat this command if `rondel doctor` then reports data-lost",
+        ));
+    }
     Ok(())
 }
 
@@ -49,13 +58,7 @@ struct LossReport {
 impl Report for LossReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Self { lacking_ppm, damaged_rows, corrupt_files } = *self;
-        if corrupt_files > 0 {
-            writeln!(
-                out,
-                "not accepted: new corruption in {corrupt_files} of the data files. Start the node, so that it repairs \
-                 what it can, and repeat this command if `rondel doctor` reports data-lost"
-            )?;
-        } else if lacking_ppm == 0 && damaged_rows == 0 {
+        if corrupt_files == 0 && lacking_ppm == 0 && damaged_rows == 0 {
             return writeln!(out, "the store has lost no data: nothing was changed");
         }
         if lacking_ppm > 0 {

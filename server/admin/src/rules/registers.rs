@@ -32,18 +32,22 @@ pub(super) fn findings(status: &Status) -> Vec<Finding> {
     }
     // The answering node's view, which agrees with its list of the members that are down.
     if let Some(registers) = status.node.registers.as_ref().filter(|it| !it.unavailable.is_empty()) {
+        let remedy = match &registers.missing[..] {
+            [] => "wait until their replicas are rebuilt; `rondel transfers` shows the progress".to_owned(),
+            missing => format!(
+                "start {}; remove a member that is permanently lost with `rondel cluster leave NODE --force`, and \
+                 `rondel cluster plan` shows what would be lost",
+                missing.join(", ")
+            ),
+        };
         found.push(Finding::new(
             (Critical, "registers-unavailable"),
             format!("consistent keys of {} have no majority", partitions(registers.unavailable.len())),
             format!(
-                "Their reads and writes fail, since half or more of their replicas are down. Partitions: {}.",
+                "Their reads and writes fail, since half or more of their replicas are unavailable. Partitions: {}.",
                 partition_ranges(&registers.unavailable)
             ),
-            format!(
-                "start {}; remove a member that is permanently lost with `rondel cluster leave NODE --force`, and \
-                 `rondel cluster plan` shows what would be lost",
-                registers.missing.join(", ")
-            ),
+            remedy,
         ));
     }
     for (name, registers) in reports() {
@@ -140,6 +144,9 @@ mod tests {
         assert_eq!(finding.what, "consistent keys of 4 partitions have no majority");
         assert!(finding.why.ends_with("Partitions: 3-5, 9."), "{finding:?}");
         assert!(finding.remedy.starts_with("start node2, node4;"), "{finding:?}");
+
+        status.node.registers.as_mut().unwrap().missing.clear();
+        assert!(findings(&status)[0].remedy.starts_with("wait until"));
     }
 
     #[test]
