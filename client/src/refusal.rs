@@ -48,7 +48,7 @@ mod tests {
 
     fn received(sent: &RiakError) -> ConnectionError {
         let mut frame = BytesMut::new();
-        pbc::put_error(&mut frame, sent);
+        pbc::put_coded_error(&mut frame, sent);
         server_error(frame.freeze().slice(5..)).unwrap()
     }
 

@@ -148,8 +148,7 @@ const PREFIXES: &[(&str, ErrorCode, &str)] = &[
 const NO_TYPE: &str =
     "`rondel bucket-type list` shows the types that are active; for the default type leave out --type";
 const LOGIN: &str = "authenticate: set RONDEL_USER, RONDEL_PASSWORD and RONDEL_CA for `rondel`, or give the client library a login";
-pub(super) const CHECK_NODES: &str =
-    "the server refused; check the request, and `rondel status` for the nodes that are down";
+pub(super) const CHECK_NODES: &str = "check `rondel status` for nodes that are down or busy";
 const NAME: &str = "give it a name";
 const INDEX: &str = "fields are called NAME_bin, or NAME_int with integers; correct the name or the term";
 const LIMIT: &str = "keep the request within the limit that is named";

@@ -23,7 +23,7 @@ enum RetryClass {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorCode {
-    /// The request is malformed, or exceeds a limit.
+    /// The request is malformed or exceeds a limit, or a search, job or setting names an unknown option or input.
     InvalidRequest,
     /// The server lacks the operation or option, or has it disabled.
     Unsupported,
@@ -35,7 +35,7 @@ pub enum ErrorCode {
     NotFound,
     /// No active bucket type has this name.
     UnknownBucketType,
-    /// The bucket does not hold this CRDT, or a read has found a CRDT instead of an object.
+    /// The bucket holds another kind of data.
     WrongDataType,
     /// A condition does not hold in an ordinary bucket, or the element to remove is absent.
     PreconditionFailed,

@@ -123,8 +123,14 @@ struct ErrorExtension {
     detail: Option<RondelError>,
 }
 
-/// Appends the answer to a request that failed. It has the error's [`ErrorCode`], and `errcode` 0 as in Riak.
+/// Appends the answer to a request that failed, with error code 0 as Riak has it.
 pub fn put_error(out: &mut BytesMut, error: &super::RiakError) {
+    let answer = RpbErrorResp { errmsg: Bytes::from(error.to_string()), errcode: 0 };
+    put(out, &answer).expect("an error's text is short");
+}
+
+/// As [`put_error`], with the error's [`ErrorCode`] in a field that Riak's clients ignore.
+pub fn put_coded_error(out: &mut BytesMut, error: &super::RiakError) {
     let response = RpbErrorResp { errmsg: Bytes::from(error.to_string()), errcode: 0 };
     let extension = ErrorExtension { detail: error.code().map(RondelError::from) };
     let payload = [response.encode_to_vec(), extension.encode_to_vec()].concat();

@@ -201,6 +201,7 @@ mod tests {
         let parts = parts(Form::Keys, "B".into(), stream::iter(pages()));
         let parts: String = parts.try_collect().now_or_never().unwrap().unwrap();
         let head = "\r\n--B\r\nContent-Type: application/json\r\n\r\n";
-        assert_eq!(parts, format!("{head}{{\"keys\":[\"ka\"]}}{head}{{\"error\":\"timeout\"}}\r\n--B--\r\n"));
+        let error = r#"{"error":"timeout","code":"timeout","outcome_unknown":true,"retryable":true}"#;
+        assert_eq!(parts, format!("{head}{{\"keys\":[\"ka\"]}}{head}{error}\r\n--B--\r\n"));
     }
 }

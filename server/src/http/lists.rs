@@ -233,7 +233,10 @@ mod tests {
         };
         assert_eq!(stream(batch(&["}"])), r#"{"keys":["a"]}{"keys":["\u007d"]}{"keys":[]}"#);
         let timeout = || Some(Err(Error::Riak(RiakError::Timeout)));
-        assert_eq!(stream(timeout()), r#"{"keys":["a"]}{"error":"timeout"}"#);
+        assert_eq!(
+            stream(timeout()),
+            r#"{"keys":["a"]}{"error":"timeout","code":"timeout","outcome_unknown":true,"retryable":true}"#
+        );
         let whole = told(Mode::Whole, "", vec![batch(&["a"]), timeout(), None]);
         assert!(whole.len() == 2 && whole[1].is_err(), "half a list does not end like a whole one");
     }

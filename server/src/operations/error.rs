@@ -37,7 +37,7 @@ pub(crate) enum Error {
     /// The quorum was not met.
     #[error("{0}")]
     Request(RequestError, Side),
-    /// An object read has found a CRDT.
+    /// A request for an object names a bucket of CRDTs.
     #[error(transparent)]
     HoldsDataType(GetError),
     /// A CRDT would become too large. Nothing was changed.

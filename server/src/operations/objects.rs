@@ -12,7 +12,8 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_kv::{
-    Bucket, Content, DEFAULT_TYPE, DeleteOptions, Deleted, Fetched, GetOptions, PutOptions, Stored,
+    Bucket, Content, DEFAULT_TYPE, DeleteOptions, Deleted, Fetched, GetOptions, PutError, PutOptions,
+    RequestError, Stored,
 };
 
 /// Reads an object.
@@ -110,7 +111,12 @@ impl Operation for Put {
         }
         let writes = self.writes.in_bucket(&props)?;
         let options = self.options.with_quorums(writes);
-        Ok(on.kv.put(&self.bucket, self.key.as_deref(), self.content, options).await?)
+        match on.kv.put(&self.bucket, self.key.as_deref(), self.content, options).await {
+            Err(PutError::Request(refused @ RequestError::Refused(_))) if props.datatype.is_some() => {
+                Err(Error::HoldsDataType(refused.into()))
+            }
+            stored => Ok(stored?),
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::riak::{
     Code, Coded, ErrorCode, RiakError,
-    batch::{RondelBatchReq, RondelBatchResp, RondelBatchResult},
+    batch::{REQUEST_BYTES_MAX, RondelBatchReq, RondelBatchResp, RondelBatchResult},
     messages::{RpbPutReq, RpbPutResp},
     pbc,
 };
@@ -21,7 +21,9 @@ pub(super) async fn answer<S: PbService>(
     payload: Bytes,
 ) -> Result<RondelBatchResp, RiakError> {
     let began = shared.env.now();
-    let request = RondelBatchReq::read(payload.clone()).map_err(RiakError::invalid)?;
+    let cause =
+        if payload.len() > REQUEST_BYTES_MAX { ErrorCode::TooLarge } else { ErrorCode::InvalidRequest };
+    let request = RondelBatchReq::read(payload.clone()).map_err(|error| RiakError::coded(cause, error))?;
     bounds::check_batch(&payload)?;
     let code = if request.gets.is_empty() { Code::RpbPutReq } else { Code::RpbGetReq };
     let response = shared.service.batch(who, request).await?;

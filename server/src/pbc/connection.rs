@@ -179,7 +179,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let ok = served.is_ok();
         match served {
             Ok(()) => {}
-            Err(Refusal::Error(error)) => pbc::put_error(&mut self.out, &error),
+            Err(Refusal::Error(error)) => pbc::put_coded_error(&mut self.out, &error),
             Err(Refusal::End(End::BadMessage(error))) => return Err(self.part(error.into(), stopping).await),
             Err(Refusal::End(end)) => return Err(end),
         }
@@ -205,7 +205,7 @@ impl<'a, S: PbService> Connection<'a, S> {
 
     /// Sends the client a protocol error, and returns why the connection ends.
     async fn part(&mut self, end: End, stopping: &mut (impl Future<Output = ()> + Unpin)) -> End {
-        pbc::put_error(&mut self.out, &RiakError::Unprocessable(end.to_string()));
+        pbc::put_coded_error(&mut self.out, &RiakError::Unprocessable(end.to_string()));
         if let Err(end) = self.flush().await {
             return end;
         }
@@ -527,7 +527,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let held = Arc::clone(&self.shared.budget).try_acquire_many_owned(units_of(self.out.len())).ok();
         if held.is_none() {
             self.out = BytesMut::new();
-            pbc::put_error(&mut self.out, &RiakError::Overload);
+            pbc::put_coded_error(&mut self.out, &RiakError::Overload);
         }
         held
     }

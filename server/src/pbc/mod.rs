@@ -331,7 +331,7 @@ pub async fn serve<S: PbService>(
     let budget =
         Arc::new(Semaphore::new(limits.frames_bytes_max.max(limits.frame_bytes_max) / BUDGET_UNIT_BYTES + 1));
     let mut no_place = BytesMut::new();
-    pbc::put_error(&mut no_place, &RiakError::coded(ErrorCode::Unavailable, "too many connections"));
+    pbc::put_coded_error(&mut no_place, &RiakError::coded(ErrorCode::Unavailable, "too many connections"));
     let idlers = Arc::<Idlers>::default();
     let door = ConnectionLimit {
         env: env.clone(),
