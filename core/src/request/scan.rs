@@ -23,7 +23,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     ring::{Partition, Use},
     store::{
-        Gap, RangeQuery, Store,
+        Gap, RangeQuery, RowKey, Store,
         row::{Body, Row},
     },
     topology::Topology,
@@ -331,6 +331,38 @@ impl Scan {
         let of = &self.shared.master.services[self.service];
         let need = self.n / 2 + 1;
         let at = self.shared.master.row(self.service, position, key.clone());
+        let found = match self.read_replicas(&at, need).await {
+            Ok(found) => found,
+            Err(error) => {
+                // In a cluster of one or two nodes, the first corrupt replica already ends a quorum read.
+                let corrupt = error.corrupt_replicas();
+                let is_corrupt = corrupt > usize::from(self.n - need)
+                    || corrupt > 0 && self.is_corrupt_on_all_owners(&at).await;
+                return Err(Failure::because(
+                    if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady },
+                    error,
+                ));
+            }
+        };
+
+        let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
+        let item = found.shown(&self.shared);
+        item.map_or(Ok(None), |item| scan(&self.query, &at, &item))
+    }
+
+    async fn is_corrupt_on_all_owners(&self, at: &RowKey) -> bool {
+        let Err(error) = self.read_replicas(at, 1).await else { return false };
+
+        let topology = self.topology();
+        let owners = topology.preference_list(topology.partition(at.position)).strict(
+            self.n.into(),
+            Use::Read,
+            |_| true,
+        );
+        owners.unserved() == 0 && owners.entries().iter().all(|owner| error.is_corrupt_on(owner.node))
+    }
+
+    async fn read_replicas(&self, at: &RowKey, need: u8) -> Result<read::RawFound, RequestError> {
         let spec = ReadSpec {
             service: self.service,
             at: at.clone(),
@@ -338,23 +370,7 @@ impl Scan {
             rule: ReadRule { notfound_ok: true, basic_quorum: false },
             deadline: self.shared.env.now() + PAGE_DEADLINE,
         };
-        let topology = self.topology();
-        let found = read::read_without_repair(&self.shared, &topology, spec).await;
-        let found = found.map_err(|error| {
-            // In a small cluster, one node holds several replicas.
-            let owners = topology.preference_list(topology.partition(position)).strict(
-                self.n.into(),
-                Use::Read,
-                |_| true,
-            );
-            let is_corrupt_on_all = owners.unserved() == 0
-                && owners.entries().iter().all(|owner| error.is_corrupt_on(owner.node));
-            let is_corrupt = is_corrupt_on_all || error.corrupt_replicas() > usize::from(self.n - need);
-            Failure::because(if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady }, error)
-        })?;
-        let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
-        let item = found.shown(&self.shared);
-        item.map_or(Ok(None), |item| scan(&self.query, &at, &item))
+        read::read_without_repair(&self.shared, &self.topology(), spec).await
     }
 
     /// Fetches an owner's next page. An owner with a lost range may return partial results while another is complete.
