@@ -10,20 +10,20 @@
 //! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
 //! silent omission. The error for a corrupt row names its key, and the other rows of its partition follow.
 
+mod quorum_read;
+
 use super::{
     cover::{Cover, Covers, LOOK_AGAIN, PASSING_MAX, PATIENCE, Unfit},
     loss::is_of_a_lost_node,
     options::RequestError,
-    read::{self, ReadSpec},
 };
 use crate::{
     dispatch::{Outgoing, Shared},
     mutant::{Mutant, SplitMutant},
-    quorum::{Quorum, ReadRule},
     reply::{Failure, FailureCode, Outcome},
-    ring::{Partition, Use},
+    ring::Partition,
     store::{
-        Gap, RangeQuery, RowKey, Store,
+        Gap, RangeQuery, Store,
         row::{Body, Row},
     },
     topology::Topology,
@@ -324,53 +324,6 @@ impl Scan {
             }
         }
         Ok((resolved, corrupt_keys))
-    }
-
-    /// Evaluates the scan on the result of a quorum read. Fails with `Corrupt` if too few replicas are intact for a quorum.
-    async fn read(&self, position: Position, key: &Bytes) -> Result<Option<Bytes>, Failure> {
-        let of = &self.shared.master.services[self.service];
-        let need = self.n / 2 + 1;
-        let at = self.shared.master.row(self.service, position, key.clone());
-        let found = match self.read_replicas(&at, need).await {
-            Ok(found) => found,
-            Err(error) => {
-                // In a cluster of one or two nodes, the first corrupt replica already ends a quorum read.
-                let corrupt = error.corrupt_replicas();
-                let is_corrupt = corrupt > usize::from(self.n - need)
-                    || corrupt > 0 && self.is_corrupt_on_all_owners(&at).await;
-                return Err(Failure::because(
-                    if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady },
-                    error,
-                ));
-            }
-        };
-
-        let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
-        let item = found.shown(&self.shared);
-        item.map_or(Ok(None), |item| scan(&self.query, &at, &item))
-    }
-
-    async fn is_corrupt_on_all_owners(&self, at: &RowKey) -> bool {
-        let Err(error) = self.read_replicas(at, 1).await else { return false };
-
-        let topology = self.topology();
-        let owners = topology.preference_list(topology.partition(at.position)).strict(
-            self.n.into(),
-            Use::Read,
-            |_| true,
-        );
-        owners.unserved() == 0 && owners.entries().iter().all(|owner| error.is_corrupt_on(owner.node))
-    }
-
-    async fn read_replicas(&self, at: &RowKey, need: u8) -> Result<read::RawFound, RequestError> {
-        let spec = ReadSpec {
-            service: self.service,
-            at: at.clone(),
-            quorum: Quorum { n: self.n, need, durable: need, owners: 0, nodes: 0, strict: false },
-            rule: ReadRule { notfound_ok: true, basic_quorum: false },
-            deadline: self.shared.env.now() + PAGE_DEADLINE,
-        };
-        read::read_without_repair(&self.shared, &self.topology(), spec).await
     }
 
     /// Fetches an owner's next page. An owner with a lost range may return partial results while another is complete.

@@ -8,7 +8,7 @@ use super::{
     ctx::Content,
     fence::Fence,
     fetch::{self, FetchOptions},
-    gc::histories::Histories,
+    garbage::histories::Histories,
     lane::{
         Lane,
         context::LaneContext,

@@ -13,7 +13,7 @@ pub(crate) mod fence;
 pub(crate) mod fetch;
 #[cfg(test)]
 pub(crate) mod fixture;
-mod gc;
+mod garbage;
 pub(crate) mod handle;
 pub(crate) mod lane;
 mod ledger;

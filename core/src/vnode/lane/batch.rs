@@ -17,7 +17,7 @@ use crate::{
     },
     vnode::{
         entries::{Shards, is_due_entry, item_of, row_key, wakes_ms},
-        gc::histories::Histories,
+        garbage::histories::Histories,
         notify::{audience::Audience, followers::Followers},
         service::{ErasedService, entries_table, families, hints_table, items_table},
         state::{Digest, Settled},

@@ -11,7 +11,7 @@ use crate::{
         acceptors::Acceptors,
         ctx::DotSource,
         fetch::{self, FetchOptions},
-        gc::histories::Histories,
+        garbage::histories::Histories,
         handle::Storage,
         ledger::HintLedger,
         missed::MissedWrites,

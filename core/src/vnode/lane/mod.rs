@@ -21,7 +21,7 @@ pub(super) mod parked;
 use super::{
     ctx::{Call, Content},
     fetch::{self, FetchOptions},
-    gc::settled::LatelySettled,
+    garbage::settled::LatelySettled,
     handle::Storage,
     schema::former,
     service::ErasedVnode,
