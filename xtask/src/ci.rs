@@ -82,10 +82,11 @@ fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut programs = test_build::cargo_test(Scope::All)?;
     programs.arg("--no-fail-fast").args(built.program_tests());
 
+    // The first two steps need cargo's lock on the build folder, which clippy then holds for minutes.
     let mut steps = vec![
-        Step::new("processes", processes).expecting(TestCount::AtLeastOne),
-        Step::new("programs", programs).expecting(TestCount::AtLeastOne),
         Step::new("budget", forward::own_command("budget")?),
+        Step::new("programs", programs).expecting(TestCount::AtLeastOne),
+        Step::new("processes", processes).expecting(TestCount::AtLeastOne),
     ];
     steps.extend(lints(&["--workspace"])?.into_iter().map(Step::in_background));
     steps.push(Step::new("package", outside::packaging()?).in_background());
