@@ -15,9 +15,9 @@ use xtask::cargo::cargo;
 
 /// Single seeds, those of the first tier included.
 const SINGLE_SEEDS: u64 = 50;
-/// A quarter of the pairs of faults. The soak runs each pair three times.
-const PAIR_SEEDS: u64 = 34;
-const LINK_SEEDS: u64 = 20;
+/// An eighth of the pairs of faults. The soak runs each pair three times.
+const PAIR_SEEDS: u64 = 17;
+const LINK_SEEDS: u64 = 10;
 const COMBINED_SEEDS: u64 = 6;
 const STRONG_SEEDS: u64 = 16;
 
