@@ -336,7 +336,8 @@ mod tests {
         let sim = Sim::new(27);
         let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.table::<Used>(Storage::Durable));
         let (month, _) = Month::at(sim.node_env(0).unix_ms());
-        let (on, asked) = (bucket(b"default", b"carts"), Traffic { requests: 2, bytes_in: 30, bytes_out: 4 });
+        let on = bucket(b"default", b"carts");
+        let asked = Traffic { requests: 2, bytes_in: 30, bytes_out: 4 };
         sim.run_until(async {
             cluster.form().await;
             for node in 0..3 {

@@ -381,7 +381,8 @@ impl Node {
 
     /// Whether this node is the one that proposes cluster-wide maintenance changes.
     pub(crate) async fn decides_for_others(&self) -> bool {
-        let (state, peers) = (self.consensus.driver.state().await, self.shared.peers());
+        let state = self.consensus.driver.state().await;
+        let peers = self.shared.peers();
         let here = |node: &NodeId| *node == self.shared.me || peers.get(node).is_some_and(|peer| peer.up);
         self.looks_after_voters(&state, here)
     }

@@ -129,7 +129,8 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError::Refused`] if a member is known to be rolled back. No member is confirmed then.
     pub async fn confirm_voters(&self) -> Result<Vec<NodeId>, ChangeError> {
-        let (node, state) = (&self.0, self.0.consensus.driver.state().await);
+        let node = &self.0;
+        let state = self.0.consensus.driver.state().await;
         let mut members = node.members_up(&state);
         members.push(node.shared.me);
         let name = |member: NodeId| state.member(member).map_or("a member", |member| member.name.as_str());
@@ -169,7 +170,8 @@ impl Cluster {
 impl Node {
     /// The ballots in which this node takes part while it follows `lineage`.
     pub(crate) fn voting(&self, lineage: Lineage) -> Voting {
-        let (safeguards, eligibility) = (self.consensus.safeguards.current(), &self.consensus.eligibility);
+        let safeguards = self.consensus.safeguards.current();
+        let eligibility = &self.consensus.eligibility;
         if safeguards.fork_in(lineage).is_some() {
             Voting::Never
         } else if self.shared.mutants.breaks(RecoveryMutant::VoteWhenRolledBack) {

@@ -95,7 +95,8 @@ impl Cluster {
 
 impl Node {
     pub(crate) fn fork(&self) -> Option<Fork> {
-        let (safeguards, lineage) = (self.consensus.safeguards.current(), self.shared.topology()?.lineage);
+        let safeguards = self.consensus.safeguards.current();
+        let lineage = self.shared.topology()?.lineage;
         let recorded = safeguards.fork_in(lineage);
         let mut others: BTreeSet<NodeId> = lock(&self.consensus.forks.others).iter().copied().collect();
         others.extend(recorded.iter().flat_map(|fork| &fork.branches).flat_map(|branch| &branch.nodes));
