@@ -282,6 +282,10 @@ impl Directory {
     pub(crate) fn guest_may(&self, permission: Permission, on: On<'_>) -> bool {
         self.guest.allow(permission, on)
     }
+
+    pub(crate) fn guests_have_grants(&self) -> bool {
+        self.guest != Grants::default()
+    }
 }
 
 /// All users and groups, by name.

@@ -203,6 +203,12 @@ impl Access {
         }
     }
 
+    /// Whether guests have any grant.
+    #[must_use]
+    pub fn guests_have_grants(&self) -> bool {
+        self.directory().guests_have_grants()
+    }
+
     /// Returns the kinds of requests that this node has served recently and that enforcing mode would refuse, newest
     /// first.
     #[must_use]

@@ -81,6 +81,12 @@ pub enum Error {
     Unknown,
 }
 
+impl From<rondel_spool::SpoolError> for Error {
+    fn from(error: rondel_spool::SpoolError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
 impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
         match error {

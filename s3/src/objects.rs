@@ -69,7 +69,6 @@ impl Store {
             return Err(Error::TooLarge(PUT_BYTES_MAX));
         }
         let (content, guard) = if let Some(len) = self.inline_len(bucket, size) {
-            let _memory = self.0.memory.buffer(len).await;
             (Content::Inline(body.read(len).await?), None)
         } else {
             let guard = self.open_put(&head, options.conditions.clone(), options.request).await?;

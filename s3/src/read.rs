@@ -4,7 +4,7 @@ use crate::{
     Bucket, Error, ObjectPart, Store, UploadId, Version,
     chunk::ChunkKey,
     head::HeadKey,
-    memory::Reservation,
+    memory::{BUFFER_FACTOR, READ_FACTOR, SPOOL_CLIENT},
     object::{Content, Piece},
 };
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use rondel_core::proto::{Msg, boxed};
+use rondel_spool::Buffer;
 use std::{collections::VecDeque, iter::Peekable, ops::Range};
 use tokio::sync::oneshot;
 
@@ -27,18 +28,6 @@ struct Extent {
     at: ChunkKey,
     len: usize,
     wanted: Range<usize>,
-}
-
-/// Data that counts against the memory budget until the last reference to it is dropped.
-struct Reserved {
-    bytes: Bytes,
-    _memory: Reservation,
-}
-
-impl AsRef<[u8]> for Reserved {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }
 
 impl Store {
@@ -134,7 +123,20 @@ impl Store {
         let extents =
             extents(head.bucket(), upload, self.pieces(&head, &object.content).await?, range).peekable();
         let reader = Reader { store: self.clone(), head, extents, reads: VecDeque::new(), is_metered };
-        Ok(stream::try_unfold(reader, Reader::next).boxed())
+        Ok(stream::try_unfold(reader, Reader::next).try_flatten().boxed())
+    }
+
+    async fn read_into(&self, head: &HeadKey, extent: Extent, buffer: Buffer) -> Result<Download, Error> {
+        let _memory = self.0.memory.working_memory(extent.len * READ_FACTOR).await;
+        let bytes = self.read_extent(head, extent).await?;
+
+        Ok(match buffer {
+            Buffer::Memory(memory) => stream::iter([Ok(memory.attach(bytes))]).boxed(),
+            Buffer::File(mut file) => {
+                file.append(bytes).await?;
+                file.into_stream().err_into().boxed()
+            }
+        })
     }
 
     #[boxed]
@@ -162,41 +164,45 @@ struct Reader<I: Iterator<Item = Extent>> {
     store: Store,
     head: HeadKey,
     extents: Peekable<I>,
-    reads: VecDeque<oneshot::Receiver<Result<Bytes, Error>>>,
+    reads: VecDeque<oneshot::Receiver<Result<Download, Error>>>,
     is_metered: bool,
 }
 
 impl<I: Iterator<Item = Extent>> Reader<I> {
-    async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
+    /// Returns the data of the next chunk.
+    async fn next(mut self) -> Result<Option<(Download, Self)>, Error> {
         if !self.is_metered {
             let Some(extent) = self.extents.next() else { return Ok(None) };
-            return Ok(Some((self.store.read_extent(&self.head, extent).await?, self)));
+            let bytes = self.store.read_extent(&self.head, extent).await?;
+            return Ok(Some((stream::iter([Ok(bytes)]).boxed(), self)));
         }
+
         while self.reads.len() < READS_AT_ONCE
-            && let Some(len) = self.extents.peek().map(|extent| extent.len)
+            && let Some(bytes) = self.extents.peek().map(|extent| extent.len * BUFFER_FACTOR)
         {
-            // Waiting for memory while holding some could deadlock.
-            let memory = match self.reads.is_empty() {
-                true => Some(self.store.0.memory.buffer(len).await),
-                false => self.store.0.memory.try_buffer(len),
+            let buffer = match self.reads.is_empty() {
+                true => Some(self.store.0.memory.buffer(SPOOL_CLIENT, bytes).await),
+                false => self.store.0.memory.try_buffer_memory(bytes).map(Buffer::Memory),
             };
-            let Some((memory, extent)) = memory.and_then(|memory| Some((memory, self.extents.next()?)))
+            let Some((buffer, extent)) = buffer.and_then(|buffer| Some((buffer, self.extents.next()?)))
             else {
                 break;
             };
-            self.begin(extent, memory);
+            self.begin(extent, buffer);
         }
+
         let Some(read) = self.reads.pop_front() else { return Ok(None) };
-        let bytes = read.await.map_err(|_| Error::Unavailable("the node is stopping".into()))??;
-        Ok(Some((bytes, self)))
+        let chunk = read.await.map_err(|_| Error::Unavailable("the node is stopping".into()))??;
+        Ok(Some((chunk, self)))
     }
 
-    fn begin(&mut self, extent: Extent, buffer: Reservation) {
-        let (store, head, (done, read)) = (self.store.clone(), self.head.clone(), oneshot::channel());
+    /// Reads in a task of its own, which frees the working memory even while the request waits for its client.
+    fn begin(&mut self, extent: Extent, buffer: Buffer) {
+        let store = self.store.clone();
+        let head = self.head.clone();
+        let (done, read) = oneshot::channel();
         self.store.env().spawn("s3-read", async move {
-            let _transfer = store.0.memory.read(extent.len).await;
-            let bytes = store.read_extent(&head, extent).await;
-            let _ = done.send(bytes.map(|bytes| Bytes::from_owner(Reserved { bytes, _memory: buffer })));
+            let _ = done.send(store.read_into(&head, extent, buffer).await);
         });
         self.reads.push_back(read);
     }

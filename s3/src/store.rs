@@ -1,8 +1,7 @@
 //! The handle to a cluster's object storage, and its configuration.
 
 use crate::{
-    Bucket, Error, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head, memory::Budget, metrics::Metrics,
-    mutant::Mutant,
+    Bucket, Error, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head, metrics::Metrics, mutant::Mutant,
 };
 use metrics::{NoopRecorder, Recorder};
 use rondel_core::{
@@ -14,6 +13,7 @@ use rondel_core::{
     register::Registers,
     request::{Service, Total},
 };
+use rondel_spool::{Budget, Spool};
 use std::{fmt, sync::Arc, time::Duration};
 
 /// The maximum length of a key, in bytes.
@@ -39,7 +39,7 @@ pub fn add_services(builder: Builder) -> Builder {
 /// The settings of one node. Nodes of a cluster may differ in all of them.
 #[derive(Clone)]
 pub struct Config {
-    /// The memory for the data of uploads and downloads. Further requests wait.
+    /// The memory for the data of uploads and downloads. Further requests use the spool, or wait if there is none.
     pub memory_bytes: usize,
     /// How long the data of replaced and deleted objects is kept, so that running downloads can finish.
     pub keep_replaced: Duration,
@@ -105,13 +105,22 @@ impl Store {
     /// If the node was built without [`add_services`].
     #[must_use]
     pub fn start(cluster: &Cluster, config: Config) -> Self {
-        let store = Self::without_gc(cluster, config);
-        gc::start(&store, cluster.properties_of(PROPERTIES));
-        store
+        Self::without_gc(cluster, config, None).with_gc()
+    }
+
+    /// As [`Store::start`]. With a spool, slow uploads and downloads do not delay others.
+    #[must_use]
+    pub fn start_with_spool(cluster: &Cluster, config: Config, spool: Spool) -> Self {
+        Self::without_gc(cluster, config, Some(spool)).with_gc()
+    }
+
+    fn with_gc(self) -> Self {
+        gc::start(&self, self.0.cluster.properties_of(PROPERTIES));
+        self
     }
 
     /// Returns a handle that runs no background work.
-    pub(crate) fn without_gc(cluster: &Cluster, config: Config) -> Self {
+    pub(crate) fn without_gc(cluster: &Cluster, config: Config, spool: Option<Spool>) -> Self {
         Self(Arc::new(Shared {
             cluster: cluster.clone(),
             chunks: cluster.service(),
@@ -119,7 +128,7 @@ impl Store {
             gc: gc::State::default(),
             metrics: Metrics::new(&*config.recorder),
             properties: cluster.properties_of(PROPERTIES),
-            memory: Budget::new(config.memory_bytes),
+            memory: Budget::new(config.memory_bytes, spool),
             config,
         }))
     }

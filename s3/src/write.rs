@@ -4,12 +4,14 @@ use crate::{
     Attributes, Conditions, Error, ObjectPart, Store, UploadId,
     chunk::{Chunk, ChunkKey},
     head::{Change, HeadKey},
+    memory::{BUFFER_FACTOR, SPOOL_CLIENT, WRITE_FACTOR},
     object::{Content, Piece},
 };
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use md5::{Digest as _, Md5};
 use rondel_core::{proto::Wire as _, vnode::BoxError};
+use rondel_spool::{Buffer, Reservation, SpoolFile};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
@@ -38,15 +40,31 @@ impl<'a> BodyReader<'a> {
     pub(crate) async fn read(&mut self, len: usize) -> Result<Vec<u8>, Error> {
         let mut buffer = Vec::with_capacity(len);
         while buffer.len() < len {
-            if self.rest.is_empty() {
-                self.rest = self.body.next().await.ok_or(Error::IncompleteBody)?.map_err(Error::Body)?;
-            }
-            let taken = &self.rest[..self.rest.len().min(len - buffer.len())];
-            self.md5.update(taken);
-            buffer.extend_from_slice(taken);
-            self.rest.advance(taken.len());
+            buffer.extend_from_slice(&self.read_up_to(len - buffer.len()).await?);
         }
         Ok(buffer)
+    }
+
+    async fn read_chunk(&mut self, len: usize, buffer: Buffer) -> Result<ReceivedChunk, Error> {
+        match buffer {
+            Buffer::Memory(memory) => Ok(ReceivedChunk::Memory(self.read(len).await?, memory)),
+            Buffer::File(mut file) => {
+                while file.size() < len {
+                    file.append(self.read_up_to(len - file.size()).await?).await?;
+                }
+                Ok(ReceivedChunk::File(file))
+            }
+        }
+    }
+
+    async fn read_up_to(&mut self, len: usize) -> Result<Bytes, Error> {
+        if self.rest.is_empty() {
+            self.rest = self.body.next().await.ok_or(Error::IncompleteBody)?.map_err(Error::Body)?;
+        }
+
+        let taken = self.rest.split_to(self.rest.len().min(len));
+        self.md5.update(&taken);
+        Ok(taken)
     }
 
     /// Returns the MD5 of the bytes that were read since the last call.
@@ -61,6 +79,22 @@ impl<'a> BodyReader<'a> {
             self.rest = frame.map_err(Error::Body)?;
         }
         Err(Error::IncompleteBody)
+    }
+}
+
+/// The data of a chunk that waits to be written.
+enum ReceivedChunk {
+    Memory(Vec<u8>, Reservation),
+    File(SpoolFile),
+}
+
+impl ReceivedChunk {
+    /// Frees the chunk's buffer. The caller must have working memory for the data.
+    async fn into_vec(self) -> Result<Vec<u8>, Error> {
+        match self {
+            Self::Memory(bytes, _memory) => Ok(bytes),
+            Self::File(file) => Ok(file.into_vec().await?),
+        }
     }
 }
 
@@ -142,15 +176,20 @@ impl Store {
                     written(oldest).await?;
                 }
                 let len = piece.chunk_len(index);
-                let buffer = self.0.memory.buffer(len).await;
-                let chunk = Chunk { key: head.key().to_owned(), bytes: body.read(len).await? };
+                let buffer = self.next_buffer(len, &mut writes).await?;
+                let received = body.read_chunk(len, buffer).await?;
+
                 let at = ChunkKey { bucket: head.bucket(), upload, piece: piece.id, index };
-                let (store, (done, write)) = (self.clone(), oneshot::channel());
+                let key = head.key().to_owned();
+                let store = self.clone();
+                let (done, write) = oneshot::channel();
                 // A task of its own frees the memory even while this request waits for its client.
                 self.env().spawn("s3-chunk", async move {
-                    let _transfer = store.0.memory.write(len).await;
-                    drop(buffer);
-                    let _ = done.send(store.write_chunk(at, chunk).await);
+                    let _memory = store.0.memory.working_memory(len * WRITE_FACTOR).await;
+                    let write = async {
+                        store.write_chunk(at, Chunk { key, bytes: received.into_vec().await? }).await
+                    };
+                    let _ = done.send(write.await);
                 });
                 writes.push_back(write);
             }
@@ -162,6 +201,21 @@ impl Store {
             outcome = outcome.and(written(write).await);
         }
         outcome.map(|()| piece)
+    }
+
+    /// Returns the buffer for an upload's next chunk. An upload that outruns its own `writes` waits for them, and does
+    /// not spool.
+    async fn next_buffer(&self, len: usize, writes: &mut VecDeque<ChunkWrite>) -> Result<Buffer, Error> {
+        let bytes = len * BUFFER_FACTOR;
+        loop {
+            if let Some(memory) = self.0.memory.try_buffer_memory(bytes) {
+                return Ok(Buffer::Memory(memory));
+            }
+            match writes.pop_front() {
+                Some(oldest) => written(oldest).await?,
+                None => return Ok(self.0.memory.buffer(SPOOL_CLIENT, bytes).await),
+            }
+        }
     }
 
     /// Returns the content that consists of these pieces of an open upload.
@@ -184,7 +238,10 @@ impl Store {
     }
 }
 
-async fn written(write: oneshot::Receiver<Result<(), Error>>) -> Result<(), Error> {
+/// The outcome of a task that writes a chunk.
+type ChunkWrite = oneshot::Receiver<Result<(), Error>>;
+
+async fn written(write: ChunkWrite) -> Result<(), Error> {
     write.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".into())))
 }
 

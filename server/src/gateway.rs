@@ -1,15 +1,16 @@
 //! The facade for HTTP interfaces in other crates, such as S3.
 //!
 //! Through a [`Gateway`] they share what the built-in interfaces have: the accept loop with its connection limit, TLS,
-//! timeouts, fair queuing, rate limits, quotas, billing and the audit log. Authorization is up to the interface.
+//! timeouts, [admission](crate::admission), quotas and the audit log. Authorization is up to the interface.
 
 use crate::{
     Guard,
+    admission::{Permit, RequestContext},
     audit::Event,
     connection_limit::ConnectionLimit,
     http::{HttpLimits, connection::Connections},
     interfaces::Node,
-    meter::Meter,
+    quotas::QuotaError,
     services::ServiceRegistry,
     shares,
     usage::Usage,
@@ -22,10 +23,7 @@ use hyper::{
 use metrics::{Counter, Gauge};
 use rondel_access::{Access, On, Principal};
 use rondel_core::env::{Env, Listener};
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, sync::Arc};
 use tokio::sync::watch;
 
 /// A node's shared services for one listener. Cheap to clone.
@@ -62,7 +60,7 @@ impl ListenerConfig {
 /// A request exceeds a rate limit or a storage quota, which the message names.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
-pub struct LimitError(String);
+pub struct LimitError(pub(crate) QuotaError);
 
 impl Gateway {
     /// Returns the gateway of a node, and starts usage accounting unless another listener has.
@@ -113,7 +111,10 @@ impl Gateway {
         };
         let converse = |stream, stop| {
             let respond = respond.clone();
-            Arc::clone(&connections).converse(stream, stop, move |met, request| respond(met.guest, request))
+            Arc::clone(&connections).converse(stream, stop, move |met, request| {
+                met.cancellation.allow(request.method().is_safe());
+                respond(met.guest, request)
+            })
         };
         limit.serve(stop, converse).await;
     }
@@ -124,16 +125,32 @@ impl Gateway {
         self.0.guard.access()
     }
 
+    /// Returns the node's guard.
+    #[must_use]
+    pub fn guard(&self) -> &Guard {
+        &self.0.guard
+    }
+
+    /// Admits a request that is billed under `on`, and may continue as long as `permit` holds.
+    ///
+    /// # Errors
+    /// The user has exceeded a rate limit. A later retry can succeed.
+    pub fn admit_request(
+        &self,
+        who: &Principal,
+        on: On<'_>,
+        permit: Arc<dyn Permit>,
+    ) -> Result<RequestContext, LimitError> {
+        RequestContext::new(self.guard(), who).with_permit(on, Some(permit)).charged()
+    }
+
     /// Counts a request against its user's rate limits, and returns the meter for its bytes.
     ///
     /// # Errors
     /// The user has exceeded a rate limit. A later retry can succeed.
+    #[deprecated(note = "a revocation does not end such a request; use `admit_request`")]
     pub fn admit(&self, who: &Principal, on: On<'_>) -> Result<Traffic, LimitError> {
-        let guard = &self.0.guard;
-        let bandwidth = guard.quotas().admit(who).map_err(|error| LimitError(error.to_string()))?;
-        let request = rondel_access::Traffic { requests: 1, ..Default::default() };
-        let meter = guard.meter(who, on, bandwidth, request);
-        Ok(Traffic { gateway: self.clone(), who: who.clone(), bandwidth, meter: Mutex::new(meter) })
+        RequestContext::new(self.guard(), who).with_permit(on, None).charged().map(Traffic)
     }
 
     /// Waits for the client's turn in the fair queue. Requests wait only while the node is overloaded.
@@ -146,7 +163,8 @@ impl Gateway {
     /// # Errors
     /// A quota is full.
     pub fn check_s3_room(&self, bucket: &rondel_s3::Bucket) -> Result<(), LimitError> {
-        self.0.guard.quotas().check_s3_room(bucket).map_err(|error| LimitError(error.to_string()))
+        let room = self.guard().quotas().check_s3_room(bucket).map_err(LimitError);
+        room.inspect_err(|_| self.guard().metrics().quota_exceeded.increment(1))
     }
 
     /// Records an event in the audit log, whatever the security mode.
@@ -157,48 +175,31 @@ impl Gateway {
 
 /// A request's place in the fair queue, which is freed on drop.
 pub struct Turn {
-    _held: shares::Turn,
+    pub(crate) _held: shares::Turn,
 }
 
 /// Meters the bytes of one request for billing and bandwidth limits. Counts are flushed on drop.
-pub struct Traffic {
-    gateway: Gateway,
-    who: Principal,
-    bandwidth: Option<u64>,
-    meter: Mutex<Meter>,
-}
+pub struct Traffic(RequestContext);
 
 impl Traffic {
     /// Returns the user's bandwidth limit in bytes per second, if any.
     #[must_use]
     pub fn bandwidth(&self) -> Option<u64> {
-        self.bandwidth
+        self.0.bandwidth()
     }
 
     /// Counts bytes of the request.
     pub fn count_received(&self, bytes: u64) {
-        self.meter().asked.bytes_in += bytes;
+        self.0.count_received(bytes);
     }
 
     /// Counts bytes of the response.
     pub fn count_sent(&self, bytes: u64) {
-        self.meter().asked.bytes_out += bytes;
+        self.0.count_sent(bytes);
     }
 
     /// Flushes the counts, and waits until the bandwidth limit and the fair queue let a stream continue.
     pub async fn pace(&self) {
-        self.meter().settle();
-        let Shared { env, guard, .. } = &*self.gateway.0;
-        if self.bandwidth.is_some() {
-            let delay = guard.quotas().bandwidth_delay(self.who.user());
-            if !delay.is_zero() {
-                env.sleep(delay).await;
-            }
-        }
-        drop(guard.turn(&self.who).await);
-    }
-
-    fn meter(&self) -> MutexGuard<'_, Meter> {
-        self.meter.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.pace().await;
     }
 }

@@ -5,9 +5,9 @@
 //! riak_api_web_security.erl, which accepts no certificate.
 
 use crate::{
+    admission::{AdmissionMetrics, RequestContext},
     audit::{Audit, Event},
     ledger::Ledger,
-    meter::Meter,
     quotas::Quotas,
     services::ServiceRegistry,
     shares::{Shares, Turn},
@@ -16,15 +16,16 @@ use crate::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
-use metrics::NoopRecorder;
+use metrics::{NoopRecorder, Recorder};
 use rondel_access::{
     Access, ClientCertificate, Denied, INDEX_TYPE, LoginAttempt, LoginError, Month, On, Permission,
-    Principal, Security, Traffic,
+    Principal, Security,
 };
 use rondel_core::{Cluster, env::Env, request::RequestError};
 use rondel_kv::{Bucket, InvalidProp, PropsChange, PropsError};
 use rondel_mapreduce::{MapReduce, names_script};
 use rondel_search::Search;
+use rondel_spool::{Budget, Spool};
 use std::{net::SocketAddr, sync::Arc};
 
 /// The audit log truncates the user name of a failed login to this length. No valid name is longer.
@@ -32,13 +33,19 @@ const NOTED_CHARS_MAX: usize = 256;
 
 /// Authenticates and authorizes the clients of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Guard {
+pub struct Guard(Arc<Inner>);
+
+#[derive(Clone)]
+struct Inner {
+    env: Env,
     access: Option<Access>,
     shares: Shares,
     tls: Tls,
     audit: Option<Audit>,
     quotas: Quotas,
     ledger: Ledger,
+    metrics: AdmissionMetrics,
+    spool: Option<Spool>,
     /// The networks of proxies that terminate TLS.
     plain_from: Arc<[IpNet]>,
     /// The services behind the listeners; `None` for objects and CRDTs alone.
@@ -53,41 +60,62 @@ impl Guard {
     /// Returns a guard that checks clients against `access`. Clients in `plain_from` may log in without TLS.
     #[must_use]
     pub fn new(env: &Env, access: Access, tls: Tls, audit: Audit, plain_from: &[IpNet]) -> Self {
-        let (access, shares) = (Some(access), Shares::new(env));
-        let quotas = Quotas::new(env, access.clone());
-        let (audit, ledger) = (Some(audit), Ledger::default());
-        Self {
-            access,
-            shares,
-            tls,
-            audit,
-            quotas,
-            ledger,
-            plain_from: plain_from.into(),
-            registry: None,
-            map_reduce: None,
-            search: None,
-        }
+        Self::build(env, Some(access), tls, Some(audit), plain_from)
     }
 
     /// Returns a guard that allows everything, for programs without users.
     #[must_use]
     pub fn open(env: &Env) -> Self {
         let tls = Tls::new(env, TlsFiles::default(), vec!["localhost".to_owned()], &NoopRecorder);
-        let (shares, quotas) = (Shares::new(env), Quotas::new(env, None));
-        let (ledger, plain_from) = (Ledger::default(), Arc::default());
-        Self {
-            access: None,
-            shares,
+        Self::build(env, None, tls, None, &[])
+    }
+
+    fn build(
+        env: &Env,
+        access: Option<Access>,
+        tls: Tls,
+        audit: Option<Audit>,
+        plain_from: &[IpNet],
+    ) -> Self {
+        Self(Arc::new(Inner {
+            env: env.clone(),
+            shares: Shares::new(env),
+            quotas: Quotas::new(env, access.clone()),
+            access,
             tls,
-            audit: None,
-            quotas,
-            ledger,
-            plain_from,
+            audit,
+            ledger: Ledger::default(),
+            metrics: AdmissionMetrics::new(&NoopRecorder),
+            spool: None,
+            plain_from: plain_from.into(),
             registry: None,
             map_reduce: None,
             search: None,
-        }
+        }))
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut Inner)) -> Self {
+        change(Arc::make_mut(&mut self.0));
+        self
+    }
+
+    /// Counts the refusals of every listener that is opened with the returned guard.
+    #[must_use]
+    pub fn with_recorder(self, recorder: &dyn Recorder) -> Self {
+        self.with(|inner| inner.metrics = AdmissionMetrics::new(recorder))
+    }
+
+    /// Lets every listener that is opened with the returned guard spool slow transfers. By default, large requests
+    /// wait for the memory that slow clients hold.
+    #[must_use]
+    pub fn with_spool(self, spool: Spool) -> Self {
+        self.with(|inner| inner.spool = Some(spool))
+    }
+
+    /// Returns a new memory budget for a listener's large bodies.
+    #[must_use]
+    pub fn budget(&self, bytes: usize) -> Arc<Budget> {
+        Arc::new(Budget::new(bytes, self.0.spool.clone()))
     }
 
     /// Makes listings, quotas and billing cover all services of `registry`, on every listener that is opened with the
@@ -96,31 +124,31 @@ impl Guard {
     /// Call this before the first listener is opened: quotas and billing keep the services that it was opened with.
     #[must_use]
     pub fn with_registry(self, registry: &ServiceRegistry) -> Self {
-        Self { registry: Some(Arc::new(registry.clone())), ..self }
+        self.with(|inner| inner.registry = Some(Arc::new(registry.clone())))
     }
 
     /// Makes every listener that is opened with the returned guard run MapReduce jobs. By default they refuse them.
     #[must_use]
     pub fn with_map_reduce(self, engine: MapReduce) -> Self {
-        Self { map_reduce: Some(Arc::new(engine)), ..self }
+        self.with(|inner| inner.map_reduce = Some(Arc::new(engine)))
     }
 
     /// Returns the engine that runs the listeners' MapReduce jobs.
     #[must_use]
     pub fn map_reduce(&self) -> Option<&MapReduce> {
-        self.map_reduce.as_deref()
+        self.0.map_reduce.as_deref()
     }
 
     /// Makes every listener that is opened with the returned guard serve full-text search. By default they refuse it.
     #[must_use]
     pub fn with_search(self, search: Search) -> Self {
-        Self { search: Some(Arc::new(search)), ..self }
+        self.with(|inner| inner.search = Some(Arc::new(search)))
     }
 
     /// Returns the full-text search that the listeners serve.
     #[must_use]
     pub fn search(&self) -> Option<&Search> {
-        self.search.as_deref()
+        self.0.search.as_deref()
     }
 
     /// Checks that a client may attach the search index that a property change names, to a bucket or bucket type.
@@ -162,11 +190,11 @@ impl Guard {
     ///
     /// # Errors
     /// The user has exceeded a rate limit.
+    #[deprecated(note = "this does not bill the response; use `admit`")]
     pub fn admit_search(&self, who: &Principal, index: &str) -> Result<(), impl std::error::Error + use<>> {
         let index = index_bucket(index);
         let on = index.as_ref().map_or(On::Type(INDEX_TYPE), On::Bucket);
-        let request = Traffic { requests: 1, ..Traffic::default() };
-        self.quotas.admit(who).map(|bandwidth| self.meter(who, on, bandwidth, request).settle())
+        RequestContext::new(self, who).with_permit(on, None).charged().map(drop)
     }
 
     /// Checks that a client may set the script hooks that a property change names. A post-commit script can write to
@@ -186,45 +214,43 @@ impl Guard {
     }
 
     pub(crate) fn registry(&self) -> Option<&ServiceRegistry> {
-        self.registry.as_deref()
+        self.0.registry.as_deref()
     }
 
     /// Returns the access control, or `None` for a guard that allows everything.
     #[must_use]
     pub fn access(&self) -> Option<&Access> {
-        self.access.as_ref()
+        self.0.access.as_ref()
     }
 
     /// Returns the TLS state for client connections.
     #[must_use]
     pub fn tls(&self) -> &Tls {
-        &self.tls
+        &self.0.tls
     }
 
     pub(crate) fn quotas(&self) -> &Quotas {
-        &self.quotas
+        &self.0.quotas
     }
 
     /// Starts the background tasks of usage accounting and quotas.
     pub(crate) fn watch(&self, cluster: &Cluster, usage: &Usage) {
-        self.quotas.watch(usage.clone());
-        if let Some(access) = &self.access {
-            self.ledger.keep(cluster, access.bills(), usage.clone());
+        self.0.quotas.watch(usage.clone());
+        if let Some(access) = &self.0.access {
+            self.0.ledger.keep(cluster, access.bills(), usage.clone());
         }
     }
 
-    /// Returns the meter for an admitted request.
-    pub(crate) fn meter(&self, who: &Principal, on: On<'_>, bandwidth: Option<u64>, asked: Traffic) -> Meter {
-        Meter {
-            ledger: self.ledger.clone(),
-            quotas: self.quotas.clone(),
-            user: who.name().cloned(),
-            on: on.into(),
-            bandwidth,
-            is_for_head: false,
-            permit: None,
-            asked,
-        }
+    pub(crate) fn env(&self) -> &Env {
+        &self.0.env
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.0.ledger
+    }
+
+    pub(crate) fn metrics(&self) -> &AdmissionMetrics {
+        &self.0.metrics
     }
 
     /// Returns a month's usage, by user and bucket.
@@ -232,22 +258,22 @@ impl Guard {
     /// # Errors
     /// [`RequestError`].
     pub async fn usage_of(&self, month: Month) -> Result<Vec<rondel_access::Line>, RequestError> {
-        self.ledger.lines_of(month).await
+        self.0.ledger.lines_of(month).await
     }
 
     /// Flushes the usage counters. Call it before the node stops.
     pub async fn settle(&self) {
-        self.ledger.write().await;
+        self.0.ledger.write().await;
     }
 
     /// Waits for the client's turn in the fair queue. Requests wait only while the node is overloaded.
     pub(crate) async fn turn(&self, who: &Principal) -> Turn {
-        self.shares.turn(who).await
+        self.0.shares.turn(who).await
     }
 
     /// Returns the security mode.
     pub(crate) fn security(&self) -> Security {
-        self.access.as_ref().map_or(Security::Off, Access::security)
+        self.0.access.as_ref().map_or(Security::Off, Access::security)
     }
 
     /// Returns the identity of a client that has not logged in.
@@ -260,14 +286,14 @@ impl Guard {
     #[must_use]
     pub fn allows_plain_login(&self, from: Option<SocketAddr>) -> bool {
         from.is_some_and(|from| {
-            self.plain_from.iter().any(|network| network.contains(&from.ip().to_canonical()))
+            self.0.plain_from.iter().any(|network| network.contains(&from.ip().to_canonical()))
         })
     }
 
     /// Whether a client has logged in, and that login has been revoked since.
     #[must_use]
     pub fn is_revoked(&self, who: &Principal) -> bool {
-        self.access.as_ref().is_some_and(|access| access.is_revoked(who))
+        self.0.access.as_ref().is_some_and(|access| access.is_revoked(who))
     }
 
     /// As [`authenticate_request`](Self::authenticate_request), with only the name in the client's certificate.
@@ -320,7 +346,7 @@ impl Guard {
     /// # Errors
     /// [`Denied`].
     pub fn knows(&self, who: &Principal) -> Result<(), Denied> {
-        self.access.as_ref().map_or(Ok(()), |access| access.knows(who))
+        self.0.access.as_ref().map_or(Ok(()), |access| access.knows(who))
     }
 
     /// Checks that a client has a permission on the cluster.
@@ -336,7 +362,7 @@ impl Guard {
     /// # Errors
     /// [`Denied`].
     pub fn may_on(&self, who: &Principal, needs: &[Permission], on: On<'_>) -> Result<(), Denied> {
-        let Some(access) = &self.access else { return Ok(()) };
+        let Some(access) = &self.0.access else { return Ok(()) };
         let outcome = access.may(who, needs, on);
         if let Err(denied) = &outcome {
             let what = match denied {
@@ -345,15 +371,19 @@ impl Guard {
                     needs.first().map_or("", |permission| permission.word())
                 }
             };
-            self.note(&Event { who, what, on: Some(on.to_string()), result: "denied", more: None });
+            self.note_denial(who, what, Some(on));
         }
         outcome
+    }
+
+    pub(crate) fn note_denial(&self, who: &Principal, what: &str, on: Option<On<'_>>) {
+        self.note(&Event { who, what, on: on.map(|on| on.to_string()), result: "denied", more: None });
     }
 
     /// Whether events are audited now: there is an audit log, and security is enabled.
     #[must_use]
     pub fn is_audited(&self) -> bool {
-        self.audit.is_some() && self.security() != Security::Off
+        self.0.audit.is_some() && self.security() != Security::Off
     }
 
     /// Records an event in the audit log, if security is enabled.
@@ -364,7 +394,10 @@ impl Guard {
     /// Records a completed change, also if it only [was audited](Self::is_audited) when it began: the change itself may
     /// have disabled security.
     pub fn note_change(&self, event: &Event<'_>, was_audited: bool) {
-        if let Some(audit) = self.audit.as_ref().filter(|_| was_audited || self.is_audited()) {
+        if event.result == "denied" {
+            self.metrics().denied.increment(1);
+        }
+        if let Some(audit) = self.0.audit.as_ref().filter(|_| was_audited || self.is_audited()) {
             audit.note(event);
         }
     }
@@ -407,7 +440,7 @@ impl Guard {
         certificate: Option<&Arc<ClientCertificate>>,
         waits: bool,
     ) -> Result<Principal, LoginError> {
-        let (Some(access), Some(from)) = (&self.access, guest.from) else { return Err(LoginError::Wrong) };
+        let (Some(access), Some(from)) = (&self.0.access, guest.from) else { return Err(LoginError::Wrong) };
         let mut attempt = LoginAttempt::new(name, password, from.ip().to_canonical());
         (attempt.certificate, attempt.waits) = (certificate, waits);
         let login = access.authenticate(attempt).await;

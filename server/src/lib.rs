@@ -6,6 +6,7 @@
 
 #[doc(hidden)]
 pub mod accept;
+pub mod admission;
 pub mod audit;
 pub mod backup;
 mod batch;
@@ -18,7 +19,6 @@ pub mod interfaces;
 mod ledger;
 mod limits;
 pub mod links;
-mod meter;
 mod operations;
 pub mod pbc;
 mod quotas;

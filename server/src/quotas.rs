@@ -248,6 +248,15 @@ impl Quotas {
         self.0.rates.count(user.unwrap_or(GUEST), bandwidth, bytes);
     }
 
+    /// Counts requests that have been admitted as part of another against a user's rate limit.
+    pub(crate) fn count_requests(&self, who: &Principal, requests: u64) {
+        let Some(quotas) = self.0.access.as_ref().map(Access::quotas) else { return };
+        let user = who.user().unwrap_or(GUEST);
+        if let Some(limit) = quotas.get(&Limited::User(user.to_owned())).and_then(|quota| quota.requests) {
+            self.0.rates.count_requests(user, limit, requests);
+        }
+    }
+
     /// Returns how long a stream must pause to keep its user within the bandwidth limit. `user` is `None` for guests.
     pub(crate) fn bandwidth_delay(&self, user: Option<&str>) -> Duration {
         self.0.rates.delay(user.unwrap_or(GUEST))
@@ -304,8 +313,8 @@ fn room(of: &Limited, quota: Quota, total: Total) -> Result<(), QuotaError> {
 mod tests {
     use super::*;
     use crate::{
+        admission::{Metered as _, RequestContext},
         ledger::Ledger,
-        meter::{Meter, Metered as _},
         operations::Parts,
     };
     use bytes::Bytes;
@@ -331,7 +340,7 @@ mod tests {
         let quotas = Quotas::new(&sim.node_env(0), None);
         let limit = Quota { bandwidth: Some(10), ..Quota::default() };
         let all = All::from([(Limited::User(GUEST.to_owned()), limit)]);
-        let meter = Meter {
+        let meter = RequestContext {
             permit: None,
             ledger: Ledger::default(),
             quotas: quotas.clone(),

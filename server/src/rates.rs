@@ -174,6 +174,17 @@ impl Rates {
         pace.bytes.take(now, bytes, limit);
     }
 
+    /// Counts requests that are served whatever the limit.
+    pub(crate) fn count_requests(&self, user: &str, limit: u64, requests: u64) {
+        let now = self.0.env.now();
+        let mut users = self.users();
+        let pace = self.pace_of(&mut users, user, now);
+
+        pace.sent += requests;
+        pace.served += requests;
+        pace.requests.take(now, requests, limit);
+    }
+
     /// Returns how long a stream must pause to keep its user within the bandwidth limit. Half of the burst is left to
     /// new requests.
     pub(crate) fn delay(&self, user: &str) -> Duration {

@@ -13,6 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The least upload rate. A slower client is disconnected after about a minute.
 pub(crate) const BYTES_PER_S_MIN: usize = 64 << 10;
 
+/// How long a read may stay silent after its client has closed the sending half of the connection. Then it is cancelled.
+pub(crate) const HALF_CLOSE_GRACE: Duration = Duration::from_secs(2);
+
 /// Returns the timeout for receiving `bytes`, given the base timeout `transfer`.
 pub(crate) fn to_send(bytes: usize, transfer: Duration) -> Duration {
     transfer + Duration::from_secs((bytes / BYTES_PER_S_MIN) as u64)

@@ -159,7 +159,7 @@ impl Register for Head {
     }
 
     async fn salvage(cluster: &Cluster, lost: LostWrite<Self>) -> Result<SalvageOutcome, RegisterError> {
-        Store::without_gc(cluster, Config::default()).salvage_head(lost).await
+        Store::without_gc(cluster, Config::default(), None).salvage_head(lost).await
     }
 }
 

@@ -29,6 +29,7 @@ use rondel_mapreduce::{Launcher, MapReduce, Scripts};
 use rondel_s3::Store;
 use rondel_search::Search;
 use rondel_server::{Guard, audit::Audit, interfaces, tls::Tls};
+use rondel_spool::Spool;
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
 
@@ -126,7 +127,9 @@ impl StartingNode {
             started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
         let launcher = self.launcher.filter(|_| config.runs_scripts);
         let scripts = Scripts::new(&env, launcher, cluster.job_threads().count(), &*self.recorder);
-        let s3_store = Store::start(&cluster, s3_config(&config, self.recorder.clone()));
+        let spool = Spool::new(&env, &config.dir, config.store_disk_reserve_bytes, &*self.recorder);
+        let s3_store =
+            Store::start_with_spool(&cluster, s3_config(&config, self.recorder.clone()), spool.clone());
         let (client, registry) = services::start(&cluster, &config, &scripts, s3_store.clone());
         let (recorder, disk_reserve_bytes) = (self.recorder.clone(), config.store_disk_reserve_bytes);
         let search = Search::start(&cluster, rondel_search::Config { recorder, disk_reserve_bytes });
@@ -136,6 +139,8 @@ impl StartingNode {
             let _ = tls.trust(&authority);
         }
         let mut guard = Guard::new(&env, access.clone(), tls.clone(), self.audit, &config.plain_from)
+            .with_recorder(&*self.recorder)
+            .with_spool(spool)
             .with_registry(&registry)
             .with_search(search.clone());
         if config.runs_map_reduce {

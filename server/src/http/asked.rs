@@ -2,7 +2,7 @@
 
 use super::{Http, query::Query, refusal::Refusal};
 use crate::{
-    meter::{Meter, Metered},
+    admission::{Metered, RequestContext, RequestMemory},
     operations::{Error, Operation, Principal},
     riak,
 };
@@ -21,6 +21,7 @@ use serde_json::Value;
 pub(super) struct ParsedRequest<'a> {
     pub(super) http: &'a Http,
     pub(super) who: Principal,
+    pub(super) memory: RequestMemory,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
     pub(super) query: Query,
@@ -29,7 +30,8 @@ pub(super) struct ParsedRequest<'a> {
 impl<'a> ParsedRequest<'a> {
     pub(super) fn new(http: &'a Http, who: Principal, head: Parts) -> Result<Self, Refusal> {
         let query = Query::read(head.uri.query())?;
-        Ok(Self { http, who, method: head.method, headers: head.headers, query })
+        let memory = RequestMemory::new(&http.guard, &who, &http.budget, http.limits.transfer);
+        Ok(Self { http, who, memory, method: head.method, headers: head.headers, query })
     }
 
     /// Runs an operation on behalf of the client.
@@ -38,8 +40,8 @@ impl<'a> ParsedRequest<'a> {
         Ok(answer.metered(meter))
     }
 
-    /// Runs an operation, and also returns the meter that counts the bytes of its response.
-    pub(super) async fn ask<O: Operation>(&self, asked: O) -> Result<(O::Answer, Meter), Error> {
+    /// Runs an operation, and also returns the context that counts the bytes of its response.
+    pub(super) async fn ask<O: Operation>(&self, asked: O) -> Result<(O::Answer, RequestContext), Error> {
         let (answer, mut meter) = self.http.server.ask(&self.who, asked).await?;
         meter.is_for_head = self.method == Method::HEAD;
         Ok((answer, meter))

@@ -3,15 +3,15 @@
 
 use super::{
     asked::{ParsedRequest, answer, bucket},
-    body::{Share, Upload, held},
+    body::Upload,
     error_code,
     metrics::Operation,
     refusal::Refusal,
     route::check_method,
 };
 use crate::{
+    admission::Metered as _,
     batch::{Outcome, ResponseBudget, read_all, write_all},
-    meter::Metered as _,
     operations::{FoundValue, Get, Put},
     riak,
     riak_json::{
@@ -23,7 +23,7 @@ use axum::{http::StatusCode, response::Response};
 use bytes::Bytes;
 use rondel_kv::{Content, Fetched, PutOptions};
 use rondel_proto::riak::{
-    ErrorCode, RiakError,
+    ErrorCode,
     batch::REQUEST_BYTES_MAX,
     http::{BucketPath, Form, decoded},
 };
@@ -34,7 +34,7 @@ use std::time::Instant;
 /// and can't grow.
 pub(super) struct BatchResource {
     path: BucketPath,
-    is_put: bool,
+    pub(super) is_put: bool,
 }
 
 /// The status of an item that has run, and the object that it has read.
@@ -78,14 +78,12 @@ async fn get_all(
     let began = asked.http.env.now();
     let template = Get { bucket: bucket(path)?, key: Bytes::new(), reads: asked.query.reads()?, head: false };
     asked.check(&template)?;
-    let received = body.receive_up_to(asked.http, REQUEST_BYTES_MAX).await?;
-    let keys = json::keys(&received.bytes).map_err(invalid)?;
+    let received = body.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
+    let keys = json::keys(&received).map_err(invalid)?;
     let budget = &ResponseBudget::default();
     let read = |key| get(asked, Get { key, ..template.clone() }, budget);
     let outcomes = read_all(keys.clone(), budget, read).await;
-    let results = results(asked, Operation::Get, began, &keys, outcomes);
-    let share = asked.http.budget.try_take(results.len()).ok_or(RiakError::Overload)?;
-    Ok(respond(results, share))
+    Ok(respond(results(asked, Operation::Get, began, &keys, outcomes)))
 }
 
 async fn get(asked: &ParsedRequest<'_>, get: Get, budget: &ResponseBudget) -> ItemOutcome {
@@ -120,12 +118,12 @@ async fn put_all(
         options: PutOptions { ttl: asked.query.ttl()?, ..PutOptions::default() },
     };
     asked.check(&template)?;
-    let received = body.receive_up_to(asked.http, REQUEST_BYTES_MAX).await?;
-    let items = json::items(&received.bytes).map_err(invalid)?;
+    let received = body.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
+    let items = json::items(&received).map_err(invalid)?;
     let keys: Vec<_> = items.iter().map(|item| item.key.clone()).collect();
     let items = items.into_iter().map(|item| (Some(item.key.clone()), item)).collect();
     let outcomes = write_all(items, |item| put(asked, &template, item)).await;
-    Ok(respond(results(asked, Operation::Put, began, &keys, outcomes), received.share))
+    Ok(respond(results(asked, Operation::Put, began, &keys, outcomes)))
 }
 
 /// Refuses options of a single put that a batch would ignore. An ignored condition could overwrite a value.
@@ -202,8 +200,8 @@ fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
     Value::Object(fields)
 }
 
-fn respond(results: Vec<u8>, share: Share) -> Response {
-    answer("application/json", held(results, share))
+fn respond(results: Vec<u8>) -> Response {
+    answer("application/json", results)
 }
 
 fn invalid(error: BatchError) -> Refusal {

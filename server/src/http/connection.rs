@@ -1,6 +1,10 @@
 //! One HTTP connection: hyper implements the protocol, and this module adds timeouts.
 
-use super::{HttpLimits, login::ConnectionIdentity};
+use super::{
+    HttpLimits,
+    disconnect::{Cancellation, DisconnectStream},
+    login::ConnectionIdentity,
+};
 use crate::{
     connection_limit::{SEE_OFF_MAX, see_off},
     guard::Guard,
@@ -27,6 +31,9 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
+
+/// A connection's buffers are this much larger than the longest header. A paused transfer holds one of them.
+const BUFFER_SLACK_BYTES: usize = 64 << 10;
 
 /// The settings that the connections of one listener share.
 pub(crate) struct Connections {
@@ -63,17 +70,23 @@ impl Connections {
         let met = ConnectionIdentity {
             guest: self.guard.guest(&line, from),
             certificate: line.client_certificate().cloned(),
+            cancellation: Cancellation::default(),
         };
         let mut stream = TimeoutStream::new(line, &self.env, limits.transfer);
-        let service = service_fn(move |request| respond(met.clone(), request).never_error());
+        let watched = DisconnectStream::new(&mut stream, &self.env, met.cancellation.clone());
+        let service = service_fn(move |request| {
+            met.cancellation.allow(false);
+            respond(met.clone(), request).never_error()
+        });
         let connection = http1::Builder::new()
             .timer(Clock(self.env.clone()))
             .header_read_timeout(limits.idle)
             .max_headers(limits.header_lines_max)
             .max_header_size(limits.header_bytes_max)
+            .max_buf_size(limits.header_bytes_max + BUFFER_SLACK_BYTES)
             .title_case_headers(self.has_title_case)
             .half_close(true)
-            .serve_connection(TokioIo::new(&mut stream), service);
+            .serve_connection(TokioIo::new(watched), service);
         let stopping = async move {
             let _ = stop.wait_for(|&stop| stop).await;
         };

@@ -5,7 +5,7 @@
 
 use super::{
     asked::{ParsedRequest, answer, bucket, done},
-    body::{Upload, held},
+    body::Upload,
     conditions::Conditions,
     content,
     object::IF_NOT_MODIFIED,
@@ -76,7 +76,7 @@ async fn get(
         let text = json!({ "type": datatype.word(), "error": "notfound" }).to_string();
         return Err(Refusal::new(StatusCode::NOT_FOUND, text).in_json());
     };
-    told(asked, datatype, &value, context).await
+    Ok(told(datatype, &value, context))
 }
 
 async fn update(
@@ -91,8 +91,8 @@ async fn update(
     let query = &asked.query;
     let (writes, return_value) = (query.writes()?, query.truth("returnbody")? == Some(true));
     let with_context = query.truth("include_context")? != Some(false);
-    let received = body.receive(asked.http).await?;
-    let change = riak_json::change(datatype, &received.bytes);
+    let received = body.receive(asked).await?;
+    let change = riak_json::change(datatype, &received);
     let (op, context) = change.map_err(|bad| Refusal::bad_request(format!("{bad}\n")))?;
     let update = Update {
         bucket,
@@ -106,7 +106,7 @@ async fn update(
     let DtUpdateResp { key, context, counter_value, set_value, map_value, hll_value, gset_value } = updated;
     let mut response = if return_value {
         let value = DtValue { counter_value, set_value, map_value, hll_value, gset_value };
-        told(asked, datatype, &value, context).await?
+        told(datatype, &value, context)
     } else {
         done(asked)
     };
@@ -132,19 +132,12 @@ fn refuse_object_options(asked: &ParsedRequest<'_>) -> Result<(), Refusal> {
 }
 
 /// Builds the response with a CRDT's value.
-async fn told(
-    asked: &ParsedRequest<'_>,
-    datatype: DataType,
-    value: &DtValue,
-    context: Option<Bytes>,
-) -> Result<Response, Refusal> {
+fn told(datatype: DataType, value: &DtValue, context: Option<Bytes>) -> Response {
     let mut told = json!({ "type": datatype.word(), "value": riak_json::value(datatype, value) });
     if let (Some(context), Value::Object(told)) = (context, &mut told) {
         told.insert("context".to_owned(), riak_json::base64(&context));
     }
-    let text = told.to_string();
-    let share = asked.http.budget.take(asked.http, text.len()).await?;
-    Ok(answer("application/json", held(text.into_bytes(), share)))
+    answer("application/json", told.to_string())
 }
 
 /// Reads or increments a legacy counter.
@@ -162,8 +155,8 @@ pub(super) async fn counter(
     }
     refuse_object_options(asked)?;
     let writes = query.writes()?;
-    let received = body.receive(asked.http).await?;
-    let amount = std::str::from_utf8(&received.bytes).ok().and_then(|text| text.trim().parse().ok());
+    let received = body.receive(asked).await?;
+    let amount = std::str::from_utf8(&received).ok().and_then(|text| text.trim().parse().ok());
     let amount =
         amount.ok_or_else(|| Refusal::bad_request("the body must be the increment, such as 1 or -1\n"))?;
     let update = Update {

@@ -1,6 +1,6 @@
 //! HTTP authentication, with Riak's response to a failed login.
 
-use super::refusal::Refusal;
+use super::{disconnect::Cancellation, refusal::Refusal};
 use crate::{guard::Guard, operations::error_code};
 use axum::http::{HeaderMap, StatusCode, header};
 use rondel_access::{ClientCertificate, LoginError, Principal};
@@ -11,6 +11,7 @@ use std::sync::Arc;
 pub(crate) struct ConnectionIdentity {
     pub(crate) guest: Principal,
     pub(super) certificate: Option<Arc<ClientCertificate>>,
+    pub(crate) cancellation: Cancellation,
 }
 
 /// Authenticates a request by its headers.

@@ -10,7 +10,7 @@ use super::{
     refusal::Refusal,
     siblings,
 };
-use crate::operations::{Error, Parts, RunJob, engine};
+use crate::operations::{Error, Parts, engine};
 use axum::{
     body::Body,
     http::{Method, StatusCode, header},
@@ -43,11 +43,12 @@ pub(super) async fn serve(asked: &ParsedRequest<'_>, body: &mut Upload) -> Resul
         ));
     }
     let is_chunked = asked.query.truth("chunked")? == Some(true);
-    let received = body.receive_up_to(asked.http, JOB_BYTES_MAX).await?;
-    let job = RunJob::parse(&asked.http.guard, &asked.who, received.bytes.into()).await?;
-    drop(received.share);
-    let kept = job.kept_phases();
-    let mut results = results(asked.call(job).await?);
+    let received = body.receive_up_to(asked, JOB_BYTES_MAX).await?;
+    let job = asked.http.server.start_job(&asked.who, received.into()).await?;
+    asked.memory.release();
+
+    let kept = job.kept_phases;
+    let mut results = results(job.events);
     if kept.len() > 1 && !is_chunked {
         return Ok(answer(JSON, collect(&kept, results).await?));
     }

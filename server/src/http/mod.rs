@@ -13,6 +13,7 @@ mod conditions;
 pub(crate) mod connection;
 mod content;
 mod data_types;
+mod disconnect;
 mod error_code;
 mod index;
 mod lists;
@@ -35,6 +36,7 @@ mod stats;
 mod tests;
 mod walk;
 
+pub use body::park;
 pub use metrics::HttpMetrics;
 
 use super::{
@@ -50,6 +52,7 @@ use rondel_core::{
 };
 use rondel_kv::Client;
 use rondel_proto::riak::pbc;
+use rondel_spool::Budget;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -66,8 +69,8 @@ pub struct HttpLimits {
     pub connections_max: usize,
     /// The longest body of a request, and so about the largest object.
     pub body_bytes_max: usize,
-    /// The total bytes of large request and response bodies in memory. Further requests wait. At least
-    /// `body_bytes_max`.
+    /// The total bytes of large request and response bodies in memory. Further bodies use the
+    /// [spool](Guard::with_spool). At least `body_bytes_max`.
     pub bodies_bytes_max: usize,
     /// The longest header of a request.
     pub header_bytes_max: usize,
@@ -111,7 +114,7 @@ pub struct Http {
     guard: Guard,
     limits: HttpLimits,
     metrics: HttpMetrics,
-    budget: body::Budget,
+    budget: Arc<Budget>,
     stats: Arc<stats::Stats>,
 }
 
@@ -127,7 +130,7 @@ impl Http {
         metrics: HttpMetrics,
     ) -> Self {
         let env = cluster.env().clone();
-        let budget = body::Budget::new(limits.bodies_bytes_max.max(limits.body_bytes_max));
+        let budget = guard.budget(limits.bodies_bytes_max.max(limits.body_bytes_max));
         let stats = stats::Stats::new(&env, Box::new(read_metrics));
         let server = Server::new(cluster, client, guard.clone());
         Self { env, cluster: cluster.clone(), server, guard, limits, metrics, budget, stats }

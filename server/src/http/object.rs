@@ -7,14 +7,14 @@
 
 use super::{
     asked::{ParsedRequest, bucket, done},
-    body::{Share, Upload},
+    body::Upload,
     conditions::{Conditions, Tags, Validators, Verdict},
     content::{self, DELETED, TOKEN, VCLOCK},
     refusal::Refusal,
     siblings::{self, Several},
 };
 use crate::{
-    meter::Meter,
+    admission::RequestContext,
     operations::{Conditional, Delete, Error, FoundValue, Get, Put},
     riak::RawReadQuorums,
 };
@@ -46,13 +46,13 @@ pub(super) async fn serve(
 async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result<Response, Refusal> {
     // `HEAD` reports the length of the value, so values are always read.
     let get = Get { bucket: bucket(path)?, key, reads: asked.query.reads()?, head: false };
-    let (fetched, share, meter) = fetch(asked, path, get).await?;
+    let (fetched, meter) = fetch(asked, path, get).await?;
     let mut fetched = fetched.ok_or_else(Refusal::not_found)?;
     let validators = siblings::validators(&fetched);
     if let Some(vtag) = asked.query.get("vtag") {
         let place = fetched.siblings.iter().position(|sibling| sibling.vtag() == vtag);
         let sibling = fetched.siblings.swap_remove(place.ok_or_else(Refusal::not_found)?);
-        return siblings::one(sibling, &fetched.context, path, share, meter);
+        return siblings::one(sibling, &fetched.context, path, meter);
     }
     if fetched.is_deleted() {
         let vclock = siblings::vclock(&fetched.context);
@@ -61,7 +61,7 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
             .with(VCLOCK, vclock));
     }
     match Conditions::read(&asked.headers).judge(Some(&validators), true) {
-        Verdict::Holds => siblings::all(asked, fetched, path, Several::Tags, share, meter),
+        Verdict::Holds => siblings::all(asked, fetched, path, Several::Tags, meter),
         Verdict::Fails => Err(Refusal::condition_failed()),
         Verdict::NotModified => {
             let mut response = StatusCode::NOT_MODIFIED.into_response();
@@ -77,10 +77,7 @@ async fn fetch(
     asked: &ParsedRequest<'_>,
     path: &BucketPath,
     get: Get,
-) -> Result<(Option<Fetched>, Share, Meter), Refusal> {
-    let budget = &asked.http.budget;
-    let mut share = None;
-    let mut shared_bytes = 0;
+) -> Result<(Option<Fetched>, RequestContext), Refusal> {
     loop {
         let (found, meter) = asked.ask(get.clone()).await.map_err(|error| match error {
             Error::HoldsDataType(_) => to_data_type(asked, path, &get.key),
@@ -89,16 +86,13 @@ async fn fetch(
         let fetched = found.and_then(FoundValue::object);
         let values = fetched.iter().flat_map(|fetched| &fetched.siblings);
         let bytes = values.map(|sibling| sibling.content.value.len()).sum();
-        if bytes <= shared_bytes {
-            return Ok((fetched, share, meter));
+        if asked.memory.try_reserve(bytes) {
+            return Ok((fetched, meter));
         }
-        if let Some(share) = budget.try_take(bytes) {
-            return Ok((fetched, share, meter));
-        }
-        drop((fetched, share.take()));
+
+        drop(fetched);
         meter.forget();
-        share = budget.take(asked.http, bytes).await?;
-        shared_bytes = bytes;
+        asked.memory.reserve(bytes).await?;
     }
 }
 
@@ -152,8 +146,7 @@ pub(super) async fn put(
     } else if let Some(key) = &put.key {
         put.options = guarded(asked, &put.bucket, key, put.options).await?;
     }
-    let received = body.receive(asked.http).await?;
-    put.content.value = received.bytes;
+    put.content.value = body.receive(asked).await?;
     let is_guarded = asked.headers.contains_key(IF_NOT_MODIFIED);
     let ((stored, token), meter) = if is_consistent {
         Box::pin(asked.ask(conditional(asked, put))).await?
@@ -167,7 +160,7 @@ pub(super) async fn put(
         ((stored, None), meter)
     };
     let mut response = match stored.object {
-        Some(object) => siblings::all(asked, object, path, Several::Parts, received.share, meter)?,
+        Some(object) => siblings::all(asked, object, path, Several::Parts, meter)?,
         None => done(asked),
     };
     if let Some(token) = token {

@@ -87,8 +87,8 @@ async fn change(asked: &ParsedRequest<'_>, body: &mut Upload, what: &str) -> Res
         let text = "properties are sent as JSON: add the header Content-Type: application/json\n";
         return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let received = body.receive_up_to(asked.http, PROPS_BYTES_MAX).await?;
-    let json = serde_json::from_slice::<Value>(&received.bytes).ok().filter(Value::is_object);
+    let received = body.receive_up_to(asked, PROPS_BYTES_MAX).await?;
+    let json = serde_json::from_slice::<Value>(&received).ok().filter(Value::is_object);
     let json = json.ok_or_else(|| {
         let form = "{\"props\":{...bucket properties...}}\n";
         Refusal::bad_request(format!("{what} PUT must be a JSON object of the form:\n{form}"))

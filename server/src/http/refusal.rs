@@ -16,6 +16,7 @@ use axum::{
 use rondel_access::Denied;
 use rondel_kv::{NameError, PropsError, PutError, RequestError};
 use rondel_proto::riak::{ErrorCode, QuorumName, RiakError};
+use rondel_spool::SpoolError;
 use std::borrow::Cow;
 
 /// An error or a redirect, in place of the requested response.
@@ -148,6 +149,12 @@ impl From<Error> for Refusal {
             | Error::DefaultType => Self::bad_request(format!("{error}\n")),
         };
         refusal.with_code(code)
+    }
+}
+
+impl From<SpoolError> for Refusal {
+    fn from(error: SpoolError) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
     }
 }
 

@@ -5,7 +5,7 @@ use super::{
     Http,
     asked::ParsedRequest,
     batch::{self, BatchResource},
-    body::Upload,
+    body::{self, Upload},
     browsers, data_types, index, lists,
     login::{self, ConnectionIdentity},
     map_reduce,
@@ -21,7 +21,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use hyper::body::Incoming;
-use rondel_proto::riak::http::Resource;
+use rondel_proto::riak::{ErrorCode, http::Resource};
 
 /// Handles one request.
 pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Request<Incoming>) -> Response {
@@ -30,28 +30,67 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let mut body = Upload::new(&head.headers, body);
     let resource = Resource::of(head.uri.path());
     let operation = Operation::of(resource.as_ref(), &head.method);
-    let of_search = if resource.is_none() { SearchResource::of(head.uri.path()) } else { None };
-    let of_batch = if resource.is_none() { BatchResource::of(head.uri.path()) } else { None };
+    let route = Route::of(resource, head.uri.path());
+
     let who = login::who(&http.guard, met, &head.headers).await;
-    let response =
-        match (resource, of_search, of_batch, who.and_then(|who| ParsedRequest::new(http, who, head))) {
-            (None, None, None, _) => {
-                Err(Refusal::new(StatusCode::NOT_FOUND, "there is no such resource; GET / lists them\n"))
-            }
-            (_, _, _, Err(refusal)) => Err(refusal),
-            (Some(resource), _, _, Ok(asked)) => serve(&asked, resource, &mut body).await,
-            // Boxed, so that a search or a batch does not enlarge the future of every request.
-            (None, Some(resource), _, Ok(asked)) => {
-                Box::pin(search::serve(&asked, resource, &mut body)).await
-            }
-            (None, None, Some(resource), Ok(asked)) => {
-                Box::pin(batch::serve(&asked, resource, &mut body)).await
-            }
-        };
+    let response = match (route, who.and_then(|who| ParsedRequest::new(http, who, head))) {
+        (None, _) => {
+            Err(Refusal::new(StatusCode::NOT_FOUND, "there is no such resource; GET / lists them\n"))
+        }
+        (_, Err(refusal)) => Err(refusal),
+        (Some(route), Ok(asked)) => {
+            met.cancellation.allow(route.is_read(&asked));
+            route.serve(&asked, &mut body).await
+        }
+    };
+
     let response = response.unwrap_or_else(Refusal::into_response);
     body.finish(http).await;
     http.metrics.answered(operation, response.status(), http.env.now().saturating_duration_since(began));
     response
+}
+
+/// The handler that a path names.
+enum Route {
+    Riak(Resource),
+    Search(SearchResource),
+    Batch(BatchResource),
+}
+
+impl Route {
+    fn of(resource: Option<Resource>, path: &str) -> Option<Self> {
+        resource
+            .map(Self::Riak)
+            .or_else(|| SearchResource::of(path).map(Self::Search))
+            .or_else(|| BatchResource::of(path).map(Self::Batch))
+    }
+
+    /// Whether the request changes nothing.
+    fn is_read(&self, asked: &ParsedRequest<'_>) -> bool {
+        match self {
+            Self::Riak(Resource::MapReduce) | Self::Search(SearchResource::Query(_)) => true,
+            Self::Batch(batch) => !batch.is_put,
+            _ => asked.is_read(),
+        }
+    }
+
+    async fn serve(self, asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Response, Refusal> {
+        let is_read = self.is_read(asked);
+        let response = match self {
+            Self::Riak(resource) => serve(asked, resource, upload).await?,
+            // Boxed, so that a search or a batch does not enlarge the future of every request.
+            Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await?,
+            Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await?,
+        };
+        if asked.method == Method::HEAD {
+            return Ok(response);
+        }
+
+        body::park(&asked.memory, response).await.map_err(|error| match is_read {
+            true => Refusal::from(error),
+            false => Refusal::from(error).with_code(ErrorCode::OutcomeUnknown),
+        })
+    }
 }
 
 async fn serve(

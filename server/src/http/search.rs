@@ -4,14 +4,14 @@
 
 use super::{
     asked::{ParsedRequest, answer, done, json},
-    body::{Upload, held},
+    body::Upload,
     query::Query,
     refusal::Refusal,
     route::check_method,
     solr,
 };
 use crate::{
-    meter::Metered as _,
+    admission::Metered as _,
     operations::{
         Error, error_code,
         search::{CreateIndex, DeleteIndex, GetIndex, GetSchema, ListIndexes, Named, PutSchema, SearchIndex},
@@ -100,7 +100,7 @@ async fn query(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Re
     let (http, mut form) = (asked.http, Query::read(None)?);
     if asked.method == Method::POST {
         asked.check(&SearchIndex::new(index.clone(), Request::default()))?;
-        let bytes = body.receive_up_to(http, FORM_BYTES_MAX).await?.bytes;
+        let bytes = body.receive_up_to(asked, FORM_BYTES_MAX).await?;
         if !bytes.is_empty() && !asked.sends(FORM) {
             let text = format!("a query's Content-Type must be {FORM}\n");
             return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
@@ -118,8 +118,7 @@ async fn query(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Re
         })?;
     let elapsed = http.env.now().saturating_duration_since(began);
     let bytes = parameters.response(response.metered(meter), elapsed).to_string().into_bytes();
-    let share = http.budget.take(http, bytes.len()).await?;
-    Ok(answer("application/json", held(bytes, share)))
+    Ok(answer("application/json", bytes))
 }
 
 async fn index(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Result<Response, Refusal> {
@@ -130,7 +129,7 @@ async fn index(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Re
         asked.call(DeleteIndex(index)).await?;
         return Ok(done(asked));
     }
-    let bytes = body.receive_up_to(asked.http, SETTINGS_BYTES_MAX).await?.bytes;
+    let bytes = body.receive_up_to(asked, SETTINGS_BYTES_MAX).await?;
     let IndexSettings { schema, n_val, .. } = match bytes.trim_ascii() {
         [] => IndexSettings::default(),
         json => serde_json::from_slice(json).map_err(|error| {
@@ -149,8 +148,8 @@ async fn schema(asked: &ParsedRequest<'_>, schema: Named, body: &mut Upload) -> 
     }
     let mut operation = PutSchema { schema, xml: Bytes::new() };
     asked.check(&operation)?;
-    let received = body.receive_up_to(asked.http, Definitions::SCHEMA_BYTES_MAX).await?;
-    operation.xml = held(received.bytes, received.share);
+    let received = body.receive_up_to(asked, Definitions::SCHEMA_BYTES_MAX).await?;
+    operation.xml = received.into();
     asked.call(operation).await?;
     Ok(done(asked))
 }

@@ -1,16 +1,11 @@
 //! Siblings in HTTP responses: a single value as the body, or several as a list of vtags or a multipart body.
 
 use super::{
-    asked::ParsedRequest,
-    body::{Pieces, Share, held},
-    conditions::Validators,
-    content,
-    refusal::Refusal,
-    spelling,
+    asked::ParsedRequest, body::Pieces, conditions::Validators, content, refusal::Refusal, spelling,
 };
 use crate::{
     accept,
-    meter::{Meter, Metered as _},
+    admission::{Metered as _, RequestContext},
 };
 use axum::{
     body::Body,
@@ -54,13 +49,12 @@ pub(super) fn one(
     sibling: Sibling,
     context: &Context,
     path: &BucketPath,
-    share: Share,
-    meter: Meter,
+    meter: RequestContext,
 ) -> Result<Response, Refusal> {
     let mut headers = content::write(&sibling.content, path)?;
     describe(&mut headers, &content::validators(&sibling), context);
     let value = sibling.metered(meter).content.value;
-    let mut response = Response::new(Body::from(held(value, share)));
+    let mut response = Response::new(Body::from(value));
     *response.extensions_mut() = spelling::extensions(headers.iter().map(|(name, _)| name));
     *response.headers_mut() = headers;
     Ok(response)
@@ -72,12 +66,11 @@ pub(super) fn all(
     mut fetched: Fetched,
     path: &BucketPath,
     several: Several,
-    share: Share,
-    meter: Meter,
+    meter: RequestContext,
 ) -> Result<Response, Refusal> {
     if fetched.siblings.len() == 1 {
         let sibling = fetched.siblings.remove(0);
-        return one(sibling, &fetched.context, path, share, meter);
+        return one(sibling, &fetched.context, path, meter);
     }
     let validators = validators(&fetched);
     let in_parts = match several {
@@ -88,7 +81,7 @@ pub(super) fn all(
         let boundary = boundary(asked.http.env.random_u128());
         let parts = fetched.siblings.metered(meter).into_iter().map(|sibling| part(sibling, path));
         let parts = parts.collect::<Result<Vec<_>, _>>()?;
-        let pieces = multipart(&boundary, parts, share);
+        let pieces = multipart(&boundary, parts);
         (format!("multipart/mixed; boundary={boundary}"), Pieces::body(pieces))
     } else {
         let tags: String = fetched.siblings.iter().map(|sibling| sibling.vtag() + "\n").collect();
@@ -130,7 +123,7 @@ pub(super) fn boundary(random: u128) -> String {
 }
 
 /// A multipart body, as Riak writes it: its clients look for exactly these line breaks.
-pub(super) fn multipart(boundary: &str, parts: Vec<Part>, share: Share) -> Vec<Bytes> {
+pub(super) fn multipart(boundary: &str, parts: Vec<Part>) -> Vec<Bytes> {
     let mut pieces = Vec::new();
     for (headers, value) in parts {
         let mut head = format!("\r\n--{boundary}\r\n").into_bytes();
@@ -142,8 +135,7 @@ pub(super) fn multipart(boundary: &str, parts: Vec<Part>, share: Share) -> Vec<B
         pieces.push(head.into());
         pieces.push(value.into());
     }
-    // The last chunk holds the memory reservation of the whole body.
-    pieces.push(held(format!("\r\n--{boundary}--\r\n").into_bytes(), share));
+    pieces.push(format!("\r\n--{boundary}--\r\n").into());
     pieces
 }
 
@@ -155,7 +147,7 @@ mod tests {
     fn parts_are_separated_as_riaks_clients_expect() {
         let headers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("t"))]);
         let parts = vec![(headers.clone(), b"one".to_vec()), (headers, b"--B\r\n".to_vec())];
-        let body: Vec<u8> = multipart("B", parts, None).concat();
+        let body: Vec<u8> = multipart("B", parts).concat();
         let text = "\r\n--B\r\nEtag: t\r\n\r\none\r\n--B\r\nEtag: t\r\n\r\n--B\r\n\r\n--B--\r\n";
         assert_eq!(String::from_utf8(body).unwrap(), text);
     }

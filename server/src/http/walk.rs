@@ -3,13 +3,13 @@
 
 use super::{
     asked::{ParsedRequest, bucket},
-    body::{Pieces, held},
+    body::Pieces,
     content,
     refusal::Refusal,
     siblings::{self, Part},
 };
 use crate::{
-    meter::Meter,
+    admission::RequestContext,
     operations::{FoundValue, Get},
 };
 use axum::{
@@ -47,10 +47,10 @@ pub(super) async fn get(
     }
     let steps = Step::read(steps).map_err(|error| Refusal::bad_request(format!("{error}\n")))?;
     let http = asked.http;
+    let (start, _) = read(asked, path, key, true).await?.ok_or_else(Refusal::not_found)?;
     // Reserve the largest possible response, since the objects' sizes are unknown.
     let mut bytes_left = http.limits.body_bytes_max;
-    let share = http.budget.take(http, bytes_left).await?;
-    let (start, _) = read(asked, path, key, true).await?.ok_or_else(Refusal::not_found)?;
+    asked.memory.reserve(bytes_left).await?;
     let mut targets = Targets::default();
     targets.add(&start, steps.first())?;
     let outer = siblings::boundary(http.env.random_u128());
@@ -67,7 +67,7 @@ pub(super) async fn get(
         let mut reads = stream::iter(reads).buffered(READS_MAX);
         let mut parts = Vec::new();
         while let Some(found) = reads.next().await {
-            let Some((path, key, found, mut meter)) = found? else { continue };
+            let Some((path, key, found, meter)) = found? else { continue };
             targets.add(&found, steps.get(index + 1))?;
             if step.keep {
                 let part = part(found, &path, &key)?;
@@ -76,7 +76,7 @@ pub(super) async fn get(
                 let left = bytes_left.checked_sub(header_bytes + part.1.len());
                 bytes_left =
                     left.ok_or_else(|| too_much(&format!("{} bytes", http.limits.body_bytes_max)))?;
-                meter.gives(part.1.len());
+                meter.count_sent(part.1.len() as u64);
                 parts.push(part);
             }
         }
@@ -84,10 +84,10 @@ pub(super) async fn get(
             let inner = siblings::boundary(http.env.random_u128());
             let head = format!("\r\n--{outer}\r\nContent-Type: multipart/mixed; boundary={inner}\r\n\r\n");
             pieces.push(head.into());
-            pieces.extend(siblings::multipart(&inner, parts, None));
+            pieces.extend(siblings::multipart(&inner, parts));
         }
     }
-    pieces.push(held(format!("\r\n--{outer}--\r\n").into_bytes(), share));
+    pieces.push(format!("\r\n--{outer}--\r\n").into());
     let mut response = Response::new(Pieces::body(pieces));
     let media_type = format!("multipart/mixed; boundary={outer}");
     response.headers_mut().insert(header::CONTENT_TYPE, content::value(media_type.as_bytes()));
@@ -135,7 +135,7 @@ async fn read(
     path: &BucketPath,
     key: Bytes,
     head: bool,
-) -> Result<Option<(Fetched, Meter)>, Refusal> {
+) -> Result<Option<(Fetched, RequestContext)>, Refusal> {
     let reads = asked.query.reads()?;
     let (found, meter) = asked.ask(Get { bucket: bucket(path)?, key, reads, head }).await?;
     let found = found.and_then(FoundValue::object).filter(|found| !found.is_deleted());

@@ -1,7 +1,7 @@
 //! Response sizes for metering: the bytes of keys and values.
 
 use super::{Parts, UpdateOutcome};
-use crate::meter::{Meter, Metered};
+use crate::admission::{Metered, RequestContext};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rondel_core::node::ServedSlot;
@@ -15,6 +15,9 @@ use std::sync::Arc;
 
 /// A response with a size in bytes of keys and values.
 trait Weigh {
+    /// Whether a stream of these waits for its user's bandwidth limit, because it can carry any number of values.
+    const IS_PACED: bool = false;
+
     fn len_bytes(&self) -> usize;
 }
 
@@ -55,6 +58,8 @@ impl Weigh for Matches {
 }
 
 impl Weigh for Event {
+    const IS_PACED: bool = true;
+
     fn len_bytes(&self) -> usize {
         if let Self::Results { values, .. } = self { values.len() } else { 0 }
     }
@@ -112,27 +117,33 @@ macro_rules! weightless {
 weightless!((), Deleted, DataType, Arc<Props>, ServedSlot, IndexDefinition, RondelRingResp);
 
 impl<T: Weigh> Metered for T {
-    fn metered(self, mut meter: Meter) -> Self {
-        meter.gives(self.len_bytes());
+    fn metered(self, request: RequestContext) -> Self {
+        request.count_sent(self.len_bytes() as u64);
         self
     }
 }
 
 impl<T: Weigh + Send + 'static> Metered for Parts<T> {
-    fn metered(self, meter: Meter) -> Self {
-        // A listing may take minutes, so each part is authorized and charged as it is sent.
-        Box::pin(
-            stream::unfold(Some((self, meter)), async |state| {
-                let (mut parts, mut meter) = state?;
+    fn metered(self, request: RequestContext) -> Self {
+        // A listing may take minutes, so each part is authorized and billed as it is sent.
+        let metered = stream::unfold(Some((self, request)), async |state| {
+            let (mut parts, request) = state?;
+            let next = async {
                 let part = parts.next().await?;
-                if let Err(denied) = meter.check_permit() {
-                    return Some((Err(denied.into()), None));
+                if T::IS_PACED && part.is_ok() {
+                    request.pace().await;
                 }
-                meter.gives(part.as_ref().map_or(0, Weigh::len_bytes));
-                meter.settle();
-                Some((part, Some((parts, meter))))
-            })
-            .fuse(),
-        )
+                Some(part)
+            };
+            let part = match request.while_permitted(next).await {
+                Ok(part) => part?,
+                Err(denied) => return Some((Err(denied.into()), None)),
+            };
+
+            request.count_sent(part.as_ref().map_or(0, Weigh::len_bytes) as u64);
+            request.settle();
+            Some((part, Some((parts, request))))
+        });
+        Box::pin(metered.fuse())
     }
 }

@@ -1,6 +1,6 @@
 //! Errors of operations. Each interface maps them to its own responses.
 
-use crate::quotas::QuotaError;
+use crate::{admission::AdmissionError, quotas::QuotaError};
 use rondel_access::Denied;
 use rondel_core::request::RequestError;
 use rondel_dt::UpdateError;
@@ -71,6 +71,16 @@ pub(crate) enum Error {
 pub(crate) enum Side {
     Read,
     Write,
+}
+
+impl From<AdmissionError> for Error {
+    fn from(error: AdmissionError) -> Self {
+        match error {
+            AdmissionError::Denied(denied) => Self::Denied(denied),
+            AdmissionError::RateLimited(limit) => Self::Quota(limit.0),
+            AdmissionError::Timeout => Self::Riak(RiakError::Timeout),
+        }
+    }
 }
 
 impl From<GetError> for Error {

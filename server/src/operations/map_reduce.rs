@@ -1,22 +1,24 @@
 //! MapReduce jobs. A job may read many buckets, so it checks the client's permissions on each as its keys arrive.
 
-use super::{Needs, On, Operation, Parts, Permission, Principal, error::Error, services::Services};
-use crate::guard::Guard;
+use super::{On, Parts, Permission, Principal, Server, error::Error};
+use crate::{
+    admission::{Metered as _, client_name},
+    guard::Guard,
+};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use rondel_access::Denied;
 use rondel_core::env::BoxFuture;
 use rondel_kv::Bucket;
-use rondel_mapreduce::{Event, Job, MapReduce, Requester};
+use rondel_mapreduce::{Event, MapReduce, Requester};
 use rondel_proto::riak::{Code, RiakError};
 use std::sync::Arc;
 
-/// Runs a job.
-pub(crate) struct RunJob {
-    job: Job,
-    bytes: usize,
-    engine: MapReduce,
-    client: JobClient,
+/// A job that has started.
+pub(crate) struct RunningJob {
+    /// The phases whose results the job returns.
+    pub(crate) kept_phases: Vec<u32>,
+    pub(crate) events: Parts<Event>,
 }
 
 struct JobClient {
@@ -29,34 +31,22 @@ pub(crate) fn engine(guard: &Guard) -> Result<&MapReduce, Error> {
     guard.map_reduce().ok_or_else(|| RiakError::not_served(Code::RpbMapRedReq).into())
 }
 
-impl RunJob {
-    /// Parses a job, unless MapReduce is disabled.
-    pub(crate) async fn parse(guard: &Guard, who: &Principal, json: Bytes) -> Result<Self, Error> {
-        let (engine, bytes) = (engine(guard)?.clone(), json.len());
-        let job = engine.parse(json).await?;
-        Ok(Self { job, bytes, engine, client: JobClient { guard: guard.clone(), who: who.clone() } })
-    }
+impl Server {
+    /// Admits, parses and starts a job. Parsing may be expensive, so the rate limit applies before it.
+    pub(crate) async fn start_job(&self, who: &Principal, json: Bytes) -> Result<RunningJob, Error> {
+        let engine = engine(&self.guard)?;
+        let request = self.guard.admit_unparsed(who)?;
+        request.count_received(json.len() as u64);
 
-    /// Returns the phases whose results the job returns.
-    pub(crate) fn kept_phases(&self) -> Vec<u32> {
-        self.job.kept_phases()
-    }
-}
+        let _turn = request.turn().await;
+        let job = request.run(engine.parse(json)).await??;
+        request.authorize(&[Permission::MapReduce], On::Bucket(job.bucket()))?;
 
-impl Operation for RunJob {
-    type Answer = Parts<Event>;
-
-    fn needs(&self) -> Needs<'_> {
-        Needs::on_bucket(&[Permission::MapReduce], self.job.bucket())
-    }
-
-    fn brings(&self) -> usize {
-        self.bytes
-    }
-
-    async fn run(self, _: &Services) -> Result<Self::Answer, Error> {
-        let events = self.engine.start(self.job, Arc::new(self.client))?;
-        Ok(Box::pin(events.map(|event| event.map_err(Error::from))))
+        let kept_phases = job.kept_phases();
+        let client = JobClient { guard: self.guard.clone(), who: who.clone() };
+        let events = engine.start(job, Arc::new(client))?;
+        let events: Parts<Event> = Box::pin(events.map(|event| event.map_err(Error::from)));
+        Ok(RunningJob { kept_phases, events: events.metered(request) })
     }
 }
 
@@ -66,10 +56,7 @@ impl Requester for JobClient {
     }
 
     fn client(&self) -> String {
-        match self.who.user() {
-            Some(user) => format!("user {user}"),
-            None => format!("guest {:?}", self.who.from.map(|from| from.ip())),
-        }
+        client_name(&self.who)
     }
 
     fn may(&self, needs: &[Permission], bucket: &Bucket) -> Result<(), Denied> {

@@ -24,7 +24,7 @@ pub(crate) use consistent::Conditional;
 pub(crate) use data_types::{Fetch, Holds, Update, UpdateOutcome};
 pub(crate) use error::{Error, Side};
 pub(crate) use lists::{Buckets, Keys, Preflist};
-pub(crate) use map_reduce::{RunJob, engine};
+pub(crate) use map_reduce::engine;
 pub(crate) use objects::{Delete, FoundValue, Get, Put};
 pub(crate) use prefetch::Prefetch;
 pub(crate) use props::{BucketProps, ResetBucketProps, SetBucketProps, SetTypeProps, TypeProps};
@@ -35,15 +35,15 @@ pub(crate) use services::Services;
 pub(crate) use rondel_access::{On, Permission, Principal};
 
 use crate::{
+    admission::{Metered, RequestContext},
     audit::Event,
     guard::Guard,
     limits,
-    meter::{Meter, Metered, Permit},
     services::ServiceRegistry,
     usage::Usage,
 };
 use futures_util::{Stream, StreamExt as _, stream};
-use rondel_access::{Denied, Traffic};
+use rondel_access::Denied;
 use rondel_core::Cluster;
 use rondel_kv::{Bucket, Client, PropsChange};
 use std::{future::Future, pin::Pin, sync::Arc};
@@ -65,9 +65,6 @@ impl<'a> Needs<'a> {
     }
 }
 
-/// The permissions of operations whose responses are streams.
-const STREAMED: [Permission; 4] =
-    [Permission::ListKeys, Permission::ListBuckets, Permission::Index, Permission::MapReduce];
 /// The permissions whose every use is audited.
 const CHANGES: [Permission; 2] = [Permission::SetBucket, Permission::SetBucketType];
 
@@ -82,6 +79,9 @@ pub(crate) trait Operation: Send + Sync + Sized {
 
     /// Whether it stores data, and so needs room in the quotas unless it [shrinks](Self::shrinks) a value.
     const STORES: bool = false;
+
+    /// Whether it changes nothing and may take long, so that a revocation or the deadline ends it.
+    const IS_INTERRUPTIBLE: bool = false;
 
     /// Returns the permissions that the client must have.
     fn needs(&self) -> Needs<'_>;
@@ -168,14 +168,43 @@ impl Server {
         Ok(answer.metered(meter))
     }
 
-    /// Runs an operation, and also returns the meter that counts the bytes of its response.
+    /// Runs an operation, and also returns the context that counts the bytes of its response.
     pub(crate) async fn ask<O: Operation>(
         &self,
         who: &Principal,
         asked: O,
-    ) -> Result<(O::Answer, Meter), Error> {
+    ) -> Result<(O::Answer, RequestContext), Error> {
         let needs = asked.needs();
-        let bandwidth = self.admit(who, &needs, O::IS_REQUEST)?;
+        let request = self.admit(who, &needs, O::IS_REQUEST)?;
+        if let Err(refusal) = self.check_effects(who, &asked).await {
+            request.forget();
+            return Err(refusal);
+        }
+        request.count_received(asked.brings() as u64);
+
+        let verb = asked.audited_as();
+        let changes = needs.all.iter().find(|permission| verb.is_some() || CHANGES.contains(permission));
+        let changes =
+            changes.map(|permission| (permission.word(), needs.on.to_string(), self.guard.is_audited()));
+
+        let _turn = request.turn().await;
+        let answer = match O::IS_INTERRUPTIBLE {
+            // Boxed, so that this does not enlarge the future of every operation.
+            true => Box::pin(request.run(Box::pin(asked.run(&self.services)))).await?,
+            false => asked.run(&self.services).await,
+        };
+
+        if let Some((what, on, was_audited)) = changes {
+            let result = if answer.is_ok() { "ok" } else { "failed" };
+            let more = verb.map(Into::into);
+            self.guard.note_change(&Event { who, what, on: Some(on), result, more }, was_audited);
+        }
+        Ok((answer?, request))
+    }
+
+    /// Checks the further permissions and the room in the quotas that an operation's effects need.
+    async fn check_effects<O: Operation>(&self, who: &Principal, asked: &O) -> Result<(), Error> {
+        let needs = asked.needs();
         if let Some(n_val) = asked.raised_replicas(&self.services) {
             self.guard.may(who, Permission::Operate).map_err(|denied| match denied {
                 Denied::Lacks { .. } => Error::RaisesReplicas { denied, n_val },
@@ -195,27 +224,10 @@ impl Server {
             // Boxed, so that this rare read does not enlarge the future of every write.
             && !Box::pin(asked.shrinks(&self.services)).await?
         {
+            self.guard.metrics().quota_exceeded.increment(1);
             return Err(Error::Quota(full));
         }
-        let verb = asked.audited_as();
-        let changes = needs.all.iter().find(|permission| verb.is_some() || CHANGES.contains(permission));
-        let changes =
-            changes.map(|permission| (permission.word(), needs.on.to_string(), self.guard.is_audited()));
-        let counted =
-            Traffic { requests: O::IS_REQUEST.into(), bytes_in: asked.brings() as u64, bytes_out: 0 };
-        let mut meter = self.guard.meter(who, needs.on, bandwidth, counted);
-        if needs.all.iter().any(|permission| STREAMED.contains(permission)) {
-            meter.permit =
-                Some(Box::new(Permit { guard: self.guard.clone(), who: who.clone(), needs: needs.all }));
-        }
-        let _turn = self.guard.turn(who).await;
-        let answer = asked.run(&self.services).await;
-        if let Some((what, on, was_audited)) = changes {
-            let result = if answer.is_ok() { "ok" } else { "failed" };
-            let more = verb.map(Into::into);
-            self.guard.note_change(&Event { who, what, on: Some(on), result, more }, was_audited);
-        }
-        Ok((answer?, meter))
+        Ok(())
     }
 
     /// Refuses an operation that would fail whatever its body. A full quota does not count: the body may shrink a value.
@@ -229,14 +241,14 @@ impl Server {
         self.services.props(bucket).is_ok_and(|props| props.is_consistent())
     }
 
-    /// Checks permissions, and returns the user's bandwidth limit, if any.
-    ///
     /// With `counts`, the call counts against the user's request rate limit.
-    fn admit(&self, who: &Principal, needs: &Needs<'_>, counts: bool) -> Result<Option<u64>, Error> {
+    fn admit(&self, who: &Principal, needs: &Needs<'_>, counts: bool) -> Result<RequestContext, Error> {
         if let On::Type(name) = needs.on {
             limits::check_type_name(name)?;
         }
-        self.guard.may_on(who, needs.all, needs.on)?;
-        if counts { self.guard.quotas().admit(who).map_err(Error::Quota) } else { Ok(None) }
+        match counts {
+            true => Ok(self.guard.admit(who, needs.all, needs.on)?),
+            false => Ok(self.guard.admit_step(who, needs.all, needs.on)?),
+        }
     }
 }

@@ -110,6 +110,8 @@ impl SearchIndex {
 impl Operation for SearchIndex {
     type Answer = Response;
 
+    const IS_INTERRUPTIBLE: bool = true;
+
     fn needs(&self) -> Needs<'_> {
         Needs::on_bucket(&[SearchQuery], &self.index.resource)
     }

@@ -5,13 +5,10 @@
 //! input is drained so that the client receives the error. Each response is sent as soon as it is complete. Pipelined
 //! requests wait in the socket and in a buffer of at most one frame.
 
-use super::{BATCH_CODE, BUDGET_UNIT_BYTES, PbService, Principal, Shared, see_off};
-use crate::{
-    connection_limit::SEE_OFF_MAX,
-    operations::error_code,
-    timeouts::{self, TimeoutStream},
-    tls::Line,
-};
+mod transfer;
+
+use super::{BATCH_CODE, PbService, Principal, Shared, see_off};
+use crate::{admission::RequestMemory, connection_limit::SEE_OFF_MAX, operations::error_code, tls::Line};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use rondel_access::Security;
@@ -22,26 +19,18 @@ use rondel_proto::riak::{
     pbc::{self, DecodeError, Frame, FrameError},
     ring::{self, RondelRingReq},
 };
-use std::{io, pin::pin, sync::Arc, time::Instant};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    sync::{OwnedSemaphorePermit, watch},
-};
+use std::{io, pin::pin, time::Instant};
+use tokio::sync::watch;
 
-/// The size of one read, and of an idle connection's buffer.
-const BUFFER_BYTES: usize = 16 << 10;
-/// Larger frames are counted against the budget of all connections and leave no buffer behind.
-const SMALL_FRAME_BYTES: usize = 64 << 10;
 /// A streamed response is flushed in chunks of about this size.
 const OUT_BYTES: usize = 64 << 10;
 /// The longest client id that is kept for a client.
 const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 
-/// Multiplies the write timeout for streams, because a client may process each part before it reads the next.
-const STREAM_PATIENCE: u32 = 5;
-
 /// The most login attempts on one connection, as in Riak.
 const LOGINS_MAX: u8 = 3;
+
+const RESPONSE_DROPPED: &str = "the request has run, but the node has no room for its response";
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +88,8 @@ pub(super) struct Connection<'a, S> {
     line: Line,
     who: Principal,
     logins_left: u8,
+    /// The memory of the current request, if its frame is large.
+    memory: Option<RequestMemory>,
     received: BytesMut,
     out: BytesMut,
     client_id: Bytes,
@@ -122,6 +113,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             who: shared.guard.guest(&line, from),
             line,
             logins_left: LOGINS_MAX,
+            memory: None,
             received: BytesMut::new(),
             out: BytesMut::new(),
             client_id: Bytes::from_static(&[0; 4]),
@@ -158,39 +150,53 @@ impl<'a, S: PbService> Connection<'a, S> {
     }
 
     async fn serve_one(&mut self, stopping: &mut (impl Future<Output = ()> + Unpin)) -> Result<Next, End> {
-        let (frame, _budget) = match self.next_frame(stopping).await {
+        let (code, payload) = match self.next_frame(stopping).await {
             Err(End::BadFrame(error)) => return Err(self.part(error.into(), stopping).await),
             other => other?,
         };
-        let (code, frame_bytes, began) = (frame.code, frame.payload.len(), self.active);
-        let begins_tls = frame.code == Code::RpbStartTls as u8
+        let began = self.active;
+        let begins_tls = code == Code::RpbStartTls as u8
             && !self.line.is_tls()
             && self.shared.guard.security() != Security::Off;
         if begins_tls {
             if !self.received.is_empty() {
                 return Err(End::Smuggled);
             }
+            self.memory = None;
             self.put_empty(Code::RpbStartTls);
             self.flush().await?;
             self.active = self.shared.env.now();
             return Ok(Next::Tls);
         }
-        let served = self.answer(frame).await;
-        let ok = served.is_ok();
+        let served = match payload {
+            Ok(payload) => self.answer(Frame { code, payload }).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        let mut ok = served.is_ok();
         match served {
             Ok(()) => {}
             Err(Refusal::Error(error)) => pbc::put_coded_error(&mut self.out, &error),
             Err(Refusal::End(End::BadMessage(error))) => return Err(self.part(error.into(), stopping).await),
             Err(Refusal::End(end)) => return Err(end),
         }
-        let _held = self.hold_answer();
-        self.flush().await?;
+        match self.send().await {
+            Ok(()) => {}
+            Err(Refusal::End(end)) => return Err(end),
+            Err(Refusal::Error(error)) => {
+                ok = false;
+                let is_write = [Code::RpbPutReq as u8, Code::DtUpdateReq as u8, BATCH_CODE].contains(&code);
+                let error = if is_write {
+                    RiakError::coded(ErrorCode::OutcomeUnknown, RESPONSE_DROPPED)
+                } else {
+                    error
+                };
+                pbc::put_coded_error(&mut self.out, &error);
+                self.flush().await?;
+            }
+        }
         self.is_streaming = false;
         self.active = self.shared.env.now();
         self.shared.metrics.answered(code, ok, self.active.saturating_duration_since(began));
-        if frame_bytes > SMALL_FRAME_BYTES {
-            self.received = BytesMut::from(&self.received[..]);
-        }
         // Clients log in only when they connect, so a pool would keep this connection and fail on it for ever.
         // A batch succeeds even if all its items are denied.
         if (!ok || code == BATCH_CODE)
@@ -205,6 +211,7 @@ impl<'a, S: PbService> Connection<'a, S> {
 
     /// Sends the client a protocol error, and returns why the connection ends.
     async fn part(&mut self, end: End, stopping: &mut (impl Future<Output = ()> + Unpin)) -> End {
+        self.memory = None;
         pbc::put_coded_error(&mut self.out, &RiakError::Unprocessable(end.to_string()));
         if let Err(end) = self.flush().await {
             return end;
@@ -215,62 +222,6 @@ impl<'a, S: PbService> Connection<'a, S> {
             () = see_off(&self.shared.env, &mut self.line, self.shared.limits.transfer) => {}
         }
         end
-    }
-
-    /// Returns the next complete frame, with its memory reservation if it is large.
-    async fn next_frame(
-        &mut self,
-        stopping: &mut (impl Future<Output = ()> + Unpin),
-    ) -> Result<(Frame, Option<OwnedSemaphorePermit>), End> {
-        let mut budget = None;
-        loop {
-            if let Some(frame) = pbc::take_frame(&mut self.received, self.shared.limits.frame_bytes_max)? {
-                return Ok((frame, budget));
-            }
-            if budget.is_none() {
-                let claimed = pbc::claimed_bytes(&self.received).unwrap_or(0);
-                budget = reserve_budget(self.shared, claimed).await?;
-            }
-            self.read(stopping).await?;
-        }
-    }
-
-    /// Reads more bytes. `stopping` ends only a connection that is waiting for a new request.
-    async fn read(&mut self, stopping: &mut (impl Future<Output = ()> + Unpin)) -> Result<(), End> {
-        self.received.reserve(BUFFER_BYTES);
-        let (shared, between_requests) = (self.shared, self.received.is_empty());
-        let limits = &shared.limits;
-        let mut is_idle = false;
-        loop {
-            tokio::select! {
-                biased;
-                read = self.line.read_buf(&mut self.received) => {
-                    if read? == 0 {
-                        return Err(End::Closed);
-                    }
-                    self.heard = shared.env.now();
-                    if between_requests {
-                        self.active = self.heard;
-                    }
-                    return Ok(());
-                }
-                () = &mut *stopping, if between_requests => return Err(End::Stopping),
-                () = shared.idlers.are_to_go(), if is_idle => return Err(End::Idle),
-                () = &mut self.alarm, if !is_idle => {}
-            }
-            let now = shared.env.now();
-            let [since_active, since_heard] =
-                [self.active, self.heard].map(|then| now.saturating_duration_since(then));
-            let claimed = pbc::claimed_bytes(&self.received).unwrap_or(0);
-            if between_requests {
-                is_idle = since_active >= limits.idle;
-            } else if since_heard >= limits.transfer
-                || since_active >= timeouts::to_send(claimed, limits.transfer)
-            {
-                return Err(End::Slow);
-            }
-            self.alarm = shared.env.sleep_until(now + limits.transfer.min(limits.idle));
-        }
     }
 
     /// Handles a request, and appends its response.
@@ -351,7 +302,10 @@ impl<'a, S: PbService> Connection<'a, S> {
     async fn search(&mut self, code: Code, payload: Bytes) -> Result<(), Refusal> {
         let (service, who) = (&self.shared.service, &self.who.clone());
         match code {
-            Code::RpbSearchQueryReq => self.put(&service.search(who, pbc::decode(payload)?).await?)?,
+            Code::RpbSearchQueryReq => {
+                let response = self.while_connected(service.search(who, pbc::decode(payload)?)).await??;
+                self.put(&response)?;
+            }
             Code::RpbYokozunaIndexGetReq => {
                 self.put(&service.search_indexes(who, pbc::decode(payload)?).await?)?
             }
@@ -409,7 +363,7 @@ impl<'a, S: PbService> Connection<'a, S> {
     async fn list_keys(&mut self, request: RpbListKeysReq) -> Result<(), Refusal> {
         let (shared, who) = (self.shared, self.who.clone());
         let mut batches = pin!(shared.service.list_keys(&who, request));
-        while let Some(keys) = batches.next().await.transpose()? {
+        while let Some(keys) = self.while_connected(batches.next()).await?.transpose()? {
             if !keys.is_empty() {
                 self.put(&RpbListKeysResp { keys, done: None })?;
                 self.flush_if_full().await?;
@@ -425,7 +379,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let is_stream = request.stream == Some(true);
         let mut parts = pin!(shared.service.index(&who, request));
         let (mut all, mut all_bytes) = (RpbIndexResp::default(), 0);
-        while let Some(part) = parts.next().await.transpose()? {
+        while let Some(part) = self.while_connected(parts.next()).await?.transpose()? {
             all.continuation = part.continuation.clone();
             if is_stream {
                 // Clients can't interpret a frame without matches, unless it is the last.
@@ -453,33 +407,21 @@ impl<'a, S: PbService> Connection<'a, S> {
     async fn objects(&mut self, request: RpbCSBucketReq) -> Result<(), Refusal> {
         let (shared, who) = (self.shared, self.who.clone());
         let mut parts = pin!(shared.service.objects(&who, request));
-        while let Some(part) = parts.next().await.transpose()? {
+        while let Some(part) = self.while_connected(parts.next()).await?.transpose()? {
             self.put(&part)?;
             self.flush_if_full().await?;
         }
         Ok(())
     }
 
-    /// Streams a job's results. A job may be silent for long, so the connection is read to notice that it has closed.
+    /// Streams a job's results.
     async fn map_reduce(&mut self, request: RpbMapRedReq) -> Result<(), Refusal> {
         let (shared, who) = (self.shared, self.who.clone());
         let mut parts = pin!(shared.service.map_reduce(&who, request));
-        loop {
-            let has_room = self.received.len() < BUFFER_BYTES;
-            tokio::select! {
-                biased;
-                part = parts.next() => {
-                    let Some(part) = part.transpose()? else { break };
-                    self.put(&part)?;
-                    self.is_streaming = true;
-                    self.flush().await?;
-                }
-                read = self.line.read_buf(&mut self.received), if has_room => {
-                    if read? == 0 {
-                        return Err(End::Closed.into());
-                    }
-                }
-            }
+        while let Some(part) = self.while_connected(parts.next()).await?.transpose()? {
+            self.put(&part)?;
+            self.is_streaming = true;
+            self.send().await?;
         }
         self.put(&RpbMapRedResp { phase: None, response: None, done: Some(true) })?;
         Ok(())
@@ -490,7 +432,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         let stream = request.stream();
         let mut batches = pin!(shared.service.list_buckets(&who, request));
         let (mut all, mut all_bytes) = (Vec::new(), 0);
-        while let Some(buckets) = batches.next().await.transpose()? {
+        while let Some(buckets) = self.while_connected(batches.next()).await?.transpose()? {
             if stream && !buckets.is_empty() {
                 self.put(&RpbListBucketsResp { buckets, done: None })?;
                 self.flush_if_full().await?;
@@ -518,68 +460,11 @@ impl<'a, S: PbService> Connection<'a, S> {
         pbc::put(&mut self.out, message).map_err(|_| RiakError::TooLarge)
     }
 
-    /// Reserves memory for a large response until the client has read it. If slow clients hold the whole budget, the
-    /// response is replaced by an error.
-    fn hold_answer(&mut self) -> Option<OwnedSemaphorePermit> {
-        if self.out.len() <= SMALL_FRAME_BYTES {
-            return None;
-        }
-        let held = Arc::clone(&self.shared.budget).try_acquire_many_owned(units_of(self.out.len())).ok();
-        if held.is_none() {
-            self.out = BytesMut::new();
-            pbc::put_coded_error(&mut self.out, &RiakError::Overload);
-        }
-        held
-    }
-
-    async fn flush_if_full(&mut self) -> Result<(), End> {
+    async fn flush_if_full(&mut self) -> Result<(), Refusal> {
         if self.out.len() < OUT_BYTES {
             return Ok(());
         }
         self.is_streaming = true;
-        self.flush().await
+        self.send().await
     }
-
-    /// Writes all pending responses. A timer is set only if the write blocks.
-    async fn flush(&mut self) -> Result<(), End> {
-        let written = match self.line.try_write(&self.out) {
-            Ok(written) => written,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(error) => return Err(error.into()),
-        };
-        if written < self.out.len() {
-            let times = if self.is_streaming { STREAM_PATIENCE } else { 1 };
-            let mut line =
-                TimeoutStream::new(&mut self.line, &self.shared.env, self.shared.limits.transfer * times);
-            let rest = async {
-                line.write_all(&self.out[written..]).await?;
-                line.flush().await
-            };
-            rest.await.map_err(|error: io::Error| match error.kind() {
-                io::ErrorKind::TimedOut => End::Slow,
-                _ => error.into(),
-            })?;
-        }
-        if self.out.capacity() > SMALL_FRAME_BYTES {
-            self.out = BytesMut::new();
-        } else {
-            self.out.clear();
-        }
-        Ok(())
-    }
-}
-
-fn units_of(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(BUDGET_UNIT_BYTES)).unwrap_or(u32::MAX)
-}
-
-/// Waits for a memory reservation if the incoming frame is large.
-async fn reserve_budget<S>(shared: &Shared<S>, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, End> {
-    if bytes <= SMALL_FRAME_BYTES {
-        return Ok(None);
-    }
-    let acquire = Arc::clone(&shared.budget).acquire_many_owned(units_of(bytes));
-    let acquired = shared.env.timeout(shared.limits.transfer, acquire).await;
-    // The semaphore is never closed, so only the timeout fails.
-    acquired.ok().and_then(Result::ok).map(Some).ok_or(End::Slow)
 }

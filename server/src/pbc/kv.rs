@@ -12,10 +12,10 @@ use super::{
     words::{of_list, of_props},
 };
 use crate::{
+    admission::Metered as _,
     batch::ResponseBudget,
     data_types,
     guard::Guard,
-    meter::Metered as _,
     operations::{
         BucketProps, Buckets, Delete, Error, Fetch, FoundValue, Get, Keys, Preflist, Principal, Put,
         ResetBucketProps, Ring, RingLineage, Server, SetBucketProps, SetTypeProps, TypeProps, Update, parts,

@@ -1,6 +1,6 @@
 //! MapReduce over Protocol Buffers. Reference: riak_kv_pb_mapred.erl.
 
-use crate::operations::{Error, Principal, RunJob, Server, parts};
+use crate::operations::{Error, Principal, Server, parts};
 use futures_util::{Stream, StreamExt as _, future::ready};
 use rondel_mapreduce::{Event, JobError};
 use rondel_proto::riak::{
@@ -20,8 +20,7 @@ pub(super) fn run(
         if !media_type.trim_ascii().eq_ignore_ascii_case(b"application/json") {
             return Err(JobError::Invalid("its content type must be application/json".into()).into());
         }
-        let job = RunJob::parse(server.guard(), &who, request.request).await?;
-        server.call(&who, job).await
+        Ok(server.start_job(&who, request.request).await?.events)
     });
     events.filter_map(|event: Result<Event, Error>| {
         ready(event.map(frame).map_err(RiakError::from).transpose())

@@ -39,17 +39,16 @@ use rondel_proto::riak::{
     pbc,
     ring::{self, RondelRingReq, RondelRingResp},
 };
+use rondel_spool::Budget;
 use std::{
     future::{Future, ready},
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// The name under which a node [advertises](rondel_core::Cluster::advertise) this listener's address.
 pub const LISTENER: &str = "pb";
-/// Large frames are counted against [`PbLimits::frames_bytes_max`] in units of this.
-const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
 /// The request handlers of Riak's Protocol Buffers API.
 pub trait PbService: Send + Sync + 'static {
@@ -274,8 +273,8 @@ pub struct PbLimits {
     pub connections_max: usize,
     /// The longest frame of a request, and so about the largest object.
     pub frame_bytes_max: usize,
-    /// The total bytes of large request and response frames in memory. Further requests wait, and responses that do not
-    /// fit are refused. At least `frame_bytes_max`.
+    /// The total bytes of large request and response frames in memory. Further frames use the
+    /// [spool](Guard::with_spool). At least `frame_bytes_max`.
     pub frames_bytes_max: usize,
     /// At the connection limit, a connection that has been idle this long is evicted for a new one.
     pub idle: Duration,
@@ -304,8 +303,8 @@ struct Shared<S> {
     limits: PbLimits,
     metrics: PbMetrics,
     idlers: Arc<Idlers>,
-    /// One permit for each [`BUDGET_UNIT_BYTES`] of large frames.
-    budget: Arc<Semaphore>,
+    /// The memory for large frames.
+    budget: Arc<Budget>,
 }
 
 /// Prepares the Protocol Buffers interface of a node, and returns the function that serves it.
@@ -328,8 +327,7 @@ pub async fn serve<S: PbService>(
     metrics: PbMetrics,
     stop: watch::Receiver<bool>,
 ) {
-    let budget =
-        Arc::new(Semaphore::new(limits.frames_bytes_max.max(limits.frame_bytes_max) / BUDGET_UNIT_BYTES + 1));
+    let budget = guard.budget(limits.frames_bytes_max.max(limits.frame_bytes_max));
     let mut no_place = BytesMut::new();
     pbc::put_coded_error(&mut no_place, &RiakError::coded(ErrorCode::Unavailable, "too many connections"));
     let idlers = Arc::<Idlers>::default();

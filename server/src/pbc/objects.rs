@@ -9,7 +9,7 @@
 
 use super::{contents::contents, index::refuse_coverage};
 use crate::{
-    meter::Metered as _,
+    admission::Metered as _,
     operations::{Error, Fetch, FoundValue, Get, KeysFrom, Prefetch, Principal, Server},
     riak::{RawReadQuorums, bucket, timeout},
 };
@@ -205,16 +205,14 @@ impl Reader {
         {
             return Ok(stream::iter([Ok(keys.into_iter().map(|key| (key, None)).collect())]).boxed());
         }
-        let (batches, mut meter) = self.server.ask(&self.who, Prefetch { bucket: self.bucket, keys }).await?;
+        let (batches, meter) = self.server.ask(&self.who, Prefetch { bucket: self.bucket, keys }).await?;
         let metered = batches.map(move |batch| {
-            meter.check_permit().map_err(Error::from)?;
+            meter.check_grants().map_err(Error::from)?;
             // The second entry of a key stands for its counter, which has a read of its own.
-            for entries in batch.chunk_by(|one, other| one.0 == other.0) {
-                if let [(_, Some(fetched)), ..] = entries {
-                    meter.asked.requests += 1;
-                    meter.gives(value_bytes(fetched));
-                }
-            }
+            let entries = batch.chunk_by(|one, other| one.0 == other.0);
+            let objects = entries.filter_map(|entries| entries.first()?.1.as_ref());
+            meter.count_items(objects.clone().count() as u64);
+            meter.count_sent(objects.map(value_bytes).sum::<usize>() as u64);
             meter.settle();
             Ok(batch)
         });

@@ -6,12 +6,13 @@ use std::path::Path;
 use toml::Table;
 
 /// Each restricted package, and the workspace crates that it may depend on.
-const MAY_USE: [(&str, &[&str]); 18] = [
+const MAY_USE: &[(&str, &[&str])] = &[
     ("rondel-macros", &[]),
     ("rondel-proto", &["rondel-macros", "rondel-proto"]),
     ("rondel-pki", &[]),
     ("rondel-env", &[]),
     ("rondel-sim", &["rondel-env"]),
+    ("rondel-spool", &["rondel-env"]),
     ("rondel-store", &["rondel-proto", "rondel-env", "rondel-sim", "rondel-store"]),
     ("rondel-core", &["rondel-proto", "rondel-env", "rondel-sim", "rondel-store", "rondel-core"]),
     ("rondel-buckets", &["rondel-core", "rondel-proto"]),
@@ -24,7 +25,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
         "rondel-mapreduce",
         &["rondel-access", "rondel-buckets", "rondel-core", "rondel-kv", "rondel-script", "rondel-search"],
     ),
-    ("rondel-s3", &["rondel-core"]),
+    ("rondel-s3", &["rondel-core", "rondel-spool"]),
     ("rondel-fulltext", &[]),
     ("rondel-search", &["rondel-buckets", "rondel-core", "rondel-dt", "rondel-fulltext", "rondel-kv"]),
     (
@@ -37,6 +38,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
             "rondel-mapreduce",
             "rondel-search",
             "rondel-s3",
+            "rondel-spool",
             "rondel-buckets",
             "rondel-core",
             "rondel-proto",

@@ -1,6 +1,6 @@
 //! Authorization on the admin listener. A route can be added only by naming its permission, or by declaring it public.
 
-use super::cluster::ErrorResponse;
+use super::{admission::DataAdmission, cluster::ErrorResponse};
 use axum::{
     Router,
     body::{Body, HttpBody as _},
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rondel_access::{Access, ClientCertificate, Denied, LoginError, On, Permission};
 use rondel_core::env::Env;
-use rondel_kv::{Bucket, PropsChange};
+use rondel_kv::PropsChange;
 use rondel_server::{Guard, Principal, audit::Event};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
@@ -29,7 +29,7 @@ pub(crate) struct Authorizer(Arc<Inner>);
 
 struct Inner {
     env: Env,
-    guard: OnceLock<Guard>,
+    admission: OnceLock<DataAdmission>,
     socket: OnceLock<String>,
     /// Whether only the machine's owner is served until the node has loaded its users.
     is_required: bool,
@@ -44,13 +44,17 @@ pub(crate) struct Caller {
 
 impl Authorizer {
     pub(crate) fn new(env: &Env, is_required: bool) -> Self {
-        let (guard, socket) = (OnceLock::new(), OnceLock::new());
-        Self(Arc::new(Inner { env: env.clone(), guard, socket, is_required }))
+        Self(Arc::new(Inner {
+            env: env.clone(),
+            admission: OnceLock::new(),
+            socket: OnceLock::new(),
+            is_required,
+        }))
     }
 
     /// Installs the guard, once the node has loaded its users.
     pub(crate) fn guard_with(&self, guard: Guard) {
-        let _ = self.0.guard.set(guard);
+        let _ = self.0.admission.set(DataAdmission::new(guard));
     }
 
     /// Records the name of the local socket.
@@ -64,17 +68,7 @@ impl Authorizer {
     }
 
     pub(crate) fn guard(&self) -> Option<&Guard> {
-        self.0.guard.get()
-    }
-
-    /// Checks that a client may read a bucket.
-    pub(super) fn may_read(&self, who: &Principal, bucket: &Bucket) -> Result<(), ErrorResponse> {
-        let Some(guard) = self.guard() else { return Ok(()) };
-        guard.may_on(who, &[Permission::Get], On::Bucket(bucket)).map_err(|denied| ErrorResponse {
-            status: StatusCode::FORBIDDEN,
-            message: denied.to_string(),
-            advice: "an administrator can allow it with `rondel security grant`",
-        })
+        self.0.admission.get().map(|admission| &admission.guard)
     }
 
     /// Checks that a client may set the script hooks that a change of a bucket type names.
@@ -132,8 +126,8 @@ impl Authorizer {
         said: Option<&[u8]>,
         needs: Needs,
     ) -> Result<Principal, ErrorResponse> {
-        let Needs { permission: needs, tells_of_start } = needs;
-        let Some(guard) = self.0.guard.get() else {
+        let Needs { permission: needs, tells_of_start, .. } = needs;
+        let Some(guard) = self.guard() else {
             // Only routes that report the start admit guests now: the node may become ready before the request's body
             // arrives.
             let is_for_guests = tells_of_start && !self.0.is_required;
@@ -216,6 +210,8 @@ struct Needs {
     permission: Option<Permission>,
     /// Whether the route reports the progress of the start, and so is served before the node has loaded its users.
     tells_of_start: bool,
+    /// Whether the route acts on users' data, and so is rate-limited and billed.
+    is_data: bool,
 }
 
 /// Authorizes and serves a request in its own task, so that a disconnect cancels neither a login nor a change midway.
@@ -224,14 +220,21 @@ async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let (answer, answered) = oneshot::channel();
+    let (mut answer, answered) = oneshot::channel();
     authorizer.0.env.clone().spawn("admin request", async move {
-        let _ = answer.send(serve(&authorizer, needs, request, next).await);
+        let response = serve(&authorizer, needs, request, next, answer.closed()).await;
+        let _ = answer.send(response);
     });
     answered.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-async fn serve(authorizer: &Authorizer, needs: Needs, mut request: Request, next: Next) -> Response {
+async fn serve(
+    authorizer: &Authorizer,
+    needs: Needs,
+    mut request: Request,
+    next: Next,
+    disconnect: impl Future<Output = ()>,
+) -> Response {
     if is_of_a_browser(&request) {
         let message = "requests from a browser cannot change anything".to_owned();
         return ErrorResponse { status: StatusCode::FORBIDDEN, message, advice: "use `rondel`" }
@@ -253,7 +256,15 @@ async fn serve(authorizer: &Authorizer, needs: Needs, mut request: Request, next
         _ => body,
     };
     // A client could send the headers of a change, and hold its body back until it has lost the permission.
-    let response = next.run(request.map(guarded)).await;
+    let request = request.map(guarded);
+    let is_read = request.method().is_safe();
+    let response = match authorizer.0.admission.get().filter(|_| needs.is_data) {
+        Some(admission) => tokio::select! {
+            response = admission.serve(&who, request, next) => response.into_response(),
+            () = disconnect, if is_read => return StatusCode::REQUEST_TIMEOUT.into_response(),
+        },
+        None => next.run(request).await,
+    };
     // Some handlers check further permissions, which the machine's owner has and a guest lacks.
     let response = authorizer.with_ways_to_log_in(response);
     // A guest who was admitted to the progress of the start must not get the status of a node that has started since.
@@ -296,16 +307,27 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
 
     /// Adds a route that needs a permission.
     pub(crate) fn route(self, needs: Permission, path: &str, methods: MethodRouter<S>) -> Self {
-        self.route_checked(Some(needs), path, methods)
+        self.route_checked(Some(needs), false, path, methods)
     }
 
-    /// Adds a route for all users. Its handler must filter what each may see.
+    /// Adds a route that shows all users the state of the cluster. Its handler must filter what each may see.
     pub(crate) fn route_for_users(self, path: &str, methods: MethodRouter<S>) -> Self {
-        self.route_checked(None, path, methods)
+        self.route_checked(None, false, path, methods)
     }
 
-    fn route_checked(self, permission: Option<Permission>, path: &str, methods: MethodRouter<S>) -> Self {
-        let needs = Needs { permission, tells_of_start: self.tells_of_start };
+    /// Adds a route that acts on users' data. Its handler must [authorize](super::admission) the request.
+    pub(crate) fn route_for_data(self, path: &str, methods: MethodRouter<S>) -> Self {
+        self.route_checked(None, true, path, methods)
+    }
+
+    fn route_checked(
+        self,
+        permission: Option<Permission>,
+        is_data: bool,
+        path: &str,
+        methods: MethodRouter<S>,
+    ) -> Self {
+        let needs = Needs { permission, tells_of_start: self.tells_of_start, is_data };
         let methods = methods.route_layer(from_fn_with_state((self.authorizer.clone(), needs), check));
         Self { router: self.router.route(path, methods), ..self }
     }

@@ -3,6 +3,7 @@
 //! [`AdminServer`] runs it. [`StatusVnode`] is the service through which nodes fetch each other's status.
 
 mod admin;
+mod admission;
 pub(crate) mod authorization;
 mod backup;
 mod backup_s3;

@@ -2,6 +2,7 @@
 //! bucket sees the siblings, and one that may also view the cluster sees the replicas.
 
 use super::{
+    admission::Admitted,
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, Names, running},
     node::NodeAdmin,
@@ -15,7 +16,7 @@ use axum::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use rondel_access::Principal;
+use rondel_access::{On, Permission};
 use rondel_core::Cluster;
 use rondel_kv::{Bucket, CopyAt, DEFAULT_TYPE, GetError, GetOptions, HeldCopy, Sibling};
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ const READ_WITHIN: Duration = Duration::from_secs(5);
 pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
     let gate_of_bucket = authorizer.clone();
     let object = move |node, who, asked| look_up(gate_of_bucket.clone(), node, who, asked);
-    Resources::new(authorizer).route_for_users("/v1/object", get(object))
+    Resources::new(authorizer).route_for_data("/v1/object", get(object))
 }
 
 /// The key to look up. A name that is not text is given in Base64.
@@ -85,7 +86,7 @@ struct Copy {
 async fn look_up(
     authorizer: Authorizer,
     State(node): State<Arc<NodeAdmin>>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     Query(asked): Query<KeyQuery>,
 ) -> Answer<Object> {
     let cluster = running(&node)?;
@@ -99,7 +100,7 @@ async fn look_up(
     let kind = asked.kind.filter(|kind| !kind.is_empty());
     let kind = kind.map_or(Bytes::from_static(DEFAULT_TYPE), Bytes::from);
     let bucket = Bucket::typed(kind, name).map_err(|error| wrong(error.to_string()))?;
-    authorizer.may_read(&who, &bucket)?;
+    admitted.authorize(&[Permission::Get], On::Bucket(&bucket))?;
     let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
     // The replicas name their partition by its number in this ring, which may be split while they are read.
     let ring = cluster.ring();
@@ -109,7 +110,7 @@ async fn look_up(
     Ok(Json(Object {
         partition: copies.first().map(|copy| copy.slot.partition),
         siblings: fetched.iter().flat_map(|fetched| &fetched.siblings).map(SiblingView::new).collect(),
-        copies: match authorizer.shows_cluster(&who) {
+        copies: match authorizer.shows_cluster(admitted.principal()) {
             true => shown(&copies).into_iter().chain(away(cluster, ring.as_ref(), &copies)).collect(),
             false => Vec::new(),
         },

@@ -1,9 +1,12 @@
 //! Admin routes that change search indexes and schemas, and attach indexes to buckets.
 
-use super::{Context, SEE_STATUS, forbidden, invalid, starting};
+use super::{Context, SEE_STATUS, authorize, invalid, starting};
 use crate::{
     api::search::{Attached, AttachmentChange, IndexChange, Schema, Source},
-    serve::cluster::{Answer, ErrorResponse},
+    serve::{
+        admission::Admitted,
+        cluster::{Answer, ErrorResponse},
+    },
 };
 use axum::{
     Extension, Json,
@@ -19,7 +22,7 @@ use rondel_access::{
     SCHEMA_TYPE,
 };
 use rondel_kv::{Bucket, Client, DEFAULT_TYPE, PropsChange, PropsError};
-use rondel_server::Principal;
+use rondel_server::admission::RequestContext;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -36,11 +39,11 @@ pub(super) struct SchemaName {
 
 pub(super) async fn create(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     body: Result<Json<IndexChange>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(IndexChange { index, schema }) = body?;
-    context.require_on(&who, SearchAdmin, INDEX_TYPE, &index)?;
+    authorize(&admitted, &[SearchAdmin], INDEX_TYPE, &index)?;
     let schema = schema.as_deref().unwrap_or(SCHEMA_DEFAULT);
     context.search()?.definitions().create_index(&index, Some(schema), None).await?;
     Ok(Json(json!({})))
@@ -48,45 +51,45 @@ pub(super) async fn create(
 
 pub(super) async fn delete(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     body: Result<Json<IndexChange>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(IndexChange { index, .. }) = body?;
-    context.require_on(&who, SearchAdmin, INDEX_TYPE, &index)?;
+    authorize(&admitted, &[SearchAdmin], INDEX_TYPE, &index)?;
     context.search()?.definitions().delete_index(&index).await?;
     Ok(Json(json!({})))
 }
 
 pub(super) async fn schema(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     query: Result<Query<SchemaName>, QueryRejection>,
 ) -> Answer<Schema> {
     let Query(SchemaName { name }) = query.map_err(|rejection| invalid(rejection.body_text()))?;
-    context.require_on(&who, SearchAdmin, SCHEMA_TYPE, &name)?;
+    authorize(&admitted, &[SearchAdmin], SCHEMA_TYPE, &name)?;
     let xml = context.search()?.definitions().schema_xml(&name)?;
     Ok(Json(Schema { name, xml: String::from_utf8_lossy(&xml).into_owned() }))
 }
 
 pub(super) async fn put_schema(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     body: Result<Json<Schema>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(Schema { name, xml }) = body?;
-    context.require_on(&who, SearchAdmin, SCHEMA_TYPE, &name)?;
+    authorize(&admitted, &[SearchAdmin], SCHEMA_TYPE, &name)?;
     context.search()?.definitions().put_schema(&name, xml.as_bytes()).await?;
     Ok(Json(json!({})))
 }
 
 pub(super) async fn attach(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     body: Result<Json<AttachmentChange>, JsonRejection>,
 ) -> Answer<Attached> {
     let Json(AttachmentChange { index, source }) = body?;
     let target = Target::new(&context, source)?;
-    let change = target.authorize(&context, &who, &index)?;
+    let change = target.authorize(&context, &admitted, &index)?;
     context.search()?.definitions().index(&index)?;
     let replaced = target.index()?.filter(|before| *before != index);
     target.apply(&change).await?;
@@ -95,12 +98,12 @@ pub(super) async fn attach(
 
 pub(super) async fn detach(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     body: Result<Json<AttachmentChange>, JsonRejection>,
 ) -> Answer<Value> {
     let Json(AttachmentChange { index, source }) = body?;
     let target = Target::new(&context, source)?;
-    let change = target.authorize(&context, &who, NO_INDEX)?;
+    let change = target.authorize(&context, &admitted, NO_INDEX)?;
     // The index need not exist: detaching is the remedy for a bucket whose index is unknown.
     if target.index()?.as_ref() != Some(&index) {
         let message = format!("the index `{index}` is not attached to {}", target.on());
@@ -133,19 +136,19 @@ impl<'a> Target<'a> {
     fn authorize(
         &self,
         context: &Context,
-        who: &Principal,
+        admitted: &RequestContext,
         index: &str,
     ) -> Result<PropsChange, ErrorResponse> {
         match &self.bucket {
-            Some(_) => context.require(who, SetBucket, self.on())?,
+            Some(_) => admitted.authorize(&[SetBucket], self.on())?,
             None if self.bucket_type.as_bytes() == DEFAULT_TYPE => {
-                context.require(who, Operate, On::Cluster)?
+                admitted.authorize(&[Operate], On::Cluster)?
             }
-            None => context.require(who, SetBucketType, self.on())?,
+            None => admitted.authorize(&[SetBucketType], self.on())?,
         }
         let change =
             PropsChange::from_json(&json!({ "search_index": index })).map_err(PropsError::Invalid)?;
-        context.guard()?.may_attach(who, &change, self.on()).map_err(forbidden)?;
+        context.guard()?.may_attach(admitted.principal(), &change, self.on())?;
         Ok(change)
     }
 

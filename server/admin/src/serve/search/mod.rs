@@ -6,7 +6,7 @@ mod definitions;
 mod query;
 
 use super::{
-    authorization::{Authorizer, LOG_IN, Resources},
+    authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
     node::NodeAdmin,
     status_rpc::{self, AskShards},
@@ -19,12 +19,12 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::{
-    Denied, INDEX_TYPE, On,
+    INDEX_TYPE, On,
     Permission::{self, SearchAdmin, SearchQuery},
 };
 use rondel_kv::Bucket;
 use rondel_search::{Attachment, Error, Search};
-use rondel_server::{Guard, Principal};
+use rondel_server::{Guard, Principal, admission::RequestContext};
 use std::sync::Arc;
 
 /// The state of the routes.
@@ -38,12 +38,12 @@ struct Context {
 pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route_for_users("/v1/search", get(list))
-        .route_for_users("/v1/search/query", get(query::run))
-        .route_for_users("/v1/search/create", post(definitions::create))
-        .route_for_users("/v1/search/delete", post(definitions::delete))
-        .route_for_users("/v1/search/attach", post(definitions::attach))
-        .route_for_users("/v1/search/detach", post(definitions::detach))
-        .route_for_users("/v1/search/schema", get(definitions::schema).post(definitions::put_schema))
+        .route_for_data("/v1/search/query", get(query::run))
+        .route_for_data("/v1/search/create", post(definitions::create))
+        .route_for_data("/v1/search/delete", post(definitions::delete))
+        .route_for_data("/v1/search/attach", post(definitions::attach))
+        .route_for_data("/v1/search/detach", post(definitions::detach))
+        .route_for_data("/v1/search/schema", get(definitions::schema).post(definitions::put_schema))
         .with_state(Context { authorizer: authorizer.clone(), node })
 }
 
@@ -130,24 +130,6 @@ impl Context {
         })
     }
 
-    /// Checks a permission, and records a refusal in the audit log.
-    fn require(&self, who: &Principal, needs: Permission, on: On<'_>) -> Result<(), ErrorResponse> {
-        self.guard()?.may_on(who, &[needs], on).map_err(forbidden)
-    }
-
-    /// Checks a permission on the `index` or `schema` with this name.
-    fn require_on(
-        &self,
-        who: &Principal,
-        needs: Permission,
-        kind: &'static [u8],
-        name: &str,
-    ) -> Result<(), ErrorResponse> {
-        let resource = Bucket::typed(kind, name.to_owned())
-            .map_err(|_| invalid(format!("the name of the {} is empty or too long", kind.escape_ascii())))?;
-        self.require(who, needs, On::Bucket(&resource))
-    }
-
     /// Whether a client has a permission on an index. The audit log does not record the question.
     fn has(&self, who: &Principal, needs: Permission, index: &str) -> bool {
         let access = self.authorizer.guard().and_then(Guard::access);
@@ -183,14 +165,16 @@ fn invalid(message: String) -> ErrorResponse {
     ErrorResponse { status: StatusCode::BAD_REQUEST, message, advice: CORRECT }
 }
 
-fn forbidden(denied: Denied) -> ErrorResponse {
-    let (status, advice) = match denied {
-        Denied::Lacks { .. } => {
-            (StatusCode::FORBIDDEN, "an administrator can allow it with `rondel security grant`")
-        }
-        Denied::NeedsLogin | Denied::NeedsTls => (StatusCode::UNAUTHORIZED, LOG_IN),
-    };
-    ErrorResponse { status, message: denied.to_string(), advice }
+/// Authorizes a request for the `index` or `schema` with this name.
+fn authorize(
+    admitted: &RequestContext,
+    needs: &'static [Permission],
+    kind: &'static [u8],
+    name: &str,
+) -> Result<(), ErrorResponse> {
+    let resource = Bucket::typed(kind, name.to_owned())
+        .map_err(|_| invalid(format!("the name of the {} is empty or too long", kind.escape_ascii())))?;
+    Ok(admitted.authorize(needs, On::Bucket(&resource))?)
 }
 
 fn starting() -> ErrorResponse {

@@ -1,18 +1,19 @@
 //! `GET /v1/search/query`: a search for the command line and the dashboard, with typed values and cursors.
 
-use super::{Context, invalid};
+use super::{Context, authorize, invalid};
 use crate::{
     api::search::{Document, Results},
-    serve::cluster::{Answer, ErrorResponse},
+    serve::{
+        admission::Admitted,
+        cluster::{Answer, ErrorResponse},
+    },
 };
 use axum::{
     Extension, Json,
     extract::{Query, State, rejection::QueryRejection},
-    http::StatusCode,
 };
 use rondel_access::{INDEX_TYPE, Permission::SearchQuery};
 use rondel_search::Request;
-use rondel_server::Principal;
 use serde_json::{Map, Value};
 use std::str::FromStr;
 
@@ -35,17 +36,12 @@ struct Parameters {
 
 pub(super) async fn run(
     State(context): State<Context>,
-    Extension(who): Extension<Principal>,
+    Extension(admitted): Admitted,
     query: Result<Query<Vec<(String, String)>>, QueryRejection>,
 ) -> Answer<Results> {
     let Query(pairs) = query.map_err(|rejection| invalid(rejection.body_text()))?;
     let Parameters { mut request, chars_max } = parse(pairs)?;
-    context.require_on(&who, SearchQuery, INDEX_TYPE, &request.index)?;
-    context.guard()?.admit_search(&who, &request.index).map_err(|error| ErrorResponse {
-        status: StatusCode::TOO_MANY_REQUESTS,
-        message: error.to_string(),
-        advice: "slow down, or raise the user's quota with `rondel quota set --user`",
-    })?;
+    authorize(&admitted, &[SearchQuery], INDEX_TYPE, &request.index)?;
     let named = request.fields.clone();
     if !named.is_empty() {
         request.fields.extend(HEAD_FIELDS.map(str::to_owned));

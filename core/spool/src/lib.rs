@@ -1,0 +1,13 @@
+//! Bounded memory, with overflow to disk, for the data that a node exchanges with its clients.
+//!
+//! A client decides how fast its data moves, so no request may depend on memory that waits for another client. A
+//! [`Budget`] therefore has two halves. *Buffer memory* may wait for a client; a request that finds none uses the
+//! [`Spool`] instead. *Working memory* is held only while the node itself is at work, so requests can queue for it.
+
+mod budget;
+mod file;
+mod spool;
+
+pub use budget::{Budget, Buffer, Reservation};
+pub use file::SpoolFile;
+pub use spool::{Spool, SpoolError};

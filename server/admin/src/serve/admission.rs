@@ -1,0 +1,113 @@
+//! [Admission](rondel_server::admission) for the admin listener's data routes, which serve users and not only operators.
+//!
+//! The handler gets an [`Admitted`] request, and must authorize it for the resource that it names. Otherwise its response
+//! is withheld.
+
+use super::{authorization::LOG_IN, cluster::ErrorResponse};
+use axum::{
+    Extension,
+    body::{Body, HttpBody as _},
+    extract::Request,
+    http::{Method, StatusCode},
+    middleware::Next,
+    response::Response,
+};
+use futures_util::TryStreamExt as _;
+use rondel_access::{Denied, Principal};
+use rondel_server::{
+    Guard,
+    admission::{AdmissionError, RequestContext, RequestMemory},
+    http::park,
+};
+use rondel_spool::Budget;
+use std::{sync::Arc, time::Duration};
+
+/// Extracts the context of a data route's request.
+pub(super) type Admitted = Extension<Arc<RequestContext>>;
+
+/// The guard of a started node, and the listener's memory for large responses.
+pub(super) struct DataAdmission {
+    pub(super) guard: Guard,
+    budget: Arc<Budget>,
+}
+
+impl DataAdmission {
+    pub(super) fn new(guard: Guard) -> Self {
+        Self { budget: guard.budget(MEMORY_BYTES), guard }
+    }
+
+    /// Admits, serves and bills a request of an authenticated client.
+    pub(super) async fn serve(
+        &self,
+        who: &Principal,
+        request: Request,
+        next: Next,
+    ) -> Result<Response, ErrorResponse> {
+        let context = Arc::new(self.guard.admit_unparsed(who)?);
+        let is_head = request.method() == Method::HEAD;
+        let mut request = request.map(|body| metered(body, Arc::clone(&context)));
+        request.extensions_mut().insert(Arc::clone(&context));
+
+        let _turn = context.turn().await;
+        let response = match request.method().is_safe() {
+            true => context.run(next.run(request)).await?,
+            false => next.run(request).await,
+        };
+        if !response.status().is_success() {
+            return Ok(response);
+        }
+        if !context.is_authorized() {
+            let message = "the route has not authorized its request".into();
+            return Err(ErrorResponse {
+                status: StatusCode::INTERNAL_SERVER_ERROR,
+                message,
+                advice: "report this bug",
+            });
+        }
+
+        if !is_head {
+            context.count_sent(response.body().size_hint().lower());
+        }
+        let memory = RequestMemory::new(&self.guard, who, &self.budget, Duration::ZERO);
+        park(&memory, response).await.map_err(|error| ErrorResponse {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            message: error.to_string(),
+            advice: ASK_FOR_LESS,
+        })
+    }
+}
+
+fn metered(body: Body, context: Arc<RequestContext>) -> Body {
+    Body::from_stream(
+        body.into_data_stream().inspect_ok(move |data| context.count_received(data.len() as u64)),
+    )
+}
+
+impl From<AdmissionError> for ErrorResponse {
+    fn from(error: AdmissionError) -> Self {
+        let (status, advice) = match error {
+            AdmissionError::Denied(denied) => return denied.into(),
+            AdmissionError::RateLimited(_) => (
+                StatusCode::TOO_MANY_REQUESTS,
+                "slow down, or raise the user's quota with `rondel quota set --user`",
+            ),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, ASK_FOR_LESS),
+        };
+        Self { status, message: error.to_string(), advice }
+    }
+}
+
+impl From<Denied> for ErrorResponse {
+    fn from(denied: Denied) -> Self {
+        let (status, advice) = match denied {
+            Denied::Lacks { .. } => {
+                (StatusCode::FORBIDDEN, "an administrator can allow it with `rondel security grant`")
+            }
+            Denied::NeedsLogin | Denied::NeedsTls => (StatusCode::UNAUTHORIZED, LOG_IN),
+        };
+        Self { status, message: denied.to_string(), advice }
+    }
+}
+
+const MEMORY_BYTES: usize = 64 << 20;
+const ASK_FOR_LESS: &str = "try again, or ask for less";

@@ -1,0 +1,97 @@
+//! The admission path of all listeners.
+//!
+//! 1. The listener authenticates the client, and checks the request's declared size.
+//! 2. A large body is kept in [`RequestMemory`], which a client without any rights does not get.
+//! 3. [`Guard::admit`] checks permissions and rate limits, audits and counts a refusal, and returns a [`RequestContext`].
+//! 4. The context gives the request its turn, bills it, and ends its work at a revocation or at the deadline.
+//! 5. A large response waits for its client in the request's memory.
+//!
+//! A listener cancels a request by dropping its future. It does so only for reads, so that no write stops midway.
+
+mod context;
+mod memory;
+mod metrics;
+
+pub use context::{Permit, RequestContext};
+pub use memory::{BodyBuffer, RequestMemory};
+pub(crate) use metrics::AdmissionMetrics;
+
+use crate::{Guard, gateway::LimitError};
+use rondel_access::{Denied, On, Permission, Principal};
+
+/// Why a request was refused, or was ended after its admission.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdmissionError {
+    /// The client lacks a permission, or has lost it.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The user has exceeded a rate limit. A later retry can succeed.
+    #[error(transparent)]
+    RateLimited(#[from] LimitError),
+    /// The request has reached its deadline.
+    #[error("the request timed out")]
+    Timeout,
+}
+
+/// A response whose bytes are billed.
+pub(crate) trait Metered: Sized {
+    /// Counts the bytes, at once or as they are sent.
+    fn metered(self, request: RequestContext) -> Self;
+}
+
+impl Guard {
+    /// Admits a request that needs all of these permissions on a resource.
+    ///
+    /// # Errors
+    /// [`AdmissionError::Denied`], [`AdmissionError::RateLimited`].
+    pub fn admit(
+        &self,
+        who: &Principal,
+        needs: &'static [Permission],
+        on: On<'_>,
+    ) -> Result<RequestContext, AdmissionError> {
+        Ok(self.admit_step(who, needs, on)?.charged()?)
+    }
+
+    /// Admits a request that names its resource only in its body. The caller must [authorize](RequestContext::authorize)
+    /// it before it touches any data.
+    ///
+    /// # Errors
+    /// [`AdmissionError::Denied`] if the client has no rights at all; [`AdmissionError::RateLimited`].
+    pub fn admit_unparsed(&self, who: &Principal) -> Result<RequestContext, AdmissionError> {
+        self.screen(who)?;
+        Ok(RequestContext::new(self, who).charged()?)
+    }
+
+    /// Admits a step of a request, which does not count as a request of its own.
+    pub(crate) fn admit_step(
+        &self,
+        who: &Principal,
+        needs: &'static [Permission],
+        on: On<'_>,
+    ) -> Result<RequestContext, Denied> {
+        let request = RequestContext::new(self, who);
+        request.authorize(needs, on)?;
+        Ok(request)
+    }
+
+    /// Refuses a client that every operation would refuse: a guest, in a cluster where guests may do nothing.
+    pub(crate) fn screen(&self, who: &Principal) -> Result<(), Denied> {
+        match self.access() {
+            Some(access) if !access.guests_have_grants() => {
+                access.knows(who).inspect_err(|_| self.note_denial(who, "request", None))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the name under which a client gets its share of a resource: by user, and for guests by address.
+#[must_use]
+pub fn client_name(who: &Principal) -> String {
+    match who.user() {
+        Some(user) => format!("user {user}"),
+        None => format!("guest {:?}", who.from.map(|from| from.ip())),
+    }
+}
