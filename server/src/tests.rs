@@ -2,6 +2,7 @@
 
 mod requests;
 mod search;
+mod transfers;
 
 use crate::{
     Guard, Principal,

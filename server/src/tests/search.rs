@@ -16,7 +16,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
 const ATTACH: &str = r#"{"props":{"search_index":"people"}}"#;
 
-async fn with_search(cluster: &TestCluster, mut guard: Guard) -> Guard {
+pub(super) async fn with_search(cluster: &TestCluster, mut guard: Guard) -> Guard {
     for number in cluster.nodes() {
         let node = cluster.node(number).await;
         let search = Search::start(&node, Config { recorder: Arc::new(NoopRecorder), disk_reserve_bytes: 0 });

@@ -249,3 +249,36 @@ fn requests_share_a_memory_budget_of_one_chunk() {
         join_all((0..8).map(put_and_copy)).await;
     });
 }
+
+#[test]
+fn paused_transfers_delay_no_other_and_complete_intact() {
+    let config = Config { chunk_bytes: 100_000, memory_bytes: 400_000, ..config(None) };
+    simulate(7, 1, &config, async |cluster, clients| {
+        let node = cluster.node(0).await;
+        let spool = rondel_spool::Spool::new(node.env(), node.data_dir(), 0, &metrics::NoopRecorder);
+        let client =
+            Client { store: Store::start_with_spool(&node, config.clone(), spool), ..clients[0].clone() };
+        let Client { store, bucket } = &client;
+        let bytes = data(0, 250_000);
+        client.put("key", &bytes).await.unwrap();
+
+        let version = store.version(bucket, "key", None).await.unwrap();
+        let downloads = join_all((0..4).map(|_| store.read(bucket, "key", &version, 0..250_000))).await;
+        let mut stalled = futures_util::StreamExt::chain(body(&bytes[..150_000]), stream::pending());
+        let others = async {
+            for sent in [&bytes[..1], &bytes] {
+                client.put("other", sent).await.unwrap();
+                assert!(client.get("other").await.unwrap() == sent);
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = store.stage(bucket, "stalled", 250_000, &mut stalled, WriteOptions::default()) => unreachable!(),
+            () = others => {}
+        }
+
+        for download in downloads {
+            assert!(download.unwrap().map_ok(Vec::from).try_concat().await.unwrap() == bytes);
+        }
+    });
+}

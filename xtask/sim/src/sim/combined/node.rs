@@ -7,6 +7,7 @@ use rondel_dt::DtVnode;
 use rondel_kv::{ConsistentObject, KvVnode, VnodeConfig};
 use rondel_search::Search;
 use rondel_server::{backup::Backups, links::CarriesBuckets, services::ServiceRegistry};
+use rondel_spool::Spool;
 use std::{sync::Arc, time::Duration};
 
 /// The clients of one process of a node.
@@ -30,7 +31,8 @@ impl Node {
     pub(super) fn start(number: u32, cluster: Cluster, mutant: Option<ServiceMutant>) -> Self {
         let kv = rondel_kv::Client::new(&cluster, rondel_kv::Config::default());
         let dt = rondel_dt::Client::new(&cluster, rondel_dt::Config::default());
-        let s3 = rondel_s3::Store::start(&cluster, s3_config(mutant));
+        let spool = Spool::new(cluster.env(), cluster.data_dir(), 0, &NoopRecorder);
+        let s3 = rondel_s3::Store::start_with_spool(&cluster, s3_config(mutant), spool);
         let search_config = rondel_search::Config { recorder: Arc::new(NoopRecorder), disk_reserve_bytes: 0 };
         let search = Search::start(&cluster, search_config);
 
