@@ -18,6 +18,16 @@ use std::{fmt, net::IpAddr};
 /// Permissions on an S3 bucket are granted on the bucket of its name in this bucket type.
 pub const S3_TYPE: &[u8] = b"s3";
 
+/// The permissions that allow something in S3 buckets.
+pub const S3_PERMISSIONS: &[Permission] = &[
+    Permission::Get,
+    Permission::Put,
+    Permission::Delete,
+    Permission::ListKeys,
+    Permission::GetBucket,
+    Permission::SetBucket,
+];
+
 const SET_PREFIX: &str = "key/";
 /// The characters of generated keys. There are 32, so each takes five random bits without bias.
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";

@@ -160,11 +160,28 @@ impl Store {
     /// # Errors
     /// [`Error::BucketNotEmpty`], [`Error::NoSuchBucket`].
     pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), Error> {
+        self.delete_bucket_after(bucket, || std::future::ready(Ok(()))).await?
+    }
+
+    /// As [`Store::delete_bucket`], and runs `prepare` once the bucket is found empty, before its name becomes free.
+    /// `prepare` may run several times, and a concurrent write may still keep the bucket.
+    ///
+    /// # Errors
+    /// As [`Store::delete_bucket`]. The inner error is that of `prepare`, after which the bucket stays.
+    pub async fn delete_bucket_after<E, F: Future<Output = Result<(), E>>>(
+        &self,
+        bucket: &Bucket,
+        prepare: impl Fn() -> F,
+    ) -> Result<Result<(), E>, Error> {
         for _ in 0..ATTEMPTS_MAX {
             self.require_empty(bucket).await?;
             let token = self.replace_bucket(bucket, true, |held| held.is_closing = true).await?;
             // A put that this listing misses sees the flag afterwards, and changes the token.
             self.require_empty(bucket).await?;
+            if let Err(error) = prepare().await {
+                return Ok(Err(error));
+            }
+
             match self.bucket_registers()?.remove(&bucket.name, token).await {
                 Ok(()) => {}
                 Err(RegisterError::Conflict) => continue,
@@ -177,7 +194,7 @@ impl Store {
                 }
             });
             self.outlast_caches().await;
-            return Ok(());
+            return Ok(Ok(()));
         }
         Err(Error::Overloaded)
     }

@@ -1,6 +1,9 @@
 //! The operator's commands for S3: `rondel dev --s3`, `rondel s3`, access keys and quotas.
 
-use crate::harness::{Dev, Ended, Node, Running, eventually, json, rondel, skipped};
+use crate::{
+    harness::{Dev, Ended, Node, Running, eventually, json, rondel, skipped},
+    s3_client::{S3, elements},
+};
 use serde_json::json;
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
@@ -89,4 +92,77 @@ fn enabling_is_refused_beside_a_type_named_s3_and_otherwise_lists_who_gains_acce
     run(granted, "security grant riak_kv.put on default to bob").ok();
     let enabled = json(&run(granted, "s3 enable --format json").ok());
     assert_eq!(enabled["access"], json!([{ "user": "ann", "permissions": ["riak_kv.get"] }]));
+}
+
+#[test]
+fn rights_end_with_their_bucket_their_user_and_the_quota() {
+    let dev = Dev::with_s3(1, &[]);
+    let owner = S3::new(&dev.address("node1", "s3"), dev.s3_key());
+
+    grants_last_as_long_as_the_bucket(&dev, &owner);
+    policy_does_not_allow_a_later_user_of_a_name(&dev, &owner);
+    publishing_and_refused_listings_are_audited(&dev, &owner);
+    full_quota_admits_markers_only_for_objects(&dev, &owner);
+}
+
+fn add_user(dev: &Dev, name: &str) -> S3 {
+    run(dev, &format!("security add-user {name}")).ok();
+    let key = json(&run(dev, &format!("security add-key {name} --format json")).ok());
+    S3::new(
+        &dev.address("node1", "s3"),
+        ["id", "secret"].map(|field| key[field].as_str().unwrap().to_owned()).into(),
+    )
+}
+
+fn grants_last_as_long_as_the_bucket(dev: &Dev, owner: &S3) {
+    let web = add_user(dev, "web");
+    let create = || assert_eq!(["/docs", "/docs/k"].map(|path| owner.put(path, b"").status), [200; 2]);
+    let delete = |path| owner.send("DELETE", path, &[], b"").status;
+    let reads = || ["/docs/k", "/docs?location", "/docs?policy"].map(|path| web.get(path).status);
+
+    run(dev, "security grant riak_kv.get on s3 docs to web").ok();
+    run(dev, "security grant riak_core.set_bucket on s3 to web").ok();
+    create();
+    assert_eq!(delete("/docs"), 409);
+    assert_eq!(reads(), [200, 200, 403]);
+    assert_eq!(elements(&web.get("/"), "Name"), ["docs"]);
+
+    assert_eq!(["/docs/k", "/docs"].map(delete), [204; 2]);
+    create();
+    assert_eq!(reads(), [403; 3]);
+    assert!(elements(&web.get("/"), "Name").is_empty());
+}
+
+fn policy_does_not_allow_a_later_user_of_a_name(dev: &Dev, owner: &S3) {
+    let policy = br#"{"Statement": {"Effect": "Allow", "Principal": {"AWS": "arn:aws:iam:::user/web"},
+        "Action": "s3:GetObject", "Resource": "*"}}"#;
+    assert_eq!(owner.put("/docs?policy", policy).status, 204);
+
+    run(dev, "security del-user web").ok();
+    let successor = add_user(dev, "web");
+    assert_eq!(successor.get("/docs/k").status, 403);
+
+    assert_eq!(owner.put("/docs?policy", policy).status, 204);
+    assert_eq!(successor.get("/docs/k").status, 200);
+}
+
+fn publishing_and_refused_listings_are_audited(dev: &Dev, owner: &S3) {
+    for path in ["/docs/k?acl", "/docs/new"] {
+        assert_eq!(owner.send("PUT", path, &[("x-amz-acl", "public-read")], b"").status, 200);
+    }
+    assert_eq!(S3::anonymous(&dev.address("node1", "s3")).get("/").status, 403);
+
+    for event in [r#""key":"k""#, r#""key":"new""#, "s3:ListAllMyBuckets"] {
+        eventually(event, || dev.log("node1").contains(event).then_some(()));
+    }
+}
+
+fn full_quota_admits_markers_only_for_objects(dev: &Dev, owner: &S3) {
+    let versioning = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    assert_eq!(owner.put("/docs?versioning", versioning).status, 200);
+    run(dev, "quota set --user dev objects=1").ok();
+    eventually("a full quota", || (owner.put("/docs/new", b"").status == 403).then_some(()));
+
+    let paths = ["/docs/absent", "/docs/k", "/docs/k", "/docs/k?versionId=null"];
+    assert_eq!(paths.map(|path| owner.send("DELETE", path, &[], b"").status), [403, 204, 403, 204]);
 }

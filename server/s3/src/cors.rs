@@ -15,6 +15,10 @@ const RULES_MAX: usize = 100;
 const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 /// The longest list of headers in a preflight request. It bounds the time of matching.
 const ANNOUNCED_BYTES_MAX: usize = 2 << 10;
+/// The most headers in a preflight request. Each may be compared with every allowed header.
+const ANNOUNCED_HEADERS_MAX: usize = 64;
+/// The most allowed headers in all rules together.
+const ALLOWED_HEADERS_MAX: usize = 1_000;
 const METHODS: [&str; 5] = ["GET", "PUT", "HEAD", "POST", "DELETE"];
 const VARY: &str = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method";
 
@@ -25,6 +29,10 @@ pub(crate) fn to_document(configuration: CORSConfiguration) -> S3Result<String> 
         return Err(s3_error!(MalformedXML, "a CORS configuration has 1 to {RULES_MAX} rules"));
     }
     rules.iter().try_for_each(validate)?;
+    if rules.iter().flat_map(|rule| rule.allowed_headers.iter().flatten()).count() > ALLOWED_HEADERS_MAX {
+        return Err(s3_error!(InvalidRequest, "CORS rules allow at most {ALLOWED_HEADERS_MAX} headers"));
+    }
+
     let document = serde_json::to_string(&rules).map_err(s3s::S3Error::internal_error)?;
     if document.len() > DOCUMENT_BYTES_MAX {
         return Err(s3_error!(InvalidRequest, "a CORS configuration has at most {DOCUMENT_BYTES_MAX} bytes"));
@@ -74,7 +82,9 @@ impl CorsRequest {
         let own = (method != Method::OPTIONS).then_some(method.as_str());
         let method = text(header::ACCESS_CONTROL_REQUEST_METHOD).or(own)?.to_owned();
         let headers = text(header::ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default().to_ascii_lowercase();
-        (headers.len() <= ANNOUNCED_BYTES_MAX).then_some(Self { origin, method, headers })
+        let fits =
+            headers.len() <= ANNOUNCED_BYTES_MAX && headers.split(',').count() <= ANNOUNCED_HEADERS_MAX;
+        fits.then_some(Self { origin, method, headers })
     }
 
     /// Adds the headers of the first matching rule to a response. Returns whether a rule matches.
@@ -166,5 +176,21 @@ mod tests {
         {
             assert!(to_document(CORSConfiguration { cors_rules }).is_err());
         }
+    }
+
+    #[test]
+    fn allowed_and_announced_headers_are_bounded() {
+        let wide =
+            CORSRule { allowed_headers: Some(vec!["a".to_owned(); ALLOWED_HEADERS_MAX]), ..rule("*", "GET") };
+        assert!(to_document(CORSConfiguration { cors_rules: vec![wide, rule("*", "PUT")] }).is_err());
+
+        let headers = HeaderMap::from_iter([
+            (header::ORIGIN, HeaderValue::from_static("https://app.test")),
+            (
+                header::ACCESS_CONTROL_REQUEST_HEADERS,
+                ["a"; ANNOUNCED_HEADERS_MAX + 1].join(",").parse().unwrap(),
+            ),
+        ]);
+        assert!(CorsRequest::parse(&Method::GET, &headers).is_none());
     }
 }

@@ -9,9 +9,9 @@ mod documents;
 pub(crate) use action::Action;
 pub(crate) use documents::DocumentCache;
 
-use crate::policy::{Effect, Policy, PolicyError, Request};
-use rondel_access::{On, Permission, Principal, S3_TYPE};
-use rondel_s3::{Bucket, Owner};
+use crate::policy::{Effect, Policy, PolicyError, Request, principals};
+use rondel_access::{On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
+use rondel_s3::{Bucket, KEY_BYTES_MAX, Owner};
 use rondel_server::{audit::Event, gateway::Gateway};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 use std::{net::IpAddr, sync::Arc};
@@ -116,6 +116,8 @@ impl Gate {
                 is_owner
                     || is_public(bucket, action, resource)
                     || self.is_granted(caller, action, &bucket.name)
+                    // Some clients ask for the location before any other request.
+                    || (action == Action::GetBucketLocation && self.has_any_grant(caller, &bucket.name))
             }
         }
     }
@@ -130,7 +132,52 @@ impl Gate {
 
     /// Returns the owner whose buckets the caller may list.
     pub(crate) fn authorize_list_buckets(&self, caller: &Caller) -> S3Result<Owner> {
-        caller.owner().ok_or_else(|| s3_error!(AccessDenied, "anonymous clients cannot list buckets"))
+        caller.owner().ok_or_else(|| {
+            let on = Some("s3".to_owned());
+            self.gateway.audit(&Event {
+                who: &caller.who,
+                what: "s3:ListAllMyBuckets",
+                on,
+                result: "denied",
+                more: None,
+            });
+            s3_error!(AccessDenied, "anonymous clients cannot list buckets")
+        })
+    }
+
+    /// Returns whether a grant allows the caller anything in a bucket.
+    pub(crate) fn has_any_grant(&self, caller: &Caller, bucket: &str) -> bool {
+        let Some(bucket) = target(bucket) else { return false };
+        S3_PERMISSIONS.iter().any(|permission| self.has_grant(caller, *permission, On::Bucket(&bucket)))
+    }
+
+    /// Returns the id of the user with this name.
+    pub(crate) fn user_id(&self, name: &str) -> Option<u64> {
+        self.gateway.access()?.user_id(name)
+    }
+
+    /// Revokes all grants on a bucket that the caller is deleting, and audits that.
+    pub(crate) async fn revoke_grants(&self, caller: &Caller, bucket: &str) -> S3Result<()> {
+        let Some((access, on)) = self.gateway.access().zip(target(bucket)) else { return Ok(()) };
+        let on = Target::Bucket(on);
+        let key = on.to_string();
+
+        for (name, role) in access.roles() {
+            let Some(permissions) = role.grants.get(&key) else { continue };
+            let more = Some(serde_json::json!({ "from": name, "permissions": permissions }));
+            access.revoke(Permission::ALL, &on, &[name]).await.map_err(|error| {
+                tracing::warn!(bucket, %error, "cannot revoke the grants on a bucket");
+                s3_error!(ServiceUnavailable, "the grants on the bucket can't be revoked now")
+            })?;
+            self.gateway.audit(&Event {
+                who: &caller.who,
+                what: "revoke",
+                on: Some(key.clone()),
+                result: "ok",
+                more,
+            });
+        }
+        Ok(())
     }
 
     /// Fails with `QuotaExceeded` if a quota of the bucket or its owner is full.
@@ -146,6 +193,25 @@ impl Gate {
     /// Records a change of a bucket in the audit log.
     pub(crate) fn audit(&self, caller: &Caller, action: Action, bucket: &str, succeeded: bool) {
         self.record(caller, action, bucket, if succeeded { "ok" } else { "failed" });
+    }
+
+    /// Records the ACL that a caller gives to an object.
+    pub(crate) fn audit_acl(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        key: &str,
+        is_public: bool,
+        succeeded: bool,
+    ) {
+        let acl = if is_public { "public-read" } else { "private" };
+        self.gateway.audit(&Event {
+            who: &caller.who,
+            what: Action::PutObjectAcl.name(),
+            on: Some(format!("s3/{bucket}")),
+            result: if succeeded { "ok" } else { "failed" },
+            more: Some(serde_json::json!({ "key": bounded(key), "acl": acl })),
+        });
     }
 
     /// Records that a request's credentials were refused.
@@ -167,11 +233,13 @@ impl Gate {
         let Ok(policy) = &*policy else { return Some(Effect::Deny) };
         let (path, prefix) = match resource {
             Resource::Bucket => (bucket.name.clone(), None),
-            Resource::Listing { prefix } => (bucket.name.clone(), Some(prefix)),
-            Resource::Object { key, .. } => (format!("{}/{key}", bucket.name), None),
+            Resource::Listing { prefix } => (bucket.name.clone(), Some(bounded(prefix))),
+            Resource::Object { key, .. } => (format!("{}/{}", bucket.name, bounded(key)), None),
         };
         let (user, address, is_secure) = (caller.who.user(), caller.address(), caller.who.is_private);
-        policy.evaluate(&Request { user, action, path: &path, prefix, address, is_secure })
+        let is_name_reused =
+            user.zip(caller.user_id).is_some_and(|(name, id)| principals::is_name_reused(bucket, name, id));
+        policy.evaluate(&Request { user, is_name_reused, action, path: &path, prefix, address, is_secure })
     }
 
     fn is_granted(&self, caller: &Caller, action: Action, bucket: &str) -> bool {
@@ -206,6 +274,11 @@ impl Gate {
 /// Returns the target of grants and bills for an S3 bucket.
 pub(crate) fn target(bucket: &str) -> Option<rondel_buckets::Bucket> {
     rondel_buckets::Bucket::typed(S3_TYPE, bucket.to_owned()).ok()
+}
+
+/// Cuts a key or prefix that is too long to select any object, so that it costs no more than a valid one.
+fn bounded(key: &str) -> &str {
+    key.char_indices().nth(KEY_BYTES_MAX).map_or(key, |(end, _)| &key[..end])
 }
 
 /// As in S3, a bucket's `public-read` allows listings, and an object's allows reading that object.

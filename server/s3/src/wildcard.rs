@@ -1,32 +1,84 @@
 //! The wildcard patterns of bucket policies: `*` matches any text, and `?` any one character.
+//!
+//! Matching never backtracks. After a `*` it keeps the set of all positions in the text that the pattern can have
+//! reached, one bit each, so a character of the pattern costs one step per 64 characters of the text.
+
+use std::{cell::OnceCell, collections::BTreeMap};
 
 /// Returns whether `pattern` matches all of `text`.
-///
-/// Only the last `*` is ever retried, so the time is at most the length of the text times that of the pattern after its
-/// first `*`.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    let (mut pattern, mut text) = (pattern.chars(), text.chars());
-    let mut retry = None;
-    loop {
-        let wanted = pattern.next();
-        if wanted == Some('*') {
-            if pattern.as_str().is_empty() {
-                return true;
+    Subject::new(text).matches(pattern)
+}
+
+/// A text to match many patterns against.
+pub(crate) struct Subject<'a> {
+    text: &'a str,
+    /// Built only for a pattern that continues after a `*`.
+    index: OnceCell<CharIndex>,
+}
+
+/// The positions of each character in a text, as bit sets.
+struct CharIndex {
+    positions: BTreeMap<char, Vec<u64>>,
+    length: usize,
+}
+
+impl<'a> Subject<'a> {
+    pub(crate) fn new(text: &'a str) -> Self {
+        Self { text, index: OnceCell::new() }
+    }
+
+    /// Returns whether `pattern` matches the whole text.
+    pub(crate) fn matches(&self, pattern: &str) -> bool {
+        let mut text = self.text.chars();
+        for (position, (offset, wanted)) in pattern.char_indices().enumerate() {
+            if wanted == '*' {
+                let rest = &pattern[offset..];
+                return rest == "*"
+                    || self.index.get_or_init(|| CharIndex::new(self.text)).matches_from(position, rest);
             }
-            retry = Some((pattern.clone(), text.clone()));
-            continue;
-        }
-        match (wanted, text.next()) {
-            (None, None) => return true,
-            (Some(wanted), Some(found)) if wanted == '?' || wanted == found => {}
-            _ => {
-                let Some((after_star, skipped)) = &mut retry else { return false };
-                if skipped.next().is_none() {
-                    return false;
-                }
-                (pattern, text) = (after_star.clone(), skipped.clone());
+            if text.next().is_none_or(|found| wanted != '?' && wanted != found) {
+                return false;
             }
         }
+        text.next().is_none()
+    }
+}
+
+impl CharIndex {
+    fn new(text: &str) -> Self {
+        let length = text.chars().count();
+        let mut positions = BTreeMap::new();
+        for (at, character) in text.chars().enumerate() {
+            positions.entry(character).or_insert_with(|| vec![0; length / 64 + 1])[at / 64] |= 1 << (at % 64);
+        }
+        Self { positions, length }
+    }
+
+    fn matches_from(&self, start: usize, pattern: &str) -> bool {
+        let mut reached = vec![0_u64; self.length / 64 + 1];
+        reached[start / 64] = 1 << (start % 64);
+
+        for wanted in pattern.chars() {
+            if wanted == '*' {
+                let Some(first) = reached.iter().position(|word| *word != 0) else { return false };
+                reached[first] = u64::MAX << reached[first].trailing_zeros();
+                reached[first + 1..].fill(u64::MAX);
+                continue;
+            }
+            if wanted != '?' {
+                let Some(found) = self.positions.get(&wanted) else { return false };
+                reached.iter_mut().zip(found).for_each(|(word, found)| *word &= found);
+            }
+
+            let mut carry = 0;
+            for word in &mut reached {
+                let shifted = (*word << 1) | carry;
+                carry = *word >> 63;
+                *word = shifted;
+            }
+        }
+        reached[self.length / 64] & (1 << (self.length % 64)) != 0
     }
 }
 
@@ -58,6 +110,10 @@ mod tests {
             let expected = reference(&pattern, &text);
             let (pattern, text) = (String::from_iter(pattern), String::from_iter(text));
             assert_eq!(matches(&pattern, &text), expected, "{pattern} on {text}");
+
+            let padding = "-".repeat(60);
+            let across_words = matches(&format!("*{padding}{pattern}"), &format!("{padding}{text}"));
+            assert_eq!(across_words, expected, "{pattern} on {text}");
         }
     }
 

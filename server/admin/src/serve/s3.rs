@@ -24,7 +24,7 @@ use axum::{
 use rondel_access::{
     Access, AccessError, On,
     Permission::{self, Administer, Operate, View},
-    S3_TYPE, Target,
+    S3_PERMISSIONS, S3_TYPE, Target,
 };
 use rondel_core::request::Total;
 use rondel_s3::{BucketSummary, Error, Owner, Store, SweepReport};
@@ -33,15 +33,6 @@ use serde::Deserialize;
 use serde_json::json;
 use std::sync::Arc;
 
-/// The permissions that allow something in S3 buckets.
-const S3_PERMISSIONS: [Permission; 6] = [
-    Permission::Get,
-    Permission::Put,
-    Permission::Delete,
-    Permission::ListKeys,
-    Permission::GetBucket,
-    Permission::SetBucket,
-];
 /// The longest name of an S3 bucket.
 const BUCKET_NAME_BYTES_MAX: usize = 63;
 

@@ -45,6 +45,12 @@ impl Action {
         1 << self as u32
     }
 
+    /// Whether its resource is an object rather than the bucket.
+    pub(crate) fn is_on_object(self) -> bool {
+        matches!(self.permission(), Permission::Get | Permission::Put | Permission::Delete)
+            || matches!(self, Self::PutObjectAcl | Self::PutObjectVersionAcl)
+    }
+
     /// Whether the ACL `public-read` of an object allows it.
     pub(super) fn reads_object(self) -> bool {
         matches!(

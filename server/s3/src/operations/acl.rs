@@ -68,7 +68,10 @@ pub(super) async fn put_object_acl(
         .authorize_key(if id.is_some() { Action::PutObjectVersionAcl } else { Action::PutObjectAcl }, key)?;
     let is_public =
         parse(acl.as_ref().map(|acl| acl.as_str()), access_control_policy.as_ref(), &scope.bucket.owner)?;
-    operations.store.annotate(&scope.bucket, key, id, None, Some(is_public)).await.map_err(to_s3)?;
+
+    let changed = operations.store.annotate(&scope.bucket, key, id, None, Some(is_public)).await;
+    scope.audit_acl(key, is_public, changed.is_ok());
+    changed.map_err(to_s3)?;
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }
 

@@ -24,7 +24,8 @@ pub(super) async fn list_buckets(
     operations: &Operations,
     request: S3Request<ListBucketsInput>,
 ) -> Reply<ListBucketsOutput> {
-    let owner = operations.gate.authorize_list_buckets(&operations.gate.caller(&request)?)?;
+    let caller = operations.gate.caller(&request)?;
+    let owner = operations.gate.authorize_list_buckets(&caller)?;
     let ListBucketsInput { bucket_region, continuation_token, max_buckets, prefix } = request.input;
     let limit = match max_buckets.map(usize::try_from) {
         None => usize::MAX,
@@ -38,8 +39,11 @@ pub(super) async fn list_buckets(
     };
     let after = list::decode_token(continuation_token.as_deref().unwrap_or_default())?;
     let (mut buckets, mut continuation_token) = (Vec::<s3s::dto::Bucket>::new(), None);
-    for summary in operations.store.list_buckets(Some(owner.id)).await.map_err(to_s3)? {
+    for summary in operations.store.list_buckets(None).await.map_err(to_s3)? {
         if summary.name <= after || !summary.name.starts_with(prefix.as_deref().unwrap_or_default()) {
+            continue;
+        }
+        if summary.owner.id != owner.id && !operations.gate.has_any_grant(&caller, &summary.name) {
             continue;
         }
         if let Some(wanted) = &bucket_region {
@@ -119,9 +123,12 @@ pub(super) async fn delete_bucket(
     request: S3Request<DeleteBucketInput>,
 ) -> Reply<DeleteBucketOutput> {
     let scope = operations.authorized(&request, &request.input.bucket, Action::DeleteBucket).await?;
-    let deleted = operations.store.delete_bucket(&scope.bucket).await;
+
+    // The grants go first, so that no crash can leave them to the next bucket of this name.
+    let deleted = operations.store.delete_bucket_after(&scope.bucket, || scope.revoke_grants()).await;
+    let deleted = deleted.unwrap_or_else(|error| Err(to_s3(error)));
     scope.audit(Action::DeleteBucket, deleted.is_ok());
-    deleted.map_err(to_s3)?;
+    deleted?;
     Ok(S3Response::new(DeleteBucketOutput {}))
 }
 

@@ -3,7 +3,7 @@
 use super::{Operations, Reply, conditions, dto, scope::Scope};
 use crate::{error::to_s3, gate::Action};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use rondel_s3::{Conditions, Deleted};
+use rondel_s3::{Conditions, Deleted, Error, Versioning};
 use s3s::{
     S3Request, S3Response, S3Result,
     dto::{
@@ -79,6 +79,9 @@ async fn delete_listed(
     scope: &Scope<'_>,
     object: &ObjectIdentifier,
 ) -> S3Result<Deleted> {
+    // A refused key awaits nothing, so a batch of them would otherwise evaluate all its policies in one poll.
+    tokio::task::yield_now().await;
+
     let etag = object.e_tag.clone().map(ETagCondition::ETag);
     let conditions = parse_conditions(etag.as_ref(), object.size, object.last_modified_time.as_ref())?;
     delete(
@@ -101,7 +104,22 @@ async fn delete(
     let id = dto::parse_version_id(id)?;
     scope
         .authorize_key(if id.is_some() { Action::DeleteObjectVersion } else { Action::DeleteObject }, key)?;
+    if id.is_none() && scope.bucket.versioning != Versioning::Off {
+        check_room_for_marker(operations, scope, key).await?;
+    }
+
     operations.store.delete(&scope.bucket, key, id, conditions).await.map_err(to_s3)
+}
+
+/// At a full quota, admits a delete marker only on top of an object. That is at most one for each object, and is how
+/// a suspended bucket or a lifecycle rule frees its space.
+async fn check_room_for_marker(operations: &Operations, scope: &Scope<'_>, key: &str) -> S3Result<()> {
+    let Err(full) = operations.gate.check_room(&scope.bucket) else { return Ok(()) };
+    match operations.store.version(&scope.bucket, key, None).await {
+        Ok(latest) if latest.object.is_some() => Ok(()),
+        Ok(_) | Err(Error::NoSuchKey) => Err(full),
+        Err(error) => Err(to_s3(error)),
+    }
 }
 
 fn parse_conditions(

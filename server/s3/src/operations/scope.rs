@@ -123,6 +123,7 @@ impl Scope<'_> {
     }
 
     /// Authorizes the ACL and the tags of a new object, which need permissions beyond [`Action::PutObject`].
+    /// A public ACL is audited here, before the upload that may still fail.
     pub(super) fn authorize_attributes(&self, key: &str, attributes: &Attributes) -> S3Result<()> {
         if attributes.is_public {
             self.authorize_key(Action::PutObjectAcl, key)?;
@@ -130,11 +131,23 @@ impl Scope<'_> {
         if !attributes.tags.is_empty() {
             self.authorize_key(Action::PutObjectTagging, key)?;
         }
+
+        if attributes.is_public {
+            self.audit_acl(key, true, true);
+        }
         Ok(())
     }
 
     pub(super) fn audit(&self, action: Action, succeeded: bool) {
         self.operations.gate.audit(&self.caller, action, &self.bucket.name, succeeded);
+    }
+
+    pub(super) fn audit_acl(&self, key: &str, is_public: bool, succeeded: bool) {
+        self.operations.gate.audit_acl(&self.caller, &self.bucket.name, key, is_public, succeeded);
+    }
+
+    pub(super) async fn revoke_grants(&self) -> S3Result<()> {
+        self.operations.gate.revoke_grants(&self.caller, &self.bucket.name).await
     }
 
     fn allows(&self, action: Action, resource: Resource<'_>) -> bool {

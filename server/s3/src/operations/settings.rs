@@ -1,7 +1,11 @@
 //! A bucket's versioning state, policy and CORS rules.
 
 use super::{Operations, Reply, acl};
-use crate::{cors, gate::Action, policy};
+use crate::{
+    cors,
+    gate::Action,
+    policy::{self, principals},
+};
 use rondel_s3::{Bucket, Versioning};
 use s3s::{
     S3Request, S3Response,
@@ -15,6 +19,7 @@ use s3s::{
     },
     s3_error,
 };
+use std::collections::BTreeMap;
 
 const POLICY: &str = "policy";
 const CORS: &str = "cors";
@@ -68,8 +73,14 @@ pub(super) async fn put_bucket_policy(
     request: S3Request<PutBucketPolicyInput>,
 ) -> Reply<PutBucketPolicyOutput> {
     let PutBucketPolicyInput { bucket, policy, .. } = &request.input;
-    let prepare = |_: &Bucket| policy::validate(policy, bucket).map(|()| Some(policy.clone()));
-    operations.set_document(&request, bucket, (Action::PutBucketPolicy, POLICY), prepare).await?;
+    let prepare = |_: &Bucket| {
+        let users = policy::validate(policy, bucket, |name| operations.gate.user_id(name))?;
+        Ok(move |bucket: &mut Bucket| {
+            bucket.documents.insert(POLICY.to_owned(), policy.clone());
+            principals::bind(bucket, &users);
+        })
+    };
+    operations.change_bucket(&request, bucket, Action::PutBucketPolicy, prepare).await?;
     Ok(S3Response::new(PutBucketPolicyOutput {}))
 }
 
@@ -77,8 +88,12 @@ pub(super) async fn delete_bucket_policy(
     operations: &Operations,
     request: S3Request<DeleteBucketPolicyInput>,
 ) -> Reply<DeleteBucketPolicyOutput> {
+    let remove = |bucket: &mut Bucket| {
+        bucket.documents.remove(POLICY);
+        principals::bind(bucket, &BTreeMap::new());
+    };
     operations
-        .set_document(&request, &request.input.bucket, (Action::DeleteBucketPolicy, POLICY), |_| Ok(None))
+        .change_bucket(&request, &request.input.bucket, Action::DeleteBucketPolicy, |_| Ok(remove))
         .await?;
     Ok(S3Response::new(DeleteBucketPolicyOutput {}))
 }

@@ -1,7 +1,10 @@
 //! Parses the JSON of a bucket policy, and refuses every element that is not supported.
 
 use super::{Condition, Effect, Policy, PolicyError, Statement, Test};
-use crate::{gate::Action, wildcard};
+use crate::{
+    gate::Action,
+    wildcard::{self, Subject},
+};
 use ipnet::IpNet;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -34,7 +37,11 @@ impl Policy {
         if document.get("Version").is_some_and(|version| version != "2012-10-17" && version != "2008-10-17") {
             refuse!("Version must be 2012-10-17 or 2008-10-17");
         }
-        let statements = list(document.get("Statement"), "Statement")?.iter().map(|it| statement(it, bucket));
+
+        let names: Vec<String> = Action::ALL.iter().map(|it| it.name().to_ascii_lowercase()).collect();
+        let names: Vec<Subject<'_>> = names.iter().map(|name| Subject::new(name)).collect();
+        let statements =
+            list(document.get("Statement"), "Statement")?.iter().map(|it| statement(it, bucket, &names));
         let statements: Vec<Statement> = statements.collect::<Parsed<_>>()?;
         if statements.iter().map(backtracked_bytes).sum::<usize>() > BACKTRACKED_BYTES_MAX {
             refuse!(
@@ -45,7 +52,7 @@ impl Policy {
     }
 }
 
-fn statement(value: &Value, bucket: &str) -> Parsed<Statement> {
+fn statement(value: &Value, bucket: &str, names: &[Subject<'_>]) -> Parsed<Statement> {
     let known = ["Sid", "Effect", "Principal", "Action", "Resource", "Condition"];
     let fields = object(value, "a statement", &known)?;
     let effect = match fields.get("Effect").and_then(Value::as_str) {
@@ -53,11 +60,13 @@ fn statement(value: &Value, bucket: &str) -> Parsed<Statement> {
         Some("Deny") => Effect::Deny,
         _ => refuse!("Effect must be Allow or Deny"),
     };
-    let actions = strings(fields.get("Action"), "Action", actions)?;
+    let action_patterns =
+        strings(fields.get("Action"), "Action", |it| Ok((it.to_owned(), actions(it, names)?)))?;
     Ok(Statement {
         effect,
         users: users(fields.get("Principal"))?,
-        actions: actions.into_iter().fold(0, |all, bits| all | bits),
+        actions: action_patterns.iter().fold(0, |all, (_, bits)| all | bits),
+        action_patterns,
         paths: strings(fields.get("Resource"), "Resource", |resource| path(resource, bucket))?,
         conditions: fields.get("Condition").map_or(Ok(Vec::new()), conditions)?,
     })
@@ -77,10 +86,11 @@ fn users(principal: Option<&Value>) -> Parsed<Option<Vec<String>>> {
     Ok(users.into_iter().collect())
 }
 
-fn actions(pattern: &str) -> Parsed<u64> {
+/// Returns the actions that a pattern matches. `names` are those of [`Action::ALL`], in lower case.
+fn actions(pattern: &str, names: &[Subject<'_>]) -> Parsed<u64> {
     let lower = pattern.to_ascii_lowercase();
-    let matching = Action::ALL.iter().filter(|it| wildcard::matches(&lower, &it.name().to_ascii_lowercase()));
-    match matching.fold(0, |all, action| all | action.bit()) {
+    let matching = Action::ALL.iter().zip(names).filter(|(_, name)| name.matches(&lower));
+    match matching.fold(0, |all, (action, _)| all | action.bit()) {
         0 => refuse!("the action {pattern:?} is not supported"),
         bits => Ok(bits),
     }

@@ -13,7 +13,15 @@ const POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
 
 fn get(path: &str) -> Request<'_> {
     let address = "192.0.2.1".parse().ok();
-    Request { user: None, action: Action::GetObject, path, prefix: None, address, is_secure: false }
+    Request {
+        user: None,
+        is_name_reused: false,
+        action: Action::GetObject,
+        path,
+        prefix: None,
+        address,
+        is_secure: false,
+    }
 }
 
 #[test]
@@ -65,7 +73,7 @@ fn unsupported_elements_are_refused_by_name() {
 fn policy_is_public_only_if_it_allows_anonymous_clients() {
     assert!(is_public(POLICY, "docs"));
     let private = POLICY.replace(r#""Principal": "*""#, r#""Principal": {"AWS": "arn:aws:iam:::user/ann"}"#);
-    assert!(validate(&private, "docs").is_ok() && !is_public(&private, "docs"));
+    assert!(validate(&private, "docs", |_| Some(1)).is_ok() && !is_public(&private, "docs"));
 }
 
 #[test]
@@ -85,4 +93,51 @@ fn mutated_policies_are_refused_or_evaluated_without_panic() {
         }
     }
     assert!((1..3_000).contains(&accepted), "{accepted} were accepted");
+}
+
+#[test]
+fn statements_without_effect_are_refused_but_still_load() {
+    let deny = r#""s3:*", "Resource": "arn:aws:s3:::docs/*.key""#;
+    for (from, to, reason) in [
+        (deny, r#""s3:GetObject", "Resource": "arn:aws:s3:::docs""#, "none of the resources"),
+        (deny, r#""s3:*", "Resource": "arn:aws:s3:::docs/""#, "none of the resources"),
+        (r#""s3:*""#, r#"["s3:GetObject", "s3:ListBucket"]"#, "s3:ListBucket"),
+        ("s3:get*", "s3:CreateBucket", "existing bucket"),
+        (r#""Bool": {"aws:SecureTransport""#, r#""StringNotLike": {"s3:prefix""#, "only to listings"),
+        (r#""10.0.0.0/8""#, r#"["0.0.0.0/1", "128.0.0.0/1", "::/0"]"#, "every address"),
+        (r#"["bob/*"]}"#, r#""a"}, "StringNotEquals": {"s3:prefix": "a"}"#, "every prefix"),
+        ("user/bob", "user/staff", "not a user"),
+    ] {
+        let json = POLICY.replace(from, to);
+        let error = validate(&json, "docs", |name| (name == "bob").then_some(1)).unwrap_err();
+        assert!(error.message().unwrap().contains(reason), "{error:?}");
+        assert!(Policy::parse(&json, "docs").is_ok());
+    }
+}
+
+#[test]
+fn later_user_of_a_name_inherits_denies_but_no_allows() {
+    let request = Request {
+        user: Some("bob"),
+        is_name_reused: true,
+        action: Action::ListBucket,
+        prefix: Some("bob/"),
+        ..get("docs")
+    };
+    let effect = |json: &str| Policy::parse(json, "docs").unwrap().evaluate(&request);
+
+    assert_eq!(effect(POLICY), None);
+    assert_eq!(effect(&POLICY.replace("Allow", "Deny")), Some(Effect::Deny));
+}
+
+#[test]
+fn networks_that_add_up_to_a_large_one_are_public() {
+    let is_public_for = |networks: &[&str]| {
+        let condition =
+            format!(r#""s3:get*", "Condition": {{"IpAddress": {{"aws:SourceIp": {networks:?}}}}}"#);
+        is_public(&POLICY.replace(r#""s3:get*""#, &condition), "docs")
+    };
+
+    assert!(is_public_for(&["2.0.0.0/8", "3.0.0.0/8"]) && is_public_for(&["2000::/3"]));
+    assert!(!is_public_for(&["10.0.0.0/8", "fd00::/8", "255.255.255.255"]));
 }

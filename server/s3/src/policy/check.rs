@@ -1,0 +1,64 @@
+//! Finds statements whose elements do not fit together.
+//!
+//! Only new policies are checked. A stored one that failed to load would deny every request.
+
+use super::{Effect, Statement, Test};
+use crate::{gate::Action, wildcard};
+use rondel_access::Permission;
+use std::collections::BTreeSet;
+
+impl Statement {
+    /// Fails with the reason if an action or a condition can never have an effect.
+    pub(super) fn check(&self, bucket: &str) -> Result<(), String> {
+        let covers_bucket = self.paths.iter().any(|path| wildcard::matches(path, bucket));
+        let covers_objects = self
+            .paths
+            .iter()
+            .any(|path| path.contains('*') || path.split_once('/').is_some_and(|(_, key)| !key.is_empty()));
+        let covered = actions_where(|it| if it.is_on_object() { covers_objects } else { covers_bucket });
+
+        for (pattern, actions) in &self.action_patterns {
+            if *actions == Action::CreateBucket.bit() {
+                return Err(format!("{pattern:?} does not apply to an existing bucket"));
+            }
+            // Ceph's clients expect such an allow to be stored, and it exposes nothing.
+            if actions & covered == 0 && self.effect == Effect::Deny {
+                return Err(format!(
+                    "{pattern:?} applies to none of the resources: the bucket is {bucket}, and its objects are {bucket}/*"
+                ));
+            }
+        }
+
+        if self.source_networks().is_empty() {
+            return Err("the conditions on aws:SourceIp exclude every address".to_owned());
+        }
+        self.check_prefixes(self.actions & covered)
+    }
+
+    fn check_prefixes(&self, actions: u64) -> Result<(), String> {
+        let listings = actions_where(|it| it.permission() == Permission::ListKeys);
+        let mut excluded = BTreeSet::new();
+        let mut required = Vec::new();
+        for condition in &self.conditions {
+            let (Test::PrefixEquals(values) | Test::PrefixLike(values)) = &condition.test else { continue };
+            if actions == 0 || actions & !listings != 0 {
+                return Err(
+                    "s3:prefix applies only to listings of the bucket: select objects by Resource".to_owned()
+                );
+            }
+
+            let is_like = matches!(condition.test, Test::PrefixLike(_));
+            let values = values.iter().map(move |value| (value, is_like && value.contains(['*', '?'])));
+            if condition.is_negated { excluded.extend(values) } else { required.push(values) }
+        }
+
+        if required.into_iter().any(|mut values| values.all(|value| excluded.contains(&value))) {
+            return Err("the conditions on s3:prefix exclude every prefix".to_owned());
+        }
+        Ok(())
+    }
+}
+
+fn actions_where(test: impl Fn(Action) -> bool) -> u64 {
+    Action::ALL.iter().filter(|action| test(**action)).fold(0, |all, action| all | action.bit())
+}
