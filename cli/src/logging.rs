@@ -1,6 +1,9 @@
 //! Structured logs on standard error, as text or JSON lines.
 
-use rondel_app::log_filter::with_aliases;
+use rondel_app::{
+    escape::{EscapedFields, EscapedLines},
+    log_filter::with_aliases,
+};
 use rondel_node::config::{LogFormat, check_filter};
 use std::io::{self, IsTerminal};
 use tracing_subscriber::EnvFilter;
@@ -35,8 +38,14 @@ pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<()> {
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).log_internal_errors(false);
     let started = match format {
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
-        _ => builder.with_ansi(io::stderr().is_terminal()).with_target(false).try_init(),
+        LogFormat::Json => {
+            builder.json().flatten_event(true).with_writer(|| EscapedLines::new(io::stderr())).try_init()
+        }
+        _ => builder
+            .with_ansi(io::stderr().is_terminal())
+            .with_target(false)
+            .fmt_fields(EscapedFields::default())
+            .try_init(),
     };
     started.map_err(|error| anyhow::anyhow!("cannot start logging: {error}"))
 }

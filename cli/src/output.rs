@@ -4,15 +4,16 @@
 //! {"code", "message", "advice"}}` with its [`Kind`].
 
 pub(crate) use crate::width::{Table, wrapped};
-pub(crate) use rondel_admin::escape::{shell_word, visible};
+pub(crate) use rondel_admin::escape::{shell_word, visible as visible_lines};
 
 use crate::failure::{Kind, advice, kind};
 use clap::ValueEnum;
+use rondel_app::escape::EscapedLines;
 use serde::Serialize;
 use serde_json::json;
 use std::{
     fmt,
-    io::{self, BufWriter, Write},
+    io::{self, BufWriter, IsTerminal, Write},
 };
 
 /// Formats a count with its noun, which must have a regular plural: "1 row", "1,200 rows".
@@ -21,8 +22,27 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
 }
 
 /// Escapes all control characters, so that stored text can neither steer a terminal nor forge a line or a column.
+pub(crate) fn visible(bytes: &[u8]) -> String {
+    visible_lines(bytes).replace('\n', "\\n").replace('\t', "\\t")
+}
+
+/// As [`visible`], for a string.
 pub(crate) fn one_line(text: &str) -> String {
-    visible(text.as_bytes()).replace('\n', "\\n").replace('\t', "\\t")
+    visible(text.as_bytes())
+}
+
+/// Returns standard output for lines of JSON or CSV. A file or a pipe gets them exactly, and a terminal escaped.
+pub(crate) fn record_output() -> Box<dyn Write> {
+    if io::stdout().is_terminal() {
+        Box::new(EscapedLines::new(io::stdout()))
+    } else {
+        Box::new(io::stdout())
+    }
+}
+
+/// Escapes a message, and indents its further lines so that none can pass for another message.
+fn indented(message: &str) -> String {
+    visible_lines(message.as_bytes()).replace('\n', "\n    ")
 }
 
 /// How to write.
@@ -37,6 +57,10 @@ pub(crate) enum Format {
 
 /// A command's result, printable as text or JSON.
 pub(crate) trait Report: Serialize {
+    /// Whether the text form is written as it is, because it pipes stored bytes or clears the screen. Such a report
+    /// must escape users' text for a terminal itself.
+    const IS_VERBATIM: bool = false;
+
     /// Writes the text form, ending each line with a newline.
     fn text(&self, out: &mut dyn Write) -> io::Result<()>;
 }
@@ -83,7 +107,7 @@ impl Output {
     pub(crate) fn note(&self, text: impl fmt::Display) {
         if !self.is_json() {
             // A failure to write to standard error cannot be reported.
-            let _ = writeln!(io::stderr().lock(), "{}", visible(text.to_string().as_bytes()));
+            let _ = writeln!(io::stderr().lock(), "{}", visible_lines(text.to_string().as_bytes()));
         }
     }
 
@@ -91,12 +115,12 @@ impl Output {
     pub(crate) fn warn(&self, text: impl fmt::Display) {
         let text = text.to_string();
         let line = match self.format {
-            Format::Text => format!("warning: {}", visible(text.as_bytes())),
+            Format::Text => format!("warning: {}", indented(&text)),
             Format::Json => json!({ "warning": text }).to_string(),
         };
 
         // A failure to write to standard error cannot be reported.
-        let _ = writeln!(io::stderr().lock(), "{line}");
+        let _ = writeln!(EscapedLines::new(io::stderr().lock()), "{line}");
     }
 
     /// Writes an error to standard error.
@@ -124,13 +148,15 @@ impl Output {
         out.flush()
     }
 
-    fn write_one(&self, report: &impl Report, out: &mut dyn Write) -> io::Result<()> {
+    fn write_one<R: Report>(&self, report: &R, out: &mut dyn Write) -> io::Result<()> {
         match self.format {
-            Format::Text => report.text(out),
-            Format::Json => {
-                serde_json::to_writer(&mut *out, report)?;
-                writeln!(out)
+            Format::Text if R::IS_VERBATIM => report.text(out),
+            Format::Text => {
+                let mut text = Vec::new();
+                report.text(&mut text)?;
+                out.write_all(visible_lines(&text).as_bytes())
             }
+            Format::Json => writeln!(EscapedLines::new(out), "{}", serde_json::to_string(report)?),
         }
     }
 
@@ -138,17 +164,17 @@ impl Output {
         let written = match (self.format, advice) {
             (Format::Json, _) => {
                 let error = json!({ "code": kind, "message": message, "advice": advice });
-                writeln!(out, "{}", json!({ "error": error }))
+                writeln!(EscapedLines::new(out), "{}", json!({ "error": error }))
             }
             (Format::Text, Some(advice)) => {
                 writeln!(
                     out,
                     "error: {}\n  what to do: {}",
-                    visible(message.as_bytes()),
-                    visible(advice.as_bytes())
+                    indented(message),
+                    visible_lines(advice.as_bytes())
                 )
             }
-            (Format::Text, None) => writeln!(out, "error: {}", visible(message.as_bytes())),
+            (Format::Text, None) => writeln!(out, "error: {}", indented(message)),
         };
         debug_assert!(written.is_ok(), "a vector takes every byte");
     }
@@ -217,5 +243,33 @@ mod tests {
         let quoted = anyhow::Error::from(io()).context("cannot open: disk on fire").context("cannot start");
         assert_eq!(message(&quoted), "cannot start: cannot open: disk on fire");
         assert_eq!(message(&anyhow::Error::from(io()).context("cannot open")), "cannot open: disk on fire");
+    }
+
+    #[test]
+    fn reports_tables_and_errors_escape_users_text() {
+        #[derive(Serialize)]
+        struct Careless(&'static str);
+
+        impl Report for Careless {
+            fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+                let mut table = Table::new(["NAME"]);
+                table.row([self.0.to_owned()]);
+                table.write(out)?;
+                writeln!(out, "\u{1b} {}", wrapped(self.0, ""))
+            }
+        }
+
+        let name = "\u{1b}\u{9b}\u{202e}\nforged";
+        for output in [Format::Text, Format::Json].map(Output::new) {
+            let mut out = Vec::new();
+            output.write(&Careless(name), &mut out).unwrap();
+            output.write_error(Kind::Failed, name, None, &mut out);
+
+            let text = String::from_utf8(out).unwrap();
+            assert!(
+                !text.contains(['\u{1b}', '\u{9b}', '\u{202e}']) && !text.contains("\nforged"),
+                "{text:?}"
+            );
+        }
     }
 }

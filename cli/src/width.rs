@@ -3,6 +3,7 @@
 //! A table that is too wide is written row by row or loses columns, and sentences wrap between words. Output to a pipe or
 //! a file never wraps, since programs may parse it.
 
+use crate::output::one_line;
 use console::{Alignment, Term, measure_text_width, pad_str, truncate_str};
 use std::io::{self, IsTerminal, Write};
 
@@ -18,9 +19,9 @@ fn width() -> Option<usize> {
     Some(usize::from(columns).max(WIDTH_MIN))
 }
 
-/// Wraps `text` to the terminal's width, and prefixes each line with `indent`.
+/// Escapes `text`, wraps it to the terminal's width, and prefixes each line with `indent`.
 pub(crate) fn wrapped(text: &str, indent: &str) -> String {
-    wrapped_to(width(), text, indent)
+    wrapped_to(width(), &one_line(text), indent)
 }
 
 fn wrapped_to(width: Option<usize>, text: &str, indent: &str) -> String {
@@ -65,9 +66,9 @@ impl Table {
         Self { headings, rows: Vec::new() }
     }
 
-    /// Appends a row, which must have one cell per heading.
+    /// Appends a row, which must have one cell per heading. Control characters are escaped.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.rows.push(cells.into_iter().map(|cell| one_line(&cell)).collect());
     }
 
     /// Writes the rows; nothing if there are none.

@@ -4,7 +4,7 @@ use super::{kv::gave_up, progress::Progress, times::seconds};
 use crate::{
     credentials,
     failure::{Kind, failure_of},
-    output::Output,
+    output::{Output, record_output},
     rt,
     targets::PbHosts,
 };
@@ -65,7 +65,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let client =
         Client::with_login(options.hosts.resolve()?, rondel_client::Options::default(), login.as_ref());
     let mut printer = Printer {
-        out: BufWriter::new(io::stdout().lock()),
+        out: BufWriter::new(record_output()),
         progress: Progress::new("keys", None, output.is_json()),
         names_phases: job.kept_phases().len() > 1,
         has_printed: false,
@@ -168,8 +168,8 @@ impl<W: Write> Printer<W> {
             written = values
                 .iter()
                 .try_for_each(|value| {
-                    // JSON has line breaks only between its tokens.
-                    let value = value.get().replace(['\n', '\r'], " ");
+                    // JSON has line breaks and tabs only between its tokens.
+                    let value = value.get().replace(['\n', '\r', '\t'], " ");
                     match self.names_phases {
                         true => writeln!(self.out, "{{\"phase\":{phase},\"value\":{value}}}"),
                         false => writeln!(self.out, "{value}"),

@@ -1,12 +1,16 @@
 //! `rondel usage`: current storage per bucket, and monthly usage reports.
 
 use super::cluster::get;
-use crate::{output::Output, reports::quotas::write_csv, rt, targets::AdminHosts};
+use crate::{
+    output::{Output, record_output},
+    reports::quotas::write_csv,
+    rt,
+    targets::AdminHosts,
+};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rondel_access::Month;
 use rondel_admin::api::quotas::{self as api, Usage};
-use std::io;
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -28,7 +32,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     if let Some(month) = options.month {
         let path = format!("/v1/usage/{month}");
         let used = rt::single_threaded()?.block_on(get::<api::Month>(&options.hosts, &path))?;
-        return if options.csv { write_csv(&used, io::stdout().lock()) } else { Ok(output.report(&used)?) };
+        return if options.csv { write_csv(&used, record_output()) } else { Ok(output.report(&used)?) };
     }
     let path = match &options.kind {
         Some(kind) => format!("/v1/usage?type={}", utf8_percent_encode(kind, NON_ALPHANUMERIC)),

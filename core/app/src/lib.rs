@@ -54,6 +54,8 @@
 //! framework, use [`Cluster::builder`](rondel_core::Cluster::builder).
 
 mod commands;
+#[doc(hidden)]
+pub mod escape;
 mod http;
 #[doc(hidden)]
 pub mod log_filter;

@@ -297,7 +297,7 @@ fn log(program: &Program, filter: &str) -> Result<()> {
     let logs =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || LogWriter(program.clone()));
     // Reporting a failed write on standard error would panic once the terminal has hung up.
-    let logs = logs.log_internal_errors(false);
+    let logs = logs.log_internal_errors(false).fmt_fields(crate::escape::EscapedFields::default());
     // A program that has installed its own subscriber keeps it.
     let _ = logs.with_ansi(std::io::stderr().is_terminal()).try_init();
     Ok(())

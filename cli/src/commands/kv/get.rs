@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     failure::{Kind, failure_of},
-    output::{Output, Report, visible},
+    output::{Output, Report, visible_lines},
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use clap::Args;
@@ -101,7 +101,7 @@ fn siblings(contents: &[RpbContent]) -> String {
             }
         };
         text += &format!("--- {} of {}: {what}\n", index + 1, contents.len());
-        text += &visible(&content.value);
+        text += &visible_lines(&content.value);
         if !content.value.is_empty() && !content.value.ends_with(b"\n") {
             text.push('\n');
         }
@@ -171,7 +171,7 @@ impl Sibling {
         let mut indexes = BTreeMap::<_, Vec<_>>::new();
         for pair in &content.indexes {
             let term = Text(pair.value.clone().unwrap_or_default());
-            indexes.entry(visible(&pair.key)).or_default().push(term);
+            indexes.entry(visible_lines(&pair.key)).or_default().push(term);
         }
         Self {
             value,
@@ -204,12 +204,14 @@ pub(super) fn distinct(contents: &[RpbContent]) -> Vec<RpbContent> {
 }
 
 impl Report for Object {
+    const IS_VERBATIM: bool = true;
+
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Some(newest) = self.contents.first() else { return Ok(()) };
         if !io::stdout().is_terminal() {
             return out.write_all(&newest.value);
         }
-        let value = visible(&newest.value);
+        let value = visible_lines(&newest.value);
         if value.ends_with('\n') { write!(out, "{value}") } else { writeln!(out, "{value}") }
     }
 }

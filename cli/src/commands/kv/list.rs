@@ -245,6 +245,8 @@ impl Name {
 }
 
 impl Report for Name {
+    const IS_VERBATIM: bool = true;
+
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.is_for_terminal {
             return writeln!(out, "{}", visible(&self.bytes));

@@ -3,7 +3,7 @@
 use super::{Connection, bucket_type, gave_up, names::BucketArgs, stall::report_stalls};
 use crate::{
     failure::{Kind, failure_of},
-    output::{Output, Report, visible},
+    output::{Output, Report, visible_lines},
 };
 use anyhow::Context;
 use bytes::Bytes;
@@ -180,9 +180,11 @@ impl Match {
 }
 
 impl Report for Match {
+    const IS_VERBATIM: bool = true;
+
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if io::stdout().is_terminal() {
-            return writeln!(out, "{}", visible(&self.line));
+            return writeln!(out, "{}", visible_lines(&self.line).replace('\n', "\\n"));
         }
         out.write_all(&self.line)?;
         writeln!(out)

@@ -310,7 +310,7 @@ impl Change {
 impl Value {
     fn new(content: RpbContent) -> Self {
         let (value, value_base64) = text_or_base64(&content.value);
-        let whole = visible(&content.value).replace('\n', "\\n");
+        let whole = visible(&content.value);
         let mut shown: String = whole.chars().take(SHOWN_CHARS).collect();
         if shown.len() < whole.len() {
             shown.push('…');

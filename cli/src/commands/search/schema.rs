@@ -3,7 +3,7 @@
 use super::{Confirmation, cluster, with_parameters};
 use crate::{
     failure::{Kind, failure_of},
-    output::{Output, Report, visible},
+    output::{Output, Report, visible_lines},
     targets::AdminHosts,
 };
 use anyhow::Context as _;
@@ -53,10 +53,12 @@ fn read(path: &Path) -> anyhow::Result<String> {
 }
 
 impl Report for Schema {
+    const IS_VERBATIM: bool = true;
+
     /// A file or a pipe gets the schema as it was stored.
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         match io::stdout().is_terminal() {
-            true => writeln!(out, "{}", visible(self.xml.replace("\r\n", "\n").trim_end().as_bytes())),
+            true => writeln!(out, "{}", visible_lines(self.xml.replace("\r\n", "\n").trim_end().as_bytes())),
             false => out.write_all(self.xml.as_bytes()),
         }
     }

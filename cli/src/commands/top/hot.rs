@@ -54,6 +54,8 @@ pub(super) async fn show(options: &Options, output: Output) -> anyhow::Result<()
 }
 
 impl Report for Snapshot {
+    const IS_VERBATIM: bool = true;
+
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.is_for_terminal {
             // Move the cursor home and clear the screen.

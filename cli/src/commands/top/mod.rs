@@ -143,6 +143,8 @@ impl Snapshot {
 }
 
 impl Report for Snapshot {
+    const IS_VERBATIM: bool = true;
+
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.is_for_terminal {
             // Move the cursor home and clear the screen.

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     commands::progress::Progress,
     failure::{Advise, Kind, failure, failure_of},
-    output::{Output, visible},
+    output::{Output, record_output, visible},
 };
 use anyhow::Context;
 use bytes::Bytes;
@@ -73,7 +73,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     refuse_data_types(options, &bucket).await?;
     let totals = match &options.output {
         Some(path) => export_to_file(options, &bucket, path, output).await?,
-        None => export(options, &bucket, &mut io::stdout(), output).await?,
+        None => export(options, &bucket, &mut record_output(), output).await?,
     };
     totals.summary().into_iter().for_each(|line| output.note(line));
     match totals.counters {
