@@ -9,6 +9,7 @@ pub(crate) use rondel_admin::escape::{shell_word, visible as visible_lines};
 use crate::failure::{Kind, advice, kind};
 use clap::ValueEnum;
 use rondel_app::escape::EscapedLines;
+use rondel_client::RateLimitWaiter;
 use serde::Serialize;
 use serde_json::json;
 use std::{
@@ -121,6 +122,13 @@ impl Output {
 
         // A failure to write to standard error cannot be reported.
         let _ = writeln!(EscapedLines::new(io::stderr().lock()), "{line}");
+    }
+
+    /// Returns a waiter for a bulk command, which warns the user that the command is held back.
+    pub(crate) fn rate_limit_waiter(self) -> RateLimitWaiter {
+        RateLimitWaiter::new(move |message| {
+            self.warn(format!("waiting for a rate limit: {}", message.trim_end_matches("; try again later")));
+        })
     }
 
     /// Writes an error to standard error.

@@ -3,6 +3,7 @@
 use crate::{
     error::{ConnectionError, Error},
     line::Expected,
+    rate_limit::RateLimitWaiter,
     routing::{Route, Router},
     runtime,
     servers::{Host, Servers},
@@ -38,6 +39,7 @@ pub(crate) struct Attempts {
     current: usize,
     pub(crate) number: u32,
     only_unsent: bool,
+    waiter: Option<RateLimitWaiter>,
     /// Whether the request is known to be a put or a delete.
     is_write: bool,
     /// The address and error of the last attempt that may have taken effect. A later failure to reach another server must
@@ -60,9 +62,15 @@ impl Attempts {
             current: seed,
             number: 1,
             only_unsent: false,
+            waiter: None,
             is_write: false,
             perhaps_done: None,
         }
+    }
+
+    /// Waits for rate limits with `waiter`, without using up attempts.
+    pub(crate) fn with_waiter(self, waiter: Option<RateLimitWaiter>) -> Self {
+        Self { waiter, ..self }
     }
 
     /// Restricts retries to attempts that cannot have reached a server.
@@ -105,6 +113,13 @@ impl Attempts {
     /// # Errors
     /// The error for the caller, if the request is not to be retried.
     pub(crate) async fn failed(&mut self, cause: ConnectionError) -> Result<(), Error> {
+        if let Some(waiter) = &self.waiter
+            && waiter.wait_after(&cause).await
+        {
+            return Ok(());
+        }
+
+        let is_limit_zero = self.waiter.is_some() && cause.is_throttled();
         let is_refusal = matches!(cause, ConnectionError::Server(_));
         let owner = self.owners.pop_front();
         if !is_refusal && !cause.is_final() {
@@ -122,6 +137,7 @@ impl Attempts {
         }
         let host = owner.as_ref().map_or(&*self.host().address, Route::address).to_owned();
         let is_final = cause.is_final()
+            || is_limit_zero
             || (is_refusal && !self.persistence.despite_refusals)
             || (self.only_unsent && cause.may_be_done());
         if self.number >= self.persistence.attempts || is_final {

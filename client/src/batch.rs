@@ -95,7 +95,7 @@ impl Client {
         let (mut open, mut closed) = (BTreeMap::<String, (Vec<Item>, usize)>::new(), Vec::new());
         for (index, request) in (first_index..).zip(requests) {
             let attempts = Attempts::starting_at(&self.servers, self.options.persistence, seed);
-            let attempts = self.routed(attempts, request);
+            let attempts = self.routed(attempts.with_waiter(self.waiter.clone()), request);
             let mut frame = BytesMut::new();
             let frame = pbc::put(&mut frame, request).map(|()| frame.freeze());
             let length = frame.as_ref().map_or(BATCH_BYTES, Bytes::len);

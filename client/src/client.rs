@@ -5,6 +5,7 @@ use crate::{
     bucket::Bucket,
     connection::Connection,
     error::{ConnectionError, Error},
+    rate_limit::RateLimitWaiter,
     routing::{Dialer, Router, Routing, RoutingStatus},
     runtime,
     servers::Servers,
@@ -46,6 +47,7 @@ pub struct Client {
     /// `None` if all requests go to the seeds.
     router: Option<Arc<Router>>,
     pub(crate) options: Options,
+    pub(crate) waiter: Option<RateLimitWaiter>,
 }
 
 impl Client {
@@ -78,7 +80,12 @@ impl Client {
         assert!(!addresses.is_empty(), "a client needs an address");
         let dialer =
             Dialer { login: login.cloned(), timeout: options.timeout, lines_max: options.connections.max(1) };
-        Self { servers: Arc::new(Servers::new(addresses, dialer, options.spread)), router: None, options }
+        Self {
+            servers: Arc::new(Servers::new(addresses, dialer, options.spread)),
+            router: None,
+            options,
+            waiter: None,
+        }
     }
 
     /// Sets which servers receive the requests of this handle and of its later clones, which share one ring.
@@ -114,6 +121,14 @@ impl Client {
     #[must_use]
     pub fn persisting(mut self, persistence: RetryPolicy) -> Self {
         self.options.persistence = persistence;
+        self
+    }
+
+    /// With a waiter, this handle's requests wait for the user's rate limit, whatever the retry policy. Only a limit
+    /// of 0 fails them.
+    #[must_use]
+    pub fn with_rate_limit_waiter(mut self, waiter: Option<RateLimitWaiter>) -> Self {
+        self.waiter = waiter;
         self
     }
 
@@ -204,6 +219,7 @@ impl Client {
             let number = attempts.number;
             let asked = match attempts.host().connection().await {
                 Ok(mut connection) => {
+                    connection.waiter.clone_from(&self.waiter);
                     let answer = ask(&mut connection, number).await;
                     attempts.host().put_back(connection);
                     answer
@@ -227,7 +243,7 @@ impl Client {
     }
 
     fn attempts(&self) -> Attempts {
-        Attempts::new(&self.servers, self.options.persistence)
+        Attempts::new(&self.servers, self.options.persistence).with_waiter(self.waiter.clone())
     }
 }
 

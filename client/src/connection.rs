@@ -5,6 +5,7 @@
 
 use crate::{
     error::ConnectionError,
+    rate_limit::RateLimitWaiter,
     refusal, routing, runtime,
     socket::{Login, Socket},
 };
@@ -29,6 +30,8 @@ pub struct Connection {
     out: BytesMut,
     timeout: Duration,
     in_flight: bool,
+    /// Repeats a single request. A sequence that started over might never fit into a low rate limit.
+    pub(crate) waiter: Option<RateLimitWaiter>,
 }
 
 impl Connection {
@@ -50,7 +53,14 @@ impl Connection {
         login: Option<&Login>,
     ) -> Result<Self, ConnectionError> {
         let stream = Socket::connect(address, timeout, login).await?;
-        Ok(Self { stream, received: BytesMut::new(), out: BytesMut::new(), timeout, in_flight: false })
+        Ok(Self {
+            stream,
+            received: BytesMut::new(),
+            out: BytesMut::new(),
+            timeout,
+            in_flight: false,
+            waiter: None,
+        })
     }
 
     /// Whether the connection is reusable: no request is in flight, and the server has not closed it.
@@ -116,8 +126,7 @@ impl Connection {
     /// # Errors
     /// [`ConnectionError`].
     pub async fn delete(&mut self, request: &RpbDelReq) -> Result<(), ConnectionError> {
-        self.send(request).await?;
-        self.receive_last(Code::RpbDelResp).await.map(drop)
+        self.exchange(request, Code::RpbDelResp).await.map(drop)
     }
 
     /// Reads a CRDT. If it is not found, the response has no value.
@@ -204,8 +213,18 @@ impl Connection {
 
     /// One request, one answer.
     async fn call<Q: Coded, A: Coded>(&mut self, request: &Q) -> Result<A, ConnectionError> {
-        self.send(request).await?;
-        Ok(pbc::decode(self.receive_last(A::CODE).await?)?)
+        Ok(pbc::decode(self.exchange(request, A::CODE).await?)?)
+    }
+
+    async fn exchange<Q: Coded>(&mut self, request: &Q, want: Code) -> Result<Bytes, ConnectionError> {
+        loop {
+            self.send(request).await?;
+            let response = self.receive_last(want).await;
+            match (&response, &self.waiter) {
+                (Err(error), Some(waiter)) if waiter.wait_after(error).await => {}
+                _ => return response,
+            }
+        }
     }
 
     async fn call_empty(&mut self, request: Code, answer: Code) -> Result<Bytes, ConnectionError> {

@@ -63,7 +63,8 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let request = RpbMapRedReq { request: request.into(), content_type: "application/json".into() };
     let login = credentials::login()?;
     let client =
-        Client::with_login(options.hosts.resolve()?, rondel_client::Options::default(), login.as_ref());
+        Client::with_login(options.hosts.resolve()?, rondel_client::Options::default(), login.as_ref())
+            .with_rate_limit_waiter(Some(output.rate_limit_waiter()));
     let mut printer = Printer {
         out: BufWriter::new(record_output()),
         progress: Progress::new("keys", None, output.is_json()),

@@ -93,3 +93,28 @@ fn what_was_used_in_a_month_is_there_after_all_nodes_have_stopped() {
     assert!(table.contains(",guest,default,'=1+2,6,30,15,0,0\n"), "{table}");
     assert!(table.contains(",guest,default,base64:/w==,3,18,0,0,0\n"), "{table}");
 }
+
+#[test]
+fn bulk_commands_wait_for_a_rate_limit_and_fail_at_a_limit_of_zero() {
+    let dev = Dev::start(1);
+    let limit =
+        |limit| rondel(["quota", "set", "--user", "guest", limit, "--dir", dev.dir().to_str().unwrap()]).ok();
+    let record = |key| {
+        json!({ "bucket": "b", "key": format!("{key:02}"), "value": "v", "content_type": "text/plain" })
+            .to_string()
+            + "\n"
+    };
+    let records: String = (0..60).map(record).collect();
+    let file = dev.scratch("records.jsonl");
+    std::fs::write(&file, &records).unwrap();
+
+    limit("requests=50");
+    dev.kv(&["import", file.to_str().unwrap(), "--attempts", "1"]).ok();
+    assert_eq!(dev.kv(&["export", "b"]).ok(), records);
+    assert_eq!(dev.kv(&["list", "b", "--count"]).ok(), "60\n");
+
+    limit("requests=0");
+    dev.kv(&["export", "b"]).fails(1, &["0 requests a second"]);
+    limit("bandwidth=0");
+    dev.kv(&["erase", "b", "--all"]).fails(1, &["0 bytes a second"]);
+}

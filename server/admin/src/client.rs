@@ -15,7 +15,10 @@ use hyper::{
     header::{self, HeaderValue, InvalidHeaderValue},
 };
 use hyper_util::rt::TokioIo;
-use rondel_client::tls::{self, BadCertificate};
+use rondel_client::{
+    RateLimitWaiter,
+    tls::{self, BadCertificate},
+};
 use rustls::ClientConfig;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -56,6 +59,7 @@ pub struct AdminClient {
     /// The value of the `Authorization` header, which is sent only over TLS.
     authorization: Option<String>,
     timeout: Duration,
+    waiter: Option<RateLimitWaiter>,
 }
 
 /// Receives the chunks of a streamed response. An error ends the request with [`AdminError::Sink`].
@@ -63,7 +67,7 @@ pub type Sink<'a> = &'a mut (dyn FnMut(Bytes) -> Result<(), Box<dyn Error + Send
 
 impl Default for AdminClient {
     fn default() -> Self {
-        Self { tls: None, authorization: None, timeout: TIMEOUT_DEFAULT }
+        Self { tls: None, authorization: None, timeout: TIMEOUT_DEFAULT, waiter: None }
     }
 }
 
@@ -88,6 +92,12 @@ impl AdminClient {
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// With a waiter, a request that a rate limit refuses is repeated, unless its body is streamed.
+    #[must_use]
+    pub fn with_rate_limit_waiter(self, waiter: Option<RateLimitWaiter>) -> Self {
+        Self { waiter, ..self }
     }
 
     /// Fetches a resource.
@@ -155,7 +165,16 @@ impl AdminClient {
             chunks.fetch_add(1, Ordering::Relaxed);
             sink(chunk)
         };
-        let mut answer = pin!(self.exchange(address, request, Some(&mut sink)));
+        let mut answer = pin!(async {
+            loop {
+                let answer = self.exchange(address, request.clone(), Some(&mut sink)).await?;
+                // A node that refuses is not silent.
+                chunks.fetch_add(1, Ordering::Relaxed);
+                if !self.wait_after(&answer).await {
+                    return Ok(answer);
+                }
+            }
+        });
         loop {
             let before = chunks.load(Ordering::Relaxed);
             match within(silence_max, &mut answer).await {
@@ -172,8 +191,20 @@ impl AdminClient {
         request: Request<Full<Bytes>>,
         timeout: Duration,
     ) -> Result<Answer, AdminError> {
-        let answer = within(timeout, self.exchange(address, request, None)).await;
-        answer.unwrap_or_else(|| Err(AdminError::Timeout { address: address.into(), timeout }))
+        loop {
+            let answer = within(timeout, self.exchange(address, request.clone(), None)).await;
+            let answer = answer.ok_or_else(|| AdminError::Timeout { address: address.into(), timeout })??;
+            if !self.wait_after(&answer).await {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Waits if a rate limit has refused a request, and returns whether the request is to be repeated.
+    async fn wait_after(&self, answer: &Answer) -> bool {
+        let Some(waiter) = &self.waiter else { return false };
+        answer.status == StatusCode::TOO_MANY_REQUESTS
+            && waiter.wait(&answer.refusal().unwrap_or_default()).await
     }
 
     async fn exchange(

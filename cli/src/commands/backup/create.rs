@@ -69,7 +69,7 @@ impl Report for CreateReport {
 
 /// Takes one backup, or periodic backups until interrupted.
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
-    let directory = location::open_or_create(&options.folder)?;
+    let directory = location::open_or_create(&options.folder, output)?;
     let Some(every) = options.every else {
         let created = tokio::select! {
             biased;
@@ -129,7 +129,7 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
         CreateEvent::Resuming(error) => output.note(format!("retrying: {}", message(&error.into()))),
         _ => {}
     };
-    let report = rondel_backup::create(directory, &cluster(&flags.hosts), &options, show).await;
+    let report = rondel_backup::create(directory, &cluster(&flags.hosts, output), &options, show).await;
     let report = report.map_err(create_failure)?;
     let (removed, not_removed) = match report.removed {
         Ok(removed) => (removed, None),

@@ -1,23 +1,23 @@
 //! Opens the backup directory that an argument names: a path, or an `s3://` URL with its settings in the AWS variables.
 
 use super::errors::directory_failure;
-use crate::failure::failure;
+use crate::{failure::failure, output::Output};
 use rondel_backup::{Directory, S3Config};
 use std::{env, path::Path};
 
 /// Opens a directory for reading.
-pub(super) fn open(folder: &Path) -> anyhow::Result<Directory> {
+pub(super) fn open(folder: &Path, output: Output) -> anyhow::Result<Directory> {
     let directory = match s3_url(folder) {
-        Some(url) => Directory::open_s3(url, &s3_config(|name| env::var(name).ok())?),
+        Some(url) => Directory::open_s3(url, &waiting_config(output)?),
         None => Directory::open(folder),
     };
     directory.map_err(directory_failure)
 }
 
 /// Opens a directory for adding backups.
-pub(super) fn open_or_create(folder: &Path) -> anyhow::Result<Directory> {
+pub(super) fn open_or_create(folder: &Path, output: Output) -> anyhow::Result<Directory> {
     let directory = match s3_url(folder) {
-        Some(url) => Directory::open_or_create_s3(url, &s3_config(|name| env::var(name).ok())?),
+        Some(url) => Directory::open_or_create_s3(url, &waiting_config(output)?),
         None => Directory::open_or_create(folder),
     };
     directory.map_err(directory_failure)
@@ -27,6 +27,12 @@ pub(super) fn s3_url(folder: &Path) -> Option<&str> {
     folder
         .to_str()
         .filter(|text| text.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("s3")))
+}
+
+fn waiting_config(output: Output) -> anyhow::Result<S3Config> {
+    let mut config = s3_config(|name| env::var(name).ok())?;
+    config.rate_limit_waiter = Some(output.rate_limit_waiter());
+    Ok(config)
 }
 
 /// There is no default endpoint, so that a backup never goes to a server that the operator has not named.

@@ -110,17 +110,19 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Create(options) => rt::single_threaded()?.block_on(create::run(&options, output)),
         Command::Restore(options) => rt::single_threaded()?.block_on(restore::run(&options, output)),
         Command::List(Of { folder }) => {
-            Ok(output.report(&list(&location::open(&folder)?).map_err(directory_failure)?)?)
+            Ok(output.report(&list(&location::open(&folder, output)?).map_err(directory_failure)?)?)
         }
         Command::Verify(Of { folder }) => verify(&folder, output),
     }
 }
 
 /// The cluster that the flags name. Its addresses and the user's credentials are read again for each request.
-fn cluster(hosts: &AdminHosts) -> Cluster<'_> {
+fn cluster(hosts: &AdminHosts, output: Output) -> Cluster<'_> {
+    let waiter = output.rate_limit_waiter();
     Cluster::new(move || {
         let addresses = hosts.resolve().map_err(DiscoveryError)?;
-        Ok(Endpoints { client: admin_client::from_environment().map_err(DiscoveryError)?, addresses })
+        let client = admin_client::from_environment().map_err(DiscoveryError)?;
+        Ok(Endpoints { client: client.with_rate_limit_waiter(Some(waiter.clone())), addresses })
     })
 }
 
@@ -239,7 +241,7 @@ impl Report for VerifyReport {
 }
 
 fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
-    let report = rondel_backup::verify(&location::open(folder)?).map_err(directory_failure)?;
+    let report = rondel_backup::verify(&location::open(folder, output)?).map_err(directory_failure)?;
     if report.backups == 0 && report.corrupt.is_empty() {
         let what = format!("{} has no backup to verify", folder.display());
         return Err(failure_of(Kind::NotFound, what, "make one with `rondel backup create`"));

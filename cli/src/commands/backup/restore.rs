@@ -90,7 +90,7 @@ impl Report for RestoreOutput {
 /// Restores the backup that the flags select. Fails after the report if the cluster refused any row, or if the
 /// backup has skipped a selected key or lacks part of a selected bucket that had data.
 pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
-    let directory = location::open(&flags.folder)?;
+    let directory = location::open(&flags.folder, output)?;
     let options = flags.options()?;
     let mut progress = None;
     let show = |event| match event {
@@ -102,7 +102,7 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
         RestoreEvent::Refused(reason) => output.note(format!("not restored: {reason}")),
         _ => {}
     };
-    let report = rondel_backup::restore(&directory, &cluster(&flags.hosts), &options, show).await;
+    let report = rondel_backup::restore(&directory, &cluster(&flags.hosts, output), &options, show).await;
     progress.iter().for_each(Progress::finish);
     let RestoreReport {
         name,

@@ -75,12 +75,14 @@ pub(crate) struct Options {
 
 /// Deletes the selected keys, and fails at the first that cannot be deleted.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.connection.wait_for_rate_limits(output);
+
     let prefix = options.prefix(output)?;
     let client = options.connection.busy_client(ATTEMPTS, CONCURRENCY)?;
     let erased = Cell::new(EraseReport { dry_run: options.dry_run, ..EraseReport::default() });
     let work = options.erase_pages(&client, &prefix, &erased, output);
     let progress = || Some(erased.get().looked_at());
-    match report_stalls(work, progress, |notice| output.note(notice)).await {
+    match report_stalls(&options.connection, work, progress, |notice| output.note(notice)).await {
         Ok(()) => Ok(output.report(&erased.get())?),
         Err(error) if options.dry_run || erased.get().looked_at() == 0 => Err(error),
         Err(error) => Err(failure_of(

@@ -57,11 +57,19 @@ pub(crate) struct Options {
 
 /// Prints one name per line. After an error, the output is incomplete.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.connection.wait_for_rate_limits(output);
+
     let is_for_terminal = io::stdout().is_terminal();
     let pages = Cell::new(0);
     let counted = options.count.then_some(0);
     let mut names = Names { output, is_for_terminal, odd: 0, counted, pages: &pages };
-    report_stalls(list(options, &mut names), || Some(pages.get()), |notice| output.note(notice)).await?;
+    report_stalls(
+        &options.connection,
+        list(options, &mut names),
+        || Some(pages.get()),
+        |notice| output.note(notice),
+    )
+    .await?;
     if let Some(count) = names.counted {
         return Ok(output.report(&Count { count })?);
     }

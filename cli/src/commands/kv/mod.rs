@@ -35,9 +35,9 @@ use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use rondel_client::{Client, ConnectionError, Error, RetryPolicy};
+use rondel_client::{Client, ConnectionError, Error, RateLimitWaiter, RetryPolicy};
 use rondel_proto::riak::QuorumArg;
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 /// What to do with the store.
 #[derive(Subcommand, Debug)]
@@ -100,23 +100,35 @@ pub(super) struct Connection {
     /// Timeout of each request, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     timeout: u32,
+    #[arg(skip)]
+    waiter: OnceLock<RateLimitWaiter>,
 }
 
 impl Connection {
+    /// Makes all clients of this command wait for the user's rate limit instead of failing.
+    fn wait_for_rate_limits(&self, output: Output) {
+        self.waiter.get_or_init(|| output.rate_limit_waiter());
+    }
+
     /// Returns a client for single requests. It tries each server once, and does not retry error responses.
     pub(super) fn client(&self) -> anyhow::Result<Client> {
         let hosts = self.hosts.resolve()?;
         let attempts = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let persistence = RetryPolicy { attempts, despite_refusals: false };
         let options = rondel_client::Options { spread: false, persistence, ..self.options() };
-        Ok(Client::with_login(hosts, options, credentials::login()?.as_ref()))
+        self.client_of(hosts, options)
     }
 
     /// Returns a client for bulk work, which spreads concurrent requests over all servers and retries them.
     fn busy_client(&self, attempts: u32, connections: usize) -> anyhow::Result<Client> {
         let persistence = RetryPolicy { attempts, despite_refusals: true };
         let options = rondel_client::Options { persistence, connections, ..self.options() };
-        Ok(Client::with_login(self.hosts.resolve()?, options, credentials::login()?.as_ref()))
+        self.client_of(self.hosts.resolve()?, options)
+    }
+
+    fn client_of(&self, hosts: Vec<String>, options: rondel_client::Options) -> anyhow::Result<Client> {
+        let client = Client::with_login(hosts, options, credentials::login()?.as_ref());
+        Ok(client.with_rate_limit_waiter(self.waiter.get().cloned()))
     }
 
     fn options(&self) -> rondel_client::Options {

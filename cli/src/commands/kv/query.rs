@@ -57,12 +57,19 @@ pub(crate) struct Options {
 
 /// Prints one key per line, and retries each page until it is complete.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.connection.wait_for_rate_limits(output);
+
     options.check_range(output)?;
     let mut client = options.connection.client()?;
     let (mut request, mut left, mut has_begun) = (options.request()?, options.limit, false);
     loop {
         request.max_results = Some(left.map_or(PAGE_MATCHES, |left| left.min(PAGE_MATCHES)));
-        let found = report_stalls(page(&client, &request), || Some(0), |notice| output.note(notice));
+        let found = report_stalls(
+            &options.connection,
+            page(&client, &request),
+            || Some(0),
+            |notice| output.note(notice),
+        );
         let found = found.await.map_err(gave_up);
         let found = if has_begun {
             found.context("the query was interrupted, and some keys are missing")

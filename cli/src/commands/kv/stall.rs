@@ -1,6 +1,8 @@
 //! Tells the user when a long command makes no progress, since its retries can take minutes before they fail.
 
+use super::Connection;
 use crate::rt;
+use rondel_client::RateLimitWaiter;
 use std::{pin::pin, time::Duration};
 
 /// Longer than the default request timeout, so that a command which fails at its first attempt prints only its error.
@@ -12,11 +14,14 @@ const NOTICE: &str =
 ///
 /// `progress` returns a count that grows with the work, or `None` while the work is not waiting for a server.
 pub(super) async fn report_stalls<T>(
+    connection: &Connection,
     work: impl Future<Output = T>,
     progress: impl Fn() -> Option<u64>,
     notify: impl Fn(&str),
 ) -> T {
-    watch(STALL_AFTER, work, progress, notify).await
+    // A rate limit's refusal is an answer, and has its own notice.
+    let answers = || Some(progress()? + connection.waiter.get().map_or(0, RateLimitWaiter::waits));
+    watch(STALL_AFTER, work, answers, notify).await
 }
 
 async fn watch<T>(

@@ -21,6 +21,8 @@ pub(super) enum WalkOutcome {
     Whole,
     /// The servers refuse the scan, as Riak does without indexes. The caller may fall back to a listing.
     Refused,
+    /// A rate limit has ended a scan of objects. Resuming it might never deliver one, since the server reads ahead.
+    Throttled,
 }
 
 impl BucketWalk {
@@ -42,7 +44,7 @@ impl BucketWalk {
     ) -> anyhow::Result<WalkOutcome> {
         loop {
             let (request, mut last, mut taken) = (&self.request, None, Ok(()));
-            let is_whole = self.client.converse(async |connection, _| {
+            let outcome = self.client.converse(async |connection, _| {
                 let mut found = connection.objects(request).await?;
                 loop {
                     match found.next().await {
@@ -50,29 +52,41 @@ impl BucketWalk {
                             last = part.objects.last().map(|object| object.key.clone()).or(last.take());
                             taken = take(part.objects);
                             if taken.is_err() {
-                                return Ok(true);
+                                return Ok(Some(WalkOutcome::Whole));
                             }
                         }
-                        Ok(None) => return Ok(true),
+                        Ok(None) => return Ok(Some(WalkOutcome::Whole)),
+                        Err(error) if error.is_throttled() && request.only_keys != Some(true) => {
+                            return Ok(Some(WalkOutcome::Throttled));
+                        }
                         // The scan made progress, so resume it with a fresh set of attempts.
-                        Err(_) if last.is_some() => return Ok(false),
+                        Err(_) if last.is_some() => return Ok(None),
                         Err(error) => return Err(error),
                     }
                 }
             });
-            let is_whole = is_whole.await;
+            let outcome = outcome.await;
             taken?;
-            match is_whole {
-                Ok(true) => return Ok(WalkOutcome::Whole),
-                Ok(false) => {}
-                Err(error) if error.is_refusal() => return Ok(WalkOutcome::Refused),
-                Err(error) => return Err(super::gave_up(error)),
-            }
+
             if let Some(last) = last {
                 (self.request.start_key, self.request.start_incl) = (last, Some(false));
                 let persistence = RetryPolicy { attempts: ATTEMPTS, despite_refusals: true };
                 self.client = self.client.clone().persisting(persistence);
             }
+            match outcome {
+                Ok(Some(outcome)) => return Ok(outcome),
+                Ok(None) => {}
+                Err(error) if error.is_refusal() => return Ok(WalkOutcome::Refused),
+                Err(error) => return Err(super::gave_up(error)),
+            }
+        }
+    }
+
+    /// Returns a scan of the keys that this one has yet to deliver.
+    pub(super) fn remaining_keys(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            request: RpbCSBucketReq { only_keys: Some(true), ..self.request.clone() },
         }
     }
 

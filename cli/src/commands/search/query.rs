@@ -15,6 +15,7 @@ use rondel_admin::{
     api::search::{Document, Results, Source},
     client::Answer,
 };
+use rondel_client::RateLimitWaiter;
 use serde::Serialize;
 use serde_json::Value;
 use std::{
@@ -97,16 +98,18 @@ pub(super) async fn run(query: &Query, output: Output) -> anyhow::Result<()> {
     let mut paging =
         vec![("start", query.start.to_string()), ("rows", query.rows.unwrap_or(ROWS_DEFAULT).to_string())];
     paging.extend((!output.is_json()).then(|| ("chars", CELL_WIDTH_MAX.to_string())));
-    let results = query.fetch(paging).await?;
+    let results = query.fetch(paging, None).await?;
     Ok(output.report(&Page { results, fields: &query.fields, start: query.start })?)
 }
 
 async fn print_all(query: &Query, output: Output) -> anyhow::Result<()> {
     let rows = query.rows.unwrap_or(ALL_ROWS_DEFAULT).max(1);
+    let waiter = output.rate_limit_waiter();
     let mut cursor: Option<String> = None;
     loop {
         let sent = cursor.clone().unwrap_or_else(|| "*".into());
-        let page = query.fetch(vec![("rows", rows.to_string()), ("cursor", sent.clone())]).await;
+        let page =
+            query.fetch(vec![("rows", rows.to_string()), ("cursor", sent.clone())], Some(&waiter)).await;
         let page = if cursor.is_some() { page.context("the results are incomplete") } else { page }?;
         output.report_all(page.documents)?;
         cursor = page.cursor.filter(|next| *next != sent);
@@ -117,7 +120,11 @@ async fn print_all(query: &Query, output: Output) -> anyhow::Result<()> {
 }
 
 impl Query {
-    async fn fetch(&self, paging: Vec<(&'static str, String)>) -> anyhow::Result<Results> {
+    async fn fetch(
+        &self,
+        paging: Vec<(&'static str, String)>,
+        waiter: Option<&RateLimitWaiter>,
+    ) -> anyhow::Result<Results> {
         let single = [
             ("index", &self.index),
             ("q", &self.query),
@@ -136,18 +143,19 @@ impl Query {
                 format!("the query has {} bytes as a URL; at most {PATH_BYTES_MAX} fit", path.len());
             return Err(failure_of(Kind::Usage, message, "shorten the query"));
         }
-        cluster::first(&self.hosts, &path, async |host: &str| download(host, &path).await).await
+        cluster::first(&self.hosts, &path, async |host: &str| download(host, &path, waiter).await).await
     }
 }
 
 /// Sends a GET request without the usual limit on the response's size: a page may hold large objects.
-async fn download(host: &str, path: &str) -> anyhow::Result<Answer> {
+async fn download(host: &str, path: &str, waiter: Option<&RateLimitWaiter>) -> anyhow::Result<Answer> {
     let mut body = Vec::new();
     let mut sink = |chunk: bytes::Bytes| {
         body.extend_from_slice(&chunk);
         Ok(())
     };
-    let answer = admin_client::from_environment()?.stream(host, path, &mut sink).await;
+    let client = admin_client::from_environment()?.with_rate_limit_waiter(waiter.cloned());
+    let answer = client.stream(host, path, &mut sink).await;
     let answer = answer.map_err(admin_client::explain)?;
     Ok(if answer.status.is_success() { Answer { body: body.into(), ..answer } } else { answer })
 }

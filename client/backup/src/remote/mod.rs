@@ -10,6 +10,7 @@ pub(crate) use client::{Client, Condition};
 pub(crate) use lease::Lease;
 pub(crate) use reader::ObjectReader;
 
+use rondel_client::RateLimitWaiter;
 use std::{fmt, path::PathBuf};
 
 /// The server and the credentials for `s3://` URLs. There is no default server, and no other source of credentials.
@@ -28,6 +29,8 @@ pub struct S3Config {
     pub session_token: Option<String>,
     /// A PEM file with the certificate authorities to trust instead of the system's.
     pub ca_bundle: Option<PathBuf>,
+    /// Waits while the server answers `SlowDown`. Without it, that counts as an outage.
+    pub rate_limit_waiter: Option<RateLimitWaiter>,
 }
 
 impl S3Config {
@@ -35,7 +38,15 @@ impl S3Config {
     #[must_use]
     pub fn new(endpoint: String, access_key_id: String, secret_access_key: String) -> Self {
         let region = "us-east-1".to_owned();
-        Self { endpoint, region, access_key_id, secret_access_key, session_token: None, ca_bundle: None }
+        Self {
+            endpoint,
+            region,
+            access_key_id,
+            secret_access_key,
+            session_token: None,
+            ca_bundle: None,
+            rate_limit_waiter: None,
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use super::S3Config;
 use crate::runtime;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::{Digest as _, Md5};
+use rondel_client::RateLimitWaiter;
 use rusty_s3::{Method, S3Action};
 use std::{
     fs, io,
@@ -29,6 +30,8 @@ const ATTEMPTS_MAX: u32 = 12;
 const FIRST_ATTEMPTS_MAX: u32 = 3;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The longest wait of one request for a rate limit. Other servers do not say whether theirs is 0.
+const THROTTLED_MAX: Duration = Duration::from_secs(900);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for a single read or write.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -43,6 +46,7 @@ pub(super) struct Transport {
     agent: Agent,
     secrets: Vec<String>,
     has_answered: AtomicBool,
+    waiter: Option<RateLimitWaiter>,
 }
 
 /// A complete response.
@@ -65,6 +69,11 @@ impl Reply {
     pub(super) fn error_field(&self, name: &str) -> Option<&str> {
         let (_, error) = str::from_utf8(&self.body).ok()?.split_once("<Error")?;
         Some(error.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+    }
+
+    fn is_throttled(&self) -> bool {
+        self.status == 429
+            || self.status == 503 && self.error_field("Code").is_some_and(|code| code.starts_with("SlowDown"))
     }
 
     fn is_transient(&self, method: Method) -> bool {
@@ -97,7 +106,12 @@ impl Transport {
             .new_agent();
         let secrets = [config.secret_access_key.clone()].into_iter().chain(config.session_token.clone());
         let secrets = secrets.filter(|secret| !secret.is_empty()).collect();
-        Ok(Self { agent, secrets, has_answered: AtomicBool::new(false) })
+        Ok(Self {
+            agent,
+            secrets,
+            has_answered: AtomicBool::new(false),
+            waiter: config.rate_limit_waiter.clone(),
+        })
     }
 
     /// Sends a request until the response is not a transient failure. The request must be idempotent.
@@ -108,9 +122,17 @@ impl Transport {
         body: &[u8],
     ) -> io::Result<Reply> {
         let (mut attempts, mut delay) = (0, RETRY_DELAY_MIN);
+        let mut throttled = Duration::ZERO;
         loop {
-            attempts += 1;
             let error = match self.attempt(A::METHOD, action.sign(ATTEMPT_TIMEOUT).as_str(), header, body) {
+                Ok(reply) if reply.is_throttled() && self.waiter.is_some() => {
+                    let error = self.failure(&reply);
+                    let pause = self.waiter.as_ref().and_then(|waiter| waiter.backoff(&error.to_string()));
+                    let pause = pause.filter(|_| throttled < THROTTLED_MAX).ok_or(error)?;
+                    runtime::block_for(pause);
+                    throttled += pause;
+                    continue;
+                }
                 Ok(reply) if reply.is_transient(A::METHOD) => self.failure(&reply),
                 Ok(reply) => return Ok(reply),
                 Err(error) => {
@@ -131,6 +153,7 @@ impl Transport {
                     error
                 }
             };
+            attempts += 1;
             let limit =
                 if self.has_answered.load(Ordering::Relaxed) { ATTEMPTS_MAX } else { FIRST_ATTEMPTS_MAX };
             if attempts >= limit {
@@ -237,5 +260,12 @@ mod tests {
         assert!(reply(200, "").is_transient(Method::Post));
         assert!(!reply(200, "").is_transient(Method::Get));
         assert!(!reply(403, "").is_transient(Method::Post));
+    }
+
+    #[test]
+    fn slow_down_is_a_rate_limit_and_other_unavailability_is_not() {
+        let slow_down = Reply { body: b"<Error><Code>SlowDown</Code></Error>".into(), ..reply(503, "") };
+        assert!(slow_down.is_throttled() && reply(429, "").is_throttled());
+        assert!(!reply(503, "").is_throttled());
     }
 }

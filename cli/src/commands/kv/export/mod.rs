@@ -7,10 +7,12 @@
 mod writer;
 
 use super::{
-    Connection, LISTING_MS, bucket_type, gave_up,
+    Connection, LISTING_MS, bucket_type,
+    counter::untyped_counter,
+    gave_up,
     keys::KeyWriter,
     kind_of,
-    names::BucketArgs,
+    names::{BucketArgs, ObjectNames},
     output_file::OutputFile,
     stall::report_stalls,
     walk::{BucketWalk, WalkOutcome},
@@ -69,6 +71,8 @@ pub(crate) struct Options {
 
 /// Exports all objects, and fails if one cannot be read.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.connection.wait_for_rate_limits(output);
+
     let bucket = options.bucket.name()?;
     refuse_data_types(options, &bucket).await?;
     let totals = match &options.output {
@@ -130,7 +134,7 @@ async fn export(
     let work = write_objects(options, bucket, &mut writer, &answers);
     let notify = |notice: &str| progress.suspend(|| output.note(notice));
     let written = tokio::select! {
-        written = report_stalls(work, || Some(answers.get()), notify) => written,
+        written = report_stalls(&options.connection, work, || Some(answers.get()), notify) => written,
         never = count(options, bucket, &progress) => match never {},
     };
     progress.finish();
@@ -166,6 +170,7 @@ async fn write_objects(
     });
     match walking.await? {
         WalkOutcome::Whole => Ok(()),
+        WalkOutcome::Throttled => within_rate_limit(options, bucket, &walk, writer, answers).await,
         WalkOutcome::Refused => one_by_one(options, bucket, &walk, writer, answers).await,
     }
 }
@@ -221,6 +226,52 @@ async fn count(options: &Options, bucket: &Bytes, progress: &Progress) -> Infall
         }
     }
     pending().await
+}
+
+/// Continues a scan in key order with one request per object, each of which can wait for the rate limit.
+async fn within_rate_limit(
+    options: &Options,
+    bucket: &Bytes,
+    walk: &BucketWalk,
+    writer: &mut RecordWriter<'_>,
+    answers: &Cell<u64>,
+) -> anyhow::Result<()> {
+    let mut keys = KeyWriter::new()?;
+    let mut remaining = walk.remaining_keys();
+    let listing = remaining.run(|part| {
+        answers.update(|count| count + 1);
+        part.iter().try_for_each(|found| keys.put(&found.key))
+    });
+    if !matches!(listing.await?, WalkOutcome::Whole) {
+        return one_by_one(options, bucket, walk, writer, answers).await;
+    }
+
+    let client = options.connection.busy_client(ATTEMPTS, options.concurrency.into())?;
+    let reads = stream::iter(keys.finish()?).map(|key| async {
+        let key = key.context("cannot read the keys from their temporary file")?;
+        let content = read(options, bucket, &client, &key).await?.content;
+        let object = ObjectNames { bucket: bucket.clone(), key };
+        let is_counter = content.is_empty()
+            && untyped_counter(&client, options.bucket_type.as_deref(), &object)
+                .await
+                .map_err(gave_up)?
+                .is_some();
+        anyhow::Ok((object.key, content, is_counter))
+    });
+
+    let mut objects = reads.buffered(usize::from(options.concurrency));
+    let mut previous = None;
+    while let Some((key, content, is_counter)) = objects.try_next().await? {
+        answers.update(|count| count + 1);
+        // A key with both an object and a counter is listed twice.
+        if is_counter || previous.as_ref() == Some(&key) {
+            writer.skip_counter();
+        } else {
+            writer.put(&key, &content)?;
+        }
+        previous = Some(key);
+    }
+    Ok(())
 }
 
 /// Lists the keys, and reads the objects that the scan has not delivered.

@@ -115,6 +115,8 @@ fn encoding(name: &str) -> Result<&'static Encoding, String> {
 
 /// Tries every record, and then fails if any of them failed.
 pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.connection.wait_for_rate_limits(output);
+
     // Later outages are retried, but a server must be reachable at the start.
     let first = options.connection.client()?;
     let asked = first.converse(async |connection, _| connection.ping().await);
@@ -156,8 +158,12 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             _ = join_all((0..options.concurrency).map(|_| import.work(&writer))) => {}
         }
     };
-    let mut work =
-        pin!(report_stalls(workers, || import.taken.borrow().progress(), |notice| import.note(notice)));
+    let mut work = pin!(report_stalls(
+        &options.connection,
+        workers,
+        || import.taken.borrow().progress(),
+        |notice| import.note(notice)
+    ));
     let is_interrupted = tokio::select! {
         biased;
         _ = &mut work => false,
