@@ -7,7 +7,10 @@ mod value;
 
 pub use value::Value;
 
-use crate::schema::{Kind, Schema};
+use crate::{
+    preemption::sampled_checkpoint,
+    schema::{Kind, Schema},
+};
 use std::collections::BTreeMap;
 
 /// One sibling of an object, with the names that identify it.
@@ -56,6 +59,15 @@ pub struct Document {
 }
 
 impl Document {
+    /// Estimates the memory that the document takes while it is indexed. Text counts four times, for its tokens.
+    pub fn memory_bytes(&self) -> usize {
+        let field_bytes = |(name, value): &(String, Value)| {
+            let text_bytes = if let Value::Text(text) = value { text.len() } else { 0 };
+            size_of::<(String, Value)>() + name.len() + 4 * text_bytes
+        };
+        self.fields.iter().map(field_bytes).sum()
+    }
+
     /// Returns the stored fields that match a name or glob in `wanted`, or all of them if `wanted` is empty.
     ///
     /// A multi-valued field is an array. A field of [`Kind::Auto`] is an array only if it has several values.
@@ -64,6 +76,7 @@ impl Document {
         let mut places = BTreeMap::new();
         let mut fields = self.fields.iter().peekable();
         while let Some((name, value)) = fields.next() {
+            sampled_checkpoint();
             let Some(field) = schema.field(name) else { continue };
             if field.kind == Kind::Auto && matches!(value, Value::Text(_)) {
                 // The catch-all field returns the object's own `text`, not a second copy of all other fields.
@@ -89,6 +102,7 @@ impl Document {
 
 /// Whether `name` matches `glob`, in which `*` stands for any text.
 fn matches_glob(glob: &str, name: &str) -> bool {
+    sampled_checkpoint();
     let Some((prefix, glob)) = glob.split_once('*') else { return glob == name };
     let (middle, suffix) = glob.rsplit_once('*').unwrap_or(("", glob));
     let rest = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));

@@ -1,8 +1,9 @@
 //! The errors of segments and queries.
 
+use crate::preemption::Interrupted;
 use std::{
     io,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
 /// Why a segment could not be built, opened or read.
@@ -87,6 +88,10 @@ pub(crate) fn catch_panic<T, E: From<SegmentError>>(
     operation: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
     catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
+        if panic.is::<Interrupted>() {
+            resume_unwind(panic);
+        }
+
         let message = panic.downcast_ref::<String>().map(String::as_str);
         let message = message.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
         Err(SegmentError::Failed(format!("panic: {message}")).into())

@@ -10,18 +10,23 @@
 
 mod analysis;
 mod bits;
+mod case_folding;
 mod document;
 mod error;
 mod extract;
+#[doc(hidden)]
+pub mod preemption;
 mod query;
 mod schema;
 mod segment;
 mod term;
 
 pub use analysis::{Analyzer, Token};
+#[doc(hidden)]
+pub use case_folding::check_case_folding;
 pub use document::{Body, Document, Source, Value};
 pub use error::{QueryError, SearchError, SegmentError};
-pub use query::{Hit, Matches, Query, QueryText, SortValue, Statistics, View};
+pub use query::{Hit, HitOrder, Matches, Query, QueryText, SortValue, Statistics, View};
 pub use schema::{FieldDef, Kind, Schema, SchemaError};
 pub use segment::{Deleted, LiveSegment, Row, Segment, SegmentFile, build, merge};
 

@@ -3,6 +3,7 @@
 use super::{DEPTH_MAX, VALUE_BYTES_MAX};
 use crate::{
     document::Value,
+    preemption::sampled_checkpoint,
     schema::{FieldDef, Kind, NAME_BYTES_MAX, RESERVED_PREFIX, Schema},
 };
 use std::collections::BTreeSet;
@@ -70,6 +71,8 @@ impl<'a> Collector<'a> {
 
     /// Adds a value to the field `name` if the schema defines it, and to the destinations of its `copyField` rules.
     pub(super) fn add(&mut self, name: &str, input: Input<'_>) {
+        sampled_checkpoint();
+
         // An object must not be able to pose as another key.
         if self.is_full || name.starts_with(RESERVED_PREFIX) {
             return;
@@ -82,6 +85,7 @@ impl<'a> Collector<'a> {
             }
         }
         for copy in schema.copies(name) {
+            sampled_checkpoint();
             self.push(&copy.destination, copy.field, input.truncate(copy.characters_max));
         }
     }

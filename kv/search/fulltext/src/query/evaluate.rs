@@ -9,7 +9,11 @@ use super::{
     phrase,
     plan::{ByteRange, Node, Words},
 };
-use crate::{SearchError, Segment, SegmentError, bits::Bits};
+use crate::{
+    SearchError, Segment, SegmentError,
+    bits::Bits,
+    preemption::{checkpoint, sampled_checkpoint},
+};
 use std::ops::{Bound, RangeBounds};
 use tantivy::{
     DocSet,
@@ -39,6 +43,7 @@ impl<'a> Evaluator<'a> {
         candidates: &Bits,
         scores: &mut [f32],
     ) -> Result<Bits, SearchError> {
+        checkpoint();
         let mut matched = Bits::sized_like(candidates);
         if candidates.is_empty() {
             return Ok(matched);
@@ -59,6 +64,7 @@ impl<'a> Evaluator<'a> {
                 let range = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
                 let mut column = self.segment.column(field);
                 for doc in candidates.iter() {
+                    sampled_checkpoint();
                     column.values(doc, |value| {
                         if RangeBounds::<[u8]>::contains(&range, value) {
                             matched.insert(doc);
@@ -146,6 +152,7 @@ impl<'a> Evaluator<'a> {
         let mut terms = self.terms_between(low, high)?;
         let (mut misses, mut cache) = (0_usize, None);
         while let Some((term, info)) = terms.next() {
+            sampled_checkpoint();
             let payload = &term[payload_offset..];
             let Some(pattern) = pattern.filter(|pattern| !pattern.matches(payload)) else {
                 self.expanded_terms += 1;
@@ -205,6 +212,7 @@ impl<'a> Evaluator<'a> {
         if is_long && candidates.count() < term.doc_freq as usize / SEEK_COST {
             let mut postings = inverted.read_postings_from_terminfo(term, IndexRecordOption::WithFreqs)?;
             for doc in candidates.iter() {
+                sampled_checkpoint();
                 if postings.doc() <= doc && postings.seek(doc) == doc {
                     visit(doc, postings.term_freq());
                 }
@@ -213,6 +221,7 @@ impl<'a> Evaluator<'a> {
         }
         let mut blocks = inverted.read_block_postings_from_terminfo(term, IndexRecordOption::WithFreqs)?;
         while !blocks.docs().is_empty() {
+            sampled_checkpoint();
             for (&doc, &frequency) in blocks.docs().iter().zip(blocks.freqs()) {
                 if candidates.contains(doc) {
                     visit(doc, frequency);

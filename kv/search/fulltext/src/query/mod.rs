@@ -17,7 +17,10 @@ mod tests;
 pub use sort::SortValue;
 pub use statistics::Statistics;
 
-use crate::{LiveSegment, QueryError, Schema, SearchError, Segment, SegmentError, error::catch_panic};
+use crate::{
+    LiveSegment, QueryError, Schema, SearchError, Segment, SegmentError, error::catch_panic,
+    preemption::sampled_checkpoint,
+};
 use evaluate::Evaluator;
 use plan::{Node, Planner, Vocabulary};
 use serde::{Deserialize, Serialize};
@@ -45,6 +48,9 @@ pub struct Query {
     vocabulary: Vocabulary,
     sort: Sort,
 }
+
+/// The order of a query's hits.
+pub struct HitOrder(Sort);
 
 /// The documents that a query sees.
 #[derive(Clone, Copy, Debug)]
@@ -183,10 +189,12 @@ impl Query {
                 });
 
                 for (sort, doc) in self.sort.select(segment, &matched, &scores, limit, after)? {
+                    sampled_checkpoint();
                     hits.push(hit(segment, doc, bits, scores[doc as usize], sort)?);
                 }
                 hits.sort_by(|a, b| self.compare(a, b));
                 hits.truncate(limit);
+                sort::check_size(hits.iter().flat_map(|hit| &hit.sort))?;
             }
             let counts =
                 partitions.iter().map(|&partition| (partition, counts[usize::from(partition)])).collect();
@@ -197,6 +205,18 @@ impl Query {
     /// The total order of hits: by the sort criteria or descending score, then by key, then by ordinal.
     pub fn compare(&self, a: &Hit, b: &Hit) -> Ordering {
         self.sort.compare(a, b)
+    }
+
+    /// Keeps only the order, and frees the compiled patterns, which may take megabytes.
+    pub fn into_order(self) -> HitOrder {
+        HitOrder(self.sort)
+    }
+}
+
+impl HitOrder {
+    /// As [`Query::compare`].
+    pub fn compare(&self, a: &Hit, b: &Hit) -> Ordering {
+        self.0.compare(a, b)
     }
 }
 

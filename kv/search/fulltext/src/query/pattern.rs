@@ -1,6 +1,7 @@
 //! Wildcards, regular expressions and fuzzy terms: the tests that select terms from a term dictionary.
 
 use super::syntax::Piece;
+use crate::{check_case_folding, preemption::checkpoint};
 use regex_automata::{
     Anchored,
     hybrid::dfa::{Cache, DFA},
@@ -8,6 +9,7 @@ use regex_automata::{
     nfa::thompson,
     util::{start, syntax},
 };
+use regex_syntax::hir::{Hir, Look};
 use std::{error::Error, fmt::Write};
 
 /// A test of a whole term.
@@ -23,21 +25,25 @@ impl Pattern {
     pub(super) fn regex(pattern: &str, ignores_case: bool) -> Result<Self, String> {
         let syntax =
             syntax::Config::new().case_insensitive(ignores_case).dot_matches_new_line(true).nest_limit(64);
-        // Parsed alone first, because the anchoring group would balance a pattern such as `a)|(b`.
-        syntax::parse_with(pattern, &syntax).map_err(|error| describe(&error))?;
+        check_case_folding(pattern, ignores_case)?;
+        let parsed = syntax::parse_with(pattern, &syntax).map_err(|error| describe(&error))?;
+        let anchored = Hir::concat(vec![Hir::look(Look::Start), parsed, Hir::look(Look::End)]);
+        checkpoint();
+
         let config = Regex::config()
             .nfa_size_limit(Some(AUTOMATON_BYTES_MAX))
             .hybrid_cache_capacity(AUTOMATON_BYTES_MAX)
             .onepass(false);
-        let anchored = format!(r"\A(?:{pattern})\z");
-        match Regex::builder().syntax(syntax).configure(config).build(&anchored) {
+        match Regex::builder().configure(config).build_from_hir(&anchored) {
             Ok(regex) => {
-                let dfa = DFA::builder()
-                    .syntax(syntax)
-                    .thompson(thompson::Config::new().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)))
-                    .configure(DFA::config().cache_capacity(AUTOMATON_BYTES_MAX))
-                    .build(&anchored);
-                Ok(Self::Regex(regex, dfa.ok().map(Box::new)))
+                checkpoint();
+                let nfa_config = thompson::Config::new()
+                    .nfa_size_limit(Some(AUTOMATON_BYTES_MAX))
+                    .which_captures(thompson::WhichCaptures::None);
+                let nfa = thompson::Compiler::new().configure(nfa_config).build_from_hir(&anchored).ok();
+                let dfa_config = DFA::config().cache_capacity(AUTOMATON_BYTES_MAX);
+                let dfa = nfa.and_then(|nfa| DFA::builder().configure(dfa_config).build_from_nfa(nfa).ok());
+                Ok(Self::Regex(regex, dfa.map(Box::new)))
             }
             Err(error) if error.size_limit().is_some() => {
                 Err(format!("the pattern's automaton exceeds the limit of {AUTOMATON_BYTES_MAX} bytes"))
@@ -61,6 +67,10 @@ impl Pattern {
     }
 
     pub(super) fn matches(&self, term: &[u8]) -> bool {
+        if term.len() > SHORT_TERM_BYTES_MAX {
+            checkpoint();
+        }
+
         match self {
             Self::Regex(regex, _) => regex.is_match(term),
             Self::Fuzzy(wanted, edits) => {
@@ -141,3 +151,6 @@ fn unreachable_rest<'a>(mut wanted: &[char], mut term: &'a str, edits: u8) -> &'
 
 /// The memory that each automaton of a pattern may take, and again its cache.
 const AUTOMATON_BYTES_MAX: usize = 256 << 10;
+
+/// Matching a longer term can take so long that the caller's sampled checkpoints are too far apart.
+const SHORT_TERM_BYTES_MAX: usize = 32;

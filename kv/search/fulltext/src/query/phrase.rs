@@ -5,7 +5,7 @@
 //! two neighbours costs 2. A match whose shifts differ by `d` counts `1 / (1 + d)` towards the frequency.
 
 use super::plan::Words;
-use crate::{Segment, SegmentError, bits::Bits};
+use crate::{Segment, SegmentError, bits::Bits, preemption::sampled_checkpoint};
 use tantivy::{DocSet, postings::Postings, schema::IndexRecordOption};
 
 /// Calls `visit` with each of `candidates` that contains the phrase, and the phrase's frequency in it.
@@ -26,6 +26,7 @@ pub(super) fn for_each_match(
     // An exhausted list reports a doc id beyond all candidates, which ends the loop.
     let mut from = 0;
     while let Some(doc) = candidates.first_from(from) {
+        sampled_checkpoint();
         let mut landings =
             lists.iter_mut().map(|list| if list.doc() < doc { list.seek(doc) } else { list.doc() });
         if let Some(later) = landings.find(|&landing| landing > doc) {
@@ -51,6 +52,7 @@ fn frequency(phrase: &Words, positions: &[Vec<u32>], shifts: &mut Vec<i64>) -> f
     shifts.clear();
     shifts.resize(leaders.len(), i64::MIN);
     loop {
+        sampled_checkpoint();
         for (shift, &(term, offset)) in shifts.iter_mut().zip(leaders).filter(|(shift, _)| **shift <= from) {
             let next = first_from(&positions[term], from.saturating_add(1 + i64::from(offset)));
             let Some(position) = next else { return frequency };

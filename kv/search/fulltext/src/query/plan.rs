@@ -10,7 +10,7 @@ use super::{
     pattern::Pattern,
     syntax::{Leaf, Literal, Occur, Piece, Syntax},
 };
-use crate::{Analyzer, Kind, QueryError, Schema, Value, term};
+use crate::{Analyzer, Kind, QueryError, Schema, Value, preemption::checkpoint, term};
 use std::ops::Bound;
 
 /// An operation that selects documents, and gives each a score.
@@ -90,6 +90,7 @@ impl<'a> Planner<'a> {
     ///
     /// Returns `None` for a clause without words, such as a stop word. Its group ignores it.
     pub(super) fn plan(&mut self, syntax: &Syntax, boost: Option<f32>) -> Result<Option<Node>, QueryError> {
+        checkpoint();
         match syntax {
             Syntax::All => Ok(Some(constant(Node::All, boost))),
             Syntax::Group(clauses) => self.group(clauses, boost),

@@ -4,7 +4,7 @@
 //! the keys only of the hits that it returns.
 
 use super::{Hit, check_limit, plan::Field};
-use crate::{Kind, QueryError, Schema, Segment, SegmentError, bits::Bits};
+use crate::{Kind, QueryError, Schema, SearchError, Segment, bits::Bits, preemption::sampled_checkpoint};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -73,7 +73,7 @@ impl Sort {
         scores: &[f32],
         limit: usize,
         after: Option<&Hit>,
-    ) -> Result<Vec<(Vec<SortValue>, u32)>, SegmentError> {
+    ) -> Result<Vec<(Vec<SortValue>, u32)>, SearchError> {
         // The first doc id that follows `after` among hits of the same rank.
         let first_tied = match after {
             Some(hit) => {
@@ -94,7 +94,9 @@ impl Sort {
         let column = |criterion: &Criterion| criterion.field.as_ref().map(|field| segment.column(field));
         let mut columns: Vec<_> = self.0.iter().map(column).collect();
         let (mut values, mut other) = (vec![SortValue::default(); self.0.len()], SortValue::default());
+        let mut unchecked_bytes = 0;
         for doc in matched.iter() {
+            sampled_checkpoint();
             for ((criterion, column), value) in self.0.iter().zip(&mut columns).zip(&mut values) {
                 let Some(column) = column else {
                     value.set(&scores[doc as usize].to_be_bytes(), criterion.is_descending);
@@ -110,9 +112,25 @@ impl Sort {
                 })?;
             }
             best.offer(&values, doc);
+
+            unchecked_bytes += values.iter().map(|value| value.0.len()).sum::<usize>();
+            if unchecked_bytes > HITS_BYTES_MAX {
+                unchecked_bytes = 0;
+                best.drop_worst();
+                check_size(best.kept.iter().flat_map(|(values, _)| values))?;
+            }
         }
         Ok(best.finish())
     }
+}
+
+/// Refuses hits whose sort values are too large together.
+pub(super) fn check_size<'a>(values: impl Iterator<Item = &'a SortValue>) -> Result<(), QueryError> {
+    check_limit(
+        values.map(|value| value.0.len()).sum(),
+        HITS_BYTES_MAX,
+        "bytes in the sort values of its hits",
+    )
 }
 
 impl Criterion {
@@ -184,3 +202,6 @@ const CRITERIA_MAX: usize = 16;
 
 /// A tag, and the first 1,024 bytes of a string.
 const SORT_VALUE_BYTES_MAX: usize = 1 + 1024;
+
+/// The sort values of all hits of a search: enough for 10,000 hits with one string of full length.
+const HITS_BYTES_MAX: usize = 12 << 20;

@@ -7,7 +7,12 @@ use super::{
     View,
     plan::{Scoring, Vocabulary},
 };
-use crate::{LiveSegment, SegmentError, bits::Bits, segment::Total};
+use crate::{
+    LiveSegment, SegmentError,
+    bits::Bits,
+    preemption::{checkpoint, sampled_checkpoint},
+    segment::Total,
+};
 use serde::{Deserialize, Serialize};
 use tantivy::{fieldnorm::FieldNormReader, schema::IndexRecordOption};
 
@@ -56,6 +61,7 @@ impl Statistics {
         for field in &vocabulary.fields {
             let mut totals = vec![Total::default(); 1 << bits];
             for (live, visible) in &segments {
+                checkpoint();
                 count_lengths(live, visible, field, bits, &mut totals)?;
             }
             for ((_, sum), group) in result.iter_mut().zip(groups.clone()) {
@@ -68,6 +74,7 @@ impl Statistics {
         for term in &vocabulary.terms {
             let mut counts = vec![0; 1 << bits];
             for (live, visible) in &segments {
+                checkpoint();
                 count_term(live, visible, term, bits, &mut counts)?;
             }
             for ((_, sum), group) in result.iter_mut().zip(groups.clone()) {
@@ -145,6 +152,7 @@ fn count_term(
     let Some(info) = segment.inverted.terms().get(term)? else { return Ok(()) };
     let mut blocks = segment.inverted.read_block_postings_from_terminfo(&info, IndexRecordOption::Basic)?;
     while !blocks.docs().is_empty() {
+        sampled_checkpoint();
         for &doc in blocks.docs() {
             counts[usize::from(segment.partition(doc, partition_bits))] += u64::from(visible.contains(doc));
         }

@@ -5,7 +5,10 @@ use super::{
     table::{Record, TableWriter},
     writer::SegmentWriter,
 };
-use crate::{Analyzer, Document, Kind, Schema, SegmentError, Value, error::catch_panic, term};
+use crate::{
+    Analyzer, Document, Kind, Schema, SegmentError, Value, error::catch_panic,
+    preemption::sampled_checkpoint, term,
+};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use tantivy::{fieldnorm::FieldNormReader, postings::FieldSerializer};
@@ -53,6 +56,7 @@ pub fn build(schema: &Schema, rows: &[Row]) -> Result<Bytes, SegmentError> {
             for (ordinal, (document, expires_ms)) in documents.iter().enumerate() {
                 let doc = table.push(key, &record(*expires_ms, ordinal == 0))?;
                 for (name, value) in &document.fields {
+                    sampled_checkpoint();
                     let field = fields.entry(name.as_str()).or_insert_with(|| FieldWriter::new(schema, name));
                     if let Some(field) = field {
                         field.add(doc, value);
@@ -193,6 +197,7 @@ impl Postings {
         let prefix_len = term.len();
         let mut deltas = Vec::new();
         for (head, long, number) in terms {
+            sampled_checkpoint();
             let head = (u128::from(head.0) << 64 | u128::from(head.1)).to_be_bytes();
             term.truncate(prefix_len);
             term.extend_from_slice(long.map_or(&head[..usize::from(head[SHORT_BYTES])], |encoded| encoded));

@@ -1,6 +1,7 @@
 //! Tests of queries and segments together, through the crate's public API.
 
 mod corruption;
+mod cost;
 mod language;
 mod model;
 
