@@ -10,6 +10,8 @@ use std::borrow::Cow;
 
 /// The expiry time of a document that never expires.
 const NEVER: u64 = u64::MAX;
+/// Once the documents of a row take this much memory, its further content is marked as too large.
+const ROW_MEMORY_BYTES_MAX: usize = 64 << 20;
 
 /// A service whose items can be indexed.
 pub(crate) trait Searchable: Vnode {
@@ -50,6 +52,17 @@ fn source<'a>([bucket_type, bucket, key]: [&'a [u8]; 3], body: Body<'a>) -> Sour
     Source { bucket_type, bucket, key, vtag: None, body, metadata: &[] }
 }
 
+/// Returns the document of a sibling, and adds its memory to `row_bytes`.
+fn extract_sibling(schema: &Schema, mut source: Source<'_>, row_bytes: &mut usize) -> Document {
+    if *row_bytes >= ROW_MEMORY_BYTES_MAX {
+        source.body = Body::Unreadable;
+    }
+
+    let document = schema.extract(&source);
+    *row_bytes += document.memory_bytes();
+    document
+}
+
 fn text(bytes: Option<&Vec<u8>>) -> Option<Cow<'_, str>> {
     bytes.map(|bytes| String::from_utf8_lossy(bytes))
 }
@@ -67,6 +80,7 @@ impl Searchable for KvVnode {
         let mut siblings = rondel_kv::Fetched::from_object(item, 0, how.keeps_siblings)
             .map_or_else(Vec::new, |fetched| fetched.siblings);
         siblings.retain(|sibling| !sibling.content.tombstone);
+        let mut row_bytes = 0;
         let documents = siblings.iter().map(|sibling| {
             let content = &sibling.content;
             let [content_type, charset, encoding] =
@@ -83,7 +97,7 @@ impl Searchable for KvVnode {
                 metadata.map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default())).collect();
             let vtag = (siblings.len() > 1).then(|| sibling.vtag());
             let source = Source { vtag: vtag.as_deref(), metadata: &metadata, ..source(name, body) };
-            (schema.extract(&source), content.expires_at_ms.unwrap_or(NEVER))
+            (extract_sibling(schema, source, &mut row_bytes), content.expires_at_ms.unwrap_or(NEVER))
         });
         documents.collect()
     }
@@ -107,31 +121,59 @@ impl Searchable for DtVnode {
             Crdt::Gset(_) => "set",
             other => other.kind().word(),
         };
-        flatten(path, &fetched.value, &mut fields);
-        vec![(schema.extract(&source(name, Body::Fields(fields))), NEVER)]
+        let mut row_bytes = 0;
+        flatten(path, &fetched.value, &mut |name, value| {
+            // Each element of a set gets a copy of the set's path.
+            row_bytes += size_of::<(String, Value)>() + name.len();
+            if row_bytes < ROW_MEMORY_BYTES_MAX {
+                fields.push((name.to_owned(), value));
+            }
+        });
+
+        let body = if row_bytes < ROW_MEMORY_BYTES_MAX { Body::Fields(fields) } else { Body::Unreadable };
+        vec![(schema.extract(&source(name, body)), NEVER)]
     }
 }
 
 /// Lists the values of a CRDT under Riak's field names, such as `address_map.city_register`.
-fn flatten(path: &str, value: &Crdt, fields: &mut Vec<(String, Value)>) {
+fn flatten(path: &str, value: &Crdt, visit: &mut impl FnMut(&str, Value)) {
     let text = |bytes: &Bytes| Value::Text(String::from_utf8_lossy(bytes).into_owned());
     // A number beyond 64 bits becomes text, which a numeric field reports as an error.
     let number =
         |number: i128| i64::try_from(number).map_or_else(|_| Value::Text(number.to_string()), Value::Integer);
     match value {
-        Crdt::Counter(count) => fields.push((path.into(), number(*count))),
-        Crdt::Hll(estimate) => fields.push((path.into(), number((*estimate).into()))),
-        Crdt::Flag(is_on) => fields.push((path.into(), Value::Boolean(*is_on))),
-        Crdt::Register(bytes) => fields.push((path.into(), text(bytes))),
+        Crdt::Counter(count) => visit(path, number(*count)),
+        Crdt::Hll(estimate) => visit(path, number((*estimate).into())),
+        Crdt::Flag(is_on) => visit(path, Value::Boolean(*is_on)),
+        Crdt::Register(bytes) => visit(path, text(bytes)),
         Crdt::Set(elements) | Crdt::Gset(elements) => {
-            fields.extend(elements.iter().map(|element| (path.into(), text(element))));
+            elements.iter().for_each(|element| visit(path, text(element)));
         }
         Crdt::Map(entries) => {
             for (field, value) in entries {
                 let (dot, name) =
                     (if path.is_empty() { "" } else { "." }, String::from_utf8_lossy(&field.name));
-                flatten(&format!("{path}{dot}{name}_{}", field.kind.word()), value, fields);
+                flatten(&format!("{path}{dot}{name}_{}", field.kind.word()), value, visit);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_field_names_count_towards_the_memory_limit_of_a_row() {
+        let schema = Schema::builtin("_auto").unwrap();
+        let body = Body::Fields(vec![("n".repeat(255), Value::Integer(0)); 100]);
+        let mut row_bytes = ROW_MEMORY_BYTES_MAX - 25_500;
+        let mut is_indexed = || {
+            let document = extract_sibling(&schema, source([b"t", b"b", b"k"], body.clone()), &mut row_bytes);
+            document.fields.iter().all(|(name, _)| name != "_yz_err")
+        };
+
+        assert!(is_indexed());
+        assert!(!is_indexed());
     }
 }

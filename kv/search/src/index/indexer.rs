@@ -28,9 +28,9 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// A new segment ends after this many rows, or this many bytes of them.
+/// A new segment ends after this many rows, or once they and their documents take this much memory.
 const SEGMENT_ROWS_MAX: usize = 8_192;
-const SEGMENT_BYTES_MAX: usize = 8 << 20;
+const SEGMENT_BYTES_MAX: usize = 48 << 20;
 /// Indexing pauses while the segments in memory are larger, which happens if the disk is slow or full.
 const MEMORY_BYTES_MAX: u64 = 32 << 20;
 /// How often the segments in memory are written, and the manifest is saved.
@@ -207,7 +207,9 @@ impl<V: Searchable> Indexer<V> {
                 }
                 LocalRow::Item { item, digest } => {
                     bytes += key.len() + item.as_ref().map_or(0, |item| item.bytes().len());
-                    added.push(source::row::<V>(&self.index.part, key.clone(), item.as_ref(), digest));
+                    let row = source::row::<V>(&self.index.part, key.clone(), item.as_ref(), digest);
+                    bytes += row.documents.iter().map(|(document, _)| document.memory_bytes()).sum::<usize>();
+                    added.push(row);
                     replaced.extend(indexed);
                 }
                 LocalRow::Absent => replaced.extend(indexed),
@@ -217,6 +219,8 @@ impl<V: Searchable> Indexer<V> {
                 self.add(&mut std::mem::take(&mut added), std::mem::take(&mut replaced))?;
                 bytes = 0;
                 self.wait_for_room().await?;
+                // The indexers of all indexes share this thread.
+                tokio::task::yield_now().await;
             }
         }
         self.add(&mut added, replaced)?;
