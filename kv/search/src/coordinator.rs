@@ -1,28 +1,32 @@
 //! The coordinator of a search. It gathers the term statistics, then each node's best hits, and then reads those hits
 //! from a quorum. So a returned document is as current as a get's, and matches the query.
 
+mod admission;
+
 use crate::{
     Error, Request, Response, WINDOW_MAX,
     index::Registry,
     metrics::Metrics,
     replicas::{self, Replicas},
-    responder::{Phase, Question},
+    responder::{LocalSearch, Phase, Question},
+    scheduler::{ClientId, Scheduler},
     spec::{IndexSpec, Origin, PartSpec, Specs},
 };
+use admission::Admission;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
 use rondel_buckets::Bucket;
 use rondel_core::{
     Cluster,
     env::Env,
     local::{CoverageOptions, Scope},
     pipe::JobThreads,
-    proto::boxed,
 };
 use rondel_dt::DtVnode;
 use rondel_fulltext::{
-    Hit, LiveSegment, Matches, Query, QueryText, Row, SearchError, Segment, Statistics, View,
+    Document, Hit, HitOrder, LiveSegment, Matches, Query, QueryText, Row, Schema, SearchError, Segment,
+    Statistics, View,
 };
 use rondel_kv::KvVnode;
 use serde::de::DeserializeOwned;
@@ -30,14 +34,9 @@ use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
-use tokio::sync::Semaphore;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// The most searches that a node coordinates at once. Further ones wait.
-const SEARCHES_MAX: usize = 64;
-/// The most hits that one search reads at once.
+/// The most rows that one search reads at once.
 const READS_AT_ONCE: usize = 16;
 /// The limit on the fields of one response.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
@@ -51,7 +50,8 @@ pub(crate) struct Coordinator {
     specs: Arc<Specs>,
     objects: Box<dyn Replicas>,
     crdts: Box<dyn Replicas>,
-    admitted: Semaphore,
+    admission: Admission,
+    pub(crate) scheduler: Scheduler,
     metrics: Metrics,
 }
 
@@ -66,6 +66,24 @@ struct Replies<T> {
 struct Candidate {
     hit: Hit,
     part: Arc<PartSpec>,
+}
+
+/// The current hits of a row that was read from a quorum.
+struct ConfirmedRow {
+    key: Bytes,
+    hits: Vec<(Hit, Fields)>,
+    /// Whether a node has reported a hit in another version of the row.
+    was_outdated: bool,
+}
+
+type Fields = Vec<(String, Value)>;
+
+/// The fields that a search returns. The default is none.
+#[derive(Default)]
+struct Projection {
+    /// The names and globs of stored fields. An empty list selects all.
+    stored: Option<Vec<String>>,
+    has_score: bool,
 }
 
 /// The best hits of all nodes.
@@ -85,11 +103,13 @@ struct Ranking {
 struct Execution<'a> {
     coordinator: &'a Coordinator,
     spec: Arc<IndexSpec>,
-    text: &'a QueryText,
-    query: Arc<Query>,
+    client: ClientId,
+    text: Arc<QueryText>,
+    order: HitOrder,
+    needs_statistics: bool,
     now_ms: u64,
     is_tolerant: bool,
-    statistics: Statistics,
+    statistics: Arc<Statistics>,
 }
 
 impl Coordinator {
@@ -99,21 +119,32 @@ impl Coordinator {
         registry: &Arc<Registry>,
         metrics: Metrics,
     ) -> Self {
+        let scheduler = Scheduler::new(cluster.env(), cluster.job_threads().count());
+        let responder = LocalSearch::new(cluster.env(), registry.clone(), scheduler.clone());
         Self {
             env: cluster.env().clone(),
             threads: cluster.job_threads().clone(),
             specs: specs.clone(),
-            objects: replicas::of::<KvVnode>(cluster, registry),
-            crdts: replicas::of::<DtVnode>(cluster, registry),
-            admitted: Semaphore::new(SEARCHES_MAX),
+            objects: replicas::of::<KvVnode>(cluster, responder.clone()),
+            crdts: replicas::of::<DtVnode>(cluster, responder),
+            admission: Admission::new(cluster.env()),
+            scheduler,
             metrics,
         }
     }
 
-    #[boxed]
-    pub(crate) async fn query(&self, request: &Request) -> Result<Response, Error> {
+    pub(crate) async fn query(
+        self: Arc<Self>,
+        client: ClientId,
+        request: Request,
+    ) -> Result<Response, Error> {
         let started = self.env.now();
-        let outcome = self.limited(self.respond(request)).await;
+        let coordinator = self.clone();
+        let search = self.threads.run(async move {
+            coordinator.admission.run(client, || coordinator.respond(client, &request).boxed()).await
+        });
+        let outcome = search.await.unwrap_or_else(|lost| Err(lost.into()));
+
         match &outcome {
             Ok(_) => &self.metrics.queries_ok,
             Err(Error::Unavailable(_)) => &self.metrics.queries_unavailable,
@@ -127,6 +158,7 @@ impl Coordinator {
     /// Pages through all matches in the order of their ids, which writes don't change.
     pub(crate) fn keys(
         self: Arc<Self>,
+        client: ClientId,
         index: String,
         text: QueryText,
     ) -> impl Stream<Item = Result<Vec<(Bucket, Bytes)>, Error>> {
@@ -137,37 +169,54 @@ impl Coordinator {
             let (coordinator, index, text) = (self.clone(), index.clone(), text.clone());
             async move {
                 let Some(after) = after else { return Ok(None) };
-                let page = async { coordinator.begin(&index, &text, false)?.keys(after).await };
-                coordinator.limited(page).await.map(|(keys, last)| Some((keys, last.map(Some))))
+                let threads = coordinator.threads.clone();
+                let page = threads.run(async move {
+                    let search = || {
+                        async {
+                            coordinator.begin(client, &index, &text, false).await?.keys(after.clone()).await
+                        }
+                        .boxed()
+                    };
+                    coordinator.admission.run(client, search).await
+                });
+                page.await?.map(|(keys, last)| Some((keys, last.map(Some))))
             }
         })
     }
 
-    async fn limited<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let admitted = async {
-            let _admitted = self.admitted.acquire().await;
-            work.await
-        };
-        let timeout =
-            || Error::Unavailable(format!("the search has not ended within {} s", TIMEOUT.as_secs()));
-        self.env.timeout(TIMEOUT, admitted).await.map_err(|_| timeout())?
-    }
-
-    fn begin<'a>(
-        &'a self,
+    async fn begin(
+        &self,
+        client: ClientId,
         index: &str,
-        text: &'a QueryText,
+        text: &QueryText,
         is_tolerant: bool,
-    ) -> Result<Execution<'a>, Error> {
+    ) -> Result<Execution<'_>, Error> {
         let spec = self.specs.current().get(index).cloned().ok_or_else(|| Error::NoIndex(index.into()))??;
-        let query =
-            Arc::new(Query::parse(&spec.schema, text).map_err(|error| Error::Invalid(error.to_string()))?);
-        let (now_ms, statistics) = (self.env.unix_ms(), Statistics::default());
-        Ok(Execution { coordinator: self, spec, text, query, now_ms, is_tolerant, statistics })
+        let text = Arc::new(text.clone());
+
+        let parse = {
+            let schema = spec.schema.clone();
+            let text = text.clone();
+            move || Query::parse(&schema, &text).map(|query| (query.needs_statistics(), query.into_order()))
+        };
+        let parsed = self.scheduler.run(client, parse).await?;
+        let (needs_statistics, order) = parsed.map_err(|error| Error::Invalid(error.to_string()))?;
+
+        Ok(Execution {
+            coordinator: self,
+            spec,
+            client,
+            text,
+            order,
+            needs_statistics,
+            now_ms: self.env.unix_ms(),
+            is_tolerant,
+            statistics: Arc::default(),
+        })
     }
 
-    async fn respond(&self, request: &Request) -> Result<Response, Error> {
-        let mut execution = self.begin(&request.index, &request.text, request.is_tolerant)?;
+    async fn respond(&self, client: ClientId, request: &Request) -> Result<Response, Error> {
+        let mut execution = self.begin(client, &request.index, &request.text, request.is_tolerant).await?;
         if request.start.saturating_add(request.rows) > WINDOW_MAX {
             return Err(Error::Invalid(format!(
                 "start + rows must be at most {WINDOW_MAX}; page with cursorMark"
@@ -191,9 +240,19 @@ impl Coordinator {
 }
 
 impl Execution<'_> {
-    async fn ask<T: DeserializeOwned>(&self, part: &PartSpec, phase: Phase) -> Result<Replies<T>, Error> {
-        let (index, text) = (part.index.clone(), self.text.clone());
-        let question = Question { index, version: part.version, text, now_ms: self.now_ms, phase };
+    async fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        part: &PartSpec,
+        phase: Phase,
+    ) -> Result<Replies<T>, Error> {
+        let question = Question {
+            index: part.index.clone(),
+            version: part.version,
+            text: QueryText::clone(&self.text),
+            now_ms: self.now_ms,
+            phase,
+            client: self.client,
+        };
         // Owners that intersect the write quorums of one replication factor need not intersect those of another. The
         // first replies have rows of every factor, which is enough for statistics.
         let n_vals = part.selection.n_vals();
@@ -203,12 +262,15 @@ impl Execution<'_> {
             let mut options = CoverageOptions::default();
             (options.n, options.is_tolerant) = (n_vals.get(round).copied(), self.is_tolerant);
             let covered = self.coordinator.replicas(part).ask(&question, &options).await?;
-            for (scope, reply) in covered.replies {
-                let reply = serde_json::from_slice(&reply).map_err(|error| {
-                    Error::Unavailable(format!("a node's reply to the search is malformed: {error}"))
-                })?;
-                all.replies.push((scope, reply));
-            }
+            let decoded = self.coordinator.scheduler.run_once(self.client, move || {
+                let replies = covered.replies.into_iter();
+                replies
+                    .map(|(scope, reply)| Ok((scope, serde_json::from_slice(&reply)?)))
+                    .collect::<serde_json::Result<Vec<_>>>()
+            });
+            all.replies.extend(decoded.await?.map_err(|error| {
+                Error::Unavailable(format!("a node's reply to the search is malformed: {error}"))
+            })?);
             all.is_contested |= !covered.contested.is_empty();
             all.is_partial |= !covered.missing.is_empty();
         }
@@ -220,7 +282,7 @@ impl Execution<'_> {
     /// In a large ring each node sends only its sum, so a contested partition counts once for each of its owners. Scores
     /// depend on ratios of the counts, which that barely changes.
     async fn gather_statistics(&mut self) -> Result<(), Error> {
-        if !self.query.needs_statistics() {
+        if !self.needs_statistics {
             return Ok(());
         }
         let mut total = Statistics::default();
@@ -235,7 +297,7 @@ impl Execution<'_> {
             }
             by_partition.values().for_each(|statistics| total.add(statistics));
         }
-        self.statistics = total;
+        self.statistics = Arc::new(total);
         Ok(())
     }
 
@@ -243,7 +305,8 @@ impl Execution<'_> {
     async fn rank(&self, limit: u32, after: Option<&Hit>) -> Result<Ranking, Error> {
         let mut ranking = Ranking { is_complete: true, ..Ranking::default() };
         for part in &self.spec.parts {
-            let phase = Phase::Hits { statistics: self.statistics.clone(), limit, after: after.cloned() };
+            let phase =
+                Phase::Hits { statistics: Statistics::clone(&self.statistics), limit, after: after.cloned() };
             let Replies { replies, is_contested, is_partial } = self.ask::<Matches>(part, phase).await?;
             // A split between two rounds gives their replies different rings, each of which covers all matches.
             let mut by_ring = BTreeMap::<u8, BTreeMap<u16, u64>>::new();
@@ -263,41 +326,49 @@ impl Execution<'_> {
             ranking.is_partial |= is_partial;
         }
         // Versions of a key that rank alike count once. The quorum read finds the current one.
-        ranking.candidates.sort_by(|a, b| self.query.compare(&a.hit, &b.hit));
-        ranking.candidates.dedup_by(|a, b| self.query.compare(&a.hit, &b.hit).is_eq());
+        ranking.candidates.sort_by(|a, b| self.order.compare(&a.hit, &b.hit));
+        ranking.candidates.dedup_by(|a, b| self.order.compare(&a.hit, &b.hit).is_eq());
         ranking.is_complete &= ranking.candidates.len() <= limit as usize;
         ranking.candidates.truncate(limit as usize);
         Ok(ranking)
     }
 
-    /// Reads a candidate's row from a quorum. Returns the row, and its current hits that the candidate stands for.
-    async fn confirm(&self, Candidate { hit, part }: Candidate) -> Result<(Row, Vec<Hit>), Error> {
-        let row = self.coordinator.replicas(&part).read(&part, hit.key.clone().into()).await?;
-        if row.digest == hit.digest {
-            return Ok((row, vec![hit]));
-        }
-        if row.documents.is_empty() {
-            return Ok((row, Vec::new()));
-        }
-        // The replica's version is not the quorum's, so the query runs on that one.
-        let (query, statistics, now_ms) = (self.query.clone(), self.statistics.clone(), self.now_ms);
-        let evaluated = self.coordinator.threads.run(async move {
-            let bytes = rondel_fulltext::build(&part.schema, std::slice::from_ref(&row))?;
-            let segment = Arc::new(Segment::open(Arc::new(bytes))?);
-            let segments = [LiveSegment { segment, deleted: Arc::default() }];
-            let view = View { segments: &segments, partition_bits: 1, partitions: &[0, 1], now_ms };
-            let hits = query.search(&view, &statistics, row.documents.len(), None)?.hits;
-            Ok::<_, SearchError>((row, hits))
+    /// Reads a row from a quorum, and returns its current hits. `candidates` are those of the row, at least one.
+    async fn confirm(
+        &self,
+        candidates: Vec<Candidate>,
+        projection: Arc<Projection>,
+    ) -> Result<ConfirmedRow, Error> {
+        let part = candidates[0].part.clone();
+        let extract =
+            self.coordinator.replicas(&part).read(&part, candidates[0].hit.key.clone().into()).await?;
+
+        let text = self.text.clone();
+        let statistics = self.statistics.clone();
+        let now_ms = self.now_ms;
+        let confirmed = self.coordinator.scheduler.run(self.client, move || {
+            let row = extract(&part);
+            let was_outdated = candidates.iter().any(|candidate| candidate.hit.digest != row.digest);
+            let hits = if was_outdated {
+                search_row(&part.schema, &row, &text, &statistics, now_ms)
+                    .map_err(|error| Error::Unavailable(error.to_string()))?
+            } else {
+                candidates.iter().map(|candidate| candidate.hit.clone()).collect()
+            };
+
+            let hits = hits.into_iter().filter_map(|hit| {
+                let (document, _) = row.documents.get(hit.ordinal as usize)?;
+                let fields = projection.apply(&part.schema, document, hit.score);
+                Some((hit, fields))
+            });
+            Ok(ConfirmedRow { hits: hits.collect(), key: row.key, was_outdated })
         });
-        let unavailable = |error: &dyn ToString| Error::Unavailable(error.to_string());
-        evaluated.await.map_err(|lost| unavailable(&lost))?.map_err(|error| unavailable(&error))
+        confirmed.await?
     }
 
     async fn page(&self, request: &Request, cursor: Option<Hit>) -> Result<Response, Error> {
         let (rows, mut response) = (request.rows as usize, Response::default());
-        let wanted: Vec<String> = request.fields.iter().filter(|name| *name != SCORE).cloned().collect();
-        let wants_score = request.fields.is_empty() || wanted.len() < request.fields.len();
-        let wants_fields = request.fields.is_empty() || !wanted.is_empty();
+        let projection = Arc::new(Projection::of(&request.fields));
         let (mut page, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         let (mut after, mut skip, mut may_miscount) = (cursor.clone(), request.start, false);
         let mut limit = request.start + request.rows;
@@ -312,25 +383,19 @@ impl Execution<'_> {
             let skipped: Vec<_> = candidates.drain(..candidates.len().min(skip as usize)).collect();
             let floor = skipped.last().map(|candidate| &candidate.hit).or(cursor.as_ref());
             let is_on_page = |hit: &Hit| {
-                floor.is_none_or(|floor| self.query.compare(hit, floor).is_gt())
+                floor.is_none_or(|floor| self.order.compare(hit, floor).is_gt())
                     && (ranking.is_complete
-                        || last.as_ref().is_some_and(|last| self.query.compare(hit, last).is_le()))
+                        || last.as_ref().is_some_and(|last| self.order.compare(hit, last).is_le()))
             };
-            let digests: Vec<u64> = candidates.iter().map(|candidate| candidate.hit.digest).collect();
-            let confirmed = stream::iter(candidates).map(|candidate| self.confirm(candidate));
-            let mut confirmed = confirmed.buffered(READS_AT_ONCE).zip(stream::iter(digests));
-            while let Some((confirmed, digest)) = confirmed.next().await {
-                let (row, hits) = confirmed?;
-                may_miscount |= row.digest != digest;
-                for hit in hits.into_iter().filter(|hit| is_on_page(hit)) {
-                    let Some((document, _)) = row.documents.get(hit.ordinal as usize) else { continue };
+            let confirmed =
+                stream::iter(group_by_row(candidates)).map(|row| self.confirm(row, projection.clone()));
+            let mut confirmed = confirmed.buffered(READS_AT_ONCE);
+            while let Some(row) = confirmed.try_next().await? {
+                may_miscount |= row.was_outdated;
+                for (hit, fields) in row.hits.into_iter().filter(|(hit, _)| is_on_page(hit)) {
                     if !seen.insert((hit.key.clone(), hit.ordinal)) {
                         continue;
                     }
-                    let mut fields =
-                        if wants_fields { document.stored(&self.spec.schema, &wanted) } else { Vec::new() };
-                    fields.retain(|(name, _)| !wants_score || name != SCORE);
-                    fields.extend(wants_score.then(|| (SCORE.to_owned(), score_json(hit.score))));
                     bytes += fields.iter().map(|(name, value)| name.len() + json_bytes(value)).sum::<usize>();
                     if bytes > RESPONSE_BYTES_MAX {
                         let limit = RESPONSE_BYTES_MAX >> 20;
@@ -351,7 +416,7 @@ impl Execution<'_> {
             response.found = page.len() as u64;
         }
         response.is_exact = !response.is_partial && (has_seen_all || !may_miscount);
-        page.sort_by(|(a, _), (b, _)| self.query.compare(a, b));
+        page.sort_by(|(a, _), (b, _)| self.order.compare(a, b));
         page.truncate(rows);
         response.next_cursor = request.cursor.as_ref().map(|current| {
             page.last().map_or_else(|| current.clone(), |(hit, _)| encode_cursor(hit, &request.text))
@@ -369,10 +434,11 @@ impl Execution<'_> {
             .filter(|_| !is_complete)
             .map(|last| Hit { ordinal: u32::MAX, ..last.hit.clone() });
         let mut keys: Vec<Bytes> = if is_contested {
-            let confirmed =
-                stream::iter(candidates).map(|candidate| self.confirm(candidate)).buffered(READS_AT_ONCE);
+            let confirmed = stream::iter(group_by_row(candidates))
+                .map(|row| self.confirm(row, Arc::default()))
+                .buffered(READS_AT_ONCE);
             confirmed
-                .try_filter_map(async |(row, hits)| Ok((!hits.is_empty()).then_some(row.key)))
+                .try_filter_map(|row| std::future::ready(Ok((!row.hits.is_empty()).then_some(row.key))))
                 .try_collect()
                 .await?
         } else {
@@ -385,6 +451,53 @@ impl Execution<'_> {
         };
         Ok((keys.iter().filter_map(split).collect(), last))
     }
+}
+
+impl Projection {
+    fn of(fields: &[String]) -> Self {
+        let stored: Vec<String> = fields.iter().filter(|name| *name != SCORE).cloned().collect();
+        Self {
+            has_score: fields.is_empty() || stored.len() < fields.len(),
+            stored: (fields.is_empty() || !stored.is_empty()).then_some(stored),
+        }
+    }
+
+    fn apply(&self, schema: &Schema, document: &Document, score: f32) -> Fields {
+        let mut fields = self.stored.as_ref().map_or_else(Vec::new, |wanted| document.stored(schema, wanted));
+        if self.has_score {
+            fields.retain(|(name, _)| name != SCORE);
+            fields.push((SCORE.to_owned(), score_json(score)));
+        }
+        fields
+    }
+}
+
+/// Groups candidates by ascending key, so that a row with several matching siblings is read and extracted once.
+fn group_by_row(candidates: Vec<Candidate>) -> Vec<Vec<Candidate>> {
+    let mut rows = BTreeMap::<_, Vec<_>>::new();
+    for candidate in candidates {
+        rows.entry((candidate.hit.key.clone(), candidate.part.origin)).or_default().push(candidate);
+    }
+    rows.into_values().collect()
+}
+
+/// Returns the hits in a version of a row that the answering replica had not indexed.
+fn search_row(
+    schema: &Schema,
+    row: &Row,
+    text: &QueryText,
+    statistics: &Statistics,
+    now_ms: u64,
+) -> Result<Vec<Hit>, SearchError> {
+    if row.documents.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let bytes = rondel_fulltext::build(schema, std::slice::from_ref(row))?;
+    let segment = Arc::new(Segment::open(Arc::new(bytes))?);
+    let segments = [LiveSegment { segment, deleted: Arc::default() }];
+    let view = View { segments: &segments, partition_bits: 1, partitions: &[0, 1], now_ms };
+    Ok(Query::parse(schema, text)?.search(&view, statistics, row.documents.len(), None)?.hits)
 }
 
 /// Returns a score with the digits that it has, which a conversion to 64 bits would pad with noise.

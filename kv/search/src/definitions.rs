@@ -91,7 +91,10 @@ impl Definitions {
             return Err(Error::Invalid(format!("the n_val of a search index must be 1 to {REPLICAS_MAX}")));
         }
         let schema = schema.unwrap_or(DEFAULT_SCHEMA);
-        self.schema(schema)?;
+        let definitions = self.clone();
+        let schema_name = schema.to_owned();
+        self.cluster.job_threads().run(async move { definitions.schema(&schema_name) }).await??;
+
         self.cluster.exclude_releases_without_coverage().await?;
         let set_name = format!("{INDEX_PREFIX}{name}");
         let to = |held: Option<&PropertySet>| {
@@ -182,7 +185,7 @@ impl Definitions {
             Schema::parse(&xml).map_err(|error| Error::Invalid(format!("the schema is invalid: {error}")))?;
             stored::write_schema(&xml)
         });
-        let set = prepared.await.map_err(|lost| Error::Unavailable(lost.to_string()))??;
+        let set = prepared.await??;
         let set_name = format!("{SCHEMA_PREFIX}{name}");
         let to = |_: Option<&PropertySet>| self.check_room(&set_name, &set).map(|()| Some(set.clone()));
         self.properties.change(&set_name, to).await

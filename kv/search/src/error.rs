@@ -1,6 +1,6 @@
 //! The errors of searches and of changes to their definitions.
 
-use rondel_core::node::ChangeError;
+use rondel_core::{env::WorkLost, node::ChangeError, pipe::JobLost};
 
 /// Why a search, or a request for a definition, has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,5 +29,17 @@ impl From<ChangeError> for Error {
             ChangeError::Refused(why) => Self::Conflict(why),
             ChangeError::Undecided(why) => Self::Unavailable(why),
         }
+    }
+}
+
+impl From<JobLost> for Error {
+    fn from(lost: JobLost) -> Self {
+        Self::Unavailable(lost.to_string())
+    }
+}
+
+impl From<WorkLost> for Error {
+    fn from(lost: WorkLost) -> Self {
+        Self::Unavailable(lost.to_string())
     }
 }

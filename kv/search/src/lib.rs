@@ -11,6 +11,8 @@ mod index;
 mod metrics;
 mod replicas;
 mod responder;
+#[doc(hidden)]
+pub mod scheduler;
 mod source;
 mod spec;
 mod supervisor;
@@ -18,6 +20,8 @@ mod supervisor;
 pub use definitions::*;
 pub use error::Error;
 pub use rondel_fulltext::QueryText;
+#[doc(hidden)]
+pub use rondel_fulltext::check_case_folding;
 
 use bytes::Bytes;
 use coordinator::Coordinator;
@@ -25,6 +29,7 @@ use futures_util::{StreamExt as _, stream::BoxStream};
 use index::Registry;
 use rondel_buckets::Bucket;
 use rondel_core::Cluster;
+use scheduler::{ClientId, Scheduler};
 use serde::{Deserialize, Serialize};
 use spec::Specs;
 use std::sync::Arc;
@@ -144,12 +149,20 @@ impl Search {
         self.specs.definitions()
     }
 
-    /// Searches an index.
+    /// Searches an index. All callers count as one client of [`Search::query_as`].
     ///
     /// # Errors
     /// [`Error::NoIndex`], [`Error::Invalid`], or [`Error::Unavailable`] if a complete result is impossible now.
     pub async fn query(&self, request: &Request) -> Result<Response, Error> {
-        self.coordinator.query(request).await
+        self.query_as("", request).await
+    }
+
+    /// Searches an index within the fair share of the client with this name. Dropping the future stops the search.
+    ///
+    /// # Errors
+    /// As [`Search::query`].
+    pub async fn query_as(&self, client: &str, request: &Request) -> Result<Response, Error> {
+        self.coordinator.clone().query(ClientId::of(client), request.clone()).await
     }
 
     /// Returns the bucket and key of every match, in pages. A key with several matching siblings appears once. An error
@@ -160,7 +173,25 @@ impl Search {
         index: String,
         text: QueryText,
     ) -> BoxStream<'static, Result<Vec<(Bucket, Bytes)>, Error>> {
-        self.coordinator.clone().keys(index, text).boxed()
+        self.keys_as("", index, text)
+    }
+
+    /// Like [`Search::keys`], within the fair share of the client with this name.
+    #[must_use]
+    pub fn keys_as(
+        &self,
+        client: &str,
+        index: String,
+        text: QueryText,
+    ) -> BoxStream<'static, Result<Vec<(Bucket, Bytes)>, Error>> {
+        self.coordinator.clone().keys(ClientId::of(client), index, text).boxed()
+    }
+
+    /// Returns the node's scheduler, which `rondel-mapreduce` shares.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scheduler(&self) -> &Scheduler {
+        &self.coordinator.scheduler
     }
 
     /// Returns the state of each index on this node.

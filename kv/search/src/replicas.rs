@@ -2,7 +2,6 @@
 
 use crate::{
     Error,
-    index::Registry,
     responder::{Ask, LocalSearch, Question},
     source::{self, Searchable},
     spec::PartSpec,
@@ -15,7 +14,9 @@ use rondel_core::{
     request::{Options, RequestError, Service},
 };
 use rondel_fulltext::Row;
-use std::sync::Arc;
+
+/// Extracts the documents of a row that was read, which can take long.
+pub(crate) type Extraction = Box<dyn Fn(&PartSpec) -> Row + Send + Sync>;
 
 /// The replicas of a service, whatever its item type.
 pub(crate) trait Replicas: Send + Sync {
@@ -26,8 +27,8 @@ pub(crate) trait Replicas: Send + Sync {
         options: &'a CoverageOptions,
     ) -> BoxFuture<'a, Result<Covered<Vec<u8>>, Error>>;
 
-    /// Reads a row from a quorum, and returns it as an index would hold it.
-    fn read<'a>(&'a self, part: &'a PartSpec, key: Bytes) -> BoxFuture<'a, Result<Row, Error>>;
+    /// Reads a row from a quorum.
+    fn read<'a>(&'a self, part: &'a PartSpec, key: Bytes) -> BoxFuture<'a, Result<Extraction, Error>>;
 }
 
 struct Of<V: Searchable> {
@@ -36,9 +37,9 @@ struct Of<V: Searchable> {
 }
 
 /// Registers this node's responder for a service, and returns the service's replicas.
-pub(crate) fn of<V: Searchable>(cluster: &Cluster, registry: &Arc<Registry>) -> Box<dyn Replicas> {
+pub(crate) fn of<V: Searchable>(cluster: &Cluster, responder: LocalSearch) -> Box<dyn Replicas> {
     let service = cluster.service::<V>();
-    let coverage = service.coverage(LocalSearch { env: cluster.env().clone(), registry: registry.clone() });
+    let coverage = service.coverage(responder);
     Box::new(Of { service, coverage })
 }
 
@@ -54,13 +55,16 @@ impl<V: Searchable> Replicas for Of<V> {
         )
     }
 
-    fn read<'a>(&'a self, part: &'a PartSpec, key: Bytes) -> BoxFuture<'a, Result<Row, Error>> {
+    fn read<'a>(&'a self, part: &'a PartSpec, key: Bytes) -> BoxFuture<'a, Result<Extraction, Error>> {
         Box::pin(async move {
             let n = part.selection.treatment(&key).map(|treatment| treatment.n_val);
             let read = self.service.read(key.clone()).options(Options { n, ..Options::default() });
             let item = read.await.map_err(failed)?.item;
-            let digest = item.as_ref().map_or(0, |item| V::digest(&key, item).0);
-            Ok(source::row::<V>(part, key, item.as_ref(), digest))
+            let extraction: Extraction = Box::new(move |part| {
+                let digest = item.as_ref().map_or(0, |item| V::digest(&key, item).0);
+                source::row::<V>(part, key.clone(), item.as_ref(), digest)
+            });
+            Ok(extraction)
         })
     }
 }

@@ -1,6 +1,10 @@
 //! An owner's side of a search: evaluates a query on the node's own segments, for the partitions that it is asked for.
 
-use crate::{index::Registry, source::Searchable};
+use crate::{
+    index::Registry,
+    scheduler::{ClientId, Scheduler, Shares},
+    source::Searchable,
+};
 use rondel_core::{
     env::Env,
     local::{Answer, Responder, Scope},
@@ -11,10 +15,13 @@ use rondel_core::{
 use rondel_fulltext::{Hit, Query, QueryText, SearchError, Statistics, View};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
+use tokio::sync::Semaphore;
 
 /// How long a node waits for its indexer to start, after it has learnt of a new definition.
 const START_PAUSE: Duration = Duration::from_millis(20);
 const START_PAUSES_MAX: usize = 5;
+/// Core admits 64 questions at once, in order of arrival. One client's must leave room for those of others.
+const QUESTIONS_PER_CLIENT_MAX: usize = 48;
 
 /// A [`Question`] as JSON. The reply is JSON too: the statistics of each partition or their sum, or the matches.
 #[message(id = 1, reply = Vec<u8>, released = none)]
@@ -31,6 +38,9 @@ pub(crate) struct Question {
     /// Documents that have expired by this time don't count.
     pub(crate) now_ms: u64,
     pub(crate) phase: Phase,
+    /// Earlier releases neither send nor read this field.
+    #[serde(default)]
+    pub(crate) client: ClientId,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,9 +51,19 @@ pub(crate) enum Phase {
     Hits { statistics: Statistics, limit: u32, after: Option<Hit> },
 }
 
+#[derive(Clone)]
 pub(crate) struct LocalSearch {
-    pub(crate) env: Env,
-    pub(crate) registry: Arc<Registry>,
+    env: Env,
+    registry: Arc<Registry>,
+    scheduler: Scheduler,
+    questions: Arc<Shares<ClientId>>,
+}
+
+impl LocalSearch {
+    pub(crate) fn new(env: &Env, registry: Arc<Registry>, scheduler: Scheduler) -> Self {
+        let questions = Arc::new(Shares::new(Semaphore::MAX_PERMITS, QUESTIONS_PER_CLIENT_MAX));
+        Self { env: env.clone(), registry, scheduler, questions }
+    }
 }
 
 impl<V: Searchable> Responder<V> for LocalSearch {
@@ -53,6 +73,10 @@ impl<V: Searchable> Responder<V> for LocalSearch {
         let question: Question = serde_json::from_slice(&ask.question).map_err(refusal)?;
         let lacking =
             |why: &str| Ok(Answer::Lacking { partitions: scope.partitions.clone(), why: why.into() });
+        let Some(_admitted) = self.questions.try_acquire(question.client) else {
+            return lacking("an owner runs too many searches of this client");
+        };
+
         let mut pauses = 0..START_PAUSES_MAX;
         let index = loop {
             match self.registry.get(&question.index, V::ORIGIN) {
@@ -61,24 +85,33 @@ impl<V: Searchable> Responder<V> for LocalSearch {
                 _ => return lacking("an owner has another definition of the search index"),
             }
         };
-        let query = Query::parse(&index.part.schema, &question.text).map_err(refusal)?;
         let segments = match index.current(scope).await {
             Answer::Ready(segments) => segments,
             Answer::Lacking { partitions, why } => return Ok(Answer::Lacking { partitions, why }),
         };
-        let (partition_bits, now_ms) = (scope.bits.get(), question.now_ms);
-        let view = View { segments: &segments, partition_bits, partitions: &scope.partitions, now_ms };
-        let reply = match question.phase {
-            Phase::Statistics => {
-                query.bounded_statistics(&view).map(|statistics| serde_json::to_vec(&statistics))
-            }
-            Phase::Hits { statistics, limit, after } => {
-                let limit = limit.min(crate::WINDOW_MAX) as usize;
-                query
-                    .search(&view, &statistics, limit, after.as_ref())
-                    .map(|matches| serde_json::to_vec(&matches))
-            }
+
+        let schema = index.part.schema.clone();
+        let scope = scope.clone();
+        let evaluated = self.scheduler.run(question.client, move || {
+            let query = Query::parse(&schema, &question.text)?;
+            let view = View {
+                segments: &segments,
+                partition_bits: scope.bits.get(),
+                partitions: &scope.partitions,
+                now_ms: question.now_ms,
+            };
+            Ok(match &question.phase {
+                Phase::Statistics => serde_json::to_vec(&query.bounded_statistics(&view)?),
+                Phase::Hits { statistics, limit, after } => {
+                    let limit = crate::WINDOW_MAX.min(*limit) as usize;
+                    serde_json::to_vec(&query.search(&view, statistics, limit, after.as_ref())?)
+                }
+            })
+        });
+        let Ok(reply) = evaluated.await else {
+            return lacking("the evaluation has panicked, or its node has stopped");
         };
+
         if index.report_if_corrupt() {
             return lacking("a segment of the search index is corrupt, and is being rebuilt");
         }

@@ -48,6 +48,8 @@ pub(crate) struct PartSpec {
 #[derive(Debug)]
 pub(crate) struct IndexSpec {
     pub(crate) schema: Arc<Schema>,
+    /// A hash of the schema and the segment format.
+    content: u64,
     /// The parts that have buckets.
     pub(crate) parts: Vec<Arc<PartSpec>>,
 }
@@ -80,15 +82,17 @@ impl Specs {
                 return specs.clone();
             }
             // If the sets change meanwhile, the result mixes two versions, and the next iteration discards it.
-            *known = Some((sets, Arc::new(self.resolve())));
+            let previous = known.take().map(|(_, specs)| specs).unwrap_or_default();
+            *known = Some((sets, Arc::new(self.resolve(&previous))));
         }
     }
 
-    fn resolve(&self) -> IndexSpecs {
+    fn resolve(&self, previous: &IndexSpecs) -> IndexSpecs {
         let mut schemas = BTreeMap::new();
         let mut specs = IndexSpecs::new();
         for index in self.definitions.indexes() {
-            let schema = schemas.entry(index.schema.clone()).or_insert_with(|| self.schema(&index.schema));
+            let schema =
+                schemas.entry(index.schema.clone()).or_insert_with(|| self.schema(&index.schema, previous));
             let spec = schema.clone().map(|(schema, content)| {
                 Arc::new(IndexSpec::new(
                     &index.name,
@@ -102,9 +106,13 @@ impl Specs {
         specs
     }
 
-    fn schema(&self, name: &str) -> Result<(Arc<Schema>, u64), Error> {
+    /// Returns a schema and its hash. It is parsed only if none of the `previous` indexes has it.
+    fn schema(&self, name: &str, previous: &IndexSpecs) -> Result<(Arc<Schema>, u64), Error> {
         let content = hash(&[&FORMAT.to_le_bytes(), &self.definitions.schema_xml(name)?]);
-        Ok((Arc::new(self.definitions.schema(name)?), content))
+        match previous.values().flatten().find(|spec| spec.content == content) {
+            Some(spec) => Ok((spec.schema.clone(), content)),
+            None => Ok((Arc::new(self.definitions.schema(name)?), content)),
+        }
     }
 }
 
@@ -122,7 +130,11 @@ impl IndexSpec {
             (!selection.0.is_empty())
                 .then(|| Arc::new(PartSpec { index, origin, schema, selection, content, version }))
         };
-        Self { parts: [Origin::Objects, Origin::Crdts].into_iter().filter_map(part).collect(), schema }
+        Self {
+            parts: [Origin::Objects, Origin::Crdts].into_iter().filter_map(part).collect(),
+            schema,
+            content,
+        }
     }
 }
 
