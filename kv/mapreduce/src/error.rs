@@ -1,7 +1,7 @@
 //! The errors of jobs.
 
 use rondel_access::Denied;
-use rondel_core::{pipe::JobLost, request::RequestError};
+use rondel_core::{env::WorkLost, pipe::JobLost, request::RequestError};
 use rondel_kv::{GetError, NameError, QueryError};
 use std::time::Duration;
 
@@ -85,6 +85,12 @@ impl From<rondel_search::Error> for JobError {
 
 impl From<JobLost> for JobError {
     fn from(lost: JobLost) -> Self {
+        Self::Failed(lost.to_string())
+    }
+}
+
+impl From<WorkLost> for JobError {
+    fn from(lost: WorkLost) -> Self {
         Self::Failed(lost.to_string())
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     JobError,
     job::Inputs,
-    json::{Key, quoted, shown},
+    json::{Key, Values, quoted, shown},
     key_filter::KeyFilter,
     map::KeyContext,
     phases::Execution,
@@ -35,7 +35,7 @@ struct Listing {
     bucket: Bucket,
     index: Bytes,
     terms: Terms,
-    filter: KeyFilter,
+    filter: Arc<KeyFilter>,
     permission: Permission,
     continuation: Option<Bytes>,
 }
@@ -44,14 +44,9 @@ impl Execution {
     /// Returns the keys of the job's inputs.
     pub(crate) fn keys(self: &Arc<Self>, inputs: Inputs) -> Pages<Key> {
         let (bucket, index, terms, filter, permission) = match inputs {
-            Inputs::Keys(keys) => {
+            Inputs::Keys(_, pages) => {
                 let execution = self.clone();
-                let checked = move |page: Vec<Key>| {
-                    let mut runs = page.chunk_by(|one, next| one.bucket == next.bucket);
-                    runs.try_for_each(|run| execution.open(&run[0].bucket, &[MapReduce]).map(drop))?;
-                    Ok(page)
-                };
-                return stream::iter(keys).chunks(PAGE_INPUTS_MAX).map(checked).boxed();
+                return stream::iter(pages).then(move |page| execution.clone().named_keys(page)).boxed();
             }
             Inputs::Bucket(bucket, filter) => {
                 (bucket, BUCKET_INDEX.into(), Terms::Is(Bytes::new()), filter, ListKeys)
@@ -61,8 +56,15 @@ impl Execution {
                 return self.search(index, text).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
             }
         };
-        let listing =
-            Listing { execution: self.clone(), bucket, index, terms, filter, permission, continuation: None };
+        let listing = Listing {
+            execution: self.clone(),
+            bucket,
+            index,
+            terms,
+            filter: Arc::new(filter),
+            permission,
+            continuation: None,
+        };
         let pages = stream::try_unfold(Some(listing), async |listing| match listing {
             Some(listing) => listing.next_page().await.map(Some),
             None => Ok(None),
@@ -70,19 +72,32 @@ impl Execution {
         pages.boxed()
     }
 
+    /// Parses and checks a page of the keys that the job names itself.
+    async fn named_keys(self: Arc<Self>, page: Values) -> Result<Vec<Key>, JobError> {
+        let keys = self.compute(move || page.keys()).await?.map_err(JobError::Invalid)?;
+        for run in keys.chunk_by(|one, next| one.bucket == next.bucket) {
+            self.open(&run[0].bucket, &[MapReduce])?;
+        }
+        Ok(keys)
+    }
+
     /// Returns the keys of all matches of a search.
     fn search(self: &Arc<Self>, index: Bucket, text: QueryText) -> Result<Pages<Key>, JobError> {
         const NEEDS: [Permission; 2] = [MapReduce, SearchQuery];
-        self.requester.may(&NEEDS, &index)?;
+        self.permissions.require(&NEEDS, &index)?;
         let search =
             self.node.search.as_ref().ok_or_else(|| JobError::Invalid("this node has no search".into()))?;
-        let pages = search.keys(String::from_utf8_lossy(index.name()).into_owned(), text);
-        let requester = self.requester.clone();
+        let pages = search.keys_as(
+            &self.requester.client(),
+            String::from_utf8_lossy(index.name()).into_owned(),
+            text,
+        );
+        let execution = self.clone();
         let checked = move |page: Result<Vec<(Bucket, Bytes)>, rondel_search::Error>| {
             let page = page?;
-            requester.may(&NEEDS, &index)?;
+            execution.permissions.require(&NEEDS, &index)?;
             let mut runs = page.chunk_by(|one, next| one.0 == next.0);
-            runs.try_for_each(|run| requester.may(&[MapReduce], &run[0].0))?;
+            runs.try_for_each(|run| execution.permissions.require(&[MapReduce], &run[0].0))?;
             Ok(page
                 .into_iter()
                 .map(|(bucket, key)| Key { bucket, key, data: None, is_listed: true })
@@ -93,7 +108,7 @@ impl Execution {
 
     /// Checks that the job may use a bucket, and returns its properties.
     pub(crate) fn open(&self, bucket: &Bucket, needs: &[Permission]) -> Result<(Arc<Props>, u8), JobError> {
-        self.requester.may(needs, bucket)?;
+        self.permissions.require(needs, bucket)?;
         let (props, least_n_val) = self.node.client.buckets().props_to_read(bucket)?;
         if let Some(datatype) = props.datatype {
             let name = quoted(shown(bucket.kind(), bucket.name()));
@@ -146,10 +161,22 @@ impl Listing {
         let continuation = self.continuation.clone();
         let options = QueryOptions { limit: Some(LISTED_AT_ONCE), continuation, ..QueryOptions::default() };
         let page = execution.node.client.query(bucket, &self.index, &self.terms, options).await?;
-        let keys = page.matches.into_iter().filter(|found| self.filter.matches(&found.key));
-        let keys =
-            keys.map(|found| Key { bucket: bucket.clone(), key: found.key, data: None, is_listed: true });
-        let keys = keys.collect();
+
+        let filter = self.filter.clone();
+        let bucket = bucket.clone();
+        let filtered = execution.compute(move || {
+            let matches = page.matches.iter().filter(|found| filter.matches(&found.key));
+            matches
+                .map(|found| Key {
+                    bucket: bucket.clone(),
+                    key: found.key.clone(),
+                    data: None,
+                    is_listed: true,
+                })
+                .collect()
+        });
+        let keys = filtered.await?;
+
         self.continuation = page.continuation;
         Ok((keys, self.continuation.is_some().then_some(self)))
     }

@@ -1,23 +1,29 @@
 //! The parser of jobs, in the JSON format of Riak's MapReduce.
+//!
+//! Lists of keys and the arguments of functions stay JSON text, so that a job takes little more memory than its request.
 
 use crate::{
     JobError,
-    json::{self, Key, quoted},
+    json::{self, Key, Values, quoted},
     key_filter::KeyFilter,
     map::MapFunction,
     reduce::BuiltInReduce,
 };
 use bytes::Bytes;
 use rondel_access::INDEX_TYPE;
+use rondel_core::pipe::PAGE_INPUTS_MAX;
 use rondel_kv::{Bucket, Terms};
 use rondel_script::{BUILT_IN, CODE_BYTES_MAX};
 use rondel_search::QueryText;
-use serde_json::{Map, Value};
-use std::time::Duration;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, value::RawValue};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The size limit of a job's JSON.
 pub const JOB_BYTES_MAX: usize = 4 << 20;
 const PHASES_MAX: usize = 32;
+/// More fields than any object of a job knows, so this many include an unknown one to report.
+const FIELDS_MAX: usize = 16;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const TIMEOUT_MAX: Duration = Duration::from_hours(24);
 
@@ -36,8 +42,8 @@ pub struct Job {
 
 #[derive(Debug)]
 pub(crate) enum Inputs {
-    /// At least one key.
-    Keys(Vec<Key>),
+    /// The bucket of the first key, and pages of valid keys.
+    Keys(Bucket, Vec<Values>),
     Bucket(Bucket, KeyFilter),
     Index {
         bucket: Bucket,
@@ -51,7 +57,8 @@ pub(crate) enum Inputs {
 #[derive(Debug)]
 pub(crate) struct Phase {
     pub(crate) work: Work,
-    pub(crate) arg: Value,
+    /// JSON text.
+    pub(crate) arg: String,
     pub(crate) keep: bool,
 }
 
@@ -93,8 +100,10 @@ impl Job {
     #[must_use]
     pub fn bucket(&self) -> &Bucket {
         match &self.inputs {
-            Inputs::Keys(keys) => &keys[0].bucket,
-            Inputs::Bucket(bucket, _) | Inputs::Index { bucket, .. } | Inputs::Search(bucket, _) => bucket,
+            Inputs::Keys(bucket, _)
+            | Inputs::Bucket(bucket, _)
+            | Inputs::Index { bucket, .. }
+            | Inputs::Search(bucket, _) => bucket,
         }
     }
 
@@ -146,7 +155,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn read_json(json: &[u8]) -> Result<Value, String> {
+fn read_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
     if json.len() > JOB_BYTES_MAX {
         return Err(format!("it has {} bytes; at most {JOB_BYTES_MAX} are allowed", json.len()));
     }
@@ -175,10 +184,30 @@ fn escaped(json: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Parses an object, except for the fields in `names`, whose text it returns unless that is `null`.
+fn parse_except<'a, const N: usize>(
+    object: &'a RawValue,
+    names: [&str; N],
+) -> Result<(Value, [Option<&'a RawValue>; N]), String> {
+    let mut fields: BTreeMap<String, &RawValue> =
+        serde_json::from_str(object.get()).map_err(|_| format!("{} is not an object", quoted(object)))?;
+    fields.retain(|_, text| text.get() != "null");
+    let texts = names.map(|name| fields.remove(name));
+
+    json::check_tree_size(fields.values().map(|text| text.get().as_bytes()))?;
+    let others = fields.into_iter().take(FIELDS_MAX).map(|(name, text)| Ok((name, json::parse(text)?)));
+    Ok((Value::Object(others.collect::<Result<_, String>>()?), texts))
+}
+
 fn parse(json: &[u8]) -> Result<Job, String> {
-    let job = read_json(json)?;
+    let text: Box<RawValue> = read_json(json)?;
+    let (job, [input_text, query]) = parse_except(&text, ["inputs", "query"])?;
     let job = Fields::of(&job, &["inputs", "query", "timeout", "progress"])?;
-    let query = job.require("query")?.as_array().ok_or("`query` must be a list of phases")?;
+    let input_text = input_text.ok_or("the field `inputs` is missing")?;
+
+    let query = query.ok_or("the field `query` is missing")?;
+    let query: Vec<&RawValue> =
+        serde_json::from_str(query.get()).map_err(|_| "`query` must be a list of phases")?;
     if query.len() > PHASES_MAX {
         return Err(format!("it has {} phases; at most {PHASES_MAX} are allowed", query.len()));
     }
@@ -187,19 +216,37 @@ fn parse(json: &[u8]) -> Result<Job, String> {
     });
     let timeout = job.typed("timeout", "a number of milliseconds", Value::as_u64)?.map(Duration::from_millis);
     Ok(Job {
-        inputs: inputs(job.require("inputs")?).map_err(|why| format!("inputs: {why}"))?,
+        inputs: inputs(input_text).map_err(|why| format!("inputs: {why}"))?,
         phases: phases.collect::<Result<_, _>>()?,
         timeout: timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX),
         reports_progress: job.flag("progress")?.unwrap_or(false),
     })
 }
 
-fn inputs(value: &Value) -> Result<Inputs, String> {
-    match value {
-        Value::Array(keys) if keys.is_empty() => Err("the list of keys is empty".into()),
-        Value::Array(keys) if keys[0].is_array() => {
-            keys.iter().map(Key::parse).collect::<Result<_, _>>().map(Inputs::Keys)
+fn key_list(keys: &[&RawValue]) -> Result<Inputs, String> {
+    let first = Key::parse(&json::parse(keys.first().ok_or("the list of keys is empty")?)?)?;
+
+    let mut pages = Vec::new();
+    for keys in keys.chunks(PAGE_INPUTS_MAX) {
+        let mut page = Values::default();
+        for key in keys {
+            Key::parse(&json::parse(key)?)?;
+            page.extend(key.get().as_bytes());
         }
+        pages.push(page);
+    }
+    Ok(Inputs::Keys(first.bucket, pages))
+}
+
+fn inputs(text: &RawValue) -> Result<Inputs, String> {
+    if let Ok(keys) = serde_json::from_str::<Vec<&RawValue>>(text.get())
+        && keys.first().is_none_or(|key| key.get().starts_with('['))
+    {
+        return key_list(&keys);
+    }
+
+    let value = &json::parse(text)?;
+    match value {
         Value::Object(fields) if fields.contains_key("query") => {
             // Riak's clients name the index in `bucket`, in `index`, or in both.
             let fields = Fields::of(value, &["bucket", "index", "query", "filter"])?;
@@ -259,31 +306,35 @@ fn index_query(value: &Value) -> Result<Inputs, String> {
     Ok(Inputs::Index { bucket, index, terms })
 }
 
-fn phase(value: &Value, is_last: bool) -> Result<Phase, String> {
+fn phase(text: &RawValue, is_last: bool) -> Result<Phase, String> {
     const OF_FUNCTIONS: [&str; 9] =
         ["language", "source", "name", "bucket", "key", "module", "function", "arg", "keep"];
-    let kinds = Fields::of(value, &["map", "reduce", "link"])?;
-    let (work, fields) = match ["map", "reduce", "link"].map(|kind| kinds.get(kind)) {
-        [Some(map), None, None] => {
-            Fields::of(map, &OF_FUNCTIONS).and_then(|it| Ok((function(&it, true)?, it)))?
-        }
-        [None, Some(reduce), None] => {
-            Fields::of(reduce, &OF_FUNCTIONS).and_then(|it| Ok((function(&it, false)?, it)))?
-        }
-        [None, None, Some(link)] => {
-            let fields = Fields::of(link, &["bucket", "tag", "keep"])?;
-            let wanted =
-                |name| fields.get(name).filter(|it| *it != "_").map(|it| json::bytes(it).map(Vec::from));
-            let (bucket, tag) = (wanted("bucket").transpose()?, wanted("tag").transpose()?);
-            (Work::Map(MapFunction::Link { bucket, tag }), fields)
-        }
+    const KINDS: [&str; 3] = ["map", "reduce", "link"];
+    let (others, kinds) = parse_except(text, KINDS)?;
+    Fields::of(&others, &KINDS)?;
+    let [is_map, _, is_link] = kinds.map(|kind| kind.is_some());
+    let (body, [arg]) = match kinds {
+        [Some(function), None, None] | [None, Some(function), None] => parse_except(function, ["arg"])?,
+        [None, None, Some(link)] => (json::parse(link)?, [None]),
         _ => return Err("a phase has exactly one of `map`, `reduce` and `link`".into()),
     };
-    let arg = fields.get("arg").cloned().unwrap_or_default();
+
+    let fields = Fields::of(&body, if is_link { &["bucket", "tag", "keep"] } else { &OF_FUNCTIONS })?;
+    let work = if is_link {
+        let wanted = |name| fields.get(name).filter(|it| *it != "_").map(|it| json::bytes(it).map(Vec::from));
+        Work::Map(MapFunction::Link {
+            bucket: wanted("bucket").transpose()?,
+            tag: wanted("tag").transpose()?,
+        })
+    } else {
+        function(&fields, is_map)?
+    };
+
+    let arg = arg.unwrap_or(RawValue::NULL);
     if let Work::Map(function) = &work {
-        function.check_arg(&arg)?;
+        function.check_arg(&json::parse(arg)?)?;
     }
-    Ok(Phase { work, arg, keep: fields.flag("keep")?.unwrap_or(is_last) })
+    Ok(Phase { work, arg: arg.get().into(), keep: fields.flag("keep")?.unwrap_or(is_last) })
 }
 
 fn function(fields: &Fields<'_>, is_map: bool) -> Result<Work, String> {

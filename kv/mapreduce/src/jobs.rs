@@ -2,6 +2,7 @@
 
 use crate::{Job, JobError, Requester, json::shown, metrics::Metrics};
 use rondel_core::env::Env;
+use rondel_search::scheduler::ClientId;
 use std::{
     fmt,
     str::FromStr,
@@ -14,12 +15,26 @@ use std::{
 use tokio::sync::watch;
 
 const RUNNING_MAX: usize = 16;
+/// A job may run for a day, so one client must leave places for others.
+const RUNNING_PER_CLIENT_MAX: usize = 12;
 /// The most jobs that wait on a node. One client may have half of them.
 const WAITING_MAX: usize = 64;
 
 /// Identifies a job in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobId(pub u64);
+
+impl JobId {
+    /// The low half of an id names the client, so that the owners charge a map phase to that client's share.
+    fn new(env: &Env, client: ClientId) -> Self {
+        Self(env.random_u64() << 32 | u64::from(client.0))
+    }
+
+    /// Returns the job's client. A job of an earlier release has a random id, and so counts as a client of its own.
+    pub(crate) fn client(self) -> ClientId {
+        ClientId((self.0 & 0xFFFF_FFFF) as u32)
+    }
+}
 
 impl fmt::Display for JobId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -145,8 +160,10 @@ impl Jobs {
             self.metrics.jobs_refused.increment(1);
             return Err(JobError::Busy);
         }
-        let (id, progress, (state, watched)) =
-            (JobId(self.env.random_u64()), Arc::<Progress>::default(), watch::channel(State::Waiting));
+
+        let id = JobId::new(&self.env, ClientId::of(&client));
+        let progress = Arc::<Progress>::default();
+        let (state, watched) = watch::channel(State::Waiting);
         entries.push(Entry {
             id,
             user: requester.user().map(str::to_owned),
@@ -167,6 +184,7 @@ impl Jobs {
         let running_of = |entry: &&Entry| running().filter(|other| other.client == entry.client).count();
         while running().count() < RUNNING_MAX
             && let Some(next) = entries.iter().filter(|entry| entry.is_waiting()).min_by_key(running_of)
+            && running_of(&next) < RUNNING_PER_CLIENT_MAX
         {
             next.state.send_replace(State::Running);
         }

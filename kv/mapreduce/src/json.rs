@@ -3,12 +3,15 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use rondel_kv::{Bucket, DEFAULT_TYPE};
+use rondel_search::scheduler::sampled_checkpoint;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Value, value::RawValue};
 use std::fmt::Display;
 
 /// The most JSON values, nested ones included, that are parsed at once. A parsed value takes up to 80 bytes.
 const PARSED_VALUES_MAX: usize = 2_000_000;
+/// The memory limit of one parsed value, with all that it contains.
+const TREE_BYTES_MAX: usize = 48 << 20;
 /// An error quotes this many characters of a user's text.
 const QUOTED_CHARS_MAX: usize = 100;
 
@@ -60,6 +63,12 @@ impl Values {
         self.0
     }
 
+    /// Parses the values as keys, and skips those that stand for missing objects.
+    pub(crate) fn keys(&self) -> Result<Vec<Key>, String> {
+        let found = self.each()?.into_iter().filter(|value| !is_not_found(value));
+        found.map(|value| Key::parse(&parse(value)?)).collect()
+    }
+
     /// Returns the text of each value.
     pub(crate) fn each(&self) -> Result<Vec<&RawValue>, String> {
         if self.0.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > PARSED_VALUES_MAX {
@@ -84,16 +93,44 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn parse(value: &RawValue) -> Result<Value, String> {
+    check_tree_size([value.get().as_bytes()])?;
     serde_json::from_str(value.get()).map_err(|error| format!("{}: {error}", quoted(value)))
 }
 
-/// Shortens a user's text for an error message.
-pub(crate) fn quoted(text: impl Display) -> String {
-    let text = text.to_string();
-    match text.char_indices().nth(QUOTED_CHARS_MAX) {
-        Some((end, _)) => format!("`{}…`", &text[..end]),
-        None => format!("`{text}`"),
+/// Refuses JSON texts that would take too much memory as [`Value`]s, which can be a hundred times their size.
+pub(crate) fn check_tree_size<'a>(texts: impl IntoIterator<Item = &'a [u8]>) -> Result<(), String> {
+    let mut slots = 0;
+    let mut is_in_string = false;
+    let mut bytes = texts.into_iter().flatten();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b',' | b':' if !is_in_string => slots += 1,
+            // A collection allocates room for several elements at once.
+            b'[' | b'{' if !is_in_string => slots += 4,
+            _ => {}
+        }
     }
+    sampled_checkpoint();
+
+    if slots * size_of::<Value>() > TREE_BYTES_MAX {
+        return Err(format!("a JSON value would take more than {} MiB when parsed", TREE_BYTES_MAX >> 20));
+    }
+    Ok(())
+}
+
+/// Shortens a user's text for an error message, and escapes its control characters for logs and terminals.
+pub(crate) fn quoted(text: impl Display) -> String {
+    let mut shown = String::new();
+    for (index, character) in text.to_string().chars().enumerate() {
+        match character {
+            _ if index == QUOTED_CHARS_MAX => return format!("`{shown}…`"),
+            _ if character.is_control() => shown.extend(character.escape_default()),
+            _ => shown.push(character),
+        }
+    }
+    format!("`{shown}`")
 }
 
 /// Bytes as JSON: a string or, unless they are UTF-8, `{"base64": …}`.

@@ -5,6 +5,7 @@
 
 use crate::json::quoted;
 use regex_automata::meta::Regex;
+use rondel_search::{check_case_folding, scheduler::checkpoint};
 use serde_json::Value;
 use std::cmp::Ordering;
 
@@ -13,6 +14,8 @@ const STEPS_MAX: usize = 64;
 /// The length limit of a regular expression, and of the text of `similar_to`.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 const COMPILED_BYTES_MAX: usize = 1 << 20;
+/// A regular expression counts as a further step for each this many compiled bytes. Its cache has the same size.
+const STEP_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeyFilter(Vec<Step>);
@@ -32,11 +35,18 @@ enum Step {
     ToUpper,
     ToLower,
     UrlDecode,
-    Token { separators: String, index: usize },
+    Token {
+        separators: String,
+        index: usize,
+    },
     Compare(Term, fn(Ordering) -> bool),
+    /// Sorted by [`Term::order`].
     Member(Vec<Term>),
     Matches(Regex),
-    SimilarTo { text: String, distance: usize },
+    SimilarTo {
+        text: String,
+        distance: usize,
+    },
     StartsWith(String),
     EndsWith(String),
     All(Vec<KeyFilter>),
@@ -59,6 +69,15 @@ impl KeyFilter {
 }
 
 impl Term {
+    /// A total order of texts, or of numbers. Terms that compare as equal are equal in it, and so are large integers
+    /// that round to the same float.
+    fn order(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Integer(left), Self::Integer(_)) => Self::Float(*left as f64).order(other),
+            _ => self.compare(other).unwrap_or(Ordering::Equal),
+        }
+    }
+
     fn compare(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
             (Self::Text(left), Self::Text(right)) => Some(left.cmp(right)),
@@ -74,6 +93,7 @@ impl Term {
 impl Step {
     /// Returns the term for the next step, or `None` if the key does not match.
     fn apply(&self, term: Term) -> Option<Term> {
+        checkpoint();
         let text = if let Term::Text(text) = &term { text.as_str() } else { "" };
         let holds = match self {
             Self::ToText => {
@@ -98,7 +118,11 @@ impl Step {
                 return tokens.nth(*index).map(|token| Term::Text(token.into()));
             }
             Self::Compare(other, holds) => term.compare(other).is_some_and(holds),
-            Self::Member(set) => set.iter().any(|other| term.compare(other) == Some(Ordering::Equal)),
+            Self::Member(set) => {
+                let first = set.partition_point(|member| member.order(&term).is_lt());
+                let mut nearest = set[first..].iter().take_while(|member| member.order(&term).is_eq());
+                nearest.any(|member| term.compare(member) == Some(Ordering::Equal))
+            }
             Self::Matches(regex) => regex.is_match(text),
             Self::SimilarTo { text: other, distance } => {
                 text.chars().count().abs_diff(other.chars().count()) <= *distance
@@ -126,6 +150,7 @@ impl Parser<'_> {
             steps.as_array().ok_or_else(|| format!("the key filters {} are not a list", quoted(steps)))?;
         let mut parsed = Vec::new();
         for step in steps {
+            checkpoint();
             *self.steps_left =
                 self.steps_left.checked_sub(1).ok_or(format!("a job has at most {STEPS_MAX} key filters"))?;
             let Some([Value::String(name), args @ ..]) = step.as_array().map(Vec::as_slice) else {
@@ -163,7 +188,9 @@ impl Parser<'_> {
                 return Ok(Step::All(vec![KeyFilter(steps)]));
             }
             ("set_member", _) => {
-                return args.iter().map(|it| self.term(it)).collect::<Result<_, _>>().map(Step::Member);
+                let mut set = args.iter().map(|member| self.term(member)).collect::<Result<Vec<_>, _>>()?;
+                set.sort_unstable_by(Term::order);
+                return Ok(Step::Member(set));
             }
             ("string_to_int", []) => Step::ToInteger,
             ("string_to_float", []) => Step::ToFloat,
@@ -183,15 +210,7 @@ impl Parser<'_> {
                 text: short(text)?,
                 distance: count(distance).ok_or("the distance is no count")?,
             },
-            ("matches", [Value::String(pattern)]) => {
-                let config = Regex::config().nfa_size_limit(Some(COMPILED_BYTES_MAX));
-                let regex = Regex::builder().configure(config).build(&short(pattern)?);
-                Step::Matches(
-                    regex.map_err(|error| {
-                        error.syntax_error().map_or(error.to_string(), ToString::to_string)
-                    })?,
-                )
-            }
+            ("matches", [Value::String(pattern)]) => Step::Matches(self.regex(&short(pattern)?)?),
             _ => return Err(format!("there is no such filter with these {} arguments", args.len())),
         };
         if !self.is_text {
@@ -199,6 +218,19 @@ impl Parser<'_> {
         }
         self.is_text = !matches!(of_text, Step::ToInteger | Step::ToFloat);
         Ok(of_text)
+    }
+
+    fn regex(&mut self, pattern: &str) -> Result<Regex, String> {
+        check_case_folding(pattern, false)?;
+        let config =
+            Regex::config().nfa_size_limit(Some(COMPILED_BYTES_MAX)).hybrid_cache_capacity(STEP_BYTES);
+        let regex = Regex::builder().configure(config).build(pattern);
+        let regex =
+            regex.map_err(|error| error.syntax_error().map_or(error.to_string(), ToString::to_string))?;
+
+        let steps_left = self.steps_left.checked_sub(regex.memory_usage() / STEP_BYTES);
+        *self.steps_left = steps_left.ok_or("the job's regular expressions are too large together")?;
+        Ok(regex)
     }
 
     fn operands(&mut self, args: &[Value]) -> Result<Vec<KeyFilter>, String> {
@@ -249,6 +281,12 @@ mod tests {
             (r#"[["string_to_float"],["float_to_string"],["eq","2.0"]]"#, "2", "2.5"),
             (r#"[["to_upper"],["starts_with","Ä"],["to_lower"],["ends_with","b"]]"#, "äB", "ab"),
             (r#"[["urldecode"],["set_member","a b","/"]]"#, "a+b", "a%2Bb"),
+            (r#"[["string_to_int"],["set_member",9,2.0,-1,3.5]]"#, "2", "3"),
+            (
+                r#"[["string_to_int"],["set_member",9007199254740993]]"#,
+                "9007199254740993",
+                "9007199254740992",
+            ),
             (r#"[["matches","^a.c$"]]"#, "aæc", "abcd"),
             (r#"[["similar_to","riak",1]]"#, "rik", "rk"),
             (r#"[["less_than_eq","b"],["greater_than_eq","b"]]"#, "b", "c"),

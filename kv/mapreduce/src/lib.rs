@@ -14,6 +14,7 @@ mod key_filter;
 mod map;
 mod metrics;
 mod object;
+mod permissions;
 mod phases;
 mod reduce;
 mod workers;
@@ -31,11 +32,15 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use map::{Map, MapRunner};
+use permissions::UsedPermissions;
 use phases::Execution;
 use rondel_access::{Denied, Permission};
 use rondel_core::{Cluster, env::BoxFuture, pipe::StageHandle};
 use rondel_kv::{Bucket, Client, KvVnode};
-use rondel_search::Search;
+use rondel_search::{
+    Search,
+    scheduler::{ClientId, Scheduler},
+};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
@@ -83,6 +88,7 @@ pub struct MapReduce {
     scripts: Scripts,
     stage: StageHandle<KvVnode, Map>,
     jobs: Jobs,
+    scheduler: Scheduler,
     search: Option<Search>,
 }
 
@@ -90,15 +96,19 @@ impl MapReduce {
     /// Prepares a node to coordinate jobs, and to run the map phases of other nodes' jobs.
     #[must_use]
     pub fn new(cluster: &Cluster, client: Client, scripts: Scripts) -> Self {
-        let stage = cluster.service::<KvVnode>().stage_with(MapRunner::new(cluster.env(), scripts.clone()));
+        let scheduler = Scheduler::new(cluster.env(), cluster.job_threads().count());
+        let stage = MapRunner::register(cluster, &scripts, &scheduler);
         let jobs = Jobs::new(cluster.env(), scripts.metrics().clone());
-        Self { cluster: cluster.clone(), client, scripts, stage, jobs, search: None }
+        Self { cluster: cluster.clone(), client, scripts, stage, jobs, scheduler, search: None }
     }
 
     /// Lets jobs take their inputs from a full-text search. By default such jobs are refused.
     #[must_use]
     pub fn with_search(self, search: Search) -> Self {
-        Self { search: Some(search), ..self }
+        // A client has one share for its jobs and searches together.
+        let scheduler = search.scheduler().clone();
+        let stage = MapRunner::register(&self.cluster, &self.scripts, &scheduler);
+        Self { stage, scheduler, search: Some(search), ..self }
     }
 
     /// Returns the jobs that this node coordinates.
@@ -107,12 +117,20 @@ impl MapReduce {
         &self.jobs
     }
 
-    /// Parses a job on a job thread, since a large one takes long.
+    /// Parses a job off the request threads. All callers count as one client of [`MapReduce::parse_as`].
     ///
     /// # Errors
     /// [`JobError::Invalid`].
     pub async fn parse(&self, json: Bytes) -> Result<Job, JobError> {
-        self.cluster.job_threads().run(async move { Job::parse(&json) }).await?
+        self.parse_as("", json).await
+    }
+
+    /// Parses a job within the fair share of a [client](Requester::client). Dropping the future stops the work.
+    ///
+    /// # Errors
+    /// [`JobError::Invalid`].
+    pub async fn parse_as(&self, client: &str, json: Bytes) -> Result<Job, JobError> {
+        self.scheduler.run(ClientId::of(client), move || Job::parse(&json)).await?
     }
 
     /// Starts a job. An error is the stream's last item, and means that results are missing. Dropping the stream
@@ -129,6 +147,7 @@ impl MapReduce {
         let (events, mut received) = mpsc::channel(1);
         let execution = Arc::new(Execution {
             node: self.clone(),
+            permissions: UsedPermissions::new(requester.clone()),
             requester,
             id: ticket.id,
             now_ms: env.unix_ms(),
@@ -140,7 +159,12 @@ impl MapReduce {
             let (admitted, stopped) = ticket.signals();
             let work = async {
                 admitted.await;
-                execution.clone().run(job).await
+                let outcome = execution.clone().run(job).await;
+                // An error may quote an object.
+                if matches!(outcome, Err(JobError::Failed(_) | JobError::Invalid(_))) {
+                    execution.permissions.recheck()?;
+                }
+                outcome
             };
             let outcome = tokio::select! {
                 biased;

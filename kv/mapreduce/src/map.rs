@@ -1,19 +1,23 @@
 //! The stage of map and link phases, which runs on the owners of the objects.
 
 use crate::{
+    JobId,
     json::{self, Text, Values, quoted},
     object::{ObjectJson, link_json},
     workers::{Invocation, ScriptError, Scripts},
 };
+use bytes::Bytes;
 use rondel_core::{
+    Cluster,
     env::Env,
     message,
-    pipe::{Loaded, StageRunner},
+    pipe::{Loaded, StageHandle, StageRunner},
     proto::Msg,
     vnode::Refusal,
     wire,
 };
 use rondel_kv::{DEFAULT_TYPE, Fetched, KvVnode, Object, Sibling};
+use rondel_search::scheduler::{Scheduler, checkpoint};
 use serde_json::{Value, json, value::RawValue};
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -97,27 +101,35 @@ fn path(arg: &Value) -> &[Value] {
 pub(crate) struct MapRunner {
     env: Env,
     scripts: Scripts,
+    scheduler: Scheduler,
 }
 
 /// An input of a phase, with its object.
-struct Subject<'a> {
+struct Subject {
     /// The bucket type, the bucket and the key.
-    name: [&'a [u8]; 3],
+    name: [Bytes; 3],
     is_listed: bool,
     data: Option<String>,
     version: Version,
 }
 
 impl MapRunner {
-    pub(crate) fn new(env: &Env, scripts: Scripts) -> Self {
-        Self { env: env.clone(), scripts }
+    /// Registers the stage on this node, in place of any earlier runner.
+    pub(crate) fn register(
+        cluster: &Cluster,
+        scripts: &Scripts,
+        scheduler: &Scheduler,
+    ) -> StageHandle<KvVnode, Map> {
+        let runner =
+            Self { env: cluster.env().clone(), scripts: scripts.clone(), scheduler: scheduler.clone() };
+        cluster.service::<KvVnode>().stage_with(runner)
     }
 
     /// Calls a script for the objects that exist, and returns the outputs of the first subjects.
-    async fn call(&self, map: &Map, code: &[u8], subjects: &[Subject<'_>]) -> Result<Vec<Vec<u8>>, Refusal> {
-        let found: Vec<&Subject<'_>> = subjects.iter().filter(|subject| subject.exists()).collect();
+    async fn call(&self, map: &Map, code: &[u8], subjects: &[Subject]) -> Result<Vec<Vec<u8>>, Refusal> {
+        let found: Vec<&Subject> = subjects.iter().filter(|subject| subject.exists()).collect();
         let arguments =
-            |subject: &&Subject<'_>| json::encode(&(subject.json(), json::raw(subject.data.as_deref())));
+            |subject: &&Subject| json::encode(&(subject.json(), json::raw(subject.data.as_deref())));
         let invocation = Invocation::of_phase(map.job, map.phase, code, &map.arg, map.now_ms);
         let results = match self.scripts.call(&invocation, yielding(&found).map(arguments).collect()).await {
             Ok(results) => results,
@@ -151,18 +163,27 @@ impl StageRunner<KvVnode> for MapRunner {
         if let MapFunction::Script(code) = &map.function {
             return self.call(&map, code, &subjects).await;
         }
-        let (arg, mut outputs, mut bytes) =
-            (serde_json::from_str(&map.arg).unwrap_or_default(), Vec::new(), 0);
-        for subject in yielding(&subjects) {
-            let output = subject.built_in(&map.function, &arg).map_err(|why| subject.refusal(&map, why))?;
-            bytes += output.len();
-            outputs.push(output);
-            if bytes >= OUTPUT_BYTES_MAX {
-                break;
-            }
-        }
-        Ok(outputs)
+
+        let outputs = self.scheduler.run(JobId(map.job).client(), move || run_built_in(&map, &subjects));
+        outputs.await.map_err(|lost| Refusal::Because(lost.to_string()))?
     }
+}
+
+/// Returns the outputs of a built-in function for the first subjects.
+fn run_built_in(map: &Map, subjects: &[Subject]) -> Result<Vec<Vec<u8>>, Refusal> {
+    let arg = serde_json::from_str(&map.arg).unwrap_or_default();
+    let mut outputs = Vec::new();
+    let mut bytes = 0;
+    for subject in subjects {
+        checkpoint();
+        let output = subject.built_in(&map.function, &arg).map_err(|why| subject.refusal(map, why))?;
+        bytes += output.len();
+        outputs.push(output);
+        if bytes >= OUTPUT_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(outputs)
 }
 
 /// Iterates, and yields the CPU now and then, so that client requests don't wait for a whole time slice.
@@ -173,18 +194,22 @@ fn yielding<T>(items: &[T]) -> impl Iterator<Item = &T> {
 /// A call of the stage returns once its outputs have this size.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-impl<'a> Subject<'a> {
-    fn of(input: &'a Loaded<Object>, now_ms: u64) -> Option<Self> {
+impl Subject {
+    fn of(input: &Loaded<Object>, now_ms: u64) -> Option<Self> {
         let context = Msg::<KeyContext>::from_bytes(input.data.clone()).ok()?;
         let KeyContext { keeps_siblings, is_listed, data, included } = context.to_owned();
         let stored =
             || input.item.as_ref().and_then(|item| Fetched::from_object(item, now_ms, keeps_siblings)).into();
         Some(Self {
-            name: rondel_buckets::parts(&input.key)?,
+            name: rondel_buckets::parts(&input.key)?.map(|part| input.key.slice_ref(part)),
             is_listed,
             data,
             version: included.unwrap_or_else(stored),
         })
+    }
+
+    fn name(&self) -> [&[u8]; 3] {
+        self.name.each_ref().map(|part| &part[..])
     }
 
     fn exists(&self) -> bool {
@@ -192,11 +217,11 @@ impl<'a> Subject<'a> {
     }
 
     fn json(&self) -> ObjectJson<'_> {
-        ObjectJson::stored(self.name, &self.version.context, &self.version.siblings)
+        ObjectJson::stored(self.name(), &self.version.context, &self.version.siblings)
     }
 
     fn refusal(&self, map: &Map, why: impl Display) -> Refusal {
-        let [kind, bucket, key] = self.name;
+        let [kind, bucket, key] = self.name();
         let name = quoted(format!("{}/{}", json::shown(kind, bucket), String::from_utf8_lossy(key)));
         Refusal::Because(format!("phase {}, key {name}: {why}", map.phase))
     }
@@ -206,7 +231,7 @@ impl<'a> Subject<'a> {
         if self.is_listed {
             return Vec::new();
         }
-        let [kind, bucket, key] = self.name.map(Text);
+        let [kind, bucket, key] = self.name().map(Text);
         let data = json::raw(self.data.as_deref()).map_or(json!("undefined"), |data| json!(data));
         let mut name = json!({ "bucket": bucket, "key": key, "keydata": data });
         if kind.0 != DEFAULT_TYPE {
@@ -264,6 +289,7 @@ impl<'a> Subject<'a> {
 fn field(document: &[u8], path: &[Value]) -> serde_json::Result<Vec<u8>> {
     let mut value: &RawValue = serde_json::from_slice(document)?;
     for step in path {
+        checkpoint();
         let inner = match (step, value.get().as_bytes().first()) {
             (Value::String(name), Some(b'{')) => {
                 serde_json::from_str::<BTreeMap<String, &RawValue>>(value.get())?.remove(name)

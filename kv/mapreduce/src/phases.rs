@@ -4,8 +4,9 @@ use crate::{
     Event, JobError, JobId, MapReduce, Requester,
     job::{Job, Phase, Source, Work},
     jobs::Progress,
-    json::{self, Key, Values, quoted},
+    json::{Key, Values, quoted},
     map::{Map, MapFunction},
+    permissions::UsedPermissions,
     reduce::Reducer,
     workers::Invocation,
 };
@@ -24,6 +25,7 @@ use tokio::sync::mpsc;
 pub(crate) struct Execution {
     pub(crate) node: MapReduce,
     pub(crate) requester: Arc<dyn Requester>,
+    pub(crate) permissions: UsedPermissions,
     pub(crate) id: JobId,
     /// The time that the clocks of its scripts show.
     pub(crate) now_ms: u64,
@@ -50,16 +52,6 @@ impl Page {
             }
         }
     }
-
-    fn into_keys(self) -> Result<Vec<Key>, String> {
-        match self {
-            Self::Keys(keys) => Ok(keys),
-            Self::Values(values) => {
-                let found = values.each()?.into_iter().filter(|value| !json::is_not_found(value));
-                found.map(|value| Key::parse(&json::parse(value)?)).collect()
-            }
-        }
-    }
 }
 
 impl Execution {
@@ -80,24 +72,31 @@ impl Execution {
         }
         // No input is read before all functions have compiled, since the streams are lazy.
         for (number, Phase { work, arg, keep }) in (0..).zip(phases) {
-            let json = arg.to_string();
             let outputs = match work {
-                Work::Map(function) => self.map(number, function, json, flow),
+                Work::Map(function) => self.map(number, function, arg, flow),
                 Work::MapScript(source) => {
-                    let (code, _) = self.compile(number, source, &json).await?;
-                    self.map(number, MapFunction::Script(code), json, flow)
+                    let (code, _) = self.compile(number, source, &arg).await?;
+                    self.map(number, MapFunction::Script(code), arg, flow)
                 }
-                Work::Reduce(function) => reduce(number, Reducer::built_in(function), flow),
+                Work::Reduce(function) => self.reduce(number, Reducer::built_in(function), flow),
                 Work::ReduceScript(source) => {
-                    let (code, invocation) = self.compile(number, source, &json).await?;
+                    let (code, invocation) = self.compile(number, source, &arg).await?;
                     // A slice of a slice would be wrong.
-                    let is_once = arg["reduce_phase_only_1"] == true || code == b"Riak.reduceSlice";
-                    reduce(number, Reducer::script(self.node.scripts.clone(), invocation, is_once), flow)
+                    let is_once = asks_for_one_call(&arg) || code == b"Riak.reduceSlice";
+                    self.reduce(number, Reducer::script(self.node.scripts.clone(), invocation, is_once), flow)
                 }
             };
             flow = self.outputs(number, keep, outputs);
         }
         flow.try_for_each(|_| ready(Ok(()))).await
+    }
+
+    /// Runs a computation within the client's fair share.
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl Fn() -> T + Send + Sync + 'static,
+    ) -> Result<T, JobError> {
+        Ok(self.node.scheduler.run(self.id.client(), work).await?)
     }
 
     /// Fetches a function's code if it is stored, and checks that it compiles.
@@ -144,10 +143,16 @@ impl Execution {
     ) -> Flow<Values> {
         let execution = self.clone();
         let inputs = inputs.and_then(move |page| {
-            let keys = page
-                .into_keys()
-                .map_err(|why| JobError::in_phase(phase, format!("an input is no key: {why}")));
-            ready(keys.and_then(|keys| execution.pipe_inputs(keys)))
+            let execution = execution.clone();
+            async move {
+                let keys = match page {
+                    Page::Keys(keys) => Ok(keys),
+                    Page::Values(values) => execution.compute(move || values.keys()).await?,
+                };
+                let keys =
+                    keys.map_err(|why| JobError::in_phase(phase, format!("an input is no key: {why}")))?;
+                execution.pipe_inputs(keys)
+            }
         });
         let map = Map { job: self.id.0, phase, now_ms: self.now_ms, function, arg };
         let joined = |outputs: Vec<Vec<u8>>| {
@@ -165,26 +170,46 @@ impl Execution {
                 execution.progress.phase.fetch_max(phase + 1, Relaxed);
                 return Ok(None);
             };
-            if keep && !values.is_empty() {
-                let results = Event::Results { phase, values: values.clone().into_array().into() };
-                execution.events.send(results).await.map_err(|_| JobError::Stopped)?;
+
+            // The check follows the wait for a slow client, during which a permission may be revoked.
+            let slot = match keep && !values.is_empty() {
+                true => Some(execution.events.clone().reserve_owned().await.map_err(|_| JobError::Stopped)?),
+                false => None,
+            };
+            execution.permissions.recheck()?;
+            if let Some(slot) = slot {
+                slot.send(Event::Results { phase, values: values.clone().into_array().into() });
             }
             Ok(Some((Page::Values(values), (execution, outputs))))
         });
         pages.boxed()
     }
+
+    fn reduce(&self, phase: u32, reducer: Reducer, inputs: Flow<Page>) -> Flow<Values> {
+        let client = self.id.client();
+        let start = Some((reducer, inputs, self.node.scheduler.clone()));
+        let outputs = stream::try_unfold(start, move |state| async move {
+            let Some((reducer, mut inputs, scheduler)) = state else { return Ok(None) };
+            let step = match inputs.try_next().await? {
+                Some(page) => {
+                    let pushed = reducer.push(page.into_values(), &scheduler, client).await;
+                    pushed.map(|(outputs, reducer)| (outputs, Some((reducer, inputs, scheduler))))
+                }
+                None => reducer.finish(&scheduler, client).await.map(|outputs| (outputs, None)),
+            };
+            step.map(Some).map_err(|why| JobError::in_phase(phase, why))
+        });
+        outputs.boxed()
+    }
 }
 
-fn reduce(phase: u32, reducer: Reducer, inputs: Flow<Page>) -> Flow<Values> {
-    let outputs = stream::try_unfold(Some((reducer, inputs)), move |state| async move {
-        let Some((mut reducer, mut inputs)) = state else { return Ok(None) };
-        let step = match inputs.try_next().await? {
-            Some(page) => {
-                reducer.push(&page.into_values()).await.map(|outputs| (outputs, Some((reducer, inputs))))
-            }
-            None => reducer.finish().await.map(|outputs| (outputs, None)),
-        };
-        step.map(Some).map_err(|why| JobError::in_phase(phase, why))
-    });
-    outputs.boxed()
+/// Whether the argument of a reduce phase has Riak's option `reduce_phase_only_1`.
+fn asks_for_one_call(arg: &str) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Options {
+        reduce_phase_only_1: bool,
+    }
+
+    arg.starts_with('{')
+        && serde_json::from_str(arg).is_ok_and(|options: Options| options.reduce_phase_only_1)
 }

@@ -4,6 +4,7 @@ use crate::{
     json::{self, Key, Values, is_not_found, quoted},
     workers::{Invocation, Scripts},
 };
+use rondel_search::scheduler::{ClientId, Scheduler, sampled_checkpoint};
 use serde::{Serialize, Serializer, ser::Error as _};
 use serde_json::{Value, value::RawValue};
 use std::{cmp::Ordering, collections::BTreeMap, mem};
@@ -60,18 +61,30 @@ impl Reducer {
         }))
     }
 
-    /// Takes inputs, and returns the outputs that are final already.
-    pub(crate) async fn push(&mut self, inputs: &Values) -> Result<Values, String> {
+    /// Takes inputs, and returns the outputs that are final already, and the next state.
+    pub(crate) async fn push(
+        self,
+        inputs: Values,
+        scheduler: &Scheduler,
+        client: ClientId,
+    ) -> Result<(Values, Self), String> {
         match self {
-            Self::BuiltIn(fold) => fold.push(inputs),
-            Self::Script(fold) => fold.push(inputs).await.map(|()| Values::default()),
+            Self::BuiltIn(mut fold) => {
+                let push = move || Ok((fold.push(&inputs)?, Self::BuiltIn(fold)));
+                scheduler.run_once(client, push).await.map_err(|lost| lost.to_string())?
+            }
+            Self::Script(mut fold) => {
+                fold.push(&inputs).await.map(|()| (Values::default(), Self::Script(fold)))
+            }
         }
     }
 
     /// Returns the remaining outputs.
-    pub(crate) async fn finish(self) -> Result<Values, String> {
+    pub(crate) async fn finish(self, scheduler: &Scheduler, client: ClientId) -> Result<Values, String> {
         match self {
-            Self::BuiltIn(fold) => fold.finish(),
+            Self::BuiltIn(fold) => {
+                scheduler.run(client, move || fold.finish()).await.map_err(|lost| lost.to_string())?
+            }
             Self::Script(mut fold) => fold.reduce().await.map(|()| fold.held),
         }
     }
@@ -135,6 +148,7 @@ impl Fold {
             return check_size(self.held.bytes()).map(|()| outputs);
         }
         for input in inputs.each()? {
+            sampled_checkpoint();
             match self.function {
                 // As in Riak, an integer is an earlier count.
                 BuiltInReduce::CountInputs => self.sum.add_integer(input.get().parse().unwrap_or(1))?,
@@ -163,6 +177,7 @@ impl Fold {
             .or_else(|_| serde_json::from_str(input.get()))
             .map_err(|_| format!("{} is neither an object of numbers nor [name, number]", quoted(input)))?;
         for (name, number) in pairs {
+            sampled_checkpoint();
             let bytes = &mut self.reduced_bytes;
             self.sums
                 .entry(name)
@@ -175,7 +190,7 @@ impl Fold {
         check_size(self.reduced_bytes)
     }
 
-    fn finish(self) -> Result<Values, String> {
+    fn finish(&self) -> Result<Values, String> {
         let result = match self.function {
             BuiltInReduce::Sort => return sorted(&self.held, false),
             BuiltInReduce::SetUnion => return sorted(&self.held, true),
@@ -238,6 +253,7 @@ fn sorted(values: &Values, is_unique: bool) -> Result<Values, String> {
 
 /// Erlang's order of the terms that stand for JSON: numbers, `false`, `null`, `true`, objects, arrays, strings.
 fn compare(left: &Value, right: &Value) -> Ordering {
+    sampled_checkpoint();
     let rank = |value: &Value| match value {
         Value::Number(_) => 0,
         Value::Bool(false) => 1,

@@ -3,15 +3,15 @@
 //! Jobs and hooks have separate pools, so that no job delays a write. A worker starts on first use, ends when it has been
 //! idle for a minute, and is never used again after a failure.
 
-use crate::metrics::Metrics;
+use crate::{JobId, metrics::Metrics};
 use futures_util::future::BoxFuture;
 use metrics::Recorder;
 use rondel_core::env::Env;
 use rondel_script::{Function, Request, Response};
+use rondel_search::scheduler::{ClientId, Shares};
 use std::{
-    collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
@@ -57,6 +57,13 @@ enum Scope {
     Hook { script: blake3::Hash, bucket: blake3::Hash },
 }
 
+/// The holder of a fair share of a pool.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Tenant {
+    Client(ClientId),
+    Bucket([u8; 32]),
+}
+
 /// A function, and the circumstances in which it is called.
 pub(crate) struct Invocation {
     scope: Scope,
@@ -94,14 +101,13 @@ struct Inner {
     of_jobs: Pool,
     of_hooks: Pool,
     /// The workers that each job may still take.
-    shares: Mutex<BTreeMap<u64, Weak<Semaphore>>>,
-    workers_per_job: usize,
+    job_shares: Shares<u64>,
     trouble: Mutex<Option<(Instant, String)>>,
 }
 
 struct Pool {
     limits: Limits,
-    permits: Semaphore,
+    permits: Shares<Tenant>,
     idle: Mutex<Idle>,
 }
 
@@ -117,8 +123,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Pool {
-    fn new(limits: Limits) -> Self {
-        Self { permits: Semaphore::new(limits.workers), limits, idle: Mutex::default() }
+    fn new(limits: Limits, workers_per_tenant: usize) -> Self {
+        Self { permits: Shares::new(limits.workers, workers_per_tenant), limits, idle: Mutex::default() }
     }
 
     /// Takes an idle worker, and says whether it has the function loaded. The caller holds a permit.
@@ -146,10 +152,9 @@ impl Scripts {
             env: env.clone(),
             launcher,
             metrics: Metrics::new(recorder),
-            of_jobs: Pool::new(OF_JOBS),
-            of_hooks: Pool::new(OF_HOOKS),
-            shares: Mutex::default(),
-            workers_per_job: threads.clamp(1, OF_JOBS.workers / 2),
+            of_jobs: Pool::new(OF_JOBS, threads.clamp(2, OF_JOBS.workers / 2)),
+            of_hooks: Pool::new(OF_HOOKS, OF_HOOKS.workers),
+            job_shares: Shares::new(Semaphore::MAX_PERMITS, threads.clamp(1, OF_JOBS.workers / 2)),
             trouble: Mutex::default(),
         }))
     }
@@ -190,16 +195,16 @@ impl Scripts {
         invocation: &Invocation,
         calls: Vec<Vec<u8>>,
     ) -> Result<Vec<Vec<u8>>, ScriptError> {
-        let (pool, share) = match invocation.scope {
-            Scope::Phase { job, .. } => (&self.0.of_jobs, Some(self.share(job))),
-            Scope::Hook { .. } => (&self.0.of_hooks, None),
+        let _job_share = match invocation.scope {
+            Scope::Phase { job, .. } => Some(self.0.job_shares.acquire(job).await),
+            Scope::Hook { .. } => None,
         };
-        // The semaphores are never closed.
-        let _share = match share {
-            Some(share) => share.acquire_owned().await.ok(),
-            None => None,
+        let (pool, tenant) = match invocation.scope {
+            Scope::Phase { job, .. } => (&self.0.of_jobs, Tenant::Client(JobId(job).client())),
+            Scope::Hook { bucket, .. } => (&self.0.of_hooks, Tenant::Bucket(bucket.into())),
         };
-        let _permit = pool.permits.acquire().await;
+        let _permit = pool.permits.acquire(tenant).await;
+
         let failed = |first: usize, Response { results, error }: Response| match error {
             Some(why) => Err(ScriptError { call: (!calls.is_empty()).then_some(first + results.len()), why }),
             None => Ok(results),
@@ -220,15 +225,6 @@ impl Scripts {
             }
         }
         Ok(results)
-    }
-
-    fn share(&self, job: u64) -> Arc<Semaphore> {
-        let mut shares = lock(&self.0.shares);
-        shares.retain(|_, share| share.strong_count() > 0);
-        let share = shares.get(&job).and_then(Weak::upgrade);
-        let share = share.unwrap_or_else(|| Arc::new(Semaphore::new(self.0.workers_per_job)));
-        shares.insert(job, Arc::downgrade(&share));
-        share
     }
 
     /// Sends one request. The inner error says how the worker has died.

@@ -1,6 +1,7 @@
 //! JavaScript functions, run by QuickJS. Each function has its own runtime, so no script can affect another.
 
 use crate::{Function, MEMORY_BYTES_MAX, cpu_time, out_of_time};
+use nix::time::{ClockId, clock_gettime};
 use rquickjs::{Array, Coerced, Context, Ctx, Error, Persistent, Runtime, Value, context::EvalOptions};
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -9,6 +10,9 @@ const PRELUDE: &str = include_str!("prelude.js");
 const STACK_BYTES_MAX: usize = 1 << 20;
 /// An error message is cut off after this many characters.
 const MESSAGE_CHARS_MAX: usize = 500;
+/// A function with this budget belongs to a job, and yields the CPU during its calls so that requests don't wait for
+/// the end of its time slice. A hook does not, since a write waits for it.
+const BACKGROUND_BUDGET_MIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Script {
     // QuickJS aborts if a value outlives its runtime, and fields are dropped in this order.
@@ -28,7 +32,13 @@ impl Script {
         runtime.set_max_stack_size(STACK_BYTES_MAX);
         let deadline = Rc::new(Cell::new(cpu_time() + budget));
         let watched = deadline.clone();
-        runtime.set_interrupt_handler(Some(Box::new(move || cpu_time() > watched.get())));
+        let mut yield_at = Duration::ZERO;
+        runtime.set_interrupt_handler(Some(Box::new(move || {
+            if budget >= BACKGROUND_BUDGET_MIN {
+                yield_if_due(&mut yield_at);
+            }
+            cpu_time() > watched.get()
+        })));
         let context = Context::full(&runtime).map_err(|error| error.to_string())?;
         let call = context.with(|ctx| {
             let prepare = || {
@@ -57,6 +67,17 @@ impl Script {
             };
             call().map(String::into_bytes).map_err(|error| explain(&ctx, &error, self.deadline.get(), budget))
         })
+    }
+}
+
+/// Yields the CPU, and then runs for an eighth of the time that this took, so that a busy machine can't starve a script.
+fn yield_if_due(due: &mut Duration) {
+    let now = || clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Duration::ZERO, Duration::from);
+    let before = now();
+    if before >= *due {
+        std::thread::yield_now();
+        let after = now();
+        *due = after + after.saturating_sub(before) / 8;
     }
 }
 

@@ -63,14 +63,28 @@ fn an_invalid_job_is_refused_with_the_part_that_is_wrong() {
         assert!(error.contains(why), "{job}: {error}");
     }
     assert!(parse(&vec![b' '; JOB_BYTES_MAX + 1]).unwrap_err().contains("at most 4194304"));
-    assert!(parse(&vec![b'['; 100_000]).unwrap_err().contains("recursion limit"));
+    let nested = format!(r#"{{"query":[],"inputs":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
+    assert!(parse(nested.as_bytes()).unwrap_err().contains("recursion limit"));
+}
+
+#[test]
+fn a_value_with_very_many_parts_stays_text_or_is_refused() {
+    let large = format!("[{}0]", r#"{"":0},"#.repeat(120_000));
+    let with_large = |job: &str| parse(job.replace("LARGE", &large).as_bytes());
+
+    let job = with_large(r#"{"inputs":"b","query":[{"map":{"source":"f","arg":LARGE}}]}"#).unwrap();
+    assert_eq!(job.phases[0].arg, large);
+    for job in [r#"{"inputs":[["b","k",LARGE]],"query":[]}"#, r#"{"inputs":"b","query":[],"timeout":LARGE}"#]
+    {
+        assert!(with_large(job).unwrap_err().contains("48 MiB"), "{job}");
+    }
 }
 
 #[test]
 fn source_may_have_line_breaks_and_bare_backslashes_as_in_riak() {
-    let read = read_json(b"[\"/\\w\\\\w/\n\\\"\\n\",\n1]").unwrap();
+    let read = Job::read_json(b"[\"/\\w\\\\w/\n\\\"\\n\",\n1]").unwrap();
     assert_eq!(read, json!(["/\\w\\w/\n\"\n", 1]));
-    assert!(read_json(b"[1,]").unwrap_err().contains("line 1 column 4"));
+    assert!(Job::read_json(b"[1,]").unwrap_err().to_string().contains("line 1 column 4"));
 }
 
 fn subtrees(value: &Value, all: &mut Vec<Value>) {

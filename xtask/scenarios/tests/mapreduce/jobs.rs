@@ -3,6 +3,7 @@
 use super::*;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rondel_kv::{DeleteOptions, Link, PropsChange};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 async fn load_orders(node: &Node, orders: &Bucket) {
     for number in 1..=20 {
@@ -124,11 +125,11 @@ fn jobs_take_fair_turns_and_end_when_they_are_stopped_dropped_or_late() {
         // A job with two pages of results does not end until its client reads.
         let job = json!({ "inputs": vec![["b", "k"]; 2_001], "query": [] }).to_string();
         let start = |user| node.engine.start(Job::parse(job.as_bytes()).unwrap(), Arc::new(User(user)));
-        let mut of_ada: Vec<_> = (0..16 + 32).map(|_| start("ada").unwrap()).collect();
+        let mut of_ada: Vec<_> = (0..12 + 32).map(|_| start("ada").unwrap()).collect();
         assert!(matches!(start("ada"), Err(JobError::Busy)));
         let of_bob = start("bob").unwrap();
         let (jobs, moment) = (node.engine.jobs(), Duration::from_secs(1));
-        assert_eq!(jobs.list().iter().filter(|job| job.is_waiting).count(), 33);
+        assert_eq!(jobs.list().iter().filter(|job| job.is_waiting).count(), 32);
         drop(of_ada.remove(0));
         cluster.control().sleep(moment).await;
         let bob_s = jobs.list().pop().unwrap();
@@ -139,5 +140,47 @@ fn jobs_take_fair_turns_and_end_when_they_are_stopped_dropped_or_late() {
         cluster.control().sleep(moment * 60).await;
         assert!(jobs.list().is_empty() && !jobs.stop(bob_s.id));
         assert!(matches!(of_ada.remove(0).collect().map(last).await, JobError::Timeout(_)));
+    });
+}
+
+/// A guest whose permission to read objects can be revoked.
+#[derive(Default)]
+struct Reader {
+    is_revoked: AtomicBool,
+}
+
+impl Requester for Reader {
+    fn user(&self) -> Option<&str> {
+        None
+    }
+
+    fn client(&self) -> String {
+        "reader".into()
+    }
+
+    fn may(&self, needs: &[Permission], _: &Bucket) -> Result<(), Denied> {
+        let is_denied = needs.contains(&Permission::Get) && self.is_revoked.load(Relaxed);
+        if is_denied { Err(Denied::NeedsLogin) } else { Ok(()) }
+    }
+
+    fn turn(&self) -> rondel_core::env::BoxFuture {
+        Box::pin(async {})
+    }
+}
+
+#[test]
+fn a_revocation_ends_a_job_whose_keys_were_already_checked() {
+    simulate(1, 1, async |_, node| {
+        node.put(&bucket("b"), "k", Content::text("x".repeat(500_000))).await;
+        let job = json!({ "inputs": vec![["b", "k"]; 40], "query": [built_in("map", "map_object_value")] });
+        let job = Job::parse(job.to_string().as_bytes()).unwrap();
+        let reader = Arc::new(Reader::default());
+        let mut events = node.engine.start(job, reader.clone()).unwrap();
+        events.try_next().await.unwrap();
+
+        reader.is_revoked.store(true, Relaxed);
+        let rest: Vec<_> = events.collect().await;
+        // One page may have been queued before the revocation.
+        assert!(matches!(rest[..], [Err(JobError::Denied(_))] | [Ok(_), Err(JobError::Denied(_))]));
     });
 }
