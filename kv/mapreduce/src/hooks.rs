@@ -176,6 +176,7 @@ impl HookRunner {
         let results = env.timeout(HOOK_DEADLINE, call).await.map_err(|_| "too many writes wait for it")??;
         let result = results.first().filter(|result| result.len() <= RESULT_BYTES_MAX);
         let result = result.ok_or_else(|| format!("its result has more than {RESULT_BYTES_MAX} bytes"))?;
+        json::check_tree_size([&result[..]])?;
         serde_json::from_slice(result).map_err(|error| format!("its result is not JSON: {error}"))
     }
 
@@ -206,9 +207,35 @@ impl HookRunner {
     fn note_failure(&self, kind: &str, name: &str, why: &str) {
         self.scripts.metrics().hooks_failed.increment(1);
         tracing::debug!(name, why, "a {kind} hook has failed");
-        let cause = why.split([':', '`']).next().unwrap_or_default().trim_end();
+        let cause = reported_cause(why);
         self.scripts.note_trouble(format!("the {kind} hook {} has failed: {cause}", quoted(name)));
     }
+}
+
+/// Returns a fixed text for a failure. A script can throw any message, so no part of `why` itself is safe to show.
+fn reported_cause(why: &str) -> &'static str {
+    const CAUSES: &[&str] = &[
+        "RangeError",
+        "ReferenceError",
+        "SyntaxError",
+        "TypeError",
+        "a node cannot start a worker process",
+        "a node runs no scripts",
+        "it must return nothing, or a list",
+        "it must return the object",
+        "it writes to a bucket that has a post-commit script too, which could loop",
+        "its result is not JSON",
+        "its script can't be read",
+        "its script is not stored; run `rondel hook upload` again",
+        "one of its writes has failed",
+        "the function exceeded its limit",
+        "the function's worker process did not respond",
+        "the function's worker process has ended",
+        "too many calls wait; one was skipped",
+        "too many writes wait for it",
+    ];
+    let known = CAUSES.iter().copied().find(|cause| why.starts_with(cause));
+    known.unwrap_or("it threw an exception, or its input or result is invalid")
 }
 
 /// Interprets a pre-commit hook's result. The inner error is a rejection, and the outer one a mistake of the hook.
@@ -267,4 +294,16 @@ async fn perform_writes(client: &Client, result: &Value) -> Result<(), String> {
         client.put(&bucket, Some(&key), content, options).await.map_err(|error| failed(&error))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_report_has_no_thrown_text_and_no_control_characters() {
+        assert!(!reported_cause("invalid card 4111").contains("4111"));
+        assert_eq!(reported_cause("TypeError 4111"), "TypeError");
+        assert_eq!(quoted("a\n\x1b"), r"`a\n\u{1b}`");
+    }
 }
