@@ -15,9 +15,12 @@ storage:
   size: 20Gi
   className: ""                 # the default class if empty
 
+# The limit covers the default caches, search, and 12 script workers: see docs/sizing.md. 2Gi is enough without search, jobs
+# and scripts. With cgroup v2, reaching the limit kills the node together with its workers, unless the kubelet has
+# `singleProcessOOMKill: true`.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
-  limits: {memory: 2Gi}
+  limits: {memory: 6Gi}
 
 # A secret with tls.crt and tls.key. Without it, the cluster's own CA issues the certificates. Nodes find each other by DNS name, so
 # yours must also cover *.rondel-nodes.default.svc (for the release rondel in the namespace default).
