@@ -99,7 +99,7 @@ pub(super) async fn serve(
 async fn query(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Result<Response, Refusal> {
     let (http, mut form) = (asked.http, Query::read(None)?);
     if asked.method == Method::POST {
-        asked.check(&SearchIndex::new(index.clone(), Request::default()))?;
+        asked.check(&SearchIndex::new(&asked.who, index.clone(), Request::default()))?;
         let bytes = body.receive_up_to(asked, FORM_BYTES_MAX).await?;
         if !bytes.is_empty() && !asked.sends(FORM) {
             let text = format!("a query's Content-Type must be {FORM}\n");
@@ -112,7 +112,7 @@ async fn query(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Re
     let parameters = solr::Parameters(asked.query.pairs().chain(form.pairs()).collect());
     let request = parameters.request().map_err(|error| refusal(&error))?;
     let (response, meter) =
-        asked.ask(SearchIndex::new(index, request)).await.map_err(|error| match error {
+        asked.ask(SearchIndex::new(&asked.who, index, request)).await.map_err(|error| match error {
             Error::Search(error) => refusal(&error),
             other => other.into(),
         })?;

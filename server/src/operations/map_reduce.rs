@@ -39,7 +39,7 @@ impl Server {
         request.count_received(json.len() as u64);
 
         let _turn = request.turn().await;
-        let job = request.run(engine.parse(json)).await??;
+        let job = request.run(engine.parse_as(&client_name(who), json)).await??;
         request.authorize(&[Permission::MapReduce], On::Bucket(job.bucket()))?;
 
         let kept_phases = job.kept_phases();

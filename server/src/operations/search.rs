@@ -6,10 +6,11 @@
 use super::{
     Needs, Operation,
     Permission::{SearchAdmin, SearchQuery},
+    Principal,
     error::Error,
     services::Services,
 };
-use crate::guard::Guard;
+use crate::{admission::client_name, guard::Guard};
 use bytes::Bytes;
 use rondel_access::{INDEX_TYPE, SCHEMA_TYPE};
 use rondel_kv::Bucket;
@@ -98,12 +99,14 @@ pub(crate) fn field_names<'a>(lists: impl Iterator<Item = &'a str>) -> Result<Ve
 pub(crate) struct SearchIndex {
     index: Named,
     request: Request,
+    /// The client whose fair share the search uses.
+    client: String,
 }
 
 impl SearchIndex {
     /// `request.index` is ignored, so that the index that is searched is the one that is authorized.
-    pub(crate) fn new(index: Named, request: Request) -> Self {
-        Self { request: Request { index: index.name.clone(), ..request }, index }
+    pub(crate) fn new(who: &Principal, index: Named, request: Request) -> Self {
+        Self { request: Request { index: index.name.clone(), ..request }, index, client: client_name(who) }
     }
 }
 
@@ -121,7 +124,7 @@ impl Operation for SearchIndex {
     }
 
     async fn run(self, _: &Services) -> Result<Response, Error> {
-        Ok(self.index.search.query(&self.request).await?)
+        Ok(self.index.search.query_as(&self.client, &self.request).await?)
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) async fn query(
     who: &Principal,
     query: RpbSearchQueryReq,
 ) -> Result<RpbSearchQueryResp, Error> {
-    let operation = SearchIndex::new(Named::index(server.guard(), &query.index)?, request(&query)?);
+    let operation = SearchIndex::new(who, Named::index(server.guard(), &query.index)?, request(&query)?);
     let response = server.call(who, operation).await.map_err(|error| match error {
         Error::Search(SearchError::NoIndex(name)) => {
             RiakError::coded(ErrorCode::NotFound, format!("No index <<{name:?}>> found.")).into()

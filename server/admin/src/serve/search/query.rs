@@ -14,6 +14,7 @@ use axum::{
 };
 use rondel_access::{INDEX_TYPE, Permission::SearchQuery};
 use rondel_search::Request;
+use rondel_server::admission::client_name;
 use serde_json::{Map, Value};
 use std::str::FromStr;
 
@@ -46,7 +47,7 @@ pub(super) async fn run(
     if !named.is_empty() {
         request.fields.extend(HEAD_FIELDS.map(str::to_owned));
     }
-    let response = context.search()?.query(&request).await?;
+    let response = context.search()?.query_as(&client_name(admitted.principal()), &request).await?;
     let documents = response.documents.into_iter().map(|fields| document(fields, &named, chars_max));
     Ok(Json(Results {
         found: response.found,
