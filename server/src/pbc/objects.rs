@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::{
     FutureExt as _, Stream, StreamExt, TryStreamExt,
     future::ready,
-    stream::{self, BoxStream},
+    stream::{self, BoxStream, TryReadyChunksError},
 };
 use rondel_kv::{Bucket, DEFAULT_TYPE, Fetched, Prefetched, QueryOptions};
 use rondel_proto::riak::{RiakError, messages::*};
@@ -100,7 +100,7 @@ impl ObjectPages {
         let most = self.left.map_or(PART_MAX, |left| left.min(PART_MAX));
         let ready = match most {
             0 => None,
-            most => (&mut self.found).ready_chunks(most).next().await,
+            most => (&mut self.found).try_ready_chunks(most).next().await,
         };
         let Some(ready) = ready else {
             let continuation = self.last.filter(|_| self.left == Some(0));
@@ -109,7 +109,16 @@ impl ObjectPages {
                 None,
             ));
         };
-        let ready: Vec<ReservedObject> = ready.into_iter().collect::<Result<_, _>>()?;
+        let ready = match ready {
+            Ok(ready) => ready,
+            Err(TryReadyChunksError(ready, error)) if ready.is_empty() => return Err(error),
+            // The objects before an error are sent first, so that a client under a rate limit makes progress.
+            Err(TryReadyChunksError(ready, error)) => {
+                self.found = stream::iter([Err(error)]).boxed();
+                ready
+            }
+        };
+
         let objects: Vec<_> = ready.into_iter().map(|(object, _)| object).collect();
         self.left = self.left.map(|left| left - objects.len());
         self.last = objects.last().map(|object| object.key.clone());
