@@ -128,7 +128,7 @@ impl Audit {
         if let Some(more) = &event.more {
             line.insert("more".to_owned(), more.clone());
         }
-        let line = Value::Object(line).to_string();
+        let line = escape_unprintable(&Value::Object(line).to_string());
         if self.0.lines.try_send(line).is_err() {
             self.0.lost.increment(1);
         }
@@ -159,6 +159,19 @@ impl Audit {
         }
         Some(0)
     }
+}
+
+/// Escapes what JSON allows raw but a terminal would act on, such as C1 and bidirectional controls.
+fn escape_unprintable(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if matches!(character, ' '..='~') || character.escape_debug().len() == 1 {
+            escaped.push(character);
+        } else {
+            escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        }
+    }
+    escaped
 }
 
 fn kind(event: &Event<'_>) -> Kind {
@@ -215,6 +228,11 @@ mod tests {
     fn lines(path: &Path) -> Vec<Value> {
         let text = fs::read_to_string(path).unwrap_or_default();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    #[test]
+    fn controls_are_escaped_and_letters_are_not() {
+        assert_eq!(escape_unprintable("\"é\u{9b}\u{202e}\""), r#""é\u009b\u202e""#);
     }
 
     #[test]

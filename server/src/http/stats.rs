@@ -93,7 +93,11 @@ impl Stats {
 /// Returns all statistics, as JSON or as text.
 pub(super) fn get(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
     // Riak's clients detect server features from the statistics.
-    asked.http.guard.knows(&asked.who).map_err(Error::from)?;
+    let guard = &asked.http.guard;
+    guard
+        .knows(&asked.who)
+        .inspect_err(|_| guard.note_denial(&asked.who, "/stats", None))
+        .map_err(Error::from)?;
     let status = asked.http.cluster.status();
     let members: Vec<&str> = status.members.iter().map(|member| &*member.name).collect();
     let name_of = |node| status.members.iter().find(|member| member.node == node).map(|member| &*member.name);
