@@ -417,3 +417,12 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 50m
         exp_samples: [{ labels: '{alertname="RondelS3CollectorBehind"}', value: 1 }]
+
+  - name: the spool stays full
+    interval: 1m
+    input_series:
+      - { series: 'rondel_spool_failures_total{job="rondel", instance="a"}', values: 0+1x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ labels: '{alertname="RondelSpoolFails"}', value: 1 }]

@@ -268,6 +268,17 @@ groups:
           description: "{{ $labels.instance }} holds {{ $value | humanize }} more of them than a day ago."
           runbook: docs/links.md#while-a-cluster-is-unreachable
 
+  - name: rondel-transfers
+    rules:
+      - alert: RondelSpoolFails
+        expr: increase(rondel_spool_failures_total[5m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Large requests wait for slow clients, or are refused.
+          description: "The spool of {{ $labels.instance }} is full or failing."
+          runbook: docs/limits.md#slow-clients
+
   - name: rondel-s3
     rules:
       - alert: RondelS3ChunksMissing

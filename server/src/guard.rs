@@ -112,6 +112,12 @@ impl Guard {
         self.with(|inner| inner.spool = Some(spool))
     }
 
+    /// Returns the spool for slow transfers.
+    #[must_use]
+    pub fn spool(&self) -> Option<&Spool> {
+        self.0.spool.as_ref()
+    }
+
     /// Returns a new memory budget for a listener's large bodies.
     #[must_use]
     pub fn budget(&self, bytes: usize) -> Arc<Budget> {

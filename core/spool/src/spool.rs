@@ -14,6 +14,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
+    time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
 
@@ -31,6 +32,7 @@ struct Inner {
     threads: Arc<Semaphore>,
     bytes: Gauge,
     failures: Counter,
+    failed_at: Mutex<Option<Instant>>,
 }
 
 /// Data could not be spooled. A later retry can succeed.
@@ -67,6 +69,7 @@ impl Spool {
                 threads: Arc::new(Semaphore::new(THREADS_MAX)),
                 bytes: gauge!(BYTES),
                 failures: counter!(FAILURES),
+                failed_at: Mutex::default(),
             }))
         })
     }
@@ -89,6 +92,12 @@ impl Spool {
         .await
     }
 
+    /// Whether the spool was full or has failed within this time.
+    #[must_use]
+    pub fn has_failed_within(&self, period: Duration) -> bool {
+        lock(&self.0.failed_at).is_some_and(|at| self.env().now() < at + period)
+    }
+
     pub(crate) fn env(&self) -> &Env {
         &self.0.env
     }
@@ -103,7 +112,10 @@ impl Spool {
             let _thread = thread;
             work()
         });
-        done.await.map_err(io::Error::other)?.inspect_err(|_| self.0.failures.increment(1))
+        done.await.map_err(io::Error::other)?.inspect_err(|_| {
+            self.0.failures.increment(1);
+            *lock(&self.0.failed_at) = Some(self.env().now());
+        })
     }
 
     /// Charges a client for more space. Blocks.
@@ -118,7 +130,7 @@ impl Spool {
         remove(self.env(), path);
         self.0.bytes.decrement(bytes as f64);
 
-        let mut usage = self.usage();
+        let mut usage = lock(&self.0.usage);
         if let Some((client, used)) = usage.remove_entry(client).filter(|(_, used)| *used > bytes) {
             usage.insert(client, used - bytes);
         }
@@ -130,15 +142,15 @@ impl Spool {
         bytes: u64,
     ) -> Result<MutexGuard<'_, BTreeMap<String, u64>>, SpoolError> {
         let on_disk = self.env().disk().free_bytes(&self.0.dir)?.saturating_sub(self.0.disk_reserve_bytes);
-        let usage = self.usage();
+        let usage = lock(&self.0.usage);
         let free = on_disk.min(BYTES_MAX.saturating_sub(usage.values().sum()));
         let used = usage.get(client).copied().unwrap_or(0);
         if used + bytes <= free.saturating_sub(bytes) { Ok(usage) } else { Err(SpoolError::Full) }
     }
+}
 
-    fn usage(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn remove(env: &Env, path: &Path) {

@@ -81,6 +81,7 @@ fn client_that_fills_its_share_of_the_spool_leaves_room_for_another() {
 
         let _files = [write("ann").await.unwrap(), write("ann").await.unwrap()];
         assert!(matches!(write("ann").await, Err(SpoolError::Full)));
+        assert!(spool.has_failed_within(Duration::from_secs(1)));
         assert!(write("bob").await.is_ok());
 
         node.spool(0);

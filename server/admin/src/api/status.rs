@@ -69,6 +69,9 @@ pub struct NodeStatus {
     /// The latest failure of a script hook, or to start a worker process, within the last ten minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script_trouble: Option<String>,
+    /// Whether the spool for slow transfers was full or has failed within the last ten minutes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spool_fails: bool,
     /// The state of the search indexes. Absent if the cluster has none, and from older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<SearchStatus>,

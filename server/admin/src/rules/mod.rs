@@ -11,6 +11,7 @@ mod registers;
 mod s3;
 mod scripts;
 mod search;
+mod spool;
 
 pub(crate) use registers::consensus_blocked;
 
@@ -104,6 +105,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(speaking.iter().flat_map(|node| node::findings(node, &status.members, &speaking)));
     found.extend(registers::findings(status));
     found.extend(speaking.iter().filter_map(|node| scripts::finding(node)));
+    found.extend(speaking.iter().filter_map(|node| spool::finding(node)));
     found.extend(load::findings(status, &speaking));
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
     found.extend(search::findings(&speaking));
@@ -370,6 +372,7 @@ mod tests {
             include_str!("registers.rs"),
             include_str!("s3.rs"),
             include_str!("scripts.rs"),
+            include_str!("spool.rs"),
             include_str!("search.rs"),
         ];
         let severities = ["Critical, \"", "Warning, \"", "Note, \""];

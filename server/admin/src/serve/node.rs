@@ -32,6 +32,7 @@ use rondel_proto::id::NodeId;
 use rondel_s3::Store;
 use rondel_search::Search;
 use rondel_server::services::ServiceRegistry;
+use rondel_spool::Spool;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -66,6 +67,7 @@ pub(crate) struct NodeAdmin {
     client: OnceLock<Client>,
     registry: OnceLock<ServiceRegistry>,
     scripts: OnceLock<Scripts>,
+    spool: OnceLock<Spool>,
     search: OnceLock<Search>,
     said: OnceLock<Vec<ExplicitSetting>>,
     rates: Rates,
@@ -104,6 +106,7 @@ impl NodeAdmin {
             client: OnceLock::new(),
             registry: OnceLock::new(),
             scripts: OnceLock::new(),
+            spool: OnceLock::new(),
             search: OnceLock::new(),
             said: OnceLock::new(),
             rates: Rates::default(),
@@ -135,6 +138,11 @@ impl NodeAdmin {
     /// The node's object storage, once S3 is enabled.
     pub(crate) fn s3(&self) -> Option<&Store> {
         self.registry()?.s3().filter(|store| store.is_enabled())
+    }
+
+    /// Makes the node's status report the failures of its spool.
+    pub(crate) fn watch_spool(&self, spool: Spool) {
+        let _ = self.spool.set(spool);
     }
 
     /// Makes the node's status report the failures of its scripts.
@@ -199,6 +207,8 @@ impl NodeAdmin {
         told.members.iter_mut().for_each(|member| member.votes = voters.contains(&member.id));
         told.node.checks_revocations = true;
         told.node.script_trouble = self.scripts.get().and_then(Scripts::trouble);
+        told.node.spool_fails =
+            self.spool.get().is_some_and(|spool| spool.has_failed_within(Duration::from_mins(10)));
         told.node.search = self.search.get().and_then(|indexes| search::status(cluster.name(), indexes));
         told.node.s3 = self.s3().map(|store| s3::report(cluster.name(), store));
         let remarks = cluster.link_remarks().into_iter();
@@ -420,6 +430,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             awaits_confirmation: false,
             registers: None,
             script_trouble: None,
+            spool_fails: false,
             search: None,
             s3: None,
             checks_revocations: false,

@@ -129,6 +129,9 @@ impl AdminServer {
         if let Some(scripts) = scripts {
             self.node.watch_scripts(scripts);
         }
+        if let Some(spool) = guard.spool() {
+            self.node.watch_spool(spool.clone());
+        }
         // The guard comes first, so that no request reaches the node unauthorized.
         self.authorizer.guard_with(guard);
         self.node.started(cluster.clone(), client, registry, configured, dir, link_lag_max_s);

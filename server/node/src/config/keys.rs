@@ -414,7 +414,7 @@ pub const KEYS: &[Key] = &[
         name: "s3.memory_bytes",
         kind: Kind::Bytes { min: 16 << 20 },
         default: "256MiB",
-        about: "Memory for the data of S3 uploads and downloads on this node. Further transfers wait.",
+        about: "Memory for the data of S3 uploads and downloads on this node. Further transfers use temporary files.",
     },
     Key {
         name: "s3.signature_2",
