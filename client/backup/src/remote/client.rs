@@ -12,6 +12,7 @@ use std::{fmt, io, ops::Range};
 
 /// A larger file is uploaded in parts of this size, so that a retry repeats only one part.
 const PART_BYTES: usize = 8 << 20;
+const AMAZON_XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
 
 /// A prefix in a bucket, and the connections to its server.
 pub(crate) struct Client {
@@ -65,7 +66,7 @@ impl Client {
                 action.with_continuation_token(token);
             }
             let reply = self.transport.require_success(self.transport.send(&action, None, &[])?)?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&reply.body));
+            let page = ListObjectsV2::parse_response(&in_amazon_namespace(&reply.body, "ListBucketResult"));
             let page = page.map_err(|_| not_s3("listing"))?;
             let objects = page.contents.into_iter().map(|object| (object.key, object.size.unwrap_or(0)));
             for (key, size) in
@@ -113,7 +114,10 @@ impl Client {
         let reply =
             self.transport.send(&self.bucket.create_multipart_upload(credentials, &key), None, &[])?;
         let body = self.transport.require_success(reply)?.body;
-        let created = CreateMultipartUpload::parse_response(&String::from_utf8_lossy(&body));
+        let created = CreateMultipartUpload::parse_response(&in_amazon_namespace(
+            &body,
+            "InitiateMultipartUploadResult",
+        ));
         let created = created.map_err(|_| not_s3("upload"))?;
         self.upload_parts(&key, created.upload_id(), bytes).inspect_err(|_| {
             let abort = self.bucket.abort_multipart_upload(credentials, &key, created.upload_id());
@@ -188,6 +192,43 @@ impl Client {
     }
 }
 
+/// Moves a response with the element `root` into the only namespace that `rusty_s3` reads. Other servers than Amazon's
+/// may use their own, or none.
+fn in_amazon_namespace(body: &[u8], root: &str) -> String {
+    let xml = String::from_utf8_lossy(body);
+    let start = format!("<{root}");
+    let attributes = xml.split_once(&start).and_then(|(_, rest)| rest.split('>').next()).unwrap_or_default();
+
+    match attributes
+        .trim_end_matches('/')
+        .split_whitespace()
+        .find(|attribute| attribute.starts_with("xmlns="))
+    {
+        // Child elements may repeat the declaration.
+        Some(declaration) => xml.replace(declaration, AMAZON_XMLNS),
+        None => xml.replacen(&start, &format!("{start} {AMAZON_XMLNS}"), 1),
+    }
+}
+
 fn not_s3(what: &str) -> io::Error {
     io::Error::other(format!("the server's response is not an S3 {what}: check the endpoint"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_is_read_in_any_namespace_and_other_documents_are_not() {
+        let parse = |xml: &str| {
+            ListObjectsV2::parse_response(&in_amazon_namespace(xml.as_bytes(), "ListBucketResult"))
+        };
+        for xmlns in [AMAZON_XMLNS, "xmlns='http://doc.s3.amazonaws.com/2006-03-01'", ""] {
+            let xml = format!(
+                "<ListBucketResult {xmlns}><Contents {xmlns}><Key>k</Key></Contents></ListBucketResult>"
+            );
+            assert_eq!(parse(&xml).unwrap().contents[0].key, "k", "{xmlns}");
+        }
+        assert!(parse("<html></html>").is_err());
+    }
 }
