@@ -9,7 +9,7 @@ use crate::{
     mutant::Mutant,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{TryStreamExt as _, stream::FuturesOrdered};
 use rondel_core::{
     proto::boxed,
     request::{Candidate, IndexQuery},
@@ -19,10 +19,12 @@ use rondel_core::{
 const LIMIT_MAX: usize = 1_000;
 /// The number of heads that a listing reads at once.
 const READS_AT_ONCE: usize = 16;
-/// The most index entries per query if each costs a read of its head.
-const HEADS_PER_QUERY: usize = 64;
-/// The fewest index entries per query.
-const ENTRIES_MIN: usize = 16;
+/// The index entries that the first query asks for beyond the page's size, since some entries yield no item.
+const SPARE_ENTRIES: usize = 16;
+/// The most index entries per query.
+const ENTRIES_MAX: usize = LIMIT_MAX + SPARE_ENTRIES;
+/// Scanning this many index entries costs roughly as much as starting another query.
+const ENTRIES_PER_SEEK: usize = 256;
 
 /// The keys that a listing selects.
 #[derive(Debug, Clone, Default)]
@@ -236,39 +238,59 @@ impl Store {
             false => start_after(bucket, &request.after, request.common_prefix(&request.after))
                 .map(|from| from.max(prefix.into())),
         };
-        let entries_max = if kind.of_term.is_some() { LIMIT_MAX + ENTRIES_MIN } else { HEADS_PER_QUERY };
-        query.limit = (page.room + ENTRIES_MIN).min(entries_max);
+        query.limit = page.room + SPARE_ENTRIES;
         while let Some(start) = from.take().filter(|start| query.to.as_ref().is_none_or(|to| start < to)) {
             query.from = start;
             let found = self.heads()?.query_candidates(&query).await?;
             let keys = self.keys_of(found.candidates)?;
+            let first = keys.first().map(|(key, _)| key.key().to_owned());
             let last = keys.last().map(|(key, _)| key.key().to_owned());
-            let steps = plan(request, kind, keys);
-            let useful = steps.len();
-            let mut resolved = stream::iter(steps)
-                .map(|step| self.resolve(request, kind, step))
-                .buffered(READS_AT_ONCE)
-                .boxed();
-            while let Some(step) = resolved.try_next().await? {
-                let has_room = match step {
-                    Step::Items(key, items) => page.push_items(&key, items),
-                    Step::Prefix(prefix) => page.push_prefix(prefix),
-                    Step::Read(_) => true,
-                };
-                if !has_room {
-                    return Ok(page.listing);
-                }
+            if !self.fill(&mut page, request, kind, plan(request, kind, keys)).await? {
+                break;
             }
+
             let Some(last) = last.filter(|_| found.more) else { break };
-            let listed = request
-                .common_prefix(&last)
-                .filter(|prefix| page.listing.prefixes.last().is_some_and(|last| last == prefix));
+            let listed = request.common_prefix(&last).filter(|prefix| page.ends_with_prefix(prefix));
             from = start_after(bucket, &last, listed);
-            // Most entries under a common prefix are wasted, so the query shrinks to what the last one has used.
-            let wanted = if listed.is_some() { 2 * useful } else { 2 * query.limit };
-            query.limit = wanted.clamp(ENTRIES_MIN, entries_max);
+            let is_one_prefix = listed.zip(first).is_some_and(|(prefix, first)| first.starts_with(prefix));
+            query.limit = next_limit(query.limit, is_one_prefix);
         }
         Ok(page.listing)
+    }
+
+    /// Adds the results of `steps` to a page, and returns whether all of them fit.
+    async fn fill<T>(
+        &self,
+        page: &mut Page<T>,
+        request: &ListRequest,
+        kind: &Kind<T>,
+        steps: Vec<Step<T>>,
+    ) -> Result<bool, Error> {
+        let mut steps = steps.into_iter();
+        let mut pending = FuturesOrdered::new();
+        loop {
+            while pending.len() < READS_AT_ONCE
+                && let Some(step) = steps.next()
+            {
+                // One key proves a common prefix, so the heads of its other keys need no read.
+                if let Step::Read(key) = &step
+                    && request.common_prefix(key.key()).is_some_and(|prefix| page.ends_with_prefix(prefix))
+                {
+                    continue;
+                }
+                pending.push_back(self.resolve(request, kind, step));
+            }
+
+            let has_room = match pending.try_next().await? {
+                Some(Step::Items(key, items)) => page.push_items(&key, items),
+                Some(Step::Prefix(prefix)) => page.push_prefix(prefix),
+                Some(Step::Read(_)) => true,
+                None => return Ok(true),
+            };
+            if !has_room {
+                return Ok(false);
+            }
+        }
     }
 
     /// Returns each key once, with the rest of its term if the replicas agree on that.
@@ -298,6 +320,12 @@ impl Store {
             _ => Step::Items(key.key().to_owned(), items),
         })
     }
+}
+
+/// Returns the size of the next query. Small common prefixes are cheapest to scan, many in one query. A prefix that has
+/// filled a whole query suggests that the next one is large too, and cheaper to skip.
+fn next_limit(limit: usize, is_one_prefix: bool) -> usize {
+    if is_one_prefix { ENTRIES_PER_SEEK } else { (2 * limit).min(ENTRIES_MAX) }
 }
 
 /// Decides which keys the index answers for, which need a read of their head, and which a common prefix covers.
@@ -365,8 +393,12 @@ impl<T> Page<T> {
         true
     }
 
+    fn ends_with_prefix(&self, prefix: &str) -> bool {
+        self.listing.prefixes.last().is_some_and(|last| last == prefix)
+    }
+
     fn push_prefix(&mut self, prefix: String) -> bool {
-        if self.listing.prefixes.last() == Some(&prefix) {
+        if self.ends_with_prefix(&prefix) {
             return true;
         }
         let has_room = self.admit(&prefix);
