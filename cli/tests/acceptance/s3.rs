@@ -1,5 +1,6 @@
 //! The S3 listener, as its clients see it: objects, access control, limits and guards.
 
+mod compatibility;
 mod exactness;
 
 use crate::{
@@ -37,7 +38,10 @@ fn objects_are_read_back_and_one_conditional_put_wins_while_a_node_is_down() {
     dev.settle();
     dev.steer("kill", "node3").ok();
     let completion = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-    ok(two.send("POST", &format!("/docs/parts?uploadId={upload}"), &[], completion.as_bytes()));
+    let proxied = [("host", "docs.s3.test"), ("x-forwarded-proto", "https")];
+    let completed =
+        ok(two.send("POST", &format!("/parts?uploadId={upload}"), &proxied, completion.as_bytes()));
+    assert_eq!(elements(&completed, "Location"), ["https://docs.s3.test/parts"]);
     assert!(ok(one.get("/docs/parts")).body == [&large[..], b"end"].concat());
     let listing = ok(one.get("/docs?delimiter=%2F&list-type=2"));
     assert_eq!(elements(&listing, "Key"), ["empty", "parts"]);
@@ -61,6 +65,21 @@ fn objects_are_read_back_and_one_conditional_put_wins_while_a_node_is_down() {
     });
     let winner = usize::from(ok(two.get("/docs/lock")).body[0]);
     assert_eq!(statuses, (0..8).map(|client| if client == winner { 200 } else { 412 }).collect::<Vec<_>>());
+
+    fails(one.get("/minio/health/live"), 404, "NoSuchBucket");
+    reports_the_loss_of_a_second_node(&dev);
+}
+
+fn reports_the_loss_of_a_second_node(dev: &Dev) {
+    let probe = S3::anonymous(&dev.address("node1", "s3"));
+    let health = || {
+        ["live", "ready", "cluster", "cluster/read"]
+            .map(|check| probe.get(&format!("/minio/health/{check}")).status)
+    };
+    eventually("two nodes are healthy", || (health() == [200; 4]).then_some(()));
+
+    dev.steer("kill", "node2").ok();
+    eventually("one node has no majority", || (health() == [200, 200, 503, 503]).then_some(()));
 }
 
 #[test]

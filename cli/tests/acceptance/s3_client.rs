@@ -1,7 +1,9 @@
 //! A minimal S3 client that signs with Signature Version 4, and can send requests that no SDK would.
 
 use crate::harness::{Answer, Http};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ring::{digest, hmac};
+use serde_json::json;
 use std::fmt::Write as _;
 
 /// A client of one node. Each request has its own connection.
@@ -61,6 +63,44 @@ impl S3 {
         head + "\r\n"
     }
 
+    /// Posts a form that was signed in 2020. A field has a name, the prefix that the policy requires, and a value.
+    pub(crate) fn post_form(
+        &self,
+        bucket: &str,
+        expiration: &str,
+        fields: &[(&str, &str, &str)],
+        filename: &str,
+    ) -> Answer {
+        let (id, secret) = self.key.as_ref().unwrap();
+        let date = "20200101T000000Z";
+        let credential = format!("{id}/{}", scope(date));
+        let mut form = vec![
+            ("bucket", bucket),
+            ("x-amz-algorithm", "AWS4-HMAC-SHA256"),
+            ("x-amz-credential", &credential),
+            ("x-amz-date", date),
+        ];
+
+        let exact = form.iter().map(|(name, value)| json!(["eq", format!("${name}"), value]));
+        let prefixes =
+            fields.iter().map(|(name, prefix, _)| json!(["starts-with", format!("${name}"), prefix]));
+        let policy = json!({"expiration": expiration, "conditions": Vec::from_iter(exact.chain(prefixes))});
+        let policy = BASE64_STANDARD.encode(policy.to_string());
+        let signature = sign_text(secret, &scope(date), &policy);
+        form.extend([("policy", policy.as_str()), ("x-amz-signature", &signature)]);
+        form.extend(fields.iter().map(|(name, _, value)| (*name, *value)));
+
+        let start = "--boundary\r\nContent-Disposition: form-data; name=";
+        let mut body = String::new();
+        for (name, value) in form {
+            write!(body, "{start}{name}\r\n\r\n{value}\r\n").unwrap();
+        }
+        write!(body, "{start}file; filename=\"{filename}\"\r\n\r\ntext\r\n--boundary--\r\n").unwrap();
+
+        let headers = [("content-type", "multipart/form-data; boundary=boundary")];
+        Self::anonymous(&self.address).send("POST", &format!("/{bucket}"), &headers, body.as_bytes())
+    }
+
     /// Returns the target of a presigned URL for a path, which may have a query.
     pub(crate) fn presign(&self, method: &str, path: &str, lifetime_s: u64) -> String {
         let ((id, secret), date) = (self.key.as_ref().unwrap(), amz_date());
@@ -96,11 +136,14 @@ fn scope(date: &str) -> String {
 
 fn sign(secret: &str, date: &str, request: &str) -> String {
     let (scope, hash) = (scope(date), hex(digest::digest(&digest::SHA256, request.as_bytes()).as_ref()));
-    let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{hash}");
+    sign_text(secret, &scope, &format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{hash}"))
+}
+
+fn sign_text(secret: &str, scope: &str, text: &str) -> String {
     let mac = |key: Vec<u8>, text: &str| {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
     };
-    hex(&scope.split('/').chain([text.as_str()]).fold(format!("AWS4{secret}").into_bytes(), mac))
+    hex(&scope.split('/').chain([text]).fold(format!("AWS4{secret}").into_bytes(), mac))
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {

@@ -1,18 +1,21 @@
 //! The HTTP layer in front of `s3s`: limits that `s3s` lacks, admission, CORS, request ids and metrics.
 //!
 //! `headers` and `routes` check a request before `s3s` sees it. `admission` runs after `s3s` has verified the signature,
-//! and `xml_body` before it parses XML. `body` bounds and meters both bodies. They share the request's [`RequestState`].
+//! and `two_pass` before it parses XML or unusual headers. `body` bounds and meters both bodies. They share
+//! the request's [`RequestState`].
 
 mod admission;
 mod body;
 mod chunked;
 mod headers;
+mod health;
 mod host;
 mod metrics;
+mod normalize;
 mod query;
 mod routes;
 mod state;
-mod xml_body;
+mod two_pass;
 
 use crate::{
     Config,
@@ -20,6 +23,7 @@ use crate::{
     error::to_s3,
     gate::{DocumentCache, Gate},
     operations::{self, Operations},
+    xml,
 };
 use admission::{Admission, Secrets};
 use body::{BufferPools, RequestBody, ResponseBody};
@@ -31,7 +35,10 @@ use hyper::body::{Body as _, Incoming};
 use metrics::Metrics;
 use query::Query;
 use rondel_access::Principal;
-use rondel_core::env::{Env, Listener};
+use rondel_core::{
+    Cluster,
+    env::{Env, Listener},
+};
 use rondel_s3::Store;
 use rondel_server::{
     gateway::{Gateway, ListenerConfig},
@@ -70,7 +77,10 @@ pub(crate) struct Service {
     gateway: Gateway,
     gate: Gate,
     store: Store,
+    cluster: Cluster,
     s3: S3Service,
+    /// Has no limit for clock skew, which `s3s` would apply to the date of a form. A form expires with its policy.
+    s3_for_forms: S3Service,
     admission: Admission,
     domain: Domain,
     /// `None` if the configured region can't be named in a signature.
@@ -91,23 +101,32 @@ impl Service {
         limits.xml_max_body_size = body::DOCUMENT_BYTES_MAX;
         limits.post_object_max_file_size = body::FORM_FILE_BYTES_MAX as u64;
         limits.form_max_fields_size = body::FORM_FIELDS_BYTES_MAX;
-        let mut s3 =
-            S3ServiceBuilder::new(Operations::new(store.clone(), gate.clone(), env.clone(), config.region));
-        s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
-        s3.set_auth(Secrets(gateway.clone()));
+        let mut form_limits = limits.clone();
+        form_limits.presigned_url_max_skew_time_secs = u32::MAX;
+
+        let operations = Operations::new(node, store.clone(), gate.clone(), config.region);
         let admission = Admission { gateway: gateway.clone(), gate: gate.clone() };
-        s3.set_access(admission.clone());
-        s3.set_route(xml_body::SignatureCheck);
-        if config.domain.is_some() {
-            s3.set_host(domain.clone());
-        }
+        let [s3, s3_for_forms] = [limits, form_limits].map(|limits| {
+            let mut s3 = S3ServiceBuilder::new(operations.clone());
+            s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
+            s3.set_auth(Secrets(gateway.clone()));
+            s3.set_access(admission.clone());
+            s3.set_route(two_pass::SignatureCheck);
+            if config.domain.is_some() {
+                s3.set_host(domain.clone());
+            }
+            s3.build()
+        });
+
         Self {
             next_request_id: AtomicU64::new(env.random_u64()),
             env,
             gateway,
             gate,
             store,
-            s3: s3.build(),
+            cluster: node.cluster.clone(),
+            s3,
+            s3_for_forms,
             admission,
             domain,
             region,
@@ -168,8 +187,12 @@ impl Service {
         response.map(|body| ResponseBody::new(body, state, metrics.sent.clone()))
     }
 
-    /// Answers preflight requests, and adds CORS headers to the responses to others.
+    /// Answers health checks and preflight requests, and adds CORS headers to the responses to others.
     async fn route(&self, state: &Arc<RequestState>, request: Request<Incoming>) -> S3Result<Response<Body>> {
+        if let Some(response) = self.check_health(&request) {
+            return Ok(response);
+        }
+
         self.store.replicas().map_err(to_s3)?;
         let is_preflight = request.method() == Method::OPTIONS;
         let Some(cors) = CorsRequest::parse(request.method(), request.headers()) else {
@@ -227,19 +250,24 @@ impl Service {
 
         let request = Request::from_parts(parts, body);
         let mut response = match route.body {
-            BodyKind::Xml(root) => Box::pin(self.call_with_xml(state, route, root, request)).await?,
-            _ => self.call_s3s(operations::prepare_form(request).await?).await?,
+            BodyKind::Form => self.call_s3s(route, operations::prepare_form(request).await?).await?,
+            BodyKind::Xml(_) => Box::pin(self.call_twice(state, route, request, None)).await?,
+            _ => match normalize::headers(request.headers()) {
+                None => self.call_s3s(route, request).await?,
+                normalized => Box::pin(self.call_twice(state, route, request, normalized)).await?,
+            },
         };
 
         operations::amend_response(&mut response);
-        if !route.is_download() {
-            xml_body::escape_carriage_returns(response.body_mut());
+        if response.status().is_success() && !route.is_download() {
+            xml::escape::result(response.body_mut());
         }
         Ok(response)
     }
 
-    async fn call_s3s(&self, request: Request<Body>) -> S3Result<Response<Body>> {
-        self.s3.call(request).await.map_err(|error| {
+    async fn call_s3s(&self, route: &Route, request: Request<Body>) -> S3Result<Response<Body>> {
+        let s3 = if matches!(route.body, BodyKind::Form) { &self.s3_for_forms } else { &self.s3 };
+        s3.call(request).await.map_err(|error| {
             tracing::warn!(?error, "cannot encode an S3 response");
             s3_error!(InternalError, "the response could not be encoded")
         })
@@ -272,6 +300,7 @@ fn add_details(response: &mut Response<Body>, id: u64, region: Option<&Region>) 
         let region = region.map(|region| format!("<Region>{}</Region>", region.as_str())).unwrap_or_default();
         let end = format!("{region}<RequestId>{id}</RequestId></Error>");
         *response.body_mut() = [start, end.as_bytes()].concat().into();
+        xml::escape::error(response.body_mut());
     }
     if let Ok(id) = HeaderValue::try_from(id) {
         response.headers_mut().insert(s3s::header::X_AMZ_REQUEST_ID, id);

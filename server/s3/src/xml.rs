@@ -7,6 +7,7 @@
 //!
 //! Unlike XML 1.0, values may have control characters, because keys may.
 
+pub(crate) mod escape;
 pub(crate) mod schema;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ fn requests_are_understood_exactly_or_change_nothing() {
     verifies_xml_as_it_was_sent(&client, &address, dev.s3_key().0);
     reads_lifecycle_rules_exactly(&client, &address);
     lists_versions_and_markers_in_one_sequence(&client);
+    super::compatibility::check(&dev);
 }
 
 fn refuses_unknown_operations(client: &S3) {

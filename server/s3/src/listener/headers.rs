@@ -3,11 +3,11 @@
 //! A signature must cover every header that changes what a request does, and must not be valid for ever. A header that
 //! asks for an unsupported feature is refused, because ignoring it could, for example, store data unencrypted.
 
-use super::query::Query;
-use crate::operations::is_checksum_of_nothing;
+use super::{normalize::parse_date, query::Query};
+use crate::operations::{is_checksum_of_nothing, is_stored_header};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use s3s::{S3Result, region::Region, s3_error};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 /// S3's limit for the lifetime of a presigned URL.
 const PRESIGNED_LIFETIME_MAX_S: u64 = 7 * 24 * 3_600;
@@ -56,11 +56,8 @@ const SUPPORTED_CHECKSUMS: [&str; 8] =
 const INTEGERS: [&str; 5] =
     ["decoded-content-length", "if-match-size", "max-parts", "mp-object-size", "part-number-marker"];
 /// The `x-amz-` parameters of a presigned URL that do not stand for headers.
-const NOT_HOISTED: [&str; 11] = [
+const NOT_HOISTED: [&str; 8] = [
     "algorithm",
-    "checksum-algorithm",
-    "checksum-mode",
-    "checksum-type",
     "content-sha256",
     "credential",
     "date",
@@ -69,6 +66,8 @@ const NOT_HOISTED: [&str; 11] = [
     "signature",
     "signedheaders",
 ];
+/// How the parameters begin that follow a `response-` parameter in the text that version 2 signs.
+const SIGNED_AFTER_OVERRIDES: [&str; 5] = ["&response-", "&tagging", "&uploadId=", "&uploads", "&versionId="];
 
 /// How a request's body is encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +81,7 @@ pub(super) enum Encoding {
     },
 }
 
-/// Checks a request, turns the `x-amz-` parameters of a presigned URL into headers, and returns the body's encoding.
+/// Checks a request, turns the parameters of a presigned URL into headers, and returns the body's encoding.
 /// `now` is the time since 1970.
 pub(super) fn check(
     request: &mut Parts,
@@ -114,6 +113,7 @@ pub(super) fn check(
         (Some(_), false, false) => check_v2_header(headers, allows_signature_2, now)?,
         (None, true, false) => {
             check_lifetime(query.get("Expires"), now.as_secs() + CLOCK_SKEW_MAX_S)?;
+            check_v2_query(query)?;
         }
         (None, false, true) => {
             check_lifetime(query.get("X-Amz-Expires"), 0)?;
@@ -123,6 +123,9 @@ pub(super) fn check(
     }
     if is_v2_url || is_v4_url {
         hoist(query, &mut request.headers)?;
+        if !request.method.is_safe() {
+            hoist_content_headers(query, &mut request.headers, is_v4_url)?;
+        }
     }
     request.headers.iter().try_for_each(|(name, value)| check_supported(name, value))?;
     encoding(request, is_v4_header)
@@ -157,14 +160,27 @@ fn check_v2_header(headers: &HeaderMap, is_allowed: bool, now: Duration) -> S3Re
     }
     // Only `x-amz-date` is signed if both are present.
     let date = text(headers, if headers.contains_key("x-amz-date") { "x-amz-date" } else { "date" });
-    let date = date.map(|date| date.replace("+0000", "GMT").replace("-0000", "GMT").replace("UTC", "GMT"));
-    let date = date.and_then(|date| httpdate::parse_http_date(&date).ok()?.duration_since(UNIX_EPOCH).ok());
+    let date = date.and_then(|date| u64::try_from(parse_date(date)?.unix_timestamp()).ok());
     let date = date.ok_or_else(|| s3_error!(AccessDenied, "the request needs a valid Date or x-amz-date"))?;
-    if date.abs_diff(now).as_secs() > CLOCK_SKEW_MAX_S {
+    if date.abs_diff(now.as_secs()) > CLOCK_SKEW_MAX_S {
         return Err(s3_error!(
             RequestTimeTooSkewed,
             "the request's date is over 15 minutes from the server's"
         ));
+    }
+    Ok(())
+}
+
+/// Refuses a URL whose version 2 signature could have been made for another operation or version.
+fn check_v2_query(query: &Query) -> S3Result<()> {
+    for (name, value) in query.iter() {
+        // Values are signed unescaped, so moving a parameter into the preceding value keeps the signature valid.
+        let hides_parameter =
+            name.starts_with("response-") && SIGNED_AFTER_OVERRIDES.iter().any(|start| value.contains(start));
+        // Version 2 does not sign this subresource.
+        if name == "policyStatus" || hides_parameter {
+            return Err(s3_error!(AccessDenied, "this use of {name:?} needs Signature Version 4"));
+        }
     }
     Ok(())
 }
@@ -244,6 +260,26 @@ fn hoist(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
             _ => {
                 return Err(s3_error!(InvalidArgument, "the parameter {name:?} cannot be used as a header"));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Applies parameters such as `Content-Type` and `Content-MD5` in the presigned URL of a write. Version 4 signs the
+/// parameter and version 2 the header, so that one wins if a request has both.
+fn hoist_content_headers(query: &Query, headers: &mut HeaderMap, is_v4: bool) -> S3Result<()> {
+    for (name, value) in query.iter() {
+        let Ok(name) = HeaderName::try_from(name) else { continue };
+        if name == header::CONTENT_LENGTH && text(headers, "content-length").unwrap_or("0") != value {
+            return Err(s3_error!(AccessDenied, "the body does not have the length that the URL names"));
+        }
+
+        // In version 2, `Expires` is the URL's own expiry.
+        let applies = is_v4 || name != header::EXPIRES && !headers.contains_key(&name);
+        if applies && (is_stored_header(name.as_str()) || name == "content-md5") {
+            let value = HeaderValue::try_from(value)
+                .map_err(|_| s3_error!(InvalidArgument, "the parameter {name} has a control character"))?;
+            headers.insert(name, value);
         }
     }
     Ok(())
@@ -337,5 +373,29 @@ mod tests {
             parts(&format!("{URL}60&x-amz-meta-a=b%20c&x-amz-checksum-crc32=AAAAAA%3D%3D"), &[]);
         check(&mut request, false, NOW).unwrap();
         assert_eq!((request.headers.len(), text(&request.headers, "x-amz-meta-a")), (1, Some("b c")));
+    }
+
+    #[test]
+    fn version_2_url_cannot_be_turned_into_another_request() {
+        let with = |parameter| refusal(&format!("/b?Signature=0&Expires=1&{parameter}"), &[]);
+        assert_eq!(with("policyStatus"), Some(AccessDenied));
+        assert_eq!(with("response-content-type=a%26versionId%3D1"), Some(AccessDenied));
+        assert_eq!(with("response-content-disposition=Q%26A.pdf&versionId=1"), None);
+    }
+
+    #[test]
+    fn signed_content_parameters_bind_an_upload() {
+        for (url, expected) in [(&*format!("{URL}60"), "url"), ("/b/k?Signature=0&Expires=1", "header")] {
+            let mut request =
+                parts(&format!("{url}&Content-Type=url&Content-MD5=sum"), &[("content-type", "header")]);
+            check(&mut request, false, NOW).unwrap();
+
+            let values = ["content-type", "content-md5", "expires"].map(|name| text(&request.headers, name));
+            assert_eq!(values, [Some(expected), Some("sum"), None]);
+            assert_eq!(
+                refusal(&format!("{url}&Content-Length=1"), &[("content-length", "2")]),
+                Some(AccessDenied)
+            );
+        }
     }
 }

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{error::to_s3, gate::Action};
 use futures_util::FutureExt as _;
+use http::HeaderMap;
 use rondel_s3::{Attributes, Bucket, Error, WriteOptions};
 use s3s::{
     S3Request, S3Result,
@@ -35,14 +36,16 @@ struct Source {
 
 /// Finds the [`Source`] of either operation, and the caller's scope at its bucket.
 macro_rules! source {
-    ($scope:expr, $input:expr) => {{
+    ($scope:expr, $request:expr) => {{
+        let input = &$request.input;
         let conditions = ReadConditions {
-            if_match: $input.copy_source_if_match.as_ref(),
-            if_none_match: $input.copy_source_if_none_match.as_ref(),
-            if_modified_since: $input.copy_source_if_modified_since.as_ref(),
-            if_unmodified_since: $input.copy_source_if_unmodified_since.as_ref(),
+            if_match: input.copy_source_if_match.as_ref(),
+            if_none_match: input.copy_source_if_none_match.as_ref(),
+            if_modified_since: input.copy_source_if_modified_since.as_ref(),
+            if_unmodified_since: input.copy_source_if_unmodified_since.as_ref(),
         };
-        Source::find($scope, &$input.copy_source, $input.expected_source_bucket_owner.as_deref(), conditions)
+        let owner = input.expected_source_bucket_owner.as_deref();
+        Source::find($scope, &input.copy_source, &$request.headers, owner, conditions)
     }};
 }
 
@@ -50,6 +53,7 @@ impl Source {
     async fn find<'a>(
         target: &Scope<'a>,
         source: &CopySource,
+        headers: &HeaderMap,
         owner: Option<&str>,
         conditions: ReadConditions<'_>,
     ) -> S3Result<(Self, Scope<'a>)> {
@@ -58,19 +62,11 @@ impl Source {
         };
         let scope = target.at(bucket).await?;
         scope.expect_owner(owner)?;
-        let found = scope.find(get::READ, key, version_id.as_deref()).await?;
+        let (key, found) = find_either(&scope, key, key_with_spaces(headers), version_id.as_deref()).await?;
         if conditions.evaluate(&found) != Verdict::Proceed {
             return Err(to_s3(Error::PreconditionFailed));
         }
-        Ok((
-            Self {
-                bucket: scope.bucket.clone(),
-                key: key.to_string(),
-                is_named: version_id.is_some(),
-                found,
-            },
-            scope,
-        ))
+        Ok((Self { bucket: scope.bucket.clone(), key, is_named: version_id.is_some(), found }, scope))
     }
 
     fn version_id(&self) -> Option<String> {
@@ -90,6 +86,43 @@ impl Source {
     }
 }
 
+/// Returns the source's key with each unescaped plus sign read as a space, if it has such a sign.
+fn key_with_spaces(headers: &HeaderMap) -> Option<String> {
+    let source = headers.get("x-amz-copy-source")?.to_str().ok().filter(|source| source.contains('+'))?;
+    match CopySource::parse(&source.replace('+', "%20")) {
+        Ok(CopySource::Bucket { key, .. }) => Some(key.into()),
+        _ => None,
+    }
+}
+
+/// Returns the one reading of a source's key that exists and that the caller may read, and its version.
+///
+/// Clients disagree on whether a plus sign means a space. If both keys exist, a wrong guess would make a move lose data.
+async fn find_either(
+    scope: &Scope<'_>,
+    literal: &str,
+    with_spaces: Option<String>,
+    version_id: Option<&str>,
+) -> S3Result<(String, Found)> {
+    let first = scope.find(get::READ, literal, version_id).await.map(|found| (literal.to_owned(), found));
+    let Some(key) = with_spaces else { return first };
+    let second = scope.find(get::READ, &key, version_id).await.map(|found| (key, found));
+
+    match (first, second) {
+        (Ok(_), Ok(_)) => Err(s3_error!(
+            InvalidArgument,
+            "x-amz-copy-source matches two keys: write a plus sign as %2B, and a space as %20"
+        )),
+        (Err(error), _) | (_, Err(error))
+            if error.status_code().is_none_or(|status| status.is_server_error()) =>
+        {
+            Err(error)
+        }
+        (Err(_), Ok(found)) => Ok(found),
+        (first, Err(_)) => first,
+    }
+}
+
 pub(super) async fn copy_object(
     operations: &Operations,
     request: S3Request<CopyObjectInput>,
@@ -97,7 +130,7 @@ pub(super) async fn copy_object(
     let (input, key) = (&request.input, request.input.key.clone());
     let scope = operations.scope(&request, &input.bucket).await?;
     scope.authorize_key(Action::PutObject, &key)?;
-    let mut attributes = attributes!(input);
+    let mut attributes = attributes!(request);
     let replaces_headers = replaces(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
     let replaces_tags = replaces(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
     let algorithm = Algorithm::requested(input.checksum_algorithm.as_ref())?;
@@ -105,7 +138,7 @@ pub(super) async fn copy_object(
     let if_none_match = conditions::from_header(&request.headers, "if-none-match")?;
     let options = conditions::write_options(&request.headers, if_match.as_ref(), if_none_match.as_ref())?;
 
-    let (source, source_scope) = source!(&scope, input).await?;
+    let (source, source_scope) = source!(&scope, request).await?;
     let original = &source.found.object().attributes;
     let changes = replaces_headers || replaces_tags || algorithm.is_some() || input.storage_class.is_some();
     if source.bucket.id == scope.bucket.id && source.key == key && !source.is_named && !changes {
@@ -190,7 +223,7 @@ pub(super) async fn upload_part_copy(
     let scope = operations.scope(&request, &input.bucket).await?;
     scope.authorize_key(Action::PutObject, &key)?;
     let (id, number) = (dto::parse_upload_id(&input.upload_id)?, multipart::part_number(input.part_number)?);
-    let (source, _) = source!(&scope, input).await?;
+    let (source, _) = source!(&scope, request).await?;
     let range = source_range(input.copy_source_range.as_deref(), source.found.object().size)?;
     let upload = operations.store.upload(&scope.bucket, &key, id).await.map_err(to_s3)?;
     operations.gate.check_room(&scope.bucket)?;

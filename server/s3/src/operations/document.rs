@@ -13,7 +13,7 @@ use s3s::{
 #[derive(Default)]
 pub(crate) struct DocumentDigests {
     md5: Option<(Md5, HeaderValue)>,
-    checksum: Option<Box<(Hasher, HeaderValue)>>,
+    checksums: Vec<(Hasher, HeaderValue)>,
 }
 
 impl DocumentDigests {
@@ -24,24 +24,26 @@ impl DocumentDigests {
             .uri
             .query()
             .is_some_and(|query| query.split('&').any(|pair| pair.starts_with("uploadId=")));
-        let checksum = Algorithm::ALL.into_iter().filter(|_| !names_upload).find_map(|algorithm| {
+        let checksums = Algorithm::ALL.into_iter().filter(|_| !names_upload).filter_map(|algorithm| {
             let declared = header(&format!("x-amz-checksum-{}", algorithm.name()))?;
-            Some(Box::new((Hasher::new(algorithm), declared)))
+            Some((Hasher::new(algorithm), declared))
         });
-        Self { md5: header("content-md5").map(|declared| (Md5::new(), declared)), checksum }
+        Self {
+            md5: header("content-md5").map(|declared| (Md5::new(), declared)),
+            checksums: checksums.collect(),
+        }
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         self.md5.iter_mut().for_each(|(md5, _)| md5.update(bytes));
-        self.checksum.iter_mut().for_each(|checksum| checksum.0.update(bytes));
+        self.checksums.iter_mut().for_each(|checksum| checksum.0.update(bytes));
     }
 
     pub(crate) fn verify(self) -> S3Result<()> {
         if self.md5.is_some_and(|(md5, declared)| declared != BASE64.encode(md5.finalize())) {
             return Err(s3_error!(BadDigest, "the body does not match Content-MD5"));
         }
-        if self.checksum.map(|pair| *pair).is_some_and(|(hasher, declared)| declared != hasher.finish().value)
-        {
+        if self.checksums.into_iter().any(|(hasher, declared)| declared != hasher.finish().value) {
             return Err(s3_error!(BadDigest, "the body does not match its checksum"));
         }
         Ok(())

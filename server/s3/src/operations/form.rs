@@ -10,13 +10,15 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Method, Request, header::CONTENT_TYPE};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use rondel_s3::{Attributes, KEY_BYTES_MAX};
+use percent_encoding::percent_decode_str;
+use rondel_s3::Attributes;
 use s3s::{
     Body, S3Result,
     dto::Tagging,
     post_policy::{PostPolicy, PostPolicyCondition},
     s3_error,
 };
+use std::collections::BTreeMap;
 
 /// The limit for all that precedes the file's data. S3 allows 20 KB.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -26,8 +28,12 @@ const FRAME_BYTES: usize = 16 << 10;
 const BOUNDARY_BYTES_MAX: usize = 70;
 /// The limit for the name of a file, as in common file systems.
 const FILENAME_CHARS_MAX: usize = 255;
+/// Stands for the name of the file, in any field.
+const FILENAME_VARIABLE: &str = "${filename}";
+/// Bounds the growth of a form by [`FILENAME_VARIABLE`].
+const FILENAME_USES_MAX: usize = 16;
 /// The `x-amz-` fields that a form may have, besides user metadata.
-const SUPPORTED: [&str; 17] = [
+const SUPPORTED: [&str; 16] = [
     "acl",
     "algorithm",
     "checksum-algorithm",
@@ -36,7 +42,6 @@ const SUPPORTED: [&str; 17] = [
     "checksum-crc64nvme",
     "checksum-sha1",
     "checksum-sha256",
-    "content-sha256",
     "credential",
     "date",
     "expected-bucket-owner",
@@ -106,8 +111,20 @@ impl Form {
     }
 
     /// Returns a field. Of several with one name, the last counts, as in s3s.
-    fn field(&self, name: &str) -> Option<&str> {
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
         self.0.iter().rfind(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns each [field](Self::field) once.
+    pub(super) fn fields(&self) -> BTreeMap<&str, &str> {
+        let mut fields = BTreeMap::new();
+        fields.extend(self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        fields
+    }
+
+    /// Returns the URL that the browser is sent to after the upload.
+    pub(super) fn redirect(&self) -> Option<&str> {
+        self.field("success_action_redirect").or(self.field("redirect"))
     }
 
     /// Returns the fields, and the offset of the file's data.
@@ -128,16 +145,7 @@ impl Form {
             };
             let name = parameter(disposition, "name").filter(is_name)?.to_ascii_lowercase();
             if name == "file" {
-                let filename =
-                    parameter(disposition, "filename").and_then(|path| path.rsplit(['/', '\\']).next());
-                let filename = Some(filename.unwrap_or_default())
-                    .filter(|name| name.chars().count() <= FILENAME_CHARS_MAX)?;
-                let mut form = Self(fields);
-                let key = form.0.iter_mut().rfind(|(name, _)| name == "key");
-                // A longer key is refused later, and could grow a hundredfold here.
-                if let Some((_, key)) = key.filter(|(_, key)| key.len() <= KEY_BYTES_MAX) {
-                    *key = key.replace("${filename}", filename);
-                }
+                let form = Self(fields).with_filename(&filename(disposition)?)?;
                 let is_unambiguous = form.0.iter().all(|(_, value)| !value.contains(&marker));
                 return is_unambiguous.then_some((form, bytes.len() - content.len()));
             }
@@ -147,6 +155,18 @@ impl Form {
         }
     }
 
+    fn with_filename(mut self, filename: &str) -> Option<Self> {
+        let uses = self.0.iter().flat_map(|(_, value)| value.matches(FILENAME_VARIABLE));
+        if uses.count() > FILENAME_USES_MAX {
+            return None;
+        }
+
+        for (_, value) in &mut self.0 {
+            *value = value.replace(FILENAME_VARIABLE, filename);
+        }
+        Some(self)
+    }
+
     /// Returns all that precedes the file's data.
     fn encode(&self, boundary: &str) -> String {
         let header =
@@ -154,19 +174,29 @@ impl Form {
         self.0.iter().map(|(name, value)| header(name) + value + "\r\n").chain([header("file")]).collect()
     }
 
-    /// Refuses a field that asks for an unsupported feature, and a form with several keys.
+    /// Refuses a field that asks for an unsupported feature, or that another field contradicts.
     fn check_supported(&self) -> S3Result<()> {
-        let key = self.field("key");
+        let fields = self.fields();
         for (name, value) in self.0.iter().filter(|(_, value)| !value.is_empty()) {
             let is_supported = match name.strip_prefix("x-amz-") {
+                Some("content-sha256") => value == "UNSIGNED-PAYLOAD",
                 Some(suffix) => SUPPORTED.contains(&suffix) || suffix.starts_with("meta-"),
                 None => !name.starts_with("if-") || name == "if-match" || name == "if-none-match",
             };
             if !is_supported {
                 return Err(s3_error!(NotImplemented, "the field {name:?} is not supported"));
             }
-            if name == "key" && key != Some(value) {
-                return Err(s3_error!(InvalidArgument, "the form has several keys"));
+
+            let overriding_name = match name.as_str() {
+                "x-amz-acl" if fields.contains_key("acl") => "acl",
+                "x-amz-tagging" if fields.contains_key("tagging") => "tagging",
+                name => name,
+            };
+            if !name.starts_with("x-ignore-") && fields.get(overriding_name) != Some(&value.as_str()) {
+                return Err(s3_error!(
+                    InvalidArgument,
+                    "the form has several values for {overriding_name:?}"
+                ));
             }
         }
         Ok(())
@@ -191,7 +221,7 @@ impl Form {
             let (name, holds) = match condition {
                 PostPolicyCondition::Eq { field, value } => (field, actual(field) == Some(value)),
                 PostPolicyCondition::StartsWith { field, prefix } => {
-                    (field, actual(field).unwrap_or_default().starts_with(prefix))
+                    (field, starts_with(field, actual(field).unwrap_or_default(), prefix))
                 }
                 PostPolicyCondition::ContentLengthRange { .. } => continue,
             };
@@ -211,6 +241,27 @@ impl Form {
             Err(s3_error!(AccessDenied, "the policy has no condition on the bucket"))
         }
     }
+}
+
+/// Evaluates a `starts-with` condition. Each type in a list must meet it, because browsers use the last one.
+fn starts_with(field: &str, value: &str, prefix: &str) -> bool {
+    match field {
+        "content-type" => value.split(',').all(|media_type| media_type.trim_start().starts_with(prefix)),
+        _ => value.starts_with(prefix),
+    }
+}
+
+/// Returns the name of the file without its directory, or `None` if it is malformed or too long.
+fn filename(disposition: &str) -> Option<String> {
+    // Some libraries send a name that is not ASCII as `filename*=UTF-8'language'name` [RFC 8187].
+    let extended = parameter(disposition, "filename*").and_then(|value| value.splitn(3, '\'').nth(2));
+    let path = match extended {
+        Some(encoded) => percent_decode_str(encoded).decode_utf8().ok()?,
+        None => parameter(disposition, "filename").unwrap_or_default().into(),
+    };
+
+    let name = path.rsplit(['/', '\\']).next()?;
+    (name.chars().count() <= FILENAME_CHARS_MAX).then(|| name.to_owned())
 }
 
 /// Whether a part's header declares an encoding such as base64, which `s3s` would store undecoded.
@@ -283,5 +334,26 @@ mod tests {
         assert!(
             (0..body.len() - "data".len()).all(|len| Form::parse(&body.as_bytes()[..len], "b").is_none())
         );
+    }
+
+    #[test]
+    fn filename_is_utf8_and_its_uses_are_bounded() {
+        for disposition in
+            ["form-data; filename=\"é.txt\"", "form-data; filename=e; filename*=utf-8''%C3%A9.txt"]
+        {
+            assert_eq!(filename(disposition).unwrap(), "é.txt");
+        }
+        assert!(
+            Form::parse(body(&FILENAME_VARIABLE.repeat(FILENAME_USES_MAX + 1)).as_bytes(), "b").is_none()
+        );
+    }
+
+    #[test]
+    fn contradicting_fields_are_refused() {
+        for (first, second) in [("x-amz-acl", "acl"), ("x-amz-meta-a", "x-amz-meta-a")] {
+            let form = |value: &str| Form(vec![(first.into(), "a".into()), (second.into(), value.into())]);
+            assert!(form("a").check_supported().is_ok());
+            assert!(form("b").check_supported().is_err());
+        }
     }
 }

@@ -16,8 +16,8 @@ use rondel_s3::{Checksum, Error, ObjectPart};
 use s3s::{
     S3Error, S3Request, S3Response, S3Result,
     dto::{
-        ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts, GetObjectInput,
-        GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, StorageClass,
+        ChecksumMode, ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
+        GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, StorageClass,
     },
     s3_error,
 };
@@ -52,10 +52,7 @@ macro_rules! query {
             },
             range: $input.range,
             part_number: $input.part_number,
-            wants_checksum: $input
-                .checksum_mode
-                .as_ref()
-                .is_some_and(|mode| mode.as_str().eq_ignore_ascii_case("ENABLED")),
+            wants_checksum: wants_checksum($input.checksum_mode.as_ref())?,
             overrides: [
                 ("cache-control", $input.response_cache_control.clone()),
                 ("content-disposition", $input.response_content_disposition.clone()),
@@ -73,8 +70,6 @@ struct Selection {
     found: Found,
     range: Range<u64>,
     content_range: Option<String>,
-    /// s3s encodes user metadata, so it is apart from the other headers.
-    metadata: Metadata,
     headers: HeaderMap,
 }
 
@@ -83,7 +78,7 @@ pub(super) async fn get_object(
     request: S3Request<GetObjectInput>,
 ) -> Reply<GetObjectOutput> {
     let scope = operations.scope(&request, &request.input.bucket).await?;
-    let Selection { found, range, content_range, metadata, headers } =
+    let Selection { found, range, content_range, headers } =
         select(operations, &request, &scope, query!(request.input)).await?;
     let download = operations
         .store
@@ -91,7 +86,7 @@ pub(super) async fn get_object(
         .await
         .map_err(to_s3)?;
     let body = Some(amend::blob(download));
-    let output = GetObjectOutput { body, content_range, metadata: Some(metadata), ..Default::default() };
+    let output = GetObjectOutput { body, content_range, ..Default::default() };
     Ok(S3Response::with_headers(output, headers))
 }
 
@@ -100,9 +95,9 @@ pub(super) async fn head_object(
     request: S3Request<HeadObjectInput>,
 ) -> Reply<HeadObjectOutput> {
     let scope = operations.scope(&request, &request.input.bucket).await?;
-    let Selection { content_range, metadata, headers, .. } =
+    let Selection { content_range, headers, .. } =
         select(operations, &request, &scope, query!(request.input)).await?;
-    let output = HeadObjectOutput { content_range, metadata: Some(metadata), ..Default::default() };
+    let output = HeadObjectOutput { content_range, ..Default::default() };
     let mut response = S3Response::with_headers(output, headers);
     if response.output.content_range.is_some() {
         amend::set_status(&mut response, StatusCode::PARTIAL_CONTENT);
@@ -118,10 +113,12 @@ async fn select<T: Sync>(
 ) -> S3Result<Selection> {
     let found = scope.find(READ, query.key, query.version_id).await?;
     // Otherwise a link could make a browser run any public object as a page.
-    if request.credentials.is_none() && query.overrides.iter().any(|(_, value)| value.is_some()) {
+    if query.overrides.iter().any(|(_, value)| value.is_some())
+        && operations.gate.caller(request)?.owner().is_none()
+    {
         return Err(s3_error!(InvalidRequest, "anonymous requests can't override response headers"));
     }
-    let (mut headers, metadata) = describe(scope, &query, &found)?;
+    let mut headers = describe(scope, &query, &found)?;
     match query.conditions.evaluate(&found) {
         Verdict::Proceed => {}
         Verdict::Failed => return Err(to_s3(Error::PreconditionFailed)),
@@ -162,19 +159,16 @@ async fn select<T: Sync>(
         content_range.map(|range| format!("bytes {}-{}/{}", range.start, range.end - 1, object.size));
     let range = part.unwrap_or(0..object.size);
     insert(&mut headers, "content-length", &(range.end - range.start).to_string())?;
-    Ok(Selection { found, range, content_range, metadata, headers })
+    Ok(Selection { found, range, content_range, headers })
 }
 
-/// Returns the headers and the user metadata that don't depend on the selected bytes.
-fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<(HeaderMap, Metadata)> {
+/// Returns the headers that don't depend on the selected bytes.
+fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<HeaderMap> {
     let (version, object) = (found.version(), found.object());
-    let (mut headers, mut user) = (HeaderMap::new(), Metadata::default());
+    let mut headers = HeaderMap::new();
     insert(&mut headers, "content-type", "binary/octet-stream")?;
     for (name, value) in &object.attributes.headers {
-        match name.strip_prefix(metadata::USER_PREFIX) {
-            Some(name) => drop(user.insert(name.to_owned(), value.clone())),
-            None => insert(&mut headers, name, value)?,
-        }
+        insert(&mut headers, name, value)?;
     }
     let tags = object.attributes.tags.len();
     let derived = [
@@ -193,7 +187,14 @@ fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<(He
             insert(&mut headers, name, value)?;
         }
     }
-    Ok((headers, user))
+    Ok(headers)
+}
+
+fn wants_checksum(mode: Option<&ChecksumMode>) -> S3Result<bool> {
+    if mode.is_some_and(|mode| !mode.as_str().eq_ignore_ascii_case(ChecksumMode::ENABLED)) {
+        return Err(s3_error!(InvalidArgument, "the only x-amz-checksum-mode is ENABLED"));
+    }
+    Ok(mode.is_some())
 }
 
 fn insert(headers: &mut HeaderMap, name: &str, value: &str) -> S3Result<()> {

@@ -28,7 +28,7 @@ pub(super) async fn create_multipart_upload(
     let (input, key) = (&request.input, &request.input.key);
     let scope = operations.scope(&request, &input.bucket).await?;
     scope.authorize_key(Action::PutObject, key)?;
-    let mut attributes = attributes!(input);
+    let mut attributes = attributes!(request);
     scope.authorize_attributes(key, &attributes)?;
     let algorithm = Algorithm::requested(input.checksum_algorithm.as_ref())?;
     attributes.checksum =
@@ -128,7 +128,7 @@ pub(super) async fn complete_multipart_upload(
         e_tag: Some(ETag::Strong(written.object().etag.clone())),
         expiration: lifecycle::expiration(&scope.bucket, key, &written),
         key: Some(key.clone()),
-        location: Some(request.uri.path().to_owned()),
+        location: Some(operations.request_url(&request)?),
         version_id: dto::new_version_id(written.version().id()),
         ..Default::default()
     };

@@ -5,11 +5,12 @@
 use super::{
     checksum::{self, Algorithm, Fields, Hasher},
     dto,
+    form::Form,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream::BoxStream};
-use http::Method;
+use http::{Method, header::TRANSFER_ENCODING};
 use rondel_s3::{Checksum, Download};
 use s3s::{S3Request, S3Result, StdError, TrailingHeaders, dto::StreamingBlob, s3_error};
 use std::{
@@ -59,6 +60,7 @@ impl Payload {
                 "the checksum is not of the algorithm that the request or its upload names"
             ));
         }
+        let algorithm = algorithm.or(unparsed_algorithm(request)?);
         let md5 =
             declared.md5.map(|text| BASE64.decode(text).ok().and_then(|md5| <[u8; 16]>::try_from(md5).ok()));
         let malformed = || s3_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64");
@@ -68,7 +70,7 @@ impl Payload {
             hasher: algorithm.map(Hasher::new),
             md5: md5.map(|md5| md5.ok_or_else(malformed)).transpose()?,
             value: given.map(|(_, value)| value.to_owned()),
-            trailer: trailer.map(|name| (name, request.trailing_headers.clone())),
+            trailer: trailer.map(|name| (name, trailers(request).cloned())),
         })
     }
 
@@ -109,13 +111,30 @@ impl Stream for Payload {
     }
 }
 
+/// Returns the checksum algorithm in the header or form field that `s3s` does not read.
+fn unparsed_algorithm<T>(request: &S3Request<T>) -> S3Result<Option<Algorithm>> {
+    let name = match request.extensions.get::<Form>() {
+        Some(form) => form.field("x-amz-checksum-algorithm").filter(|name| !name.is_empty()),
+        None => dto::header(&request.headers, "x-amz-sdk-checksum-algorithm")?,
+    };
+    name.map(Algorithm::parse).transpose()
+}
+
+/// Returns the trailers of an `aws-chunked` body. They are an extension if the listener has rewritten the request.
+fn trailers<T>(request: &S3Request<T>) -> Option<&TrailingHeaders> {
+    request.trailing_headers.as_ref().or_else(|| request.extensions.get())
+}
+
 /// Returns the size of a request's data, without the framing of `aws-chunked`.
 fn size<T>(request: &S3Request<T>, content_length: Option<i64>) -> S3Result<u64> {
     let size = if request.method == Method::POST {
         // s3s has measured the form's file, and omits a length of zero.
         u64::try_from(content_length.unwrap_or(0)).ok()
-    } else if request.trailing_headers.is_some() {
+    } else if trailers(request).is_some() {
         dto::header(&request.headers, "x-amz-decoded-content-length")?.and_then(|text| text.parse().ok())
+    } else if content_length.is_none() && !request.headers.contains_key(TRANSFER_ENCODING) {
+        // Such a request has no body [RFC 9112 §6.3].
+        Some(0)
     } else {
         content_length.and_then(|length| u64::try_from(length).ok())
     };

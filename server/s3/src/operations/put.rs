@@ -1,7 +1,7 @@
 //! PutObject, which also serves the forms of browsers (PostObject).
 
 use super::{
-    Operations, Reply,
+    Operations, Reply, amend,
     checksum::{self, Algorithm, fields, with_checksum},
     conditions, dto,
     form::Form,
@@ -11,11 +11,14 @@ use super::{
     scope::Found,
 };
 use crate::{error::to_s3, gate::Action};
-use http::{HeaderMap, HeaderValue, header::ETAG};
+use http::{
+    HeaderValue,
+    header::{ETAG, LOCATION},
+};
 use rondel_s3::{Attributes, Bucket, WriteOptions};
 use s3s::{
-    S3Request, S3Response, S3Result,
-    dto::{ETag, PutObjectInput, PutObjectOutput},
+    S3Error, S3Request, S3Response, S3Result,
+    dto::{ETag, PostResponse, PutObjectInput, PutObjectOutput},
     header::X_AMZ_VERSION_ID,
 };
 use std::sync::Arc;
@@ -29,7 +32,7 @@ pub(super) async fn put_object(
     let scope = operations.scope(&request, &input.bucket).await?;
     scope.expect_owner(input.expected_bucket_owner.as_deref())?;
     scope.authorize_key(Action::PutObject, key)?;
-    let (mut attributes, form) = (attributes!(input), request.extensions.get::<Form>());
+    let (mut attributes, form) = (attributes!(request), request.extensions.get::<Form>());
     if let Some(form) = form {
         form.apply(&mut attributes)?;
     }
@@ -54,14 +57,37 @@ pub(super) async fn put_object(
         version_id: dto::new_version_id(written.version().id()),
         ..Default::default()
     };
-    let mut headers = HeaderMap::new();
-    if form.is_some() {
-        // s3s sends none of the output's fields as headers for a form.
-        let etag = output.e_tag.as_ref().and_then(|etag| etag.to_http_header().ok());
-        let id = output.version_id.as_ref().and_then(|id| HeaderValue::try_from(id).ok());
-        headers.extend(etag.map(|etag| (ETAG, etag)).into_iter().chain(id.map(|id| (X_AMZ_VERSION_ID, id))));
+
+    let mut response = S3Response::new(with_checksum!(output, checksum));
+    if let Some(form) = form {
+        describe_form_upload(&mut response, form, input, &operations.form_object_url(&request, key)?)?;
     }
-    Ok(S3Response::with_headers(with_checksum!(output, checksum), headers))
+    Ok(response)
+}
+
+/// Completes the response to a form, for which `s3s` sends no headers, and only a path as the location.
+fn describe_form_upload(
+    response: &mut S3Response<PutObjectOutput>,
+    form: &Form,
+    input: &PutObjectInput,
+    location: &str,
+) -> S3Result<()> {
+    let header = |text: &str| HeaderValue::try_from(text).map_err(S3Error::internal_error);
+    let etag = response.output.e_tag.as_ref().map(ETag::value).unwrap_or_default();
+    response.headers.insert(ETAG, header(&format!("\"{etag}\""))?);
+    if let Some(id) = &response.output.version_id {
+        response.headers.insert(X_AMZ_VERSION_ID, header(id)?);
+    }
+    if form.redirect().is_some() {
+        return Ok(());
+    }
+
+    response.headers.insert(LOCATION, header(location)?);
+    if form.field("success_action_status") == Some("201") {
+        let xml = dto::to_xml(&PostResponse { location, bucket: &input.bucket, key: &input.key, etag })?;
+        amend::set_xml(response, &xml);
+    }
+    Ok(())
 }
 
 /// Stages and verifies a payload, and commits it as the key's latest version.

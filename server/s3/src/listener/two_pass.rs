@@ -1,16 +1,24 @@
-//! Requests and responses with an XML body.
+//! Requests that are rewritten between their signature check and their parsing.
 //!
-//! `s3s` must verify the bytes that the client sent, but may parse only their [canonical form](crate::xml), and has no
-//! hook between these steps. So a request passes it twice. The first pass checks the signature, and ends in
-//! [`SignatureCheck`]. The second pass has the canonical body, and the admitted caller in place of the signature.
+//! `s3s` must verify the bytes that the client sent, but may parse only [canonical XML](crate::xml) and
+//! [normalized headers](super::normalize), and has no hook between these steps. So such a request passes it twice. The
+//! first pass checks the signature, and ends in [`SignatureCheck`]. The second pass has the rewritten request, and the
+//! admitted caller in place of the signature.
 
-use super::{Service, body::DOCUMENT_BYTES_MAX, query, routes::Route, state::RequestState};
+use super::{
+    Service,
+    body::DOCUMENT_BYTES_MAX,
+    query,
+    routes::{BodyKind, Route},
+    state::RequestState,
+};
 use crate::{
     error,
+    operations::OriginalHeaders,
     xml::{self, schema::Element},
 };
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri, header, request::Parts};
-use s3s::{Body, S3Error, S3Request, S3Response, S3Result, route::S3Route, s3_error};
+use s3s::{Body, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, route::S3Route, s3_error};
 
 /// Ends the first pass. Its response has the request's body, which verifies the signed hash while it is read.
 pub(super) struct SignatureCheck;
@@ -24,7 +32,8 @@ struct FirstPass;
 struct VerifiedRequest {
     /// The access key that has signed the request, unless the request is anonymous.
     key_id: Option<String>,
-    is_chunked: bool,
+    /// Present if the body is `aws-chunked`.
+    trailers: Option<TrailingHeaders>,
 }
 
 #[async_trait::async_trait]
@@ -42,49 +51,54 @@ impl S3Route for SignatureCheck {
         let mut response = S3Response::new(request.input);
         response.extensions.insert(VerifiedRequest {
             key_id: request.credentials.map(|credentials| credentials.access_key),
-            is_chunked: request.trailing_headers.is_some(),
+            trailers: request.trailing_headers,
         });
         Ok(response)
     }
 }
 
 impl Service {
-    /// Runs an operation whose body is empty, or an XML document with the element `root`.
-    pub(super) async fn call_with_xml(
+    /// Runs an operation with the canonical form of its XML body, if it takes one, and with any `normalized` headers.
+    pub(super) async fn call_twice(
         &self,
         state: &RequestState,
         route: &Route,
-        root: &Element,
         request: Request<Body>,
+        normalized: Option<HeaderMap>,
     ) -> S3Result<Response<Body>> {
         let bucket = self.domain.bucket_of(&request);
         let (mut parts, body) = request.into_parts();
         let mut first_pass = Request::from_parts(parts.clone(), body);
         first_pass.extensions_mut().insert(FirstPass);
-        let mut response = self.call_s3s(first_pass).await?;
+        let mut response = self.call_s3s(route, first_pass).await?;
         let Some(verified) = response.extensions_mut().remove::<VerifiedRequest>() else {
             return Ok(response);
         };
 
         let key_id = verified.key_id.as_deref();
         let caller = self.admission.admit(state, route, key_id, bucket.as_deref(), &parts.headers).await?;
-        let document = read_canonical(response.into_body(), root).await?;
-        // Nothing verifies the checksums of a chunked document.
-        if verified.is_chunked && !document.is_empty() {
-            return Err(s3_error!(InvalidRequest, "only object data may be aws-chunked"));
+        let mut body = response.into_body();
+        if let BodyKind::Xml(root) = route.body {
+            let document = read_canonical(body, root).await?;
+            parts.headers.insert(header::CONTENT_LENGTH, document.len().into());
+            body = document.into();
+        }
+
+        if let Some(trailers) = verified.trailers {
+            // Nothing verifies the checksums of a chunked document.
+            let is_document = matches!(route.body, BodyKind::Xml(_) | BodyKind::Json);
+            if is_document && body.bytes().is_none_or(|document| !document.is_empty()) {
+                return Err(s3_error!(InvalidRequest, "only object data may be aws-chunked"));
+            }
+            parts.extensions.insert(trailers);
+        }
+        if let Some(normalized) = normalized {
+            parts.extensions.insert(OriginalHeaders(std::mem::replace(&mut parts.headers, normalized)));
         }
 
         remove_signature(&mut parts)?;
-        parts.headers.insert(header::CONTENT_LENGTH, document.len().into());
         parts.extensions.insert(caller);
-        self.call_s3s(Request::from_parts(parts, document.into())).await
-    }
-}
-
-/// Escapes the carriage returns in an XML response. A client would read them as line feeds, and so see other keys.
-pub(super) fn escape_carriage_returns(body: &mut Body) {
-    if let Some(xml) = body.bytes().filter(|xml| xml.starts_with(b"<?xml") && xml.contains(&b'\r')) {
-        *body = String::from_utf8_lossy(&xml).replace('\r', "&#13;").into();
+        self.call_s3s(route, Request::from_parts(parts, body)).await
     }
 }
 
