@@ -19,6 +19,7 @@ use bytes::Bytes;
 use hyper::{
     Request, Response,
     body::{Body, Incoming},
+    http::uri::Scheme,
 };
 use metrics::{Counter, Gauge};
 use rondel_access::{Access, On, Principal};
@@ -78,7 +79,8 @@ impl Gateway {
 
     /// Serves HTTP/1.1, with and without TLS, until `stop` turns true, and then until all requests are answered.
     ///
-    /// `respond` gets each request with the identity of its connection, which has no login. A connection is closed if it
+    /// `respond` gets each request with the identity of its connection, which has no login, and with its [`Scheme`] as an
+    /// extension. A GET or HEAD is dropped if its client disconnects. A connection is closed if it
     /// is idle for five minutes, or stops reading a response for one. The interface must time out request bodies.
     pub async fn serve<R, F, B>(
         self,
@@ -111,7 +113,8 @@ impl Gateway {
         };
         let converse = |stream, stop| {
             let respond = respond.clone();
-            Arc::clone(&connections).converse(stream, stop, move |met, request| {
+            Arc::clone(&connections).converse(stream, stop, move |met, mut request| {
+                request.extensions_mut().insert(if met.is_tls { Scheme::HTTPS } else { Scheme::HTTP });
                 met.cancellation.allow(request.method().is_safe());
                 respond(met.guest, request)
             })

@@ -3,7 +3,9 @@
 //! Whatever a second attempt may cure gets a 5xx status, which every SDK retries.
 
 use http::{HeaderMap, HeaderValue, StatusCode, header::CONTENT_TYPE};
+use rondel_access::Denied;
 use rondel_s3::Error;
+use rondel_spool::SpoolError;
 use s3s::{S3Error, S3ErrorCode as Code, StdError};
 
 /// Returns the response for a failed storage operation.
@@ -37,6 +39,9 @@ pub(crate) fn to_s3(error: Error) -> S3Error {
 
 /// Returns the response for a body that has failed: a request's, or the source of a copy.
 pub(crate) fn of_body(cause: StdError) -> S3Error {
+    if let Some(denied) = cause.downcast_ref::<Denied>() {
+        return revoked(denied.clone());
+    }
     let cause = match cause.downcast::<Error>() {
         Ok(error) => return to_s3(*error),
         Err(cause) => cause.to_string(),
@@ -50,6 +55,20 @@ pub(crate) fn of_body(cause: StdError) -> S3Error {
     } else {
         S3Error::with_message(Code::IncompleteBody, format!("the body could not be read: {cause}"))
     }
+}
+
+/// Returns the response for a request whose client has lost a right since its admission.
+pub(crate) fn revoked(denied: Denied) -> S3Error {
+    let message = match denied {
+        Denied::Lacks { .. } => denied.to_string(),
+        Denied::NeedsLogin | Denied::NeedsTls => "the access key was revoked during the request".to_owned(),
+    };
+    S3Error::with_message(Code::AccessDenied, message)
+}
+
+/// Returns the response for a body that has found no room.
+pub(crate) fn no_room(error: SpoolError) -> S3Error {
+    S3Error::with_message(Code::SlowDown, error.to_string())
 }
 
 fn custom(code: &'static str, status: StatusCode, message: String) -> S3Error {

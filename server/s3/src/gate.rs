@@ -5,13 +5,14 @@
 
 mod action;
 mod documents;
+mod rights;
 
 pub(crate) use action::Action;
 pub(crate) use documents::DocumentCache;
 
 use crate::policy::{Effect, Policy, PolicyError, Request, principals};
-use rondel_access::{On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
-use rondel_s3::{Bucket, KEY_BYTES_MAX, Owner};
+use rondel_access::{Login, On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
+use rondel_s3::{Bucket, KEY_BYTES_MAX, Owner, Store};
 use rondel_server::{audit::Event, gateway::Gateway};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 use std::{net::IpAddr, sync::Arc};
@@ -21,6 +22,8 @@ use std::{net::IpAddr, sync::Arc};
 pub(crate) struct Caller {
     pub(crate) who: Principal,
     user_id: Option<u64>,
+    key_id: Option<Arc<str>>,
+    decisions: rights::Decisions,
 }
 
 impl Caller {
@@ -49,29 +52,39 @@ pub(crate) enum Resource<'a> {
 #[derive(Clone)]
 pub(crate) struct Gate {
     gateway: Gateway,
+    store: Store,
     policies: Arc<DocumentCache<Result<Policy, PolicyError>>>,
 }
 
 impl Gate {
-    pub(crate) fn new(gateway: Gateway) -> Self {
-        Self { gateway, policies: Arc::new(DocumentCache::new("policy")) }
+    pub(crate) fn new(gateway: Gateway, store: Store) -> Self {
+        Self { gateway, store, policies: Arc::new(DocumentCache::new("policy")) }
     }
 
     /// Returns the caller of a request on the connection of `guest`. The signature by `key_id` must have been verified.
     pub(crate) fn identify(&self, guest: &Principal, key_id: Option<&str>) -> S3Result<Caller> {
-        let mut caller = Caller { who: guest.clone(), user_id: None };
-        let Some(key_id) = key_id else { return Ok(caller) };
-        let access = self.gateway.access().zip(caller.address());
-        let Some((login, user_id)) = access.and_then(|(access, from)| access.log_in_with_key(key_id, from))
-        else {
-            self.audit_failed_login(guest, Some(key_id));
-            return Err(s3_error!(
-                AccessDenied,
-                "the user of this access key has no source for your address"
-            ));
+        let mut caller = Caller {
+            who: guest.clone(),
+            user_id: None,
+            key_id: key_id.map(Arc::from),
+            decisions: rights::Decisions::default(),
         };
-        (caller.who.login, caller.user_id) = (Some(login), Some(user_id));
+        let Some(key_id) = key_id else { return Ok(caller) };
+
+        let no_source =
+            || s3_error!(AccessDenied, "the user of this access key has no source for your address");
+        let (login, user_id) = self.log_in(&caller, key_id).ok_or_else(no_source)?;
+        caller.who.login = Some(login);
+        caller.user_id = Some(user_id);
+
+        if self.gateway.guard().is_audited() {
+            self.audit_login(&caller.who, Some(key_id), "ok");
+        }
         Ok(caller)
+    }
+
+    fn log_in(&self, caller: &Caller, key_id: &str) -> Option<(Login, u64)> {
+        self.gateway.access()?.log_in_with_key(key_id, caller.address()?)
     }
 
     /// Returns the caller that the listener has identified.
@@ -84,11 +97,12 @@ impl Gate {
     pub(crate) fn authorize(
         &self,
         caller: &Caller,
-        bucket: &Bucket,
+        bucket: &Arc<Bucket>,
         action: Action,
         resource: Resource<'_>,
     ) -> S3Result<()> {
         if self.allows(caller, bucket, action, resource) {
+            caller.decisions.allow(bucket, action, resource);
             Ok(())
         } else {
             Err(self.deny(caller, action, &bucket.name))
@@ -133,6 +147,7 @@ impl Gate {
     /// Returns the owner whose buckets the caller may list.
     pub(crate) fn authorize_list_buckets(&self, caller: &Caller) -> S3Result<Owner> {
         caller.owner().ok_or_else(|| {
+            caller.decisions.deny();
             let on = Some("s3".to_owned());
             self.gateway.audit(&Event {
                 who: &caller.who,
@@ -216,9 +231,13 @@ impl Gate {
 
     /// Records that a request's credentials were refused.
     pub(crate) fn audit_failed_login(&self, guest: &Principal, key_id: Option<&str>) {
+        self.audit_login(guest, key_id, "denied");
+    }
+
+    fn audit_login(&self, who: &Principal, key_id: Option<&str>, result: &'static str) {
         let more =
             Some(key_id.map_or_else(|| "S3 signature".into(), |id| format!("S3 access key {id}").into()));
-        self.gateway.audit(&Event { who: guest, what: "login", on: None, result: "denied", more });
+        self.gateway.audit(&Event { who, what: "login", on: None, result, more });
     }
 
     fn policy_effect(
@@ -251,6 +270,7 @@ impl Gate {
     }
 
     fn deny(&self, caller: &Caller, action: Action, bucket: &str) -> S3Error {
+        caller.decisions.deny();
         self.record(caller, action, bucket, "denied");
         let (name, permission) = (action.name(), action.permission());
         match caller.who.user() {

@@ -1,10 +1,11 @@
 //! The HTTP layer in front of `s3s`: limits that `s3s` lacks, admission, CORS, request ids and metrics.
 //!
 //! `headers` and `routes` check a request before `s3s` sees it. `admission` runs after `s3s` has verified the signature,
-//! and `two_pass` before it parses XML or unusual headers. `body` bounds and meters both bodies. They share
+//! and `two_pass` before it parses XML or unusual headers. `body` and `response` bound and meter the bodies. They share
 //! the request's [`RequestState`].
 
 mod admission;
+mod audit;
 mod body;
 mod chunked;
 mod headers;
@@ -12,7 +13,9 @@ mod health;
 mod host;
 mod metrics;
 mod normalize;
+mod pacer;
 mod query;
+mod response;
 mod routes;
 mod state;
 mod two_pass;
@@ -20,13 +23,13 @@ mod two_pass;
 use crate::{
     Config,
     cors::{self, CorsRequest},
-    error::to_s3,
+    error::{no_room, to_s3},
     gate::{DocumentCache, Gate},
     operations::{self, Operations},
     xml,
 };
 use admission::{Admission, Secrets};
-use body::{BufferPools, RequestBody, ResponseBody};
+use body::RequestBody;
 use bytes::Bytes;
 use headers::Encoding;
 use host::Domain;
@@ -34,6 +37,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Body as _, Incoming};
 use metrics::Metrics;
 use query::Query;
+use response::StreamedBody;
 use rondel_access::Principal;
 use rondel_core::{
     Cluster,
@@ -44,6 +48,7 @@ use rondel_server::{
     gateway::{Gateway, ListenerConfig},
     interfaces::Node,
 };
+use rondel_spool::Budget;
 use routes::{BodyKind, Route};
 use s3s::{
     Body, S3Error, S3Result,
@@ -87,7 +92,7 @@ pub(crate) struct Service {
     region: Option<Region>,
     signature_2: bool,
     cors_rules: DocumentCache<Vec<CORSRule>>,
-    pools: Arc<BufferPools>,
+    budget: Arc<Budget>,
     metrics: Metrics,
     next_request_id: AtomicU64,
 }
@@ -95,7 +100,8 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) fn new(node: &Node<'_>, store: Store, config: Config) -> Self {
         let (env, gateway) = (node.cluster.env().clone(), Gateway::new(node));
-        let (gate, domain) = (Gate::new(gateway.clone()), Domain::new(config.domain.as_deref()));
+        let gate = Gate::new(gateway.clone(), store.clone());
+        let domain = Domain::new(config.domain.as_deref());
         let region = Region::new(config.region.as_str().into()).ok();
         let mut limits = S3Config::default();
         limits.xml_max_body_size = body::DOCUMENT_BYTES_MAX;
@@ -104,7 +110,7 @@ impl Service {
         let mut form_limits = limits.clone();
         form_limits.presigned_url_max_skew_time_secs = u32::MAX;
 
-        let operations = Operations::new(node, store.clone(), gate.clone(), config.region);
+        let operations = Operations::new(store.clone(), gate.clone(), env.clone(), config.region);
         let admission = Admission { gateway: gateway.clone(), gate: gate.clone() };
         let [s3, s3_for_forms] = [limits, form_limits].map(|limits| {
             let mut s3 = S3ServiceBuilder::new(operations.clone());
@@ -132,7 +138,7 @@ impl Service {
             region,
             signature_2: config.signature_2,
             cors_rules: DocumentCache::new("cors"),
-            pools: Arc::default(),
+            budget: node.guard.budget(body::MEMORY_BYTES),
             metrics: Metrics::new(node.recorder),
         }
     }
@@ -151,14 +157,24 @@ impl Service {
         self: Arc<Self>,
         guest: Principal,
         request: Request<Incoming>,
-    ) -> Response<ResponseBody> {
+    ) -> Response<StreamedBody> {
         let started = self.env.now();
         let has_body = !request.body().is_end_stream();
         // Old versions of botocore misread the next response on a connection if they got no `100 Continue`.
         let skips_continue = !has_body && request.headers().contains_key(header::EXPECT);
-        let state = Arc::new(RequestState::new(guest, has_body));
-        let mut response = self.route(&state, request).await.unwrap_or_else(error_response);
+        let state = Arc::new(RequestState::new(guest, has_body, self.gateway.guard(), &self.budget));
+        let claims = self.claims(&request);
+        let is_read = request.method().is_safe();
+
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.route(&state, request) => outcome,
+            error = state.interruption(), if is_read => Err(error),
+        };
         state.end_turn();
+        state.release_memory();
+
+        let mut response = outcome.unwrap_or_else(error_response);
         if let Some(error) = state.take_failure().filter(|_| !response.status().is_success()) {
             let (mut parts, _) = response.into_parts();
             let (replacement, body) = error_response(error).into_parts();
@@ -166,8 +182,7 @@ impl Service {
             parts.headers.extend(replacement.headers);
             response = Response::from_parts(parts, body);
         }
-        if state.admitted().is_none() && is_failed_login(&response) {
-            self.gate.audit_failed_login(&state.guest, None);
+        if self.audit_refusal(&state, &claims, &response) {
             self.env.sleep_until(started + FAILED_LOGIN_DELAY).await;
         }
         add_details(
@@ -175,16 +190,25 @@ impl Service {
             self.next_request_id.fetch_add(1, Ordering::Relaxed),
             self.region.as_ref(),
         );
+
+        let (parts, body) = response.into_parts();
+        let mut response = match StreamedBody::parked(body, &state).await {
+            Ok(body) => Response::from_parts(parts, body),
+            Err(error) if is_read => error_response(no_room(error)).map(StreamedBody::of),
+            Err(_) => error_response(to_s3(rondel_s3::Error::Unknown)).map(StreamedBody::of),
+        };
         if skips_continue || state.has_unread_body() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+
         let metrics = self.metrics.of(state.admitted().map(|admitted| admitted.operation));
         metrics.record(
             response.status(),
             self.env.now().saturating_duration_since(started),
             state.received(),
         );
-        response.map(|body| ResponseBody::new(body, state, metrics.sent.clone()))
+        let has_data = is_read && response.status().is_success();
+        response.map(|body| body.metered(&self.env, state, metrics.sent.clone(), has_data))
     }
 
     /// Answers health checks and preflight requests, and adds CORS headers to the responses to others.
@@ -227,6 +251,7 @@ impl Service {
         let query = Query::parse(parts.uri.query().unwrap_or_default());
         let encoding = headers::check(&mut parts, &query, self.signature_2, self.env.unix_time())?;
         let route = Route::of(&parts, self.domain.target_of(&parts), &query)?;
+        state.route.get_or_init(|| route);
         if encoding == Encoding::Form && !matches!(route.body, BodyKind::Form) {
             return Err(s3_error!(MethodNotAllowed, "{} takes no form", route.name));
         }
@@ -236,21 +261,19 @@ impl Service {
         let body = match body.is_end_stream() {
             true => Body::empty(),
             false => {
-                let (state, pools) = (Arc::clone(state), Arc::clone(&self.pools));
-                Body::http_body_unsync(RequestBody::new(
-                    body,
-                    &parts,
-                    encoding,
-                    state,
-                    pools,
-                    self.env.clone(),
-                ))
+                RequestBody::new(body, &parts, &query, encoding, Arc::clone(state), &self.env).into_s3s()
             }
         };
 
         let request = Request::from_parts(parts, body);
         let mut response = match route.body {
-            BodyKind::Form => self.call_s3s(route, operations::prepare_form(request).await?).await?,
+            BodyKind::Form => {
+                let request = operations::prepare_form(request).await?;
+                if let Some(credential) = operations::form_credential(&request) {
+                    state.form_credential.get_or_init(|| credential.to_owned());
+                }
+                self.call_s3s(route, request).await?
+            }
             BodyKind::Xml(_) => Box::pin(self.call_twice(state, route, request, None)).await?,
             _ => match normalize::headers(request.headers()) {
                 None => self.call_s3s(route, request).await?,
@@ -280,13 +303,6 @@ fn error_response(error: S3Error) -> Response<Body> {
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         response
     })
-}
-
-/// Whether the key or the signature was wrong. `s3s` shows that only in its response.
-fn is_failed_login(response: &Response<Body>) -> bool {
-    let codes = ["<Code>SignatureDoesNotMatch<", "<Code>InvalidAccessKeyId<"];
-    let xml = response.body().bytes().filter(|_| response.status() == StatusCode::FORBIDDEN);
-    xml.is_some_and(|xml| str::from_utf8(&xml).is_ok_and(|xml| codes.iter().any(|code| xml.contains(code))))
 }
 
 /// Adds the request's id to the headers. Adds it to the document of an error too, and to a 400 also the node's region.

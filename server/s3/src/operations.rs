@@ -27,13 +27,12 @@ mod tags;
 
 pub(crate) use amend::amend_response;
 pub(crate) use document::{DocumentDigests, is_checksum_of_nothing};
-pub(crate) use form::prepare_form;
+pub(crate) use form::{form_credential, prepare_form};
 pub(crate) use metadata::{OriginalHeaders, USER_PREFIX, http_date, is_stored_header};
 
 use crate::gate::Gate;
 use rondel_core::env::Env;
 use rondel_s3::Store;
-use rondel_server::{Guard, interfaces::Node};
 use s3s::{S3, S3Request, S3Response, S3Result};
 
 /// The result of an operation.
@@ -44,15 +43,14 @@ type Reply<T> = S3Result<S3Response<T>>;
 pub(crate) struct Operations {
     store: Store,
     gate: Gate,
-    guard: Guard,
     env: Env,
     /// The location of buckets that were created without one.
     region: String,
 }
 
 impl Operations {
-    pub(crate) fn new(node: &Node<'_>, store: Store, gate: Gate, region: String) -> Self {
-        Self { store, gate, guard: node.guard.clone(), env: node.cluster.env().clone(), region }
+    pub(crate) fn new(store: Store, gate: Gate, env: Env, region: String) -> Self {
+        Self { store, gate, env, region }
     }
 }
 

@@ -70,6 +70,7 @@ impl Connections {
         let met = ConnectionIdentity {
             guest: self.guard.guest(&line, from),
             certificate: line.client_certificate().cloned(),
+            is_tls: line.is_tls(),
             cancellation: Cancellation::default(),
         };
         let mut stream = TimeoutStream::new(line, &self.env, limits.transfer);

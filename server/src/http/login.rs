@@ -11,6 +11,7 @@ use std::sync::Arc;
 pub(crate) struct ConnectionIdentity {
     pub(crate) guest: Principal,
     pub(super) certificate: Option<Arc<ClientCertificate>>,
+    pub(crate) is_tls: bool,
     pub(crate) cancellation: Cancellation,
 }
 

@@ -23,11 +23,11 @@ pub(super) fn check(dev: &Dev) {
 }
 
 fn returns_headers_as_they_were_sent(client: &S3, address: &str) {
-    let headers =
-        [DISPOSITION, ("expires", "0"), ("x-amz-meta-a", "é"), ("x-amz-meta-b", "=?latin1?Q?=E9?=")];
-    ok(client.send("PUT", "/usual/k", &headers, b"text"));
+    let headers = [DISPOSITION, ("expires", "0"), ("x-amz-meta-b", "=?latin1?Q?=E9?=")];
+    ok(client.send("PUT", "/usual/k", &[&headers[..], &[("x-amz-meta-a", "é")]].concat(), b"text"));
     let read = ok(client.get("/usual/k"));
     assert_eq!(headers.map(|(name, _)| (name, read.header(name))), headers);
+    assert_eq!(read.header("x-amz-meta-a"), "=?UTF-8?B?w6k=?=");
 
     let ranges = [("range", "bytes=0-0,2-2")];
     let read = ok(client.send("GET", "/usual/k?response-content-disposition=%C3%A9", &ranges, b""));
@@ -51,6 +51,9 @@ fn verifies_requests_with_rewritten_headers(client: &S3, address: &str, key_id: 
     fails(put(client, &"0".repeat(64)), 400, "XAmzContentSHA256Mismatch");
     fails(put(&S3::new(address, (key_id, "wrong".into())), "UNSIGNED-PAYLOAD"), 403, "SignatureDoesNotMatch");
     fails(put(&S3::anonymous(address), "UNSIGNED-PAYLOAD"), 403, "AccessDenied");
+
+    let url = client.presign("PUT", &format!("/usual/k?X-Amz-Content-Sha256={}", "0".repeat(64)), 60);
+    fails(Http::connect(address).ask("PUT", &url, &[], b"text"), 400, "BadDigest");
 
     let put_chunked = |data: &str| {
         let headers = [

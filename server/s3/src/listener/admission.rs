@@ -6,7 +6,7 @@ use super::{
     routes::{BodyKind, Route},
     state::{Admitted, RequestState},
 };
-use crate::gate::{self, Caller, Gate};
+use crate::gate::{self, Gate};
 use http::HeaderMap;
 use rondel_access::{On, S3_TYPE};
 use rondel_s3::PUT_BYTES_MAX;
@@ -50,29 +50,32 @@ impl S3Access for Admission {
         if operation != route.name {
             return Err(s3_error!(NotImplemented, "{operation} is not supported"));
         }
-        // A request with an XML body was admitted after its first pass.
-        if state.admitted().is_some() {
-            return Ok(());
-        }
 
-        let key_id = request.credentials().map(|credentials| credentials.access_key.as_str());
-        let bucket = request.s3_path().get_bucket_name();
-        let caller = self.admit(&state, route, key_id, bucket, request.headers()).await?;
-        request.extensions_mut().insert(caller);
+        // A request that takes two passes was admitted after the first.
+        let admitted = match state.admitted() {
+            Some(admitted) => admitted,
+            None => {
+                let key_id = request.credentials().map(|credentials| credentials.access_key.as_str());
+                self.admit(&state, route, key_id, request.s3_path().get_bucket_name(), request.headers())
+                    .await?
+            }
+        };
+        request.extensions_mut().insert(admitted.caller.clone());
+        request.extensions_mut().insert(Arc::clone(&admitted.context));
         Ok(())
     }
 }
 
 impl Admission {
-    /// Waits for the request's turn, and returns its caller. The signature by `key_id` must have been verified.
-    pub(super) async fn admit(
+    /// Admits a request, and waits for its turn. The signature by `key_id` must have been verified.
+    pub(super) async fn admit<'a>(
         &self,
-        state: &RequestState,
+        state: &'a RequestState,
         route: &Route,
         key_id: Option<&str>,
         bucket: Option<&str>,
         headers: &HeaderMap,
-    ) -> S3Result<Caller> {
+    ) -> S3Result<&'a Admitted> {
         let caller = self.gate.identify(&state.guest, key_id)?;
 
         let is_upload = matches!(route.body, BodyKind::Data);
@@ -89,11 +92,12 @@ impl Admission {
         }
 
         let bucket = bucket.and_then(gate::target);
-        let traffic = self.gateway.admit(&caller.who, bucket.as_ref().map_or(On::Type(S3_TYPE), On::Bucket));
-        let traffic = traffic.map_err(|limit| s3_error!(SlowDown, "{limit}"))?;
+        let on = bucket.as_ref().map_or(On::Type(S3_TYPE), On::Bucket);
+        let context = self.gateway.admit_request(&caller.who, on, self.gate.permit(&caller));
+        let context = Arc::new(context.map_err(|limit| s3_error!(SlowDown, "{limit}"))?);
+
+        let turn = context.turn().await;
         let operation = metrics::operation_index(route.name);
-        let admitted = Admitted { operation, is_upload, is_signed: key_id.is_some(), traffic };
-        state.admit(admitted, self.gateway.turn(&caller.who).await);
-        Ok(caller)
+        Ok(state.admit(Admitted { operation, is_upload, caller, context }, turn))
     }
 }

@@ -1,27 +1,29 @@
-//! Request and response bodies: timeouts, size limits, memory reservations and metering.
+//! Request bodies: timeouts, size limits, memory and metering.
 //!
-//! `s3s` buffers forms, XML documents and signed chunks. Their memory comes from [`BufferPools`] and not from the store's
-//! budget, because a request that holds a buffer goes on to wait for that budget.
+//! `s3s` buffers forms, XML documents and signed chunks. If there is no buffer memory for one, it is spooled until it is
+//! complete, and `s3s` gets it only then. The memory is not the store's, because the request goes on to wait for that.
 
-use super::{chunked::Reframer, headers::Encoding, state::RequestState};
-use crate::operations::DocumentDigests;
-use bytes::Bytes;
-use futures_util::{FutureExt as _, future::BoxFuture};
-use http::request::Parts;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
-use metrics::Counter;
-use rondel_core::env::Env;
-use s3s::{S3Result, s3_error};
-use std::{
-    collections::VecDeque,
-    io,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, ready},
-    time::{Duration, Instant},
+use super::{
+    chunked::Reframer, headers::Encoding, pacer::Pacer, query::Query, response::StreamedBody,
+    state::RequestState,
 };
-use tokio::sync::Semaphore;
+use crate::{error::no_room, operations::DocumentDigests};
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use http::{header::AUTHORIZATION, request::Parts};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use rondel_core::env::Env;
+use rondel_server::admission::{BodyBuffer, RequestMemory};
+use rondel_spool::{SpoolError, SpoolFile};
+use s3s::{S3Result, s3_error};
+use std::{collections::VecDeque, io, mem, sync::Arc, time::Duration};
 
+/// The listener's memory for buffered bodies and large documents in responses.
+pub(super) const MEMORY_BYTES: usize = 128 << 20;
 /// The largest XML or JSON body. A completion of 10,000 parts with checksums has about half of this.
 pub(super) const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 /// The largest file in a form.
@@ -30,82 +32,30 @@ pub(super) const FORM_FILE_BYTES_MAX: usize = 64 << 20;
 pub(super) const FORM_FIELDS_BYTES_MAX: usize = 128 << 10;
 /// Forms reach `s3s` in frames of this size, because it counts whole frames against its limits for fields and boundaries.
 const FORM_FRAME_BYTES: usize = 16 << 10;
-/// A buffer of this size needs no reservation: the connection's own buffers are larger.
-const UNRESERVED_BYTES: usize = 128 << 10;
 /// The longest wait for a body's next bytes, or for memory.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The lowest average rate of a request body, in bytes per second. A slower client would hold memory for too long.
 const RATE_MIN: u32 = 4 << 10;
-/// A stream without a bandwidth limit flushes its counts and takes a turn in the fair queue after this many bytes.
-const PACE_BYTES: usize = 1 << 20;
-
-/// The memory for buffered bodies, with one permit for each byte.
-pub(super) struct BufferPools {
-    signed: Arc<Semaphore>,
-    /// For forms and anonymous requests, so that clients without a key can't stall those with one.
-    unauthenticated: Arc<Semaphore>,
-}
-
-impl Default for BufferPools {
-    fn default() -> Self {
-        Self {
-            signed: Arc::new(Semaphore::new(48 << 20)),
-            unauthenticated: Arc::new(Semaphore::new(80 << 20)),
-        }
-    }
-}
-
-/// Pauses a stream at intervals, for its user's bandwidth limit and for fair queuing.
-#[derive(Default)]
-struct Pacer {
-    unpaced_bytes: usize,
-    pause: Option<BoxFuture<'static, ()>>,
-}
-
-impl Pacer {
-    /// Returns the bytes between pauses: what the bandwidth limit allows in an eighth of a second.
-    fn interval(state: &RequestState) -> usize {
-        let bandwidth = state.admitted().and_then(|admitted| admitted.traffic.bandwidth());
-        bandwidth
-            .and_then(|it| usize::try_from(it / 8).ok())
-            .map_or(PACE_BYTES, |it| it.clamp(1 << 10, PACE_BYTES))
-    }
-
-    fn poll_ready(&mut self, state: &Arc<RequestState>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.unpaced_bytes >= Self::interval(state) {
-            self.unpaced_bytes = 0;
-            let state = Arc::clone(state);
-            self.pause = Some(Box::pin(async move {
-                if let Some(admitted) = state.admitted() {
-                    state.end_turn();
-                    admitted.traffic.pace().await;
-                }
-            }));
-        }
-        if let Some(pause) = &mut self.pause {
-            ready!(pause.poll_unpin(cx));
-            self.pause = None;
-        }
-        Poll::Ready(())
-    }
-}
 
 /// Limits the time for which a request waits for its client. Received bytes earn time, up to [`TIMEOUT`].
 struct ReadTimeout {
     env: Env,
     credit: Duration,
-    waiting: Option<(Instant, BoxFuture<'static, ()>)>,
 }
 
 impl ReadTimeout {
-    fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.waiting.get_or_insert_with(|| (self.env.now(), self.env.sleep(self.credit))).1.poll_unpin(cx)
+    async fn wait<T>(&mut self, data: impl Future<Output = T>) -> S3Result<T> {
+        let began = self.env.now();
+        let data = self.env.timeout(self.credit, data).await;
+        self.credit = self.credit.saturating_sub(self.env.now().saturating_duration_since(began));
+
+        data.map_err(|_| {
+            s3_error!(RequestTimeout, "the body stalled, or came at under {RATE_MIN} bytes a second")
+        })
     }
 
     fn count(&mut self, bytes: usize) {
-        let waited = self.waiting.take().map(|(since, _)| self.env.now().saturating_duration_since(since));
-        let earned = Duration::from_secs(bytes as u64) / RATE_MIN;
-        self.credit = (self.credit.saturating_sub(waited.unwrap_or_default()) + earned).min(TIMEOUT);
+        self.credit = (self.credit + Duration::from_secs(bytes as u64) / RATE_MIN).min(TIMEOUT);
     }
 }
 
@@ -116,13 +66,14 @@ pub(super) struct RequestBody {
     is_form: bool,
     reframer: Option<Reframer>,
     digests: DocumentDigests,
+    payload_hash: DocumentDigests,
     /// Bytes that were received, and that `s3s` has not read yet.
     ready: VecDeque<Bytes>,
     state: Arc<RequestState>,
-    pools: Arc<BufferPools>,
+    /// The size up to which `s3s` may buffer while the request waits for its client.
     reserved_bytes: usize,
-    /// Yields whether the memory was reserved in time.
-    reservation: Option<BoxFuture<'static, bool>>,
+    /// The spooled bytes that `s3s` has not read yet. The request has working memory for them.
+    spooled: Option<BoxStream<'static, Result<Bytes, SpoolError>>>,
     timeout: ReadTimeout,
     pacer: Pacer,
 }
@@ -131,10 +82,10 @@ impl RequestBody {
     pub(super) fn new(
         incoming: Incoming,
         request: &Parts,
+        query: &Query,
         encoding: Encoding,
         state: Arc<RequestState>,
-        pools: Arc<BufferPools>,
-        env: Env,
+        env: &Env,
     ) -> Self {
         Self {
             declared_bytes: incoming.size_hint().exact().map(|it| usize::try_from(it).unwrap_or(usize::MAX)),
@@ -149,62 +100,113 @@ impl RequestBody {
             } else {
                 DocumentDigests::default()
             },
+            payload_hash: unsigned_payload_hash(request, query)
+                .map(DocumentDigests::of_payload_hash)
+                .unwrap_or_default(),
             ready: VecDeque::new(),
             state,
-            pools,
-            reserved_bytes: UNRESERVED_BYTES,
-            reservation: None,
-            timeout: ReadTimeout { env, credit: TIMEOUT, waiting: None },
-            pacer: Pacer::default(),
+            reserved_bytes: RequestMemory::SMALL_BYTES,
+            spooled: None,
+            timeout: ReadTimeout { env: env.clone(), credit: TIMEOUT },
+            pacer: Pacer::new(env),
         }
     }
 
-    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
+    pub(super) fn into_s3s(self) -> s3s::Body {
+        let length = self.incoming.size_hint().exact().filter(|_| self.reframer.is_none());
+        let pieces = stream::try_unfold(self, async |mut body| match body.next().await {
+            Ok(piece) => Ok(piece.map(|piece| (piece, body))),
+            Err(error) => {
+                let message = error.message().unwrap_or_default().to_owned();
+                body.state.fail(error);
+                Err(io::Error::other(message))
+            }
+        });
+        s3s::Body::http_body_unsync(StreamedBody::new(pieces.boxed(), length))
+    }
+
+    async fn next(&mut self) -> S3Result<Option<Bytes>> {
         loop {
-            ready!(self.poll_reserved(cx))?;
             if let Some(mut data) = self.ready.pop_front() {
                 if self.is_form && data.len() > FORM_FRAME_BYTES {
                     self.ready.push_front(data.split_off(FORM_FRAME_BYTES));
                 }
-                return Poll::Ready(Ok(Some(data)));
+                return Ok(Some(data));
             }
-            ready!(self.pacer.poll_ready(&self.state, cx));
-            match Pin::new(&mut self.incoming).poll_frame(cx) {
-                Poll::Ready(Some(Ok(frame))) => self.receive(frame.into_data().unwrap_or_default())?,
-                Poll::Ready(Some(Err(error))) => {
-                    return Poll::Ready(Err(s3_error!(
-                        IncompleteBody,
-                        "the body could not be read: {error}"
-                    )));
-                }
-                Poll::Ready(None) => {
-                    self.state.finish_body();
-                    if !self.is_upload() {
-                        std::mem::take(&mut self.digests).verify()?;
-                    }
-                    return Poll::Ready(
-                        self.reframer.as_ref().map_or(Ok(()), Reframer::finish).map(|()| None),
-                    );
-                }
-                Poll::Pending => {
-                    ready!(self.timeout.poll_expired(cx));
-                    let error = s3_error!(
-                        RequestTimeout,
-                        "the body stalled, or came at under {RATE_MIN} bytes a second"
-                    );
-                    return Poll::Ready(Err(error));
-                }
+            if let Some(spooled) = &mut self.spooled
+                && let Some(data) = spooled.try_next().await.map_err(no_room)?
+            {
+                self.ready.push_back(data);
+                continue;
             }
+            if !self.state.has_unread_body() {
+                return Ok(None);
+            }
+
+            // Asking for a buffer also releases the working memory of the previous signed chunk.
+            let bytes = self.buffered_bytes()?;
+            if bytes > self.reserved_bytes {
+                match self.state.memory().buffer(bytes).await.map_err(no_room)? {
+                    BodyBuffer::Memory(_) => self.reserved_bytes = bytes,
+                    BodyBuffer::File(file) => self.spool(file).await?,
+                }
+                continue;
+            }
+            self.receive().await?;
         }
     }
 
-    fn receive(&mut self, data: Bytes) -> S3Result<()> {
-        self.timeout.count(data.len());
-        self.pacer.unpaced_bytes += data.len();
-        self.state.count_received(data.len() as u64);
-        if self.incoming.is_end_stream() {
+    /// Receives the rest of what `s3s` buffers: of the current signed chunk, or else of the body.
+    async fn spool(&mut self, mut file: SpoolFile) -> S3Result<()> {
+        let chunks = |body: &Self| body.reframer.as_ref().filter(|_| body.is_upload()).map(|it| it.chunks);
+        let chunks_before = chunks(self);
+        while self.state.has_unread_body() && chunks(self) == chunks_before {
+            self.receive().await?;
+            while let Some(data) = self.ready.pop_front() {
+                file.append(data).await.map_err(no_room)?;
+            }
+        }
+
+        self.state.memory().reserve(file.size()).await.map_err(no_room)?;
+        self.spooled = Some(file.into_stream());
+        Ok(())
+    }
+
+    /// Receives one frame. The last one reaches `s3s` only if the body is intact and the client still has its rights.
+    async fn receive(&mut self) -> S3Result<()> {
+        self.pacer.pause(&self.state).await;
+        let frame = self.timeout.wait(self.incoming.frame()).await?.transpose();
+        let frame =
+            frame.map_err(|error| s3_error!(IncompleteBody, "the body could not be read: {error}"))?;
+        let is_last = frame.is_none() || self.incoming.is_end_stream();
+        if is_last {
             self.state.finish_body();
         }
+
+        if let Some(data) = frame.and_then(|frame| frame.into_data().ok()) {
+            self.accept(data)?;
+        }
+        if is_last {
+            self.verify()?;
+        }
+        self.pacer.check_rights(&self.state, is_last).await
+    }
+
+    fn verify(&mut self) -> S3Result<()> {
+        mem::take(&mut self.payload_hash).verify()?;
+        if !self.is_upload() {
+            mem::take(&mut self.digests).verify()?;
+        }
+        self.reframer.as_ref().map_or(Ok(()), Reframer::finish)
+    }
+
+    fn accept(&mut self, data: Bytes) -> S3Result<()> {
+        self.timeout.count(data.len());
+        self.pacer.count(data.len());
+        self.state.count_received(data.len() as u64);
+        self.buffered_bytes()?;
+
+        self.payload_hash.update(&data);
         if !self.is_upload() {
             self.digests.update(&data);
         }
@@ -220,7 +222,7 @@ impl RequestBody {
         self.state.admitted().is_some_and(|admitted| admitted.is_upload)
     }
 
-    /// Returns the memory in which `s3s` will buffer the body.
+    /// Returns the memory in which `s3s` will buffer the body. Fails if the body exceeds its limit.
     fn buffered_bytes(&self) -> S3Result<usize> {
         let chunk = self.reframer.as_ref().map_or(0, |reframer| reframer.buffered_bytes);
         if self.is_upload() {
@@ -235,109 +237,21 @@ impl RequestBody {
             }
             true => Err(s3_error!(MaxMessageLengthExceeded, "the body has more than {limit} bytes")),
             // The fields of a form come first, so one with a wrong signature is refused before it reserves anything.
-            false if received <= UNRESERVED_BYTES => Ok(0),
+            false if received <= RequestMemory::SMALL_BYTES => Ok(0),
             false => Ok(self.declared_bytes.unwrap_or(limit)),
         }
     }
-
-    fn poll_reserved(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<()>> {
-        let bytes = self.buffered_bytes()?;
-        if bytes > self.reserved_bytes {
-            self.reserved_bytes = bytes;
-            // Waiting for more while holding some could deadlock.
-            self.state.hold_memory(None);
-            let is_signed = self.state.admitted().is_some_and(|admitted| admitted.is_signed);
-            let pool = Arc::clone(if is_signed { &self.pools.signed } else { &self.pools.unauthenticated });
-            let (state, env) = (Arc::clone(&self.state), self.timeout.env.clone());
-            let permits = pool.acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-            self.reservation = Some(Box::pin(async move {
-                let Ok(Ok(memory)) = env.timeout(TIMEOUT, permits).await else { return false };
-                state.hold_memory(Some(memory));
-                true
-            }));
-        }
-        if let Some(reservation) = &mut self.reservation {
-            let is_reserved = ready!(reservation.poll_unpin(cx));
-            self.reservation = None;
-            if !is_reserved {
-                return Poll::Ready(Err(s3_error!(
-                    SlowDown,
-                    "the node's memory for buffered bodies is in use"
-                )));
-            }
-        }
-        Poll::Ready(Ok(()))
-    }
 }
 
-impl Body for RequestBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let data = ready!(self.poll_data(cx)).map_err(|error| {
-            let message = error.message().unwrap_or_default().to_owned();
-            self.state.fail(error);
-            io::Error::other(message)
-        });
-        Poll::Ready(data.transpose().map(|data| data.map(Frame::data)))
+/// Returns the payload hash of a request without a version 4 `Authorization` header, which `s3s` does not verify.
+fn unsigned_payload_hash<'a>(request: &'a Parts, query: &'a Query) -> Option<&'a str> {
+    const NAME: &str = "x-amz-content-sha256";
+    if request.headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"AWS4")) {
+        return None;
     }
 
-    fn size_hint(&self) -> SizeHint {
-        let unread = self.incoming.size_hint().exact().filter(|_| self.reframer.is_none());
-        let ready = self.ready.iter().map(|data| data.len() as u64).sum::<u64>();
-        unread.map_or_else(SizeHint::new, |unread| SizeHint::with_exact(unread + ready))
-    }
-}
-
-/// The body of a response, metered as it is sent.
-pub(super) struct ResponseBody {
-    body: s3s::Body,
-    /// The part of a frame that waits for the next pause.
-    rest: Bytes,
-    state: Arc<RequestState>,
-    sent: Counter,
-    pacer: Pacer,
-}
-
-impl ResponseBody {
-    pub(super) fn new(body: s3s::Body, state: Arc<RequestState>, sent: Counter) -> Self {
-        Self { body, rest: Bytes::new(), state, sent, pacer: Pacer::default() }
-    }
-}
-
-impl Body for ResponseBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let this = self.get_mut();
-        ready!(this.pacer.poll_ready(&this.state, cx));
-        if this.rest.is_empty() {
-            match ready!(Pin::new(&mut this.body).poll_frame(cx)).map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(Ok(data))) => this.rest = data,
-                Some(Ok(Err(trailers))) => return Poll::Ready(Some(Ok(trailers))),
-                Some(Err(error)) => return Poll::Ready(Some(Err(io::Error::other(error)))),
-                None => return Poll::Ready(None),
-            }
-        }
-        let data = this.rest.split_to(this.rest.len().min(Pacer::interval(&this.state)));
-        this.pacer.unpaced_bytes += data.len();
-        this.sent.increment(data.len() as u64);
-        if let Some(admitted) = this.state.admitted() {
-            admitted.traffic.count_sent(data.len() as u64);
-        }
-        Poll::Ready(Some(Ok(Frame::data(data))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        let unread = Body::size_hint(&self.body).exact();
-        unread.map_or_else(SizeHint::new, |unread| SizeHint::with_exact(unread + self.rest.len() as u64))
-    }
+    let parameter = query.iter().find(|(name, _)| name.eq_ignore_ascii_case(NAME));
+    parameter.map(|(_, hash)| hash).or_else(|| request.headers.get(NAME)?.to_str().ok())
 }
 
 #[cfg(test)]
@@ -350,10 +264,9 @@ mod tests {
         let sim = Sim::new(1);
         let env = sim.node_env(0);
         let seconds_survived = async |bytes_per_s: usize| {
-            let mut timeout = ReadTimeout { env: env.clone(), credit: TIMEOUT, waiting: None };
+            let mut timeout = ReadTimeout { env: env.clone(), credit: TIMEOUT };
             for second in 0..200 {
-                let expired = std::future::poll_fn(|cx| timeout.poll_expired(cx));
-                if env.timeout(Duration::from_secs(1), expired).await.is_ok() {
+                if timeout.wait(env.sleep(Duration::from_secs(1))).await.is_err() {
                     return second;
                 }
                 timeout.count(bytes_per_s);

@@ -20,6 +20,8 @@ pub(super) struct Reframer {
     line: Vec<u8>,
     /// The size of the largest signed chunk so far.
     pub(super) buffered_bytes: usize,
+    /// The number of chunks that have ended.
+    pub(super) chunks: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -35,7 +37,7 @@ enum Position {
 
 impl Reframer {
     pub(super) fn new(is_signed: bool) -> Self {
-        Self { is_signed, position: Position::SizeLine, line: Vec::new(), buffered_bytes: 0 }
+        Self { is_signed, position: Position::SizeLine, line: Vec::new(), buffered_bytes: 0, chunks: 0 }
     }
 
     /// Appends the rewritten form of the body's next bytes to `output`.
@@ -82,7 +84,10 @@ impl Reframer {
         let line = std::mem::take(&mut self.line);
         let text = line.strip_suffix(b"\r\n").ok_or_else(malformed)?;
         self.position = match self.position {
-            Position::DataEnd if text.is_empty() => Position::SizeLine,
+            Position::DataEnd if text.is_empty() => {
+                self.chunks += 1;
+                Position::SizeLine
+            }
             Position::DataEnd => return Err(malformed()),
             _ => match parse_size(text).ok_or_else(malformed)? {
                 0 => Position::Trailers,

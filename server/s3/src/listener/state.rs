@@ -1,19 +1,36 @@
 //! The state of one request that the listener, admission and the bodies share.
 
+use super::{body::TIMEOUT, routes::Route};
+use crate::{error::revoked, gate::Caller};
 use rondel_access::Principal;
-use rondel_server::gateway::{Traffic, Turn};
-use s3s::S3Error;
-use std::sync::{
-    Mutex, MutexGuard, OnceLock, PoisonError,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use rondel_server::{
+    Guard,
+    admission::{AdmissionError, RequestContext, RequestMemory},
+    gateway::Turn,
 };
-use tokio::sync::OwnedSemaphorePermit;
+use rondel_spool::Budget;
+use s3s::{S3Error, s3_error};
+use std::{
+    convert::Infallible,
+    future::{pending, poll_fn},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::Poll,
+};
 
 /// The state of a request. It lives until the response has been sent.
 pub(super) struct RequestState {
     /// The identity of the connection.
     pub(super) guest: Principal,
+    pub(super) route: OnceLock<&'static Route>,
+    /// The unverified credential of a form, for the audit log.
+    pub(super) form_credential: OnceLock<String>,
     admitted: OnceLock<Admitted>,
+    guard: Guard,
+    budget: Arc<Budget>,
+    memory: OnceLock<RequestMemory>,
     received: AtomicU64,
     has_unread_body: AtomicBool,
     held: Mutex<Held>,
@@ -25,21 +42,25 @@ pub(super) struct Admitted {
     pub(super) operation: usize,
     /// Whether the body is object data, which is streamed. Other bodies are buffered.
     pub(super) is_upload: bool,
-    pub(super) is_signed: bool,
-    pub(super) traffic: Traffic,
+    pub(super) caller: Caller,
+    pub(super) context: Arc<RequestContext>,
 }
 
 #[derive(Default)]
 struct Held {
     turn: Option<Turn>,
-    memory: Option<OwnedSemaphorePermit>,
     failure: Option<S3Error>,
 }
 
 impl RequestState {
-    pub(super) fn new(guest: Principal, has_body: bool) -> Self {
+    pub(super) fn new(guest: Principal, has_body: bool, guard: &Guard, budget: &Arc<Budget>) -> Self {
         Self {
             guest,
+            route: OnceLock::new(),
+            form_credential: OnceLock::new(),
+            guard: guard.clone(),
+            budget: Arc::clone(budget),
+            memory: OnceLock::new(),
             admitted: OnceLock::new(),
             received: AtomicU64::new(0),
             has_unread_body: has_body.into(),
@@ -48,9 +69,10 @@ impl RequestState {
     }
 
     /// Admits the request, and bills the bytes that came before: the signature of a form is in its body.
-    pub(super) fn admit(&self, admitted: Admitted, turn: Turn) {
-        self.admitted.get_or_init(|| admitted).traffic.count_received(self.received());
+    pub(super) fn admit(&self, admitted: Admitted, turn: Turn) -> &Admitted {
+        admitted.context.count_received(self.received());
         self.held().turn = Some(turn);
+        self.admitted.get_or_init(|| admitted)
     }
 
     pub(super) fn admitted(&self) -> Option<&Admitted> {
@@ -65,7 +87,7 @@ impl RequestState {
     pub(super) fn count_received(&self, bytes: u64) {
         self.received.fetch_add(bytes, Ordering::Relaxed);
         if let Some(admitted) = self.admitted() {
-            admitted.traffic.count_received(bytes);
+            admitted.context.count_received(bytes);
         }
     }
 
@@ -81,9 +103,24 @@ impl RequestState {
         self.has_unread_body.load(Ordering::Relaxed)
     }
 
-    /// Replaces the reservation for the memory in which `s3s` buffers the body.
-    pub(super) fn hold_memory(&self, memory: Option<OwnedSemaphorePermit>) {
-        self.held().memory = memory;
+    /// Returns the memory for buffered bodies. A form needs it before its admission, and so uses its address's share.
+    pub(super) fn memory(&self) -> &RequestMemory {
+        let who = self.admitted().map_or(&self.guest, |admitted| &admitted.caller.who);
+        self.memory.get_or_init(|| RequestMemory::new(&self.guard, who, &self.budget, TIMEOUT))
+    }
+
+    pub(super) fn release_memory(&self) {
+        self.memory.get().inspect(|memory| memory.release());
+    }
+
+    /// Waits until a revocation or the deadline ends a read. Poll it after the future that admits the request, which
+    /// wakes the task.
+    pub(super) async fn interruption(&self) -> S3Error {
+        let admitted = poll_fn(|_| self.admitted().map_or(Poll::Pending, Poll::Ready)).await;
+        match admitted.context.run(pending::<Infallible>()).await {
+            Err(AdmissionError::Denied(denied)) => revoked(denied),
+            Err(error) => s3_error!(ServiceUnavailable, "{error}"),
+        }
     }
 
     /// Records why the body has failed. `s3s` would report an internal error.

@@ -18,6 +18,8 @@ use crate::{
     xml::{self, schema::Element},
 };
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri, header, request::Parts};
+use rondel_core::env::Env;
+use rondel_server::admission::RequestMemory;
 use s3s::{Body, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, route::S3Route, s3_error};
 
 /// Ends the first pass. Its response has the request's body, which verifies the signed hash while it is read.
@@ -76,10 +78,10 @@ impl Service {
         };
 
         let key_id = verified.key_id.as_deref();
-        let caller = self.admission.admit(state, route, key_id, bucket.as_deref(), &parts.headers).await?;
+        self.admission.admit(state, route, key_id, bucket.as_deref(), &parts.headers).await?;
         let mut body = response.into_body();
         if let BodyKind::Xml(root) = route.body {
-            let document = read_canonical(body, root).await?;
+            let document = read_canonical(&self.env, body, root).await?;
             parts.headers.insert(header::CONTENT_LENGTH, document.len().into());
             body = document.into();
         }
@@ -97,14 +99,17 @@ impl Service {
         }
 
         remove_signature(&mut parts)?;
-        parts.extensions.insert(caller);
         self.call_s3s(route, Request::from_parts(parts, body)).await
     }
 }
 
-async fn read_canonical(mut body: Body, root: &Element) -> S3Result<String> {
+async fn read_canonical(env: &Env, mut body: Body, root: &'static Element) -> S3Result<String> {
     let document = body.store_all_limited(DOCUMENT_BYTES_MAX).await.map_err(error::of_body)?;
-    if document.is_empty() { Ok(String::new()) } else { xml::canonicalize(&document, root) }
+    match document.len() {
+        0 => Ok(String::new()),
+        1..=RequestMemory::SMALL_BYTES => xml::canonicalize(&document, root),
+        _ => env.block(move || xml::canonicalize(&document, root)).await.map_err(S3Error::internal_error)?,
+    }
 }
 
 fn remove_signature(request: &mut Parts) -> S3Result<()> {

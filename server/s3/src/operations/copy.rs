@@ -15,6 +15,7 @@ use crate::{error::to_s3, gate::Action};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
 use rondel_s3::{Attributes, Bucket, Error, WriteOptions};
+use rondel_server::admission::Permit;
 use s3s::{
     S3Request, S3Result,
     dto::{
@@ -32,6 +33,7 @@ struct Source {
     /// Whether the request names the version.
     is_named: bool,
     found: Found,
+    permit: Arc<dyn Permit>,
 }
 
 /// Finds the [`Source`] of either operation, and the caller's scope at its bucket.
@@ -66,7 +68,16 @@ impl Source {
         if conditions.evaluate(&found) != Verdict::Proceed {
             return Err(to_s3(Error::PreconditionFailed));
         }
-        Ok((Self { bucket: scope.bucket.clone(), key, is_named: version_id.is_some(), found }, scope))
+        Ok((
+            Self {
+                bucket: scope.bucket.clone(),
+                key,
+                is_named: version_id.is_some(),
+                found,
+                permit: scope.permit(),
+            },
+            scope,
+        ))
     }
 
     fn version_id(&self) -> Option<String> {
@@ -82,7 +93,7 @@ impl Source {
         let size = range.end - range.start;
         let download =
             operations.store.read_unmetered(&self.bucket, &self.key, self.found.version(), range).await;
-        Ok(Payload::of_copy(download.map_err(to_s3)?, size, algorithm))
+        Ok(Payload::of_copy(download.map_err(to_s3)?, Arc::clone(&self.permit), size, algorithm))
     }
 }
 

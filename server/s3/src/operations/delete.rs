@@ -4,6 +4,7 @@ use super::{Operations, Reply, conditions, dto, scope::Scope};
 use crate::{error::to_s3, gate::Action};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use rondel_s3::{Conditions, Deleted, Error, Versioning};
+use rondel_server::admission::RequestContext;
 use s3s::{
     S3Request, S3Response, S3Result,
     dto::{
@@ -12,6 +13,7 @@ use s3s::{
     },
     s3_error,
 };
+use std::sync::Arc;
 
 const KEYS_MAX: usize = 1_000;
 /// The number of keys that one request deletes at once.
@@ -46,6 +48,10 @@ pub(super) async fn delete_objects(
     if !(1..=KEYS_MAX).contains(&objects.len()) {
         return Err(s3_error!(MalformedXML, "a request must delete 1 to {KEYS_MAX} keys"));
     }
+    if let Some(context) = request.extensions.get::<Arc<RequestContext>>() {
+        context.count_items(objects.len() as u64 - 1);
+    }
+
     let deletes: Vec<_> =
         objects.iter().map(|object| delete_listed(operations, &scope, object).boxed()).collect();
     let results: Vec<_> = stream::iter(deletes).buffered(KEYS_AT_ONCE).boxed().collect().await;

@@ -34,6 +34,16 @@ impl DocumentDigests {
         }
     }
 
+    /// Returns the digests that verify a payload hash in hexadecimal. They accept any body if it is a placeholder.
+    pub(crate) fn of_payload_hash(hash: &str) -> Self {
+        let declared =
+            hex::decode(hash).ok().filter(|digest| !digest.is_empty()).map(|digest| BASE64.encode(digest));
+        // Some SDKs presign a URL with the hash of an empty body.
+        let declared = declared.filter(|declared| *declared != Hasher::new(Algorithm::Sha256).finish().value);
+        let declared = declared.and_then(|declared| HeaderValue::try_from(declared).ok());
+        Self { md5: None, checksums: Vec::from_iter(declared.map(|it| (Hasher::new(Algorithm::Sha256), it))) }
+    }
+
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         self.md5.iter_mut().for_each(|(md5, _)| md5.update(bytes));
         self.checksums.iter_mut().for_each(|checksum| checksum.0.update(bytes));

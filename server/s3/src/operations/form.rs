@@ -97,6 +97,12 @@ pub(crate) async fn prepare_form(request: Request<Body>) -> S3Result<Request<Bod
     Ok(Request::from_parts(parts, Body::http_body_unsync(StreamBody::new(frames))))
 }
 
+/// Returns the field of a prepared form that begins with the id of an access key.
+pub(crate) fn form_credential(request: &Request<Body>) -> Option<&str> {
+    let form = request.extensions().get::<Form>()?;
+    form.field("x-amz-credential").or(form.field("awsaccesskeyid"))
+}
+
 impl Form {
     /// Sets the attributes that a form names otherwise than a put does.
     pub(super) fn apply(&self, attributes: &mut Attributes) -> S3Result<()> {
@@ -211,6 +217,10 @@ impl Form {
         }
         if self.field("key").is_none_or(str::is_empty) {
             return Err(s3_error!(InvalidArgument, "the form needs a field named key before the file"));
+        }
+        // s3s would notice only after the object is stored.
+        if self.redirect().is_some_and(|url| !url.is_empty() && !url.contains("://")) {
+            return Err(s3_error!(InvalidArgument, "the form's redirect must be an absolute URL"));
         }
         let Some(policy) = self.field("policy") else { return Ok(()) };
         let policy =

@@ -17,7 +17,7 @@ use s3s::{
     S3Error, S3Request, S3Response, S3Result,
     dto::{
         ChecksumMode, ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
-        GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, StorageClass,
+        GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Metadata, StorageClass,
     },
     s3_error,
 };
@@ -70,6 +70,8 @@ struct Selection {
     found: Found,
     range: Range<u64>,
     content_range: Option<String>,
+    /// The user metadata that is not ASCII, which s3s sends as encoded words.
+    metadata: Metadata,
     headers: HeaderMap,
 }
 
@@ -78,7 +80,7 @@ pub(super) async fn get_object(
     request: S3Request<GetObjectInput>,
 ) -> Reply<GetObjectOutput> {
     let scope = operations.scope(&request, &request.input.bucket).await?;
-    let Selection { found, range, content_range, headers } =
+    let Selection { found, range, content_range, metadata, headers } =
         select(operations, &request, &scope, query!(request.input)).await?;
     let download = operations
         .store
@@ -86,7 +88,7 @@ pub(super) async fn get_object(
         .await
         .map_err(to_s3)?;
     let body = Some(amend::blob(download));
-    let output = GetObjectOutput { body, content_range, ..Default::default() };
+    let output = GetObjectOutput { body, content_range, metadata: Some(metadata), ..Default::default() };
     Ok(S3Response::with_headers(output, headers))
 }
 
@@ -95,9 +97,9 @@ pub(super) async fn head_object(
     request: S3Request<HeadObjectInput>,
 ) -> Reply<HeadObjectOutput> {
     let scope = operations.scope(&request, &request.input.bucket).await?;
-    let Selection { content_range, headers, .. } =
+    let Selection { content_range, metadata, headers, .. } =
         select(operations, &request, &scope, query!(request.input)).await?;
-    let output = HeadObjectOutput { content_range, ..Default::default() };
+    let output = HeadObjectOutput { content_range, metadata: Some(metadata), ..Default::default() };
     let mut response = S3Response::with_headers(output, headers);
     if response.output.content_range.is_some() {
         amend::set_status(&mut response, StatusCode::PARTIAL_CONTENT);
@@ -118,7 +120,7 @@ async fn select<T: Sync>(
     {
         return Err(s3_error!(InvalidRequest, "anonymous requests can't override response headers"));
     }
-    let mut headers = describe(scope, &query, &found)?;
+    let (mut headers, metadata) = describe(scope, &query, &found)?;
     match query.conditions.evaluate(&found) {
         Verdict::Proceed => {}
         Verdict::Failed => return Err(to_s3(Error::PreconditionFailed)),
@@ -159,16 +161,20 @@ async fn select<T: Sync>(
         content_range.map(|range| format!("bytes {}-{}/{}", range.start, range.end - 1, object.size));
     let range = part.unwrap_or(0..object.size);
     insert(&mut headers, "content-length", &(range.end - range.start).to_string())?;
-    Ok(Selection { found, range, content_range, headers })
+    Ok(Selection { found, range, content_range, metadata, headers })
 }
 
-/// Returns the headers that don't depend on the selected bytes.
-fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<HeaderMap> {
+/// Returns the headers and the user metadata that don't depend on the selected bytes.
+fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<(HeaderMap, Metadata)> {
     let (version, object) = (found.version(), found.object());
     let mut headers = HeaderMap::new();
+    let mut user = Metadata::default();
     insert(&mut headers, "content-type", "binary/octet-stream")?;
     for (name, value) in &object.attributes.headers {
-        insert(&mut headers, name, value)?;
+        match name.strip_prefix(metadata::USER_PREFIX).filter(|_| !value.is_ascii()) {
+            Some(name) => drop(user.insert(name.to_owned(), value.clone())),
+            None => insert(&mut headers, name, value)?,
+        }
     }
     let tags = object.attributes.tags.len();
     let derived = [
@@ -187,7 +193,7 @@ fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<Hea
             insert(&mut headers, name, value)?;
         }
     }
-    Ok(headers)
+    Ok((headers, user))
 }
 
 fn wants_checksum(mode: Option<&ChecksumMode>) -> S3Result<bool> {

@@ -3,7 +3,7 @@
 use super::{
     Operations, Reply,
     checksum::{self, Algorithm, fields, with_checksum},
-    conditions, dto, lifecycle,
+    conditions, dto, lifecycle, location,
     metadata::attributes,
     payload::{Declared, Payload},
     scope::Found,
@@ -128,7 +128,7 @@ pub(super) async fn complete_multipart_upload(
         e_tag: Some(ETag::Strong(written.object().etag.clone())),
         expiration: lifecycle::expiration(&scope.bucket, key, &written),
         key: Some(key.clone()),
-        location: Some(operations.request_url(&request)?),
+        location: Some(location::request_url(&request)?),
         version_id: dto::new_version_id(written.version().id()),
         ..Default::default()
     };

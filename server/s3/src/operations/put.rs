@@ -5,7 +5,7 @@ use super::{
     checksum::{self, Algorithm, fields, with_checksum},
     conditions, dto,
     form::Form,
-    lifecycle,
+    lifecycle, location,
     metadata::attributes,
     payload::{Declared, Payload},
     scope::Found,
@@ -60,7 +60,7 @@ pub(super) async fn put_object(
 
     let mut response = S3Response::new(with_checksum!(output, checksum));
     if let Some(form) = form {
-        describe_form_upload(&mut response, form, input, &operations.form_object_url(&request, key)?)?;
+        describe_form_upload(&mut response, form, input, &location::form_object_url(&request, key)?)?;
     }
     Ok(response)
 }

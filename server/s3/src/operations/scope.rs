@@ -7,6 +7,7 @@ use crate::{
 };
 use http::{HeaderMap, HeaderValue};
 use rondel_s3::{Attributes, Bucket, Error, Object, Version, VersionId};
+use rondel_server::admission::Permit;
 use s3s::{
     S3Error, S3Request, S3Result,
     header::{X_AMZ_DELETE_MARKER, X_AMZ_VERSION_ID},
@@ -104,6 +105,11 @@ impl Scope<'_> {
     pub(super) async fn at(&self, bucket: &str) -> S3Result<Self> {
         let bucket = self.operations.store.bucket(bucket).await.map_err(to_s3)?;
         Ok(Self { operations: self.operations, caller: self.caller.clone(), bucket })
+    }
+
+    /// Returns the permit that holds while the caller keeps the rights that its request has used.
+    pub(super) fn permit(&self) -> Arc<dyn Permit> {
+        self.operations.gate.permit(&self.caller)
     }
 
     pub(super) fn expect_owner(&self, expected: Option<&str>) -> S3Result<()> {
