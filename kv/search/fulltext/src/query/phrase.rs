@@ -52,7 +52,6 @@ fn frequency(phrase: &Words, positions: &[Vec<u32>], shifts: &mut Vec<i64>) -> f
     shifts.clear();
     shifts.resize(leaders.len(), i64::MIN);
     loop {
-        sampled_checkpoint();
         for (shift, &(term, offset)) in shifts.iter_mut().zip(leaders).filter(|(shift, _)| **shift <= from) {
             let next = first_from(&positions[term], from.saturating_add(1 + i64::from(offset)));
             let Some(position) = next else { return frequency };
@@ -83,5 +82,6 @@ fn spread(phrase: &Words, positions: &[Vec<u32>], start: i64) -> Option<i64> {
 }
 
 fn first_from(positions: &[u32], from: i64) -> Option<i64> {
+    sampled_checkpoint();
     positions.get(positions.partition_point(|&position| i64::from(position) < from)).copied().map(i64::from)
 }
