@@ -312,14 +312,7 @@ fn room(of: &Limited, quota: Quota, total: Total) -> Result<(), QuotaError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        admission::{Metered as _, RequestContext},
-        ledger::Ledger,
-        operations::Parts,
-    };
     use bytes::Bytes;
-    use futures_util::{FutureExt as _, StreamExt as _, stream};
-    use rondel_access::Traffic;
     use rondel_core::testing::Sim;
 
     #[test]
@@ -332,29 +325,6 @@ mod tests {
         assert_eq!(served, 10);
         let error = quotas.pace(&all, &Principal::default()).unwrap_err().to_string();
         assert!(error.contains("guest may send 10 requests a second"), "{error}");
-    }
-
-    #[test]
-    fn a_long_list_counts_while_it_is_sent() {
-        let sim = Sim::new(1);
-        let quotas = Quotas::new(&sim.node_env(0), None);
-        let limit = Quota { bandwidth: Some(10), ..Quota::default() };
-        let all = All::from([(Limited::User(GUEST.to_owned()), limit)]);
-        let meter = RequestContext {
-            permit: None,
-            ledger: Ledger::default(),
-            quotas: quotas.clone(),
-            user: None,
-            on: Target::Any,
-            bandwidth: quotas.pace(&all, &Principal::default()).unwrap(),
-            is_for_head: false,
-            asked: Traffic::default(),
-        };
-        let names = [vec![Bytes::from(vec![b'x'; 100])], Vec::new()].map(Ok);
-        let list: Parts<Vec<Bytes>> = Box::pin(stream::iter(names));
-        let mut list = list.metered(meter);
-        assert!(list.next().now_or_never().is_some());
-        assert!(quotas.pace(&all, &Principal::default()).is_err());
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+mod admission;
 mod alerts;
 mod backup;
 mod backup_s3;

@@ -3,11 +3,12 @@
 use super::{HTTP_PORT, TestNode, in_a_cluster, in_a_cluster_with, search::with_search};
 use crate::{
     http::{Http, HttpLimits, HttpMetrics},
-    pbc::{self, PbLimits, PbMetrics},
+    pbc::{self, PbLimits, PbMetrics, PbService as _},
 };
 use bytes::BytesMut;
+use futures_util::StreamExt as _;
 use metrics::NoopRecorder;
-use rondel_access::{Permission, Target};
+use rondel_access::{Limited, Permission, Quota, Target};
 use rondel_proto::riak::{self, Coded, messages::*};
 use rondel_spool::{Spool, SpoolError};
 use std::time::Duration;
@@ -144,6 +145,22 @@ fn silent_job_ends_with_its_connection_or_its_permission() {
         assert_eq!(waiting(), 1);
         node.access.revoke(&needs, &Target::Any, &guest).await.unwrap();
         assert!(finish(connection, &[]).await.starts_with(b"HTTP/1.1 426"));
+    });
+}
+
+#[test]
+fn listing_counts_against_the_bandwidth_limit_before_it_ends() {
+    in_a_cluster(async |node| {
+        node.expect(("PUT", &format!("/buckets/b/keys/{:0100}", 0), "", "1"), 204, "").await;
+        let limit = Quota { bandwidth: Some(10), ..Quota::default() };
+        node.access.set_quota(&Limited::User("guest".into()), limit).await.unwrap();
+
+        let service = node.pb();
+        let guest = crate::Principal::default();
+        let mut keys =
+            service.list_keys(&guest, RpbListKeysReq { bucket: "b".into(), ..Default::default() }).boxed();
+        while keys.next().await.unwrap().unwrap().is_empty() {}
+        node.expect(("GET", "/buckets/b/keys/k", "", ""), 429, "").await;
     });
 }
 
