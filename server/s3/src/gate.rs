@@ -71,9 +71,12 @@ impl Gate {
         };
         let Some(key_id) = key_id else { return Ok(caller) };
 
-        let no_source =
-            || s3_error!(AccessDenied, "the user of this access key has no source for your address");
-        let (login, user_id) = self.log_in(&caller, key_id).ok_or_else(no_source)?;
+        // The key of a form may be deleted while its file arrives.
+        let refusal = || match self.gateway.access().and_then(|access| access.key_secret(key_id)) {
+            Some(_) => s3_error!(AccessDenied, "the user of this access key has no source for your address"),
+            None => s3_error!(InvalidAccessKeyId, "the access key does not exist"),
+        };
+        let (login, user_id) = self.log_in(&caller, key_id).ok_or_else(refusal)?;
         caller.who.login = Some(login);
         caller.user_id = Some(user_id);
 

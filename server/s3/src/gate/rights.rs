@@ -60,7 +60,6 @@ impl Gate {
         if let Some(key_id) = &caller.key_id
             && self.log_in(caller, key_id).map(|(_, user_id)| user_id) != caller.user_id
         {
-            caller.decisions.deny();
             self.audit_failed_login(&caller.who, Some(key_id));
             return Err(Denied::NeedsLogin);
         }

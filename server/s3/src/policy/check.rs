@@ -5,6 +5,7 @@
 use super::{Effect, Statement, Test};
 use crate::{gate::Action, wildcard};
 use rondel_access::Permission;
+use rondel_s3::KEY_BYTES_MAX;
 use std::collections::BTreeSet;
 
 impl Statement {
@@ -29,6 +30,17 @@ impl Statement {
             }
         }
 
+        let shortest_match = |path: &String| path.bytes().filter(|byte| *byte != b'*').count();
+        if self.paths.iter().any(|path| shortest_match(path) > bucket.len() + 1 + KEY_BYTES_MAX) {
+            return Err(format!("a resource is longer than a key can be: {KEY_BYTES_MAX} bytes"));
+        }
+        for condition in &self.conditions {
+            if let Test::Address(networks) = &condition.test
+                && let Some(mapped) = networks.iter().find(|it| it.network() != it.network().to_canonical())
+            {
+                return Err(format!("{mapped} matches no client: write it as an IPv4 address"));
+            }
+        }
         if self.source_networks().is_empty() {
             return Err("the conditions on aws:SourceIp exclude every address".to_owned());
         }

@@ -106,6 +106,8 @@ fn statements_without_effect_are_refused_but_still_load() {
         (r#""Bool": {"aws:SecureTransport""#, r#""StringNotLike": {"s3:prefix""#, "only to listings"),
         (r#""10.0.0.0/8""#, r#"["0.0.0.0/1", "128.0.0.0/1", "::/0"]"#, "every address"),
         (r#"["bob/*"]}"#, r#""a"}, "StringNotEquals": {"s3:prefix": "a"}"#, "every prefix"),
+        ("10.0.0.0/8", "::ffff:10.0.0.1/128", "IPv4"),
+        ("*.key", &"k".repeat(1_025), "longer than a key"),
         ("user/bob", "user/staff", "not a user"),
     ] {
         let json = POLICY.replace(from, to);
