@@ -1,5 +1,7 @@
 //! What a chunk costs in the store's [memory budget](rondel_spool::Budget), as multiples of its size.
 
+use crate::head::HeadKey;
+
 /// A buffer counts twice, for the connection's own buffers.
 pub(crate) const BUFFER_FACTOR: usize = 2;
 /// The working memory of a chunk write: the message, the item, the replicas' message, the row and the log's record. Some
@@ -8,5 +10,7 @@ pub(crate) const WRITE_FACTOR: usize = 10;
 /// The working memory of a chunk read: the row and its reply.
 pub(crate) const READ_FACTOR: usize = 2;
 
-/// All transfers share one account in the spool, because each spools only one chunk at a time.
-pub(crate) const SPOOL_CLIENT: &str = "S3 chunks";
+/// Returns the name under which the transfers of a bucket get their share of the budget and the spool.
+pub(crate) fn share_of(head: &HeadKey) -> String {
+    format!("S3 bucket {}", head.bucket())
+}

@@ -4,7 +4,7 @@ use crate::{
     Bucket, Error, ObjectPart, Store, UploadId, Version,
     chunk::ChunkKey,
     head::HeadKey,
-    memory::{BUFFER_FACTOR, READ_FACTOR, SPOOL_CLIENT},
+    memory::{BUFFER_FACTOR, READ_FACTOR, share_of},
     object::{Content, Piece},
 };
 use bytes::Bytes;
@@ -127,7 +127,7 @@ impl Store {
     }
 
     async fn read_into(&self, head: &HeadKey, extent: Extent, buffer: Buffer) -> Result<Download, Error> {
-        let _memory = self.0.memory.working_memory(extent.len * READ_FACTOR).await;
+        let _memory = self.0.memory.working_memory(&share_of(head), extent.len * READ_FACTOR).await;
         let bytes = self.read_extent(head, extent).await?;
 
         Ok(match buffer {
@@ -181,7 +181,7 @@ impl<I: Iterator<Item = Extent>> Reader<I> {
             && let Some(bytes) = self.extents.peek().map(|extent| extent.len * BUFFER_FACTOR)
         {
             let buffer = match self.reads.is_empty() {
-                true => Some(self.store.0.memory.buffer(SPOOL_CLIENT, bytes).await),
+                true => Some(self.store.0.memory.buffer(&share_of(&self.head), bytes).await),
                 false => self.store.0.memory.try_buffer_memory(bytes).map(Buffer::Memory),
             };
             let Some((buffer, extent)) = buffer.and_then(|buffer| Some((buffer, self.extents.next()?)))

@@ -4,7 +4,7 @@ use crate::{
     Attributes, Conditions, Error, ObjectPart, Store, UploadId,
     chunk::{Chunk, ChunkKey},
     head::{Change, HeadKey},
-    memory::{BUFFER_FACTOR, SPOOL_CLIENT, WRITE_FACTOR},
+    memory::{BUFFER_FACTOR, WRITE_FACTOR, share_of},
     object::{Content, Piece},
 };
 use bytes::Bytes;
@@ -176,16 +176,17 @@ impl Store {
                     written(oldest).await?;
                 }
                 let len = piece.chunk_len(index);
-                let buffer = self.next_buffer(len, &mut writes).await?;
+                let buffer = self.next_buffer(head, len, &mut writes).await?;
                 let received = body.read_chunk(len, buffer).await?;
 
                 let at = ChunkKey { bucket: head.bucket(), upload, piece: piece.id, index };
                 let key = head.key().to_owned();
+                let share = share_of(head);
                 let store = self.clone();
                 let (done, write) = oneshot::channel();
                 // A task of its own frees the memory even while this request waits for its client.
                 self.env().spawn("s3-chunk", async move {
-                    let _memory = store.0.memory.working_memory(len * WRITE_FACTOR).await;
+                    let _memory = store.0.memory.working_memory(&share, len * WRITE_FACTOR).await;
                     let write = async {
                         store.write_chunk(at, Chunk { key, bytes: received.into_vec().await? }).await
                     };
@@ -205,7 +206,12 @@ impl Store {
 
     /// Returns the buffer for an upload's next chunk. An upload that outruns its own `writes` waits for them, and does
     /// not spool.
-    async fn next_buffer(&self, len: usize, writes: &mut VecDeque<ChunkWrite>) -> Result<Buffer, Error> {
+    async fn next_buffer(
+        &self,
+        head: &HeadKey,
+        len: usize,
+        writes: &mut VecDeque<ChunkWrite>,
+    ) -> Result<Buffer, Error> {
         let bytes = len * BUFFER_FACTOR;
         loop {
             if let Some(memory) = self.0.memory.try_buffer_memory(bytes) {
@@ -213,7 +219,7 @@ impl Store {
             }
             match writes.pop_front() {
                 Some(oldest) => written(oldest).await?,
-                None => return Ok(self.0.memory.buffer(SPOOL_CLIENT, bytes).await),
+                None => return Ok(self.0.memory.buffer(&share_of(head), bytes).await),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The memory budget of one listener or service.
 
-use crate::{Spool, SpoolError, SpoolFile};
+use crate::{Spool, SpoolError, SpoolFile, Turnstiles};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub struct Budget {
     buffers: Arc<Semaphore>,
     working: Arc<Semaphore>,
+    turnstiles: Turnstiles,
     half_bytes: usize,
     spool: Option<Spool>,
 }
@@ -35,7 +36,7 @@ impl Budget {
     pub fn new(bytes: usize, spool: Option<Spool>) -> Self {
         let half_bytes = bytes / 2;
         let half = || Arc::new(Semaphore::new(kib(half_bytes) as usize));
-        Self { buffers: half(), working: half(), half_bytes, spool }
+        Self { buffers: half(), working: half(), turnstiles: Turnstiles::default(), half_bytes, spool }
     }
 
     /// Returns a place for `bytes` of a client's data. Waits for other clients only if the spool has no room either.
@@ -64,9 +65,10 @@ impl Budget {
         self.try_acquire(&self.buffers, bytes)
     }
 
-    /// Waits for working memory. The caller must have none, and must release it before it waits for a client.
-    pub async fn working_memory(&self, bytes: usize) -> Reservation {
-        self.acquire(&self.working, bytes).await
+    /// Waits for working memory, which clients get in turn. The caller must have none, and must release it before it
+    /// waits for a client.
+    pub async fn working_memory(&self, client: &str, bytes: usize) -> Reservation {
+        self.turnstiles.pass(client, self.acquire(&self.working, bytes)).await
     }
 
     /// Reserves working memory if it is free now.

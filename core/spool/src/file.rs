@@ -54,7 +54,7 @@ impl SpoolFile {
             let tail = mem::take(&mut self.tail);
             let piece = bytes.split_to(bytes.len().min(WRITE_BYTES_MAX));
             self.written += tail.len() + piece.len();
-            self.entry.spool.run(move || entry.write(offset, &tail, &piece)).await?;
+            self.entry.spool.run(&self.entry.client, move || entry.write(offset, &tail, &piece)).await?;
         }
 
         self.tail.extend_from_slice(&bytes);
@@ -94,7 +94,7 @@ impl SpoolFile {
             entry.spool.env().disk().open(&entry.path, false)?.read_at(offset as u64, &mut bytes)?;
             Ok(bytes)
         };
-        self.entry.spool.run(read).await
+        self.entry.spool.run(&self.entry.client, read).await
     }
 }
 
@@ -128,7 +128,7 @@ impl Drop for Entry {
                 Ok(())
             };
             // This fails only while the node stops. Its next start removes the file.
-            let _ = runner.run(release).await;
+            let _ = runner.run("removals", release).await;
         });
     }
 }

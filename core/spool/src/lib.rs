@@ -7,7 +7,9 @@
 mod budget;
 mod file;
 mod spool;
+mod turnstiles;
 
 pub use budget::{Budget, Buffer, Reservation};
 pub use file::SpoolFile;
 pub use spool::{Spool, SpoolError};
+pub use turnstiles::Turnstiles;

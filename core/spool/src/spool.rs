@@ -3,7 +3,7 @@
 //! A client may use as much as remains free, and so never more than half. That leaves room for the next client without
 //! knowing their number in advance.
 
-use crate::SpoolFile;
+use crate::{SpoolFile, Turnstiles};
 use metrics::{Counter, Gauge, Recorder, Unit, counter, describe_counter, describe_gauge, gauge};
 use rondel_env::Env;
 use std::{
@@ -30,6 +30,7 @@ struct Inner {
     /// The bytes in use, by client.
     usage: Mutex<BTreeMap<String, u64>>,
     threads: Arc<Semaphore>,
+    turnstiles: Turnstiles,
     bytes: Gauge,
     failures: Counter,
     failed_at: Mutex<Option<Instant>>,
@@ -67,6 +68,7 @@ impl Spool {
                 next_file: AtomicU64::new(0),
                 usage: Mutex::default(),
                 threads: Arc::new(Semaphore::new(THREADS_MAX)),
+                turnstiles: Turnstiles::default(),
                 bytes: gauge!(BYTES),
                 failures: counter!(FAILURES),
                 failed_at: Mutex::default(),
@@ -80,14 +82,14 @@ impl Spool {
     /// [`SpoolError`].
     pub async fn create(&self, client: &str, bytes: usize) -> Result<SpoolFile, SpoolError> {
         let spool = self.clone();
-        let client = client.to_owned();
-        self.run(move || {
+        let owner = client.to_owned();
+        self.run(client, move || {
             spool.env().disk().create_dir_all(&spool.0.dir)?;
-            drop(spool.usage_with_room(&client, bytes as u64)?);
+            drop(spool.usage_with_room(&owner, bytes as u64)?);
 
             let number = spool.0.next_file.fetch_add(1, Ordering::Relaxed);
             let path = spool.0.dir.join(number.to_string());
-            Ok(SpoolFile::new(spool, client, path))
+            Ok(SpoolFile::new(spool, owner, path))
         })
         .await
     }
@@ -105,9 +107,10 @@ impl Spool {
     /// Runs file I/O off the request threads.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
+        client: &str,
         work: impl FnOnce() -> Result<T, SpoolError> + Send + 'static,
     ) -> Result<T, SpoolError> {
-        let thread = Arc::clone(&self.0.threads).acquire_owned().await;
+        let thread = self.0.turnstiles.pass(client, Arc::clone(&self.0.threads).acquire_owned()).await;
         let done = self.env().block(move || {
             let _thread = thread;
             work()

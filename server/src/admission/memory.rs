@@ -82,7 +82,7 @@ impl RequestMemory {
 
     /// Makes the reservation cover `bytes` if working memory is free now, and returns whether it does.
     pub fn try_reserve(&self, bytes: usize) -> bool {
-        if bytes <= Self::SMALL_BYTES || self.held().as_ref().is_some_and(|(_, held)| bytes <= *held) {
+        if bytes <= Self::SMALL_BYTES || bytes <= self.reserved_bytes() {
             return true;
         }
 
@@ -98,10 +98,15 @@ impl RequestMemory {
     /// [`SpoolError::Full`] after the timeout.
     pub async fn reserve(&self, bytes: usize) -> Result<(), SpoolError> {
         if !self.try_reserve(bytes) {
-            let memory = self.wait(Box::pin(self.budget.working_memory(bytes))).await?;
+            let memory =
+                self.wait(Box::pin(self.budget.working_memory(&client_name(&self.who), bytes))).await?;
             *self.held() = Some((memory, bytes));
         }
         Ok(())
+    }
+
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.held().as_ref().map_or(0, |(_, bytes)| *bytes)
     }
 
     /// Releases the reservation.

@@ -11,10 +11,12 @@
 mod context;
 mod memory;
 mod metrics;
+mod read_window;
 
 pub use context::{Permit, RequestContext};
 pub use memory::{BodyBuffer, RequestMemory};
 pub(crate) use metrics::AdmissionMetrics;
+pub(crate) use read_window::{ReadSlot, ReadWindows};
 
 use crate::{Guard, gateway::LimitError};
 use rondel_access::{Denied, On, Permission, Principal};

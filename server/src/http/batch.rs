@@ -33,7 +33,7 @@ use std::time::Instant;
 /// A batch resource. It is no variant of [`Resource`](rondel_proto::riak::http::Resource), since that enum is released
 /// and can't grow.
 pub(super) struct BatchResource {
-    path: BucketPath,
+    pub(super) path: BucketPath,
     pub(super) is_put: bool,
 }
 

@@ -40,6 +40,7 @@ pub use body::park;
 pub use metrics::HttpMetrics;
 
 use super::{
+    admission::ReadWindows,
     connection_limit::ConnectionLimit,
     guard::Guard,
     interfaces::{Node, Serve},
@@ -115,6 +116,7 @@ pub struct Http {
     limits: HttpLimits,
     metrics: HttpMetrics,
     budget: Arc<Budget>,
+    reads: ReadWindows,
     stats: Arc<stats::Stats>,
 }
 
@@ -133,7 +135,8 @@ impl Http {
         let budget = guard.budget(limits.bodies_bytes_max.max(limits.body_bytes_max));
         let stats = stats::Stats::new(&env, Box::new(read_metrics));
         let server = Server::new(cluster, client, guard.clone());
-        Self { env, cluster: cluster.clone(), server, guard, limits, metrics, budget, stats }
+        let reads = ReadWindows::new(&env);
+        Self { env, cluster: cluster.clone(), server, guard, limits, metrics, budget, reads, stats }
     }
 
     /// Serves clients until `stop` turns true (or its sender is gone), and then until all requests are answered.

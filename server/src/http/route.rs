@@ -20,7 +20,7 @@ use axum::{
     http::{HeaderValue, Method, Request, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use rondel_proto::riak::{ErrorCode, http::Resource};
 
 /// Handles one request.
@@ -74,14 +74,36 @@ impl Route {
         }
     }
 
+    /// Returns the bucket and the key of the value that the route names.
+    fn key(&self) -> Option<(&[u8], &[u8])> {
+        match self {
+            Self::Riak(Resource::Object(path, key) | Resource::DataType(path, Some(key))) => {
+                Some((&path.name, key))
+            }
+            Self::Batch(batch) => Some((&batch.path.name, b"")),
+            _ => None,
+        }
+    }
+
     async fn serve(self, asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Response, Refusal> {
         let is_read = self.is_read(asked);
-        let response = match self {
-            Self::Riak(resource) => serve(asked, resource, upload).await?,
-            // Boxed, so that a search or a batch does not enlarge the future of every request.
-            Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await?,
-            Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await?,
+        let slot = match self.key().filter(|_| is_read) {
+            Some((bucket, key)) => Some(asked.http.reads.enter(&asked.who, bucket, key).await),
+            None => None,
         };
+
+        let response = match self {
+            Self::Riak(resource) => serve(asked, resource, upload).await,
+            // Boxed, so that a search or a batch does not enlarge the future of every request.
+            Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await,
+            Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await,
+        };
+        if let Some(slot) = &slot {
+            let sent = response.as_ref().map_or(0, |response| response.body().size_hint().lower());
+            slot.observe(asked.memory.reserved_bytes().max(usize::try_from(sent).unwrap_or(usize::MAX)));
+        }
+
+        let response = response?;
         if asked.method == Method::HEAD {
             return Ok(response);
         }

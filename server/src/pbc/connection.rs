@@ -8,7 +8,12 @@
 mod transfer;
 
 use super::{BATCH_CODE, PbService, Principal, Shared, see_off};
-use crate::{admission::RequestMemory, connection_limit::SEE_OFF_MAX, operations::error_code, tls::Line};
+use crate::{
+    admission::{ReadSlot, RequestMemory},
+    connection_limit::SEE_OFF_MAX,
+    operations::error_code,
+    tls::Line,
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use rondel_access::Security;
@@ -90,6 +95,8 @@ pub(super) struct Connection<'a, S> {
     logins_left: u8,
     /// The memory of the current request, if its frame is large.
     memory: Option<RequestMemory>,
+    /// The current request's part of its client's read window, if it reads values.
+    read_slot: Option<ReadSlot<'a>>,
     received: BytesMut,
     out: BytesMut,
     client_id: Bytes,
@@ -114,6 +121,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             line,
             logins_left: LOGINS_MAX,
             memory: None,
+            read_slot: None,
             received: BytesMut::new(),
             out: BytesMut::new(),
             client_id: Bytes::from_static(&[0; 4]),
@@ -234,6 +242,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             return Ok(());
         }
         if frame.code == BATCH_CODE {
+            self.read_slot = Some(self.shared.reads.enter(who, b"", b"").await);
             Box::pin(super::batch::answer(self.shared, who, payload)).await?.put(&mut self.out);
             return Ok(());
         }
@@ -244,13 +253,21 @@ impl<'a, S: PbService> Connection<'a, S> {
             Code::RpbGetServerInfoReq => self.put(&service.server_info())?,
             Code::RpbGetClientIdReq => self.put(&RpbGetClientIdResp { client_id: self.client_id.clone() })?,
             Code::RpbSetClientIdReq => self.set_client_id(&pbc::decode(payload)?)?,
-            Code::RpbGetReq => self.put(&service.get(who, pbc::decode(payload)?).await?)?,
+            Code::RpbGetReq => {
+                let request: RpbGetReq = pbc::decode(payload)?;
+                self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, &request.key).await);
+                self.put(&service.get(who, request).await?)?;
+            }
             Code::RpbPutReq => self.put(&service.put(who, pbc::decode(payload)?).await?)?,
             Code::RpbDelReq => {
                 service.delete(who, pbc::decode(payload)?).await?;
                 self.put_empty(Code::RpbDelResp);
             }
-            Code::DtFetchReq => self.put(&service.fetch(who, pbc::decode(payload)?).await?)?,
+            Code::DtFetchReq => {
+                let request: DtFetchReq = pbc::decode(payload)?;
+                self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, &request.key).await);
+                self.put(&service.fetch(who, request).await?)?;
+            }
             Code::DtUpdateReq => self.put(&service.update(who, pbc::decode(payload)?).await?)?,
             Code::RpbCounterGetReq => self.put(&service.counter(who, pbc::decode(payload)?).await?)?,
             Code::RpbCounterUpdateReq => self.put(&service.count(who, pbc::decode(payload)?).await?)?,

@@ -23,6 +23,7 @@ pub use kv::KvService;
 pub use metrics::PbMetrics;
 
 use super::{
+    admission::ReadWindows,
     connection_limit::{ConnectionLimit, Idlers, see_off},
     guard::Guard,
     interfaces::{Node, Serve},
@@ -305,6 +306,7 @@ struct Shared<S> {
     idlers: Arc<Idlers>,
     /// The memory for large frames.
     budget: Arc<Budget>,
+    reads: ReadWindows,
 }
 
 /// Prepares the Protocol Buffers interface of a node, and returns the function that serves it.
@@ -341,7 +343,8 @@ pub async fn serve<S: PbService>(
         connections: metrics.connections.clone(),
         refused: metrics.connections_refused.clone(),
     };
-    let shared = Arc::new(Shared { env, service, guard, limits, metrics, idlers, budget });
+    let reads = ReadWindows::new(&env);
+    let shared = Arc::new(Shared { env, service, guard, limits, metrics, idlers, budget, reads });
     let converse = |stream, stop| {
         let shared = Arc::clone(&shared);
         async move { Connection::new(&shared, stream).run(stop).await }

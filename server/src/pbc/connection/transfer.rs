@@ -144,19 +144,23 @@ impl<S> Connection<'_, S> {
 
     /// Sends all pending responses, and frees the request's memory. Responses that find no room are dropped.
     pub(super) async fn send(&mut self) -> Result<(), Refusal> {
+        self.read_slot.iter().for_each(|slot| slot.observe(self.out.len()));
         if self.out.len() > RequestMemory::SMALL_BYTES {
             return Box::pin(self.send_large()).await;
         }
 
         self.memory = None;
+        self.read_slot = None;
         Ok(self.flush().await?)
     }
 
     async fn send_large(&mut self) -> Result<(), Refusal> {
         let memory = self.memory.take().unwrap_or_else(|| self.new_memory());
         let responses = mem::take(&mut self.out).freeze();
-        let mut pieces = memory.park(vec![responses]).await.map_err(|_| RiakError::Overload)?;
+        let parked = memory.park(vec![responses]).await;
+        self.read_slot = None;
 
+        let mut pieces = parked.map_err(|_| RiakError::Overload)?;
         while let Some(piece) = pieces.next().await {
             self.write(&piece?).await?;
         }
