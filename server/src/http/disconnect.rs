@@ -32,7 +32,7 @@ pub(super) struct DisconnectStream<S> {
     inner: S,
     env: Env,
     cancellation: Cancellation,
-    /// The first byte of a pipelined request, which the check for the end of input has read.
+    /// A byte of the body or of a pipelined request, which the check for the end of input has read.
     peeked: Option<u8>,
     grace: Option<BoxFuture>,
 }
@@ -75,11 +75,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for DisconnectStream<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(byte) = self.peeked.take_if(|_| buffer.remaining() > 0) {
-            buffer.put_slice(&[byte]);
-            return Poll::Ready(Ok(()));
+        let peeked = self.peeked.take_if(|_| buffer.remaining() > 0);
+        buffer.put_slice(peeked.as_slice());
+
+        // Reads and flushes alternate during a body, so returning the peeked byte alone would read it byte by byte.
+        match Pin::new(&mut self.inner).poll_read(cx, buffer) {
+            Poll::Pending | Poll::Ready(Err(_)) if peeked.is_some() => Poll::Ready(Ok(())),
+            read => read,
         }
-        Pin::new(&mut self.inner).poll_read(cx, buffer)
     }
 }
 
@@ -110,5 +113,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for DisconnectStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_core::testing::Sim;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[test]
+    fn peeked_byte_is_read_together_with_those_behind_it() {
+        let sim = Sim::new(1);
+        let (mut client, server) = tokio::io::duplex(100);
+        let cancellation = Cancellation::default();
+        cancellation.allow(true);
+        let mut server = DisconnectStream::new(server, &sim.node_env(0), cancellation);
+
+        sim.run_until(async {
+            for sent in [&b"a"[..], b"body"] {
+                client.write_all(sent).await.unwrap();
+                server.flush().await.unwrap();
+
+                let mut received = Vec::new();
+                server.read_buf(&mut received).await.unwrap();
+                assert_eq!(received, sent);
+            }
+        });
     }
 }
