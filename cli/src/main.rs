@@ -25,6 +25,7 @@ mod targets;
 mod width;
 
 use args::format_of;
+use commands::lock::watchdog;
 use failure::{ChildExit, Kind, kind};
 use output::Output;
 use std::{env, io, process::ExitCode};
@@ -35,6 +36,9 @@ fn main() -> ExitCode {
         // A worker always ends with an error: its node has closed the pipe.
         let _ = script_worker::run();
         return ExitCode::FAILURE;
+    }
+    if words.get(1).is_some_and(|word| word == watchdog::ARGUMENT) {
+        return watchdog::run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let arguments = match args::parse(&words) {
         Ok(arguments) => arguments,

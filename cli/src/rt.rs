@@ -5,10 +5,16 @@
 
 #![expect(clippy::disallowed_methods, reason = "clients are not simulated; nodes never come here")]
 
-use nix::sys::signal::Signal as SignalNumber;
+use nix::{
+    libc,
+    sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal as SignalNumber, killpg, sigaction},
+    unistd::getpgrp,
+};
 use std::{
-    future::Future,
-    io, thread,
+    future::{Future, poll_fn},
+    io, mem, ptr,
+    task::Poll,
+    thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -76,24 +82,63 @@ pub(crate) fn survive_interrupts() -> io::Result<()> {
     signal(SignalKind::interrupt()).map(drop)
 }
 
-/// The signals that request termination.
+/// Suspends this process group as Ctrl-Z does, even if SIGTSTP has a handler, and returns when it is resumed.
+///
+/// Unlike SIGSTOP, this has no effect on an orphaned group, which no shell would resume.
+#[expect(unsafe_code, reason = "no library has a safe function for it")]
+pub(crate) fn suspend_job() -> io::Result<()> {
+    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // SAFETY: the default action runs no code in this process.
+    let previous = unsafe { sigaction(SignalNumber::SIGTSTP, &default) }?;
+
+    let sent = killpg(getpgrp(), SignalNumber::SIGTSTP);
+
+    // SAFETY: this action was installed a moment ago, and is restored unchanged.
+    unsafe { sigaction(SignalNumber::SIGTSTP, &previous) }?;
+    Ok(sent?)
+}
+
+#[expect(unsafe_code, reason = "no library has a safe function for it")]
+fn is_ignored(number: SignalNumber) -> bool {
+    // SAFETY: all zeroes are a valid `sigaction`. Without a new action, the call only writes the current one there.
+    unsafe {
+        let mut action: libc::sigaction = mem::zeroed();
+        libc::sigaction(number as i32, ptr::null(), &raw mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
+}
+
+/// The signals that request termination. The default is none.
+#[derive(Default)]
 pub(crate) struct Ends {
-    interrupt: Signal,
-    terminate: Signal,
-    hang_up: Signal,
+    handlers: Vec<(SignalNumber, Signal)>,
 }
 
 impl Ends {
-    /// Installs handlers, so that these signals no longer terminate the process.
+    /// Handles SIGINT, SIGTERM and, except under `nohup`, SIGHUP, so that they no longer terminate the process.
     ///
     /// # Errors
     /// A handler cannot be installed.
     pub(crate) fn listen() -> io::Result<Self> {
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hang_up: signal(SignalKind::hangup())?,
-        })
+        let mut ends = Self::default();
+        // A script's background jobs start with SIGINT ignored, and `kill -INT` must still end them.
+        ends.add(SignalNumber::SIGINT)?;
+        ends.add(SignalNumber::SIGTERM)?;
+        ends.add_unless_ignored(&[SignalNumber::SIGHUP])?;
+        Ok(ends)
+    }
+
+    /// Handles further signals. An ignored one stays ignored, also for child processes.
+    ///
+    /// # Errors
+    /// A handler cannot be installed.
+    pub(crate) fn add_unless_ignored(&mut self, numbers: &[SignalNumber]) -> io::Result<()> {
+        numbers.iter().filter(|number| !is_ignored(**number)).try_for_each(|number| self.add(*number))
+    }
+
+    fn add(&mut self, number: SignalNumber) -> io::Result<()> {
+        self.handlers.push((number, signal(SignalKind::from_raw(number as i32))?));
+        Ok(())
     }
 
     /// Completes at the next termination signal.
@@ -103,11 +148,14 @@ impl Ends {
 
     /// Returns the next termination signal.
     pub(crate) async fn next_signal(&mut self) -> SignalNumber {
-        tokio::select! {
-            biased;
-            _ = self.interrupt.recv() => SignalNumber::SIGINT,
-            _ = self.terminate.recv() => SignalNumber::SIGTERM,
-            _ = self.hang_up.recv() => SignalNumber::SIGHUP,
-        }
+        poll_fn(|context| {
+            for (number, handler) in &mut self.handlers {
+                if handler.poll_recv(context).is_ready() {
+                    return Poll::Ready(*number);
+                }
+            }
+            Poll::Pending
+        })
+        .await
     }
 }

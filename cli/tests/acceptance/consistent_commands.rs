@@ -27,6 +27,8 @@ fn consistent_buckets_serve_commands_clients_and_locks() {
     locks_exclude_each_other_with_growing_tokens(&dev);
     a_lock_passes_on_signals_and_the_exit_code(&dev);
     the_lock_of_a_killed_holder_expires(&dev);
+    no_worker_runs_beside_the_next_holder(&dev);
+    a_command_under_nohup_survives_a_hangup(&dev);
     a_lock_survives_one_lost_node_but_not_two(&dev);
 }
 
@@ -147,6 +149,34 @@ fn the_lock_of_a_killed_holder_expires(dev: &Dev) {
     assert!(second.trim().parse::<u64>().unwrap() > first);
 }
 
+fn no_worker_runs_beside_the_next_holder(dev: &Dev) {
+    // The worker is a grandchild of the holder, and outlives its parent after SIGUSR1.
+    let script = r#"sh -c 'trap "" USR1; echo $$; exec sleep 600'; true"#;
+    let check = |signal: Signal, code: Option<i32>| {
+        let lock = ["lock", signal.as_str(), "--ttl", "4", "--"];
+        let holder = spawn(dev, &[&lock[..], &["sh", "-c", script]].concat());
+        // This link disappears when the process exits, even before it is reaped.
+        let worker = format!("/proc/{}/cwd", first_line(&holder).trim());
+        assert!(fs::exists(&worker).unwrap());
+        holder.signal(signal);
+
+        let next = run(dev, &[&lock[..], &["test", "!", "-e", &worker]].concat());
+        assert_eq!(next.code, Some(0), "{signal}: {next:?}");
+        assert_eq!(holder.ended_by(Signal::SIGCONT).code, code, "{signal}");
+    };
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| check(Signal::SIGKILL, None));
+        scope.spawn(|| check(Signal::SIGSTOP, Some(5)));
+        check(Signal::SIGUSR1, Some(128 + Signal::SIGUSR1 as i32));
+    });
+}
+
+fn a_command_under_nohup_survives_a_hangup(dev: &Dev) {
+    let line = with_dir(dev, &["lock", "nohup", "--", "sh", "-c", "kill -HUP $PPID $$; echo alive"]);
+    assert_eq!(Running::spawn(Command::new("nohup").arg(RONDEL).args(line)).ended().ok(), "alive\n");
+}
+
 fn a_lock_survives_one_lost_node_but_not_two(dev: &Dev) {
     // The command ignores SIGTERM, so only SIGKILL ends it.
     let script = "trap '' TERM; echo running; exec sleep 600";
@@ -161,6 +191,8 @@ fn a_lock_survives_one_lost_node_but_not_two(dev: &Dev) {
     eventually("a renewal", || version().filter(|now| *now > before));
     assert!(holder.runs(), "{}", holder.err());
     dev.steer("kill", "node2").ok();
+    run(dev, &["lock", "late", "--ttl", "1h", "--timeout", "1", "--", "true"])
+        .fails(5, &["cannot acquire the lock `late`"]);
     holder.ended().fails(5, &["the command was terminated", "cannot renew the lock `outage`"]);
 }
 

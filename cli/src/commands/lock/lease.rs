@@ -65,6 +65,8 @@ pub(super) enum LeaseError {
     NotConsistent,
     #[error("the cluster did not answer in time")]
     Slow,
+    #[error("this process was suspended for too long")]
+    Suspended,
 }
 
 impl LeaseError {
@@ -74,7 +76,7 @@ impl LeaseError {
             Self::Request(error) if is_missing_type(error) => waited > NEW_TYPE_WAIT,
             Self::Request(error) => error.cause.is_final(),
             Self::NotConsistent => true,
-            Self::Slow => false,
+            Self::Slow | Self::Suspended => false,
         }
     }
 }
@@ -125,12 +127,23 @@ impl Lease {
         if is_fresh(&grant) { Ok(Acquisition::Granted(grant)) } else { Err(LeaseError::Slow) }
     }
 
+    /// Returns when the work under `grant` must have stopped. The last tenth of the TTL is a margin for clock drift and
+    /// scheduling.
+    pub(super) fn kill_at(&self, grant: &Grant) -> Instant {
+        grant.sent + self.ttl * 9 / 10
+    }
+
     /// Renews the lease after each third of its TTL. Completes when the lease is lost, or when three quarters of the TTL
-    /// have passed without a renewal. The last tenth is a margin for clock drift and scheduling.
-    pub(super) async fn keep(&self, mut grant: Grant) -> Loss {
+    /// have passed without a renewal. `on_renewal` gets each new [`Self::kill_at`].
+    pub(super) async fn keep(&self, mut grant: Grant, on_renewal: impl Fn(Instant)) -> Loss {
         loop {
             rt::sleep_until(grant.sent + self.ttl / 3).await;
-            let (stop_at, kill_at) = (grant.sent + self.ttl * 3 / 4, grant.sent + self.ttl * 9 / 10);
+            let stop_at = grant.sent + self.ttl * 3 / 4;
+            let kill_at = self.kill_at(&grant);
+            if rt::now() >= stop_at {
+                return Loss { renewal_error: Some(LeaseError::Suspended), kill_at };
+            }
+
             let mut last_error = LeaseError::Slow;
             let renewed = tokio::select! {
                 biased;
@@ -138,7 +151,10 @@ impl Lease {
                 renewed = self.renew(&grant, &mut last_error) => Ok(renewed),
             };
             match renewed {
-                Ok(Some(next)) => grant = next,
+                Ok(Some(next)) => {
+                    on_renewal(self.kill_at(&next));
+                    grant = next;
+                }
                 Ok(None) => {
                     return Loss {
                         renewal_error: None,

@@ -3,6 +3,8 @@
 mod bucket_type;
 mod child;
 mod lease;
+mod terminal;
+pub(crate) mod watchdog;
 
 use super::{kv::gave_up, times::seconds};
 use crate::{
@@ -12,9 +14,11 @@ use crate::{
     rt::{self, Ends},
     targets::PbHosts,
 };
+use anyhow::Context;
 use child::Child;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use lease::{Acquisition, Grant, Lease, LeaseError, Loss};
+use nix::sys::signal::Signal;
 use rondel_client::{Client, RetryPolicy};
 use serde::Serialize;
 use std::{
@@ -22,8 +26,10 @@ use std::{
     io::{self, Write},
     ops::Range,
     pin::pin,
-    time::Duration,
+    process::Command,
+    time::{Duration, Instant},
 };
+use watchdog::Watchdog;
 
 /// The bucket type that the command creates if it is missing.
 const TYPE_DEFAULT: &str = "locks";
@@ -32,6 +38,11 @@ const TTL_MAX_S: u64 = 24 * 60 * 60;
 const POLL_MS: Range<u64> = 50..250;
 /// Failed requests that are tolerated for each server once the time to wait is over.
 const FAILURES_PER_HOST: usize = 3;
+/// How long requests may outlast `--timeout`: first the last attempt to acquire the lock, then its cleanup.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
+/// The signals that are passed on to the command. After any other fatal signal, the watchdog kills it.
+const FORWARDED: [Signal; 6] =
+    [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGUSR1, Signal::SIGUSR2];
 
 /// Arguments of `rondel lock`.
 #[derive(Args, Debug)]
@@ -67,8 +78,8 @@ pub(crate) struct Options {
 }
 
 const AFTER_HELP: &str = "The command gets the lock's name in RONDEL_LOCK_NAME, and a fencing token in \
-    RONDEL_LOCK_TOKEN, which is higher for each new holder. If the lock cannot be renewed, the command gets SIGTERM \
-    and then SIGKILL before the lock can expire. A paused or killed `rondel lock` cannot stop its command, so a \
+    RONDEL_LOCK_TOKEN, which is higher for each new holder. The command's whole process group is ended before \
+    the lock is released or expires, even if `rondel lock` is killed or suspended. A frozen machine cannot do that, so a \
     resource is safe only if it refuses tokens below the highest that it has seen.\n\nThe exit code is the \
     command's, or 6 if another process holds the lock, or 5 if the cluster is unavailable.";
 
@@ -86,16 +97,18 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 
 impl Options {
     async fn run(&self, output: Output) -> anyhow::Result<()> {
+        let began = rt::now();
         let hosts = self.hosts.resolve()?;
         let failures_max = hosts.len() * FAILURES_PER_HOST;
         let client = self.client(hosts)?;
         let attempts = u32::try_from(failures_max).unwrap_or(u32::MAX);
         let retrying = client.clone().persisting(RetryPolicy { attempts, despite_refusals: true });
         let admin = self.hosts.admin_hosts(&self.admin);
-        bucket_type::prepare(&retrying, &self.bucket_type, admin, output).await?;
+        let prepared = bucket_type::prepare(&retrying, &self.bucket_type, admin, output);
+        rt::timeout(self.time_left(began), prepared).await.map_err(|_| self.explain(LeaseError::Slow))??;
 
         let lease = Lease::new(&client, &self.bucket_type, &self.bucket, &self.name, self.ttl);
-        let mut ends = Ends::listen()?;
+        let mut ends = self.listen()?;
         let acquired = tokio::select! {
             biased;
             () = ends.next() => Err(failure_of(
@@ -103,8 +116,10 @@ impl Options {
                 format!("interrupted while waiting for the lock `{}`", self.shown()),
                 "run the same command again",
             )),
-            acquired = self.acquire(&lease, failures_max, output) => acquired,
+            acquired = self.acquire(&lease, began, failures_max, output) => acquired,
         };
+        let release_limit =
+            if acquired.is_err() && self.timeout.is_some() { TIMEOUT_GRACE } else { Duration::MAX };
         let outcome = match acquired {
             Ok(grant) => self.hold(&lease, grant, &mut ends, output).await,
             Err(error) => Err(error),
@@ -113,11 +128,29 @@ impl Options {
         tokio::select! {
             biased;
             () = ends.next() => {}
-            released = lease.release(failures_max) => if let Err(error) = released {
-                output.note(format!("cannot release the lock, which will expire instead: {error}"));
-            },
+            released = rt::timeout(release_limit, lease.release(failures_max)) => {
+                if let Err(error) = released.unwrap_or(Err(LeaseError::Slow)) {
+                    output.note(format!("cannot release the lock, which will expire instead: {error}"));
+                }
+            }
         }
         outcome
+    }
+
+    fn listen(&self) -> io::Result<Ends> {
+        if self.command.is_empty() {
+            return Ends::listen();
+        }
+
+        let mut ends = Ends::default();
+        ends.add_unless_ignored(&FORWARDED)?;
+        Ok(ends)
+    }
+
+    /// Returns how much longer `--timeout` lets a request take.
+    fn time_left(&self, began: Instant) -> Duration {
+        let limit = self.timeout.map_or(Duration::MAX, Duration::from_secs).saturating_add(TIMEOUT_GRACE);
+        limit.saturating_sub(rt::now().saturating_duration_since(began))
     }
 
     /// Returns a client that sends each request once, to the servers in turn. Its timeout leaves room for several
@@ -132,24 +165,34 @@ impl Options {
     }
 
     /// Waits for the lock, also through outages.
-    async fn acquire(&self, lease: &Lease, failures_max: usize, output: Output) -> anyhow::Result<Grant> {
-        let began = rt::now();
+    async fn acquire(
+        &self,
+        lease: &Lease,
+        began: Instant,
+        failures_max: usize,
+        output: Output,
+    ) -> anyhow::Result<Grant> {
         let patience = if self.no_wait { Some(0) } else { self.timeout }.map(Duration::from_secs);
         let (mut failures, mut has_noted_holder) = (0, false);
+        let mut last_obstacle = self.explain(LeaseError::Slow);
         loop {
-            let attempt = lease.try_acquire().await;
+            let Ok(attempt) = rt::timeout(self.time_left(began), lease.try_acquire()).await else {
+                return Err(last_obstacle);
+            };
             let waited = rt::now().saturating_duration_since(began);
             let is_overdue = patience.is_some_and(|limit| waited >= limit);
             match attempt {
                 Ok(Acquisition::Granted(grant)) => return Ok(grant),
-                Ok(Acquisition::HeldBy(holder)) if is_overdue => {
-                    return Err(failure_of(
+                Ok(Acquisition::HeldBy(holder)) => {
+                    last_obstacle = failure_of(
                         Kind::Conflict,
                         format!("the lock `{}` is held by {holder}", self.shown()),
                         "try again later, or wait longer with --timeout",
-                    ));
-                }
-                Ok(Acquisition::HeldBy(holder)) => {
+                    );
+                    if is_overdue {
+                        return Err(last_obstacle);
+                    }
+
                     failures = 0;
                     if !std::mem::replace(&mut has_noted_holder, true) {
                         output.note(format!("waiting for the lock `{}`, held by {holder}", self.shown()));
@@ -165,49 +208,72 @@ impl Options {
                     if failures == failures_max {
                         output.note(format!("cannot acquire the lock, and will keep trying: {error}"));
                     }
+                    last_obstacle = self.explain(error);
                 }
             }
             rt::sleep(Duration::from_millis(fastrand::u64(POLL_MS))).await;
         }
     }
 
-    /// Renews the lease until the command ends or, without a command, until a signal arrives.
+    /// Renews the lease until the command's group has ended or, without a command, until a signal arrives.
     async fn hold(&self, lease: &Lease, grant: Grant, ends: &mut Ends, output: Output) -> anyhow::Result<()> {
         let token = grant.token;
-        let mut renewals = pin!(lease.keep(grant));
         let Some((program, arguments)) = self.command.split_first() else {
             output.report(&LockReport { name: &self.name, token })?;
             return tokio::select! {
                 biased;
-                loss = renewals => Err(self.lost(&loss)),
+                loss = lease.keep(grant, |_| ()) => Err(self.lost(&loss)),
                 () = ends.next() => Ok(()),
             };
         };
-        let mut child = Child::spawn(program, arguments, &self.name, token)?;
-        loop {
+
+        let mut command = Command::new(program);
+        command
+            .args(arguments)
+            .env("RONDEL_LOCK_NAME", &self.name)
+            .env("RONDEL_LOCK_TOKEN", token.to_string());
+        let watchdog = Watchdog::spawn(lease.kill_at(&grant)).context("cannot start the watchdog process")?;
+        let child = Child::spawn(command, &watchdog).inspect_err(|_| watchdog.disarm())?;
+        let mut terminal_signals = Ends::default();
+        if child.has_terminal() {
+            terminal_signals.add_unless_ignored(&[Signal::SIGTSTP, Signal::SIGWINCH])?;
+        }
+
+        // If the watchdog has been killed, this process still ends the command in time.
+        let mut renewals = pin!(lease.keep(grant, |kill_at| drop(watchdog.set_deadline(kill_at))));
+        let mut exit = pin!(child.wait());
+        let code = loop {
             tokio::select! {
                 biased;
                 loss = &mut renewals => {
-                    child.terminate(loss.kill_at).await;
-                    return Err(self.lost(&loss).context("the command was terminated"));
+                    let has_ended = child.terminate(loss.kill_at).await;
+                    let outcome = if has_ended { "was terminated" } else { "is still running despite SIGKILL" };
+                    break Err(self.lost(&loss).context(format!("the command {outcome}")));
                 }
-                code = child.wait() => return match code? {
-                    0 => Ok(()),
-                    code => Err(ChildExit(code).into()),
-                },
+                code = &mut exit => break code,
                 signal = ends.next_signal() => child.signal(signal),
+                signal = terminal_signals.next_signal() => child.signal(signal),
             }
+        };
+        watchdog.disarm();
+
+        match code? {
+            0 => Ok(()),
+            code => Err(ChildExit(code).into()),
         }
     }
 
     fn explain(&self, error: LeaseError) -> anyhow::Error {
-        match error {
-            LeaseError::Request(error) => {
-                gave_up(error).context(format!("cannot acquire the lock `{}`", self.shown()))
-            }
-            LeaseError::NotConsistent => bucket_type::not_consistent(&self.bucket_type),
-            LeaseError::Slow => failure_of(Kind::Unavailable, error, "give a longer --ttl"),
-        }
+        let cause = match error {
+            LeaseError::Request(error) => gave_up(error),
+            LeaseError::NotConsistent => return bucket_type::not_consistent(&self.bucket_type),
+            LeaseError::Slow | LeaseError::Suspended => failure_of(
+                Kind::Unavailable,
+                error,
+                "check the cluster with `rondel status`; a slow one needs a longer --timeout or --ttl",
+            ),
+        };
+        cause.context(format!("cannot acquire the lock `{}`", self.shown()))
     }
 
     fn lost(&self, loss: &Loss) -> anyhow::Error {
@@ -216,7 +282,10 @@ impl Options {
             Some(error) => failure_of(
                 Kind::Unavailable,
                 format!("cannot renew the lock `{name}` before it expires: {error}"),
-                "check the cluster with `rondel status`; a longer --ttl outlasts longer outages",
+                match error {
+                    LeaseError::Suspended => "a longer --ttl outlasts longer suspensions",
+                    _ => "check the cluster with `rondel status`; a longer --ttl outlasts longer outages",
+                },
             ),
             None => failure_of(
                 Kind::Conflict,
