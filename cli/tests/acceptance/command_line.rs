@@ -82,7 +82,7 @@ fn a_shell_runs_one_command_after_the_other() {
         shell.ended()
     };
     let told = script("set b k 'two words'\nrondel kv get b k\n\n# a remark\nlist b\nstatus --health\n").ok();
-    assert_eq!(told, "stored b/k (9 B)\ntwo wordsk\nserving\n");
+    assert_eq!(told, "stored b/k (9 B)\ntwo words\nk\nserving\n");
     let failed = script("get b nothing\nget b k\nexit\nget b k\n");
     assert_eq!(failed.out, "two words");
     failed.fails(1, &["not found: b/nothing", "one command failed"]);

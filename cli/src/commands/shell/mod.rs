@@ -2,6 +2,7 @@
 //! child process, so it cannot terminate the shell.
 
 mod completion;
+mod relay;
 mod split;
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
 use anyhow::Context;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use completion::{Words, leaf, with_kv};
+use relay::OutputRelay;
 use rustyline::{Config, Editor, config::CompletionType, error::ReadlineError, history::FileHistory};
 use std::{
     env, fs,
@@ -129,13 +131,21 @@ struct Runner {
     admin: Option<String>,
     dir: Option<PathBuf>,
     output: Output,
+    relay: OutputRelay,
 }
 
 impl Options {
     fn runner(&self, output: Output) -> anyhow::Result<Runner> {
         let program = env::current_exe().context("cannot determine the path of this executable")?;
         let Self { hosts, admin, local } = self;
-        Ok(Runner { program, hosts: hosts.clone(), admin: admin.clone(), dir: local.dir.clone(), output })
+        Ok(Runner {
+            program,
+            hosts: hosts.clone(),
+            admin: admin.clone(),
+            dir: local.dir.clone(),
+            output,
+            relay: OutputRelay::default(),
+        })
     }
 }
 
@@ -149,7 +159,8 @@ impl Runner {
             return Outcome::Exit;
         }
         let words = split::split(line).map_err(anyhow::Error::from);
-        let status = words.and_then(|words| self.command(&words).status().context("cannot start a command"));
+        let status =
+            words.and_then(|words| self.relay.run(self.command(&words)).context("cannot run a command"));
         let status = status.inspect_err(|error| self.output.error(error));
         Outcome::Ran { succeeded: status.is_ok_and(|status| status.success()) }
     }
