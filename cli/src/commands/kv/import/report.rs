@@ -9,12 +9,16 @@ use indicatif::HumanCount;
 use serde::Serialize;
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
+    fmt,
     io::{self, Write},
     time::Duration,
 };
 
 /// Limit on the failed records, and on the reasons, that are reported individually.
 const FAILURES_SHOWN: usize = 20;
+/// Limit on the line numbers in one list.
+const LINES_LISTED_MAX: usize = 1_000;
 
 /// The records that failed.
 #[derive(Default)]
@@ -22,6 +26,8 @@ pub(super) struct Failures {
     count: Cell<u64>,
     first: RefCell<Vec<FailedLine>>,
     reasons: RefCell<Vec<Reason>>,
+    /// The lines whose reasons are not reported, because there are too many.
+    unexplained: RefCell<LineNumbers>,
 }
 
 #[derive(Debug, Serialize)]
@@ -32,7 +38,40 @@ pub(super) struct FailedLine {
 
 struct Reason {
     why: String,
-    lines: u64,
+    /// The lines that failed after the one that was printed with the reason.
+    repeats: LineNumbers,
+}
+
+/// The lines of failed records, displayed as ranges such as `3, 7-9`.
+#[derive(Default)]
+struct LineNumbers {
+    records: u64,
+    lowest: BTreeSet<u64>,
+    is_truncated: bool,
+}
+
+impl LineNumbers {
+    fn add(&mut self, line: u64) {
+        self.records += 1;
+        self.lowest.insert(line);
+        if self.lowest.len() > LINES_LISTED_MAX {
+            self.lowest.pop_last();
+            self.is_truncated = true;
+        }
+    }
+}
+
+impl fmt::Display for LineNumbers {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines = Vec::from_iter(self.lowest.iter().copied());
+        let ranges = lines.chunk_by(|line, next| line + 1 == *next).map(|run| match run {
+            [first, .., last] => format!("{first}-{last}"),
+            _ => run[0].to_string(),
+        });
+
+        let listed: Vec<_> = ranges.chain(self.is_truncated.then(|| "…".to_owned())).collect();
+        write!(out, "{} ({})", counted(self.records, "more line"), listed.join(", "))
+    }
 }
 
 impl Failures {
@@ -45,10 +84,12 @@ impl Failures {
         }
         let mut reasons = self.reasons.borrow_mut();
         if let Some(reason) = reasons.iter_mut().find(|reason| reason.why == why) {
-            reason.lines += 1;
+            reason.repeats.add(line);
         } else if reasons.len() < FAILURES_SHOWN {
             progress.suspend(|| output.note(format!("line {line}: {why}")));
-            reasons.push(Reason { why: why.to_owned(), lines: 1 });
+            reasons.push(Reason { why: why.to_owned(), repeats: LineNumbers::default() });
+        } else {
+            self.unexplained.borrow_mut().add(line);
         }
     }
 
@@ -56,15 +97,16 @@ impl Failures {
         self.count.get()
     }
 
-    /// Prints how many more lines failed, for the reported reasons and for others.
+    /// Prints which other lines failed, for the reported reasons and for others.
     pub(super) fn sum_up(&self, output: Output) {
         let reasons = self.reasons.borrow();
-        for reason in reasons.iter().filter(|reason| reason.lines > 1) {
-            output.note(format!("likewise for {}: {}", counted(reason.lines - 1, "more line"), reason.why));
+        for reason in reasons.iter().filter(|reason| reason.repeats.records > 0) {
+            output.note(format!("likewise for {}: {}", reason.repeats, reason.why));
         }
-        let told = reasons.iter().map(|reason| reason.lines).sum::<u64>();
-        if told < self.count() {
-            output.note(format!("{} failed (not shown)", counted(self.count() - told, "more line")));
+
+        let unexplained = self.unexplained.borrow();
+        if unexplained.records > 0 {
+            output.note(format!("{unexplained} failed for other reasons"));
         }
     }
 
@@ -179,5 +221,20 @@ impl Report for ImportReport {
             )?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_lines_are_listed_in_order_up_to_a_limit() {
+        let mut lines = LineNumbers::default();
+        [9, 3, 7, 8].into_iter().for_each(|line| lines.add(line));
+        assert_eq!(lines.to_string(), "4 more lines (3, 7-9)");
+
+        (10..2_000).for_each(|line| lines.add(line));
+        assert!(lines.to_string().ends_with("(3, 7-1005, …)"), "{lines}");
     }
 }
