@@ -2,7 +2,7 @@
 //!
 //! The messages state the problem. A remedy that depends on the caller's interface, such as a flag, is left to the caller.
 
-use crate::{ForeignFormat, ReadOptions};
+use crate::{ColumnType, ForeignFormat, ReadOptions};
 use std::{fmt, io};
 
 /// The rest of a file cannot be read. The records before the error have been delivered. Lines count from 1.
@@ -176,6 +176,14 @@ pub enum RecordError {
     /// A table row has unbalanced quotes.
     #[error(transparent)]
     Quote(QuoteError),
+    /// A cell does not have the type that was chosen for its column.
+    #[error("its cell in the column `{column}` is not of the type {}", expected.name())]
+    WrongType {
+        /// The name of the column.
+        column: String,
+        /// The type of the column.
+        expected: ColumnType,
+    },
 }
 
 impl RecordError {
@@ -223,6 +231,12 @@ impl FieldNames {
     /// Returns all names.
     pub fn as_slice(&self) -> &[String] {
         &self.0
+    }
+}
+
+impl FromIterator<String> for FieldNames {
+    fn from_iter<I: IntoIterator<Item = String>>(names: I) -> Self {
+        Self(names.into_iter().collect())
     }
 }
 

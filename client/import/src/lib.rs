@@ -31,6 +31,7 @@ mod rows;
 mod table;
 #[cfg(test)]
 mod tests;
+mod types;
 
 pub use csv_export::{CsvCaveats, SPREADSHEET_CELL_CHARS_MAX, write_csv_header, write_csv_row};
 pub use encoding::{decode_text, read_text};
@@ -39,3 +40,4 @@ pub use error::{FieldNames, QuoteError, ReadError, RecordError};
 pub use file::ForeignFormat;
 pub use record::{Item, Pairs, Record, Text, text_or_base64};
 pub use rows::{ReadOptions, Row, read};
+pub use types::{ColumnType, InferredType, TypeInference, convert_row};

@@ -14,6 +14,7 @@ mod mismatches;
 mod reading;
 mod report;
 mod taken;
+mod types;
 mod write;
 mod writer;
 
@@ -32,7 +33,7 @@ use mismatches::{Mismatch, Mismatches};
 use reading::QueuedRecord;
 use report::{Failures, ImportReport};
 use rondel_client::Error;
-use rondel_import::{Encoding, FieldNames, Item, Row};
+use rondel_import::{Encoding, FieldNames, Item, Row, TypeInference};
 use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbPutReq},
@@ -46,6 +47,7 @@ use std::{
 };
 use taken::RecordProgress;
 use tokio::sync::{Mutex, Notify, mpsc};
+use types::TypeRule;
 use write::Outcome;
 use writer::{CONNECTIONS_MAX, Writer};
 
@@ -55,6 +57,8 @@ const FINISHED_WITHIN: Duration = Duration::from_secs(10);
 const PLACES: usize = 32_768;
 /// An `expires_at_ms` below this lies before 1974, and was most likely given in seconds.
 const PLAUSIBLE_MS_MIN: u64 = 100_000_000_000;
+/// The leading records that are inspected for the hint about `--types`.
+const HINT_RECORDS: u64 = 1_000;
 
 /// Arguments of `rondel kv import`.
 #[derive(Args, Debug)]
@@ -68,6 +72,10 @@ pub(crate) struct Options {
     /// The column, or field, that holds the keys: each row is then stored as a JSON object
     #[arg(long, value_name = "NAME")]
     key_column: Option<String>,
+    /// Store cells as JSON numbers and booleans: `auto`, COLUMN=TYPE, or several of these with commas. TYPE is string,
+    /// integer, number, decimal-comma or boolean [default: cells stay strings]
+    #[arg(long, value_name = "TYPES", requires = "key_column", value_delimiter = ',', value_parser = TypeRule::parse)]
+    types: Vec<TypeRule>,
     /// Treat quotes in CSV or TSV as literal text, as in database dumps
     #[arg(long)]
     no_quotes: bool,
@@ -132,7 +140,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let import = Import {
         options,
         output,
-        rows: Mutex::new(reading::start(file, options)?),
+        rows: Mutex::new(reading::start(file, options, output)?),
         places: (0..PLACES).map(|_| Mutex::default()).collect(),
         hasher: RandomState::new(),
         progress: Progress::new("records", bytes, output.is_json()),
@@ -146,6 +154,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         superseded: Cell::new(0),
         mismatches: RefCell::default(),
         ignored_columns: RefCell::default(),
+        type_sample: RefCell::default(),
         warned_of_bucket: Cell::new(false),
         failures: Failures::default(),
         bytes: Cell::new(0),
@@ -204,6 +213,8 @@ struct Import<'a> {
     superseded: Cell<u64>,
     mismatches: RefCell<Mismatches>,
     ignored_columns: RefCell<Vec<String>>,
+    /// The column types of the first rows that were stored without `--types`.
+    type_sample: RefCell<TypeInference>,
     warned_of_bucket: Cell<bool>,
     failures: Failures,
     bytes: Cell<u64>,
@@ -264,6 +275,7 @@ impl Import<'_> {
         match self.import(writer, bucket, item).await {
             Ok(Outcome::KeyExists) => self.existing.update(|count| count + 1),
             Ok(Outcome::Stored(values)) => {
+                self.sample_types(*line, item);
                 self.imported.set(self.imported.get() + 1);
                 self.siblings.set(self.siblings.get() + u64::from(values > 1));
                 self.bytes.set(self.bytes.get() + item.content.value.len() as u64);
@@ -305,6 +317,13 @@ impl Import<'_> {
             self.warned_of_bucket.set(true);
             let warning = format!("{message}: such records keep their own bucket; {advice}");
             self.progress.suspend(|| self.output.warn(&warning));
+        }
+    }
+
+    fn sample_types(&self, line: u64, item: &Item) {
+        let Options { key_column, types, verify, .. } = self.options;
+        if key_column.is_some() && types.is_empty() && !verify && self.imported.get() < HINT_RECORDS {
+            self.type_sample.borrow_mut().observe(line, &item.content.value);
         }
     }
 
@@ -357,6 +376,11 @@ impl Import<'_> {
             failures: self.failures.take_first(),
         };
         self.output.report(&report)?;
+        if let Some(key_column) = &self.options.key_column
+            && let Some(hint) = types::hint(self.type_sample.take().finish(), key_column)
+        {
+            self.output.note(hint);
+        }
         if let Some(error) = self.stopped.take() {
             let first =
                 advice(&error).filter(|advice| !advice.is_empty()).map(|advice| format!("{advice}; then "));

@@ -1,14 +1,21 @@
 //! The reader thread of an import. Decompression is CPU-bound, and reading a pipe may block.
 
-use super::{Options, destination::Destination, errors};
+use super::{
+    Options,
+    destination::Destination,
+    errors,
+    types::{self, TypeRule},
+};
 use crate::{
     failure::{Advise, Kind, failure_of, kind},
+    output::Output,
     rt,
 };
 use anyhow::Context;
-use rondel_import::{ReadOptions, Row};
+use rondel_import::{ColumnType, ReadOptions, Row, TypeInference, convert_row};
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     fs::File,
     io::{self, Read, Seek, SeekFrom},
     ops::ControlFlow,
@@ -59,15 +66,18 @@ pub(super) fn open(path: &Path) -> anyhow::Result<(File, Option<u64>)> {
 pub(super) fn start(
     file: File,
     options: &Options,
+    output: Output,
 ) -> anyhow::Result<mpsc::Receiver<anyhow::Result<QueuedRecord>>> {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    let source = Source {
+    let rules = options.types.clone();
+    let mut source = Source {
         file,
         name: options.file.display().to_string(),
         options: read_options(options),
         skip: options.skip,
         destination: options.destination.clone(),
         overwrites: options.replace && !options.verify,
+        types: BTreeMap::new(),
     };
     let (room, runtime) =
         (Arc::new(Semaphore::new(HELD_KIB_MAX as usize)), tokio::runtime::Handle::current());
@@ -81,7 +91,8 @@ pub(super) fn start(
             // A closed channel means that the import has ended.
             if handed_over.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        if let Err(error) = source.check_destination().and_then(|()| source.read(hand_over)) {
+        let prepared = source.check_destination().and_then(|()| source.choose_types(&rules, output));
+        if let Err(error) = prepared.and_then(|()| source.read(hand_over)) {
             // The import may already have ended.
             let _ = sender.blocking_send(Err(error));
         }
@@ -99,6 +110,7 @@ struct Source {
     destination: Destination,
     /// Whether the import replaces stored values.
     overwrites: bool,
+    types: BTreeMap<String, ColumnType>,
 }
 
 impl Source {
@@ -117,6 +129,45 @@ impl Source {
         Ok(())
     }
 
+    /// Scans the whole file for its columns and their types. Skipped records count too, so that a resumed import
+    /// chooses the same types.
+    fn choose_types(&mut self, rules: &[TypeRule], output: Output) -> anyhow::Result<()> {
+        let Some(key_column) = self.options.key_column.as_ref().filter(|_| !rules.is_empty()) else {
+            return Ok(());
+        };
+        if !self.file.metadata()?.is_file() {
+            self.file = spool(&self.file)
+                .context("cannot copy the input to a temporary file, which --types needs")
+                .advise(|| "name a directory with enough space in TMPDIR, or import a regular file".into())?;
+        }
+
+        let start = self.file.stream_position()?;
+        let mut inference = TypeInference::default();
+        let scanned = rondel_import::read(&self.file, &self.options, |row| {
+            if let Ok(item) = row.item {
+                inference.observe(row.line, &item.content.value);
+            }
+            ControlFlow::Continue(())
+        });
+        scanned.map_err(errors::read_failure).with_context(|| format!("cannot read all of {}", self.name))?;
+        self.file.seek(SeekFrom::Start(start))?;
+
+        self.types = types::resolve(rules, inference.finish(), key_column, output)?;
+        Ok(())
+    }
+
+    fn convert(&self, row: Row) -> Row {
+        if self.types.is_empty() {
+            return row;
+        }
+
+        let item = row.item.and_then(|mut item| {
+            item.content.value = convert_row(&item.content.value, &self.types)?.into();
+            Ok(item)
+        });
+        Row { item, ..row }
+    }
+
     /// Passes each record that is not skipped to `take`, with its number and the bytes read so far.
     fn read(&self, mut take: impl FnMut(Row, u64, u64) -> ControlFlow<()>) -> anyhow::Result<()> {
         let read_bytes = Cell::new(0);
@@ -128,7 +179,11 @@ impl Source {
                 return ControlFlow::Continue(());
             }
             checked = self.destination.check(&row, self.overwrites);
-            if checked.is_err() { ControlFlow::Break(()) } else { take(row, records - 1, read_bytes.get()) }
+            if checked.is_err() {
+                ControlFlow::Break(())
+            } else {
+                take(self.convert(row), records - 1, read_bytes.get())
+            }
         });
         read.map_err(errors::read_failure).with_context(|| format!("cannot read all of {}", self.name))?;
         if records < self.skip {
@@ -137,6 +192,14 @@ impl Source {
         }
         checked
     }
+}
+
+/// Copies a pipe to a temporary file, which can be read twice.
+fn spool(mut pipe: &File) -> io::Result<File> {
+    let mut copy = tempfile::tempfile()?;
+    io::copy(&mut pipe, &mut copy)?;
+    copy.rewind()?;
+    Ok(copy)
 }
 
 fn read_options(flags: &Options) -> ReadOptions {

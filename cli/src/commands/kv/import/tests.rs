@@ -318,3 +318,41 @@ fn skipping_more_records_than_the_file_has_is_an_error() {
     import(&server, lines(3), &["--bucket", "b", "--skip", "3"]).unwrap();
     assert!(refusal(&server, lines(3), &["--skip", "4"]).contains("has only 3 records"));
 }
+
+const TOWNS: &str = "id;zip;area;rank\n1;01067;328,8;12\n2;10115;891;1\n";
+
+#[test]
+fn types_come_from_the_whole_file_unless_they_are_named() {
+    for (flags, expected) in [
+        ("", r#"{"id":"2","zip":"10115","area":"891","rank":"1"}"#),
+        ("--types auto --skip 1", r#"{"id":"2","zip":"10115","area":891,"rank":1}"#),
+        ("--types Rank=string,auto", r#"{"id":"2","zip":"10115","area":891,"rank":"1"}"#),
+        ("--types id=integer", r#"{"id":2,"zip":"10115","area":"891","rank":"1"}"#),
+    ] {
+        let server = TestServer::start_in_background();
+        let line = format!("--bucket b --key-column id {flags}");
+        import(&server, TOWNS, &line.split_whitespace().collect::<Vec<_>>()).unwrap();
+        assert_eq!(server.values("b", "2"), [expected], "{flags}");
+    }
+}
+
+#[test]
+fn a_type_for_an_unknown_column_fails_the_file_and_a_wrong_type_fails_its_row() {
+    let server = TestServer::start_in_background();
+    let error = |types| {
+        import(&server, TOWNS, &["--bucket", "b", "--key-column", "id", "--types", types]).unwrap_err()
+    };
+
+    assert_eq!(kind(&error("aera=number")), Kind::Usage);
+    assert_eq!(server.count(), 0);
+    assert_eq!(error("area=integer").to_string(), "1 of 2 records were not imported");
+}
+
+#[test]
+fn the_hint_names_numeric_columns_but_not_keys_or_postcodes() {
+    let mut sample = TypeInference::default();
+    sample.observe(2, br#"{"id":"1","zip":"01067","area":"328,8","rank":12}"#);
+
+    let hint = types::hint(sample.finish(), "ID").unwrap();
+    assert!(hint.contains("numbers in `area` were"), "{hint}");
+}

@@ -1,0 +1,110 @@
+//! `--types`: combines the column types that the user names with the inferred ones, and reports the result.
+
+use crate::{
+    failure::{Kind, failure_of},
+    output::{Output, shell_word},
+};
+use rondel_import::{ColumnType, FieldNames, InferredType};
+use std::collections::BTreeMap;
+
+/// One entry of `--types`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum TypeRule {
+    Auto,
+    Column(String, ColumnType),
+}
+
+impl TypeRule {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        if text.trim() == "auto" {
+            return Ok(Self::Auto);
+        }
+
+        let rule = text.rsplit_once('=').and_then(|(column, name)| {
+            let known = ColumnType::ALL.iter().find(|known| known.name() == name.trim())?;
+            Some(Self::Column(column.trim().to_owned(), *known))
+        });
+        rule.ok_or_else(|| {
+            let names: Vec<_> = ColumnType::ALL.iter().map(|known| known.name()).collect();
+            format!("give auto or COLUMN=TYPE, where TYPE is one of {}", names.join(", "))
+        })
+    }
+}
+
+/// Returns the type of each column to convert. Fails if a rule names a column that the file lacks.
+pub(super) fn resolve(
+    rules: &[TypeRule],
+    mut inferred: BTreeMap<String, InferredType>,
+    key_column: &str,
+    output: Output,
+) -> anyhow::Result<BTreeMap<String, ColumnType>> {
+    let mut types = BTreeMap::new();
+    if inferred.is_empty() {
+        return Ok(types);
+    }
+
+    for rule in rules {
+        let TypeRule::Column(wanted, column_type) = rule else { continue };
+        let column = find_column(&inferred, wanted).ok_or_else(|| {
+            let advice =
+                format!("--types takes the columns {}", FieldNames::from_iter(inferred.keys().cloned()));
+            failure_of(Kind::Usage, format!("there is no column `{wanted}`"), advice)
+        })?;
+        types.insert(column, *column_type);
+    }
+
+    if rules.contains(&TypeRule::Auto) {
+        let key = find_column(&inferred, key_column);
+        inferred.retain(|column, _| Some(column) != key.as_ref() && !types.contains_key(column));
+        for (column, inferred) in inferred {
+            let column_type = type_or_warn(&column, inferred, output);
+            types.insert(column, column_type);
+        }
+    }
+
+    for known in ColumnType::ALL {
+        let columns: FieldNames =
+            types.iter().filter(|(_, found)| *found == known).map(|(name, _)| name.clone()).collect();
+        if !columns.as_slice().is_empty() {
+            output.note(format!("{} columns: {columns}", known.name()));
+        }
+    }
+    Ok(types)
+}
+
+/// Returns the hint for an import without `--types`, if any column looks numeric.
+pub(super) fn hint(mut inferred: BTreeMap<String, InferredType>, key_column: &str) -> Option<String> {
+    let key = find_column(&inferred, key_column)?;
+    inferred.retain(|column, inferred| {
+        *column != key && !matches!(inferred, InferredType::Uniform(ColumnType::String | ColumnType::Boolean))
+    });
+
+    (!inferred.is_empty()).then(|| {
+        let columns = FieldNames::from_iter(inferred.into_keys());
+        format!(
+            "hint: numbers in {columns} were stored as strings; --types auto --replace stores JSON numbers"
+        )
+    })
+}
+
+fn type_or_warn(column: &str, inferred: InferredType, output: Output) -> ColumnType {
+    let flag = |chosen: ColumnType| format!("--types {}", shell_word(&format!("{column}={}", chosen.name())));
+    match inferred {
+        InferredType::Uniform(column_type) => return column_type,
+        InferredType::Mixed { line } => {
+            output.warn(format!("the column `{column}` stays text, because its cell in line {line} is not a number"));
+        }
+        _ => output.warn(format!(
+            "the column `{column}` stays text, because its decimal separator is ambiguous: add {} for 1,234.5 or {} for 1.234,5",
+            flag(ColumnType::Number),
+            flag(ColumnType::DecimalComma),
+        )),
+    }
+    ColumnType::String
+}
+
+/// As for `--key-column`, case is ignored if no name matches exactly.
+fn find_column(columns: &BTreeMap<String, InferredType>, wanted: &str) -> Option<String> {
+    let exact = columns.keys().find(|name| *name == wanted);
+    exact.or_else(|| columns.keys().find(|name| name.eq_ignore_ascii_case(wanted))).cloned()
+}
