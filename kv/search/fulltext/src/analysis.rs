@@ -250,16 +250,36 @@ impl<F: FnMut(&str, u32)> Output<'_, F> {
     }
 }
 
+/// Returns `word` without accents and with Latin letters such as `ß` and `ø` in ASCII, if that changes it.
+pub(crate) fn without_accents(word: &str) -> Option<String> {
+    if word.is_ascii() || word.starts_with(is_unspaced) {
+        return None;
+    }
+
+    // The marks of other scripts, such as the vowels of Devanagari, are not optional.
+    let is_accent = |character| {
+        matches!(character,
+            '\u{0300}'..='\u{036F}' // Latin, Greek, Cyrillic
+            | '\u{0591}'..='\u{05C7}' // Hebrew
+            | '\u{064B}'..='\u{065F}' // Arabic
+        )
+    };
+    let text = word.nfd().filter(|&character| !is_accent(character)).nfc().collect();
+    let mut tokens = vec![Token { text, position: 0 }];
+    apply(AsciiFoldingFilter, &mut tokens);
+    tokens.pop().map(|token| token.text).filter(|plain| !plain.is_empty() && plain != word)
+}
+
 fn begins_word(character: char) -> bool {
     character.is_alphanumeric()
 }
 
-fn continues_word(character: char) -> bool {
+pub(crate) fn continues_word(character: char) -> bool {
     character.is_alphanumeric() || (!character.is_ascii() && is_combining_mark(character))
 }
 
 /// Whether the character belongs to a script in which spaces do not delimit the words that people search for.
-fn is_unspaced(character: char) -> bool {
+pub(crate) fn is_unspaced(character: char) -> bool {
     matches!(character,
         '\u{0E00}'..='\u{0EFF}' // Thai, Lao
         | '\u{1000}'..='\u{109F}' // Myanmar

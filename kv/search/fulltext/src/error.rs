@@ -56,6 +56,17 @@ pub enum QueryError {
     /// The query uses a feature of Solr that Rondel lacks.
     #[error("{0} are not supported")]
     Unsupported(&'static str),
+    /// One of the [`QueryOptions`](crate::QueryOptions) is malformed.
+    #[error("invalid `{name}`: expected {expected}")]
+    Parameter {
+        /// Solr's name of the parameter.
+        name: &'static str,
+        /// The form that the parameter must have.
+        expected: &'static str,
+    },
+    /// The query uses a feature that [`PREVIOUS_FORMAT`](crate::PREVIOUS_FORMAT) lacks. It works after the upgrade.
+    #[error("{0} are not available yet: the index is being upgraded")]
+    Upgrading(&'static str),
     /// The query exceeds a limit.
     #[error("the query exceeds the limit of {max} {what}")]
     Limit {

@@ -11,9 +11,12 @@
 mod analysis;
 mod bits;
 mod case_folding;
+mod cell;
+mod date;
 mod document;
 mod error;
 mod extract;
+mod number;
 #[doc(hidden)]
 pub mod preemption;
 mod query;
@@ -26,11 +29,16 @@ pub use analysis::{Analyzer, Token};
 pub use case_folding::check_case_folding;
 pub use document::{Body, Document, Source, Value};
 pub use error::{QueryError, SearchError, SegmentError};
-pub use query::{Hit, HitOrder, Matches, Query, QueryText, SortValue, Statistics, View};
+pub use query::{
+    Hit, HitOrder, Matches, Parser, Query, QueryOptions, QueryText, SortValue, Statistics, View,
+};
 pub use schema::{FieldDef, Kind, Schema, SchemaError};
 pub use segment::{Deleted, LiveSegment, Row, Segment, SegmentFile, build, merge};
 
 /// The version of the segment layout, of tantivy's encodings and of text analysis.
 ///
 /// Raise it when one of them changes. A node rebuilds segments of another format.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
+
+/// The format of the previous release, which can still be built and searched while an index is upgraded.
+pub const PREVIOUS_FORMAT: u32 = 1;

@@ -4,11 +4,12 @@
 //! longest dynamic field that matches it. Names that begin with `_yz_` are reserved and the same in every schema.
 
 mod field_type;
+mod language;
 mod parse;
 #[cfg(test)]
 mod tests;
 
-use crate::analysis::Analyzer;
+use crate::{FORMAT, PREVIOUS_FORMAT, analysis::Analyzer};
 use std::{
     collections::BTreeMap,
     sync::{Arc, LazyLock},
@@ -47,6 +48,7 @@ pub enum Kind {
     /// An instant, to the millisecond.
     Date,
     /// Each value keeps its JSON type. A string is indexed both whole and with [`Analyzer::STANDARD`].
+    /// A string that is a number or a timestamp compares and sorts as one.
     Auto,
 }
 
@@ -73,6 +75,9 @@ pub enum SchemaError {
         /// The element, class or attribute, as the schema names it.
         feature: String,
     },
+    /// The index format is neither [`FORMAT`] nor [`PREVIOUS_FORMAT`].
+    #[error("this release has no index format {0}")]
+    Format(u32),
 }
 
 impl Schema {
@@ -83,20 +88,49 @@ impl Schema {
     /// If the XML is malformed or larger than 1 MiB, or if a field needs a class, tokenizer or filter that Rondel
     /// lacks. Field types that no field uses are not checked.
     pub fn parse(xml: &[u8]) -> Result<Schema, SchemaError> {
-        parse::rules(xml).map(|rules| Schema(Arc::new(rules)))
+        Self::parse_in(xml, FORMAT)
+    }
+
+    /// Like [`Schema::parse`], for an index of the given format.
+    ///
+    /// # Errors
+    ///
+    /// As [`Schema::parse`], or if the format is unknown. [`PREVIOUS_FORMAT`] has fewer classes and filters.
+    pub fn parse_in(xml: &[u8], format: u32) -> Result<Schema, SchemaError> {
+        if !matches!(format, FORMAT | PREVIOUS_FORMAT) {
+            return Err(SchemaError::Format(format));
+        }
+        parse::rules(xml, format).map(|rules| Schema(Arc::new(rules)))
     }
 
     /// The built-in schema `_yz_default` or `_auto`.
     pub fn builtin(name: &str) -> Option<Schema> {
-        static PARSED: LazyLock<[Schema; 2]> = LazyLock::new(|| {
-            BUILTIN.map(|(_, xml)| Schema::parse(xml.as_bytes()).expect("tests parse the built-in schemas"))
-        });
-        BUILTIN.iter().position(|(builtin, _)| *builtin == name).map(|index| PARSED[index].clone())
+        Self::builtin_in(name, FORMAT)
+    }
+
+    /// Like [`Schema::builtin`], for an index of the given format.
+    pub fn builtin_in(name: &str, format: u32) -> Option<Schema> {
+        Builtin::find(name, format).map(|builtin| builtin.schema.clone())
     }
 
     /// The XML of a built-in schema, which [`Schema::parse`] accepts.
     pub fn builtin_xml(name: &str) -> Option<&'static str> {
-        BUILTIN.iter().find(|(builtin, _)| *builtin == name).map(|(_, xml)| *xml)
+        Self::builtin_xml_in(name, FORMAT)
+    }
+
+    /// Like [`Schema::builtin_xml`], for an index of the given format.
+    pub fn builtin_xml_in(name: &str, format: u32) -> Option<&'static str> {
+        Builtin::find(name, format).map(|builtin| builtin.xml.as_str())
+    }
+
+    /// The format of the documents, segments and queries that are made with this schema.
+    pub fn format(&self) -> u32 {
+        self.0.format
+    }
+
+    /// A stable hash of the format and the XML, without comments, layout and the order of attributes.
+    pub fn fingerprint(&self) -> u64 {
+        self.0.fingerprint
     }
 
     /// The definition of a field, or `None` if the field is undefined, or neither indexed nor stored.
@@ -114,6 +148,16 @@ impl Schema {
         &self.0.default_field
     }
 
+    /// The field that a query with the parameter `df` searches. In `_auto`, `df=text` means all strings.
+    pub(crate) fn resolve_default_field<'a>(&'a self, df: Option<&'a str>) -> &'a str {
+        let has_catch_all = self.format() != PREVIOUS_FORMAT && self.default_field() == CATCH_ALL_FIELD;
+        match df {
+            None | Some("") => self.default_field(),
+            Some(TEXT_FIELD) if has_catch_all && self.is_auto(TEXT_FIELD) => CATCH_ALL_FIELD,
+            Some(name) => name,
+        }
+    }
+
     /// The `copyField` rules for the values of the field `name`, which itself need not be defined.
     pub(crate) fn copies(&self, name: &str) -> impl Iterator<Item = &CopyField> {
         self.0.copies.iter().filter(move |copy| copy.source.matches(name) && copy.destination != name)
@@ -125,6 +169,36 @@ impl Schema {
         is_auto(self.field(name))
             || (name == self.default_field()
                 && self.0.dynamic_fields.iter().any(|(_, field)| is_auto(*field)))
+    }
+}
+
+/// A built-in schema in one format.
+struct Builtin {
+    name: &'static str,
+    xml: String,
+    schema: Schema,
+}
+
+impl Builtin {
+    fn find(name: &str, format: u32) -> Option<&'static Builtin> {
+        static ALL: LazyLock<[Builtin; 4]> = LazyLock::new(|| {
+            // Nodes of the previous release compare hashes of its XML, so no byte of that may change.
+            let yz_default = include_str!("schema/yz_default.xml");
+            let last_field = "\n    <dynamicField name=\"*\" ";
+            let additions = [include_str!("schema/yz_default_additions.xml"), last_field].concat();
+            [
+                Builtin::new("_yz_default", FORMAT, &yz_default.replace(last_field, &additions)),
+                Builtin::new("_yz_default", PREVIOUS_FORMAT, yz_default),
+                Builtin::new("_auto", FORMAT, include_str!("schema/auto.xml")),
+                Builtin::new("_auto", PREVIOUS_FORMAT, include_str!("schema/auto_previous.xml")),
+            ]
+        });
+        ALL.iter().find(|builtin| builtin.name == name && builtin.schema.format() == format)
+    }
+
+    fn new(name: &'static str, format: u32, xml: &str) -> Builtin {
+        let schema = Schema::parse_in(xml.as_bytes(), format).expect("tests parse the built-in schemas");
+        Builtin { name, xml: xml.to_owned(), schema }
     }
 }
 
@@ -147,6 +221,8 @@ struct Rules {
     dynamic_fields: Vec<(Pattern, Option<FieldDef>)>,
     copies: Vec<CopyField>,
     default_field: String,
+    format: u32,
+    fingerprint: u64,
 }
 
 impl Rules {
@@ -195,6 +271,9 @@ pub(crate) const RESERVED_PREFIX: &str = "_yz_";
 /// The field of a plain text, and the default field of queries.
 pub(crate) const TEXT_FIELD: &str = "text";
 
+/// The field of `_auto` that has the words of all strings. Solr uses the same name.
+const CATCH_ALL_FIELD: &str = "_text_";
+
 /// The longest field name, which bounds the size of terms.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
@@ -212,6 +291,3 @@ const RESERVED_FIELDS: [&str; 11] = [
     "_yz_fpn",
     "_yz_node",
 ];
-
-const BUILTIN: [(&str, &str); 2] =
-    [("_yz_default", include_str!("schema/yz_default.xml")), ("_auto", include_str!("schema/auto.xml"))];

@@ -8,14 +8,16 @@ use crate::{Analyzer, Kind, Value};
 
 /// The tag of the one term that every document with the field has.
 pub(crate) const PRESENT: u8 = 0;
-const BOOLEAN: u8 = 1;
+pub(crate) const BOOLEAN: u8 = 1;
 /// The tag of integers and floats, which share one order.
-const NUMBER: u8 = 2;
-const DATE: u8 = 3;
+pub(crate) const NUMBER: u8 = 2;
+pub(crate) const DATE: u8 = 3;
 /// The tag of whole strings.
 pub(crate) const STRING: u8 = 4;
 /// The tag of the tokens that an analyzer produced.
 pub(crate) const WORD: u8 = 5;
+/// The tag of the second term of a word with accents, which has none.
+pub(crate) const UNACCENTED: u8 = 6;
 
 /// The bytes with which every term of `field` begins.
 pub(crate) fn prefix(field: &str) -> Vec<u8> {
@@ -42,7 +44,8 @@ pub(crate) fn is_prose(kind: Kind, value: &Value) -> bool {
     matches!((kind, value), (Kind::Auto, Value::Text(text)) if text.len() > AUTO_STRING_BYTES_MAX)
 }
 
-/// The encoded value of `value` in a field of `kind`.
+/// The encoded value of `value` in a field of `kind`, with all text as strings and with the numbers of
+/// the previous format. [`cell::key`](crate::cell::key) chooses the encoding for a format.
 pub(crate) fn encode(kind: Kind, value: &Value) -> Vec<u8> {
     match value {
         Value::Text(text) if is_prose(kind, value) => {
@@ -63,10 +66,14 @@ fn string(text: &str) -> Vec<u8> {
     if bytes.len() <= STRING_BYTES_MAX {
         return [&[STRING], bytes].concat();
     }
-    let fnv1a = bytes.iter().fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128, |hash, &byte| {
+    [&[STRING], &bytes[..STRING_BYTES_MAX], &[0xFF], &hash(bytes).to_be_bytes()].concat()
+}
+
+/// FNV-1a, which is the same in every release and on every platform.
+pub(crate) fn hash(bytes: &[u8]) -> u128 {
+    bytes.iter().fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128, |hash, &byte| {
         (hash ^ u128::from(byte)).wrapping_mul(1 << 88 | 0x13b)
-    });
-    [&[STRING], &bytes[..STRING_BYTES_MAX], &[0xFF], &fnv1a.to_be_bytes()].concat()
+    })
 }
 
 /// An integer is the nearest float and the rounding error, so it stays exact and compares with floats.

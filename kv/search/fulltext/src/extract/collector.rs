@@ -2,7 +2,9 @@
 
 use super::{DEPTH_MAX, VALUE_BYTES_MAX};
 use crate::{
+    PREVIOUS_FORMAT,
     document::Value,
+    number,
     preemption::sampled_checkpoint,
     schema::{FieldDef, Kind, NAME_BYTES_MAX, RESERVED_PREFIX, Schema},
 };
@@ -47,7 +49,7 @@ impl<'a> Input<'a> {
 
 /// The fields of a document that is being extracted.
 pub(super) struct Collector<'a> {
-    schema: &'a Schema,
+    pub(super) schema: &'a Schema,
     fields: Vec<(String, Value)>,
     names: BTreeSet<String>,
     text_bytes: usize,
@@ -70,7 +72,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds a value to the field `name` if the schema defines it, and to the destinations of its `copyField` rules.
-    pub(super) fn add(&mut self, name: &str, input: Input<'_>) {
+    pub(super) fn add(&mut self, name: &str, mut input: Input<'_>) {
         sampled_checkpoint();
 
         // An object must not be able to pose as another key.
@@ -79,6 +81,15 @@ impl<'a> Collector<'a> {
         }
         let schema = self.schema;
         if let Some(field) = schema.field(name) {
+            // As text, an integer beyond 64 bits keeps every digit and still compares as a number.
+            if let (Kind::Auto, Input::Literal(digits)) = (field.kind, input)
+                && schema.format() != PREVIOUS_FORMAT
+                && number::is_integer(digits)
+                && digits.parse::<i64>().is_err()
+            {
+                input = Input::Text(digits);
+            }
+
             let is_added = self.push(name, field, input);
             if field.kind == Kind::Auto && !(is_added && input.as_text().is_some()) {
                 return;

@@ -4,10 +4,10 @@
 //! as it is written, so that a document and a query convert the same digits to the same value.
 
 use super::collector::{Collector, Input};
-use crate::schema::TEXT_FIELD;
+use crate::{PREVIOUS_FORMAT, schema::TEXT_FIELD};
 use serde::{
     Deserializer as _,
-    de::{Error as _, MapAccess, SeqAccess, Visitor},
+    de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::{Deserializer, value::RawValue};
 use std::fmt;
@@ -29,6 +29,10 @@ struct Walk<'a, 's> {
 }
 
 impl Walk<'_, '_> {
+    fn string_reader(&self) -> StringReader {
+        StringReader { is_lossy: self.collector.schema.format() != PREVIOUS_FORMAT }
+    }
+
     fn value(&mut self, value: &RawValue) -> serde_json::Result<()> {
         let json = value.get();
         let name = if self.is_in_object { &self.path } else { TEXT_FIELD };
@@ -41,7 +45,8 @@ impl Walk<'_, '_> {
                 }
             }
             Some(b'"') if json.contains('\\') => {
-                self.collector.add(name, Input::Text(&serde_json::from_str::<String>(json)?));
+                let text = self.string_reader().deserialize(&mut Deserializer::from_str(json))?;
+                self.collector.add(name, Input::Text(&text));
             }
             Some(b'"') => self.collector.add(name, Input::Text(json.trim_matches('"'))),
             Some(b'n') | None => {}
@@ -68,7 +73,8 @@ impl<'de> Visitor<'de> for &mut Walk<'_, '_> {
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         let parent_length = self.path.len();
         let is_nested = std::mem::replace(&mut self.is_in_object, true);
-        while let Some((key, value)) = object.next_entry::<String, &RawValue>()? {
+        while let Some(key) = object.next_key_seed(self.string_reader())? {
+            let value = object.next_value()?;
             if is_nested {
                 self.path.push('.');
             }
@@ -78,5 +84,31 @@ impl<'de> Visitor<'de> for &mut Walk<'_, '_> {
         }
         self.is_in_object = is_nested;
         Ok(())
+    }
+}
+
+/// Reads a JSON string.
+struct StringReader {
+    /// Whether half of a surrogate pair, as in text that was cut within an emoji, is replaced and not refused.
+    is_lossy: bool,
+}
+
+impl<'de> DeserializeSeed<'de> for StringReader {
+    type Value = String;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, input: D) -> Result<String, D::Error> {
+        if self.is_lossy { input.deserialize_bytes(self) } else { serde::Deserialize::deserialize(input) }
+    }
+}
+
+impl Visitor<'_> for StringReader {
+    type Value = String;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a string")
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<String, E> {
+        Ok(String::from_utf8_lossy(bytes).into_owned())
     }
 }

@@ -118,7 +118,6 @@ fn unreadable_value_has_only_reserved_fields() {
     let nodes = format!("<a>{}</a>", "<b/>".repeat(200_000));
     for (body, cause) in [
         (body("application/json", br#"{"a": "b", "#), "malformed JSON"),
-        (body("application/json", br#"{"a": "b", "c": "\ud800"}"#), "malformed JSON"),
         (body("text/xml", b"<a>b</c>"), "malformed XML"),
         (body("text/xml", b"<!DOCTYPE a [<!ENTITY e 'b'>]><a>&e;</a>"), "DOCTYPE"),
         (body("text/xml", attributes.as_bytes()), "256 attributes"),

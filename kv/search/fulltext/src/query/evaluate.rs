@@ -5,14 +5,17 @@
 
 use super::{
     Statistics, check_limit,
+    comparison::{end_of, string_key},
     pattern::Pattern,
     phrase,
-    plan::{ByteRange, Node, Words},
+    plan::{ByteRange, Node, Words, prefix_range},
 };
 use crate::{
     SearchError, Segment, SegmentError,
     bits::Bits,
+    cell::Cell,
     preemption::{checkpoint, sampled_checkpoint},
+    term,
 };
 use std::ops::{Bound, RangeBounds};
 use tantivy::{
@@ -28,7 +31,7 @@ pub(super) struct Evaluator<'a> {
     /// The fields of the query's vocabulary.
     pub(super) fields: &'a [String],
     pub(super) statistics: &'a Statistics,
-    /// The number of terms that patterns, prefixes and ranges of words have selected so far.
+    /// The number of terms that wildcards and regular expressions have selected so far.
     pub(super) expanded_terms: usize,
 }
 
@@ -56,21 +59,29 @@ impl<'a> Evaluator<'a> {
                 }
             }
             Node::Expansion { ranges, payload_offset, pattern } => {
+                // A value of an untyped field is in two ranges, as a word and as a string, but counts once.
+                let before = self.expanded_terms;
                 for range in ranges {
+                    let largest = std::mem::replace(&mut self.expanded_terms, before);
                     self.expand(range, *payload_offset, pattern.as_ref(), candidates, &mut matched)?;
+                    self.expanded_terms = self.expanded_terms.max(largest);
                 }
             }
-            Node::Values { field, range: (low, high) } => {
-                let range = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
-                let mut column = self.segment.column(field);
-                for doc in candidates.iter() {
-                    sampled_checkpoint();
-                    column.values(doc, |value| {
-                        if RangeBounds::<[u8]>::contains(&range, value) {
-                            matched.insert(doc);
-                        }
-                    })?;
-                }
+            Node::Values { field, range } => matched = self.values_in(field, range, candidates)?,
+            Node::Cell { field, entry } => {
+                matched = self.filter_column(field, candidates, |found| found == entry)?
+            }
+            Node::PhrasePrefix { head, prefix, position } => {
+                matched = self.phrase_prefix(head, prefix, *position, candidates)?;
+            }
+            Node::DisMax { clauses, tie } => matched = self.dis_max(clauses, *tie, candidates, scores)?,
+            Node::AtLeast { clauses, count } => {
+                matched = self.at_least(clauses, *count, candidates, scores)?
+            }
+            Node::Tier(inner, base) => {
+                let mut own = vec![0.0; scores.len()];
+                matched = self.matches(inner, candidates, &mut own)?;
+                add_scores(scores, &matched, |doc| base + own[doc] / (1.0 + own[doc]));
             }
             Node::Words(words) => self.words(words, candidates, &mut matched, scores)?,
             Node::Constant(inner, score) => {
@@ -104,8 +115,139 @@ impl<'a> Evaluator<'a> {
         }
         let mut own = vec![0.0; scores.len()];
         let matched = self.matches(node, candidates, &mut own)?;
-        if !scores.is_empty() {
-            matched.iter().for_each(|doc| scores[doc as usize] += own[doc as usize]);
+        add_scores(scores, &matched, |doc| own[doc]);
+        Ok(matched)
+    }
+
+    fn dis_max(
+        &mut self,
+        clauses: &[Node],
+        tie: f32,
+        candidates: &Bits,
+        scores: &mut [f32],
+    ) -> Result<Bits, SearchError> {
+        if let [only] = clauses {
+            return self.optional(only, candidates, scores);
+        }
+
+        let mut matched = Bits::sized_like(candidates);
+        let mut own = vec![0.0; scores.len()];
+        let mut best = vec![0.0_f32; scores.len()];
+        for clause in clauses {
+            let found = self.optional(clause, candidates, &mut own)?;
+            add_scores(scores, &found, |doc| {
+                best[doc] = best[doc].max(own[doc]);
+                tie * std::mem::take(&mut own[doc])
+            });
+            matched.insert_all(&found);
+        }
+
+        add_scores(scores, &matched, |doc| (1.0 - tie) * best[doc]);
+        Ok(matched)
+    }
+
+    fn at_least(
+        &mut self,
+        clauses: &[Node],
+        count: usize,
+        candidates: &Bits,
+        scores: &mut [f32],
+    ) -> Result<Bits, SearchError> {
+        let mut remaining = candidates.clone();
+        let mut own = vec![0.0; scores.len()];
+        let mut misses = vec![0_u16; self.segment.docs() as usize];
+        for clause in clauses {
+            let found = self.optional(clause, &remaining, &mut own)?;
+            if count == clauses.len() {
+                remaining = found;
+                continue;
+            }
+            remaining.retain(|doc| {
+                misses[doc as usize] += u16::from(!found.contains(doc));
+                usize::from(misses[doc as usize]) + count <= clauses.len()
+            });
+        }
+
+        add_scores(scores, &remaining, |doc| own[doc]);
+        Ok(remaining)
+    }
+
+    fn values_in(
+        &self,
+        field: &str,
+        (low, high): &ByteRange,
+        candidates: &Bits,
+    ) -> Result<Bits, SegmentError> {
+        let range = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
+        let contains = |key: &[u8]| RangeBounds::<[u8]>::contains(&range, key);
+        let is_string = |key: &[u8]| key.first() == Some(&term::STRING);
+        let compares_strings = end_of(range.0).is_some_and(is_string);
+
+        self.filter_column(field, candidates, |entry| {
+            let cell = Cell::decode(self.segment.format(), entry);
+            if compares_strings && !is_string(cell.key) {
+                // Text that is a number or a timestamp is still text.
+                cell.text().is_some_and(|text| contains(&string_key(text)))
+            } else {
+                contains(cell.key)
+            }
+        })
+    }
+
+    /// The `candidates` that have an accepted entry in the column of `field`.
+    fn filter_column(
+        &self,
+        field: &str,
+        candidates: &Bits,
+        accepts: impl Fn(&[u8]) -> bool,
+    ) -> Result<Bits, SegmentError> {
+        let mut matched = Bits::sized_like(candidates);
+        let mut column = self.segment.column(field);
+        for doc in candidates.iter() {
+            sampled_checkpoint();
+            column.values(doc, |entry| {
+                if accepts(entry) {
+                    matched.insert(doc);
+                }
+            })?;
+        }
+        Ok(matched)
+    }
+
+    fn phrase_prefix(
+        &self,
+        head: &Words,
+        prefix: &[u8],
+        position: u32,
+        candidates: &Bits,
+    ) -> Result<Bits, SegmentError> {
+        let mut matched = Bits::sized_like(candidates);
+        let mut with_head = Bits::sized_like(candidates);
+        self.for_each_match(head, candidates, |doc, _| with_head.insert(doc))?;
+        if with_head.is_empty() {
+            return Ok(matched);
+        }
+
+        let last = head.terms.len();
+        let mut phrase = Words {
+            terms: [&head.terms[..], &[Vec::new()]].concat(),
+            places: [&head.places[..], &[(last, position)]].concat(),
+            slop: 0,
+            scoring: None,
+        };
+
+        let (low, high) = prefix_range(prefix);
+        let mut terms = self.terms_between(&low, &high)?;
+        while let Some((term, info)) = terms.next() {
+            sampled_checkpoint();
+
+            // Reading positions costs far more than ruling a term out by its documents.
+            let mut is_possible = false;
+            self.scan(info, &with_head, |_, _| is_possible = true)?;
+            if is_possible {
+                phrase.terms[last] = term.to_vec();
+                self.for_each_match(&phrase, &with_head, |doc, _| matched.insert(doc))?;
+            }
         }
         Ok(matched)
     }
@@ -155,7 +297,7 @@ impl<'a> Evaluator<'a> {
             sampled_checkpoint();
             let payload = &term[payload_offset..];
             let Some(pattern) = pattern.filter(|pattern| !pattern.matches(payload)) else {
-                self.expanded_terms += 1;
+                self.expanded_terms += usize::from(matches!(pattern, Some(Pattern::Regex(..))));
                 check_limit(
                     self.expanded_terms,
                     EXPANDED_TERMS_MAX,
@@ -233,7 +375,15 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// Each expanded term costs a read of its posting list.
+/// Adds the score of each of `matched`, unless scores do not count.
+fn add_scores(scores: &mut [f32], matched: &Bits, mut score: impl FnMut(usize) -> f32) {
+    if !scores.is_empty() {
+        matched.iter().for_each(|doc| scores[doc as usize] += score(doc as usize));
+    }
+}
+
+/// Each expanded term costs a read of its posting list. Prefixes, ranges and fuzzy terms are exempt, since an
+/// ordinary one would begin to fail as an index grows.
 const EXPANDED_TERMS_MAX: usize = 100_000;
 
 /// A pattern seeks past the terms that cannot match only after this many misses, since a seek costs as much as

@@ -4,16 +4,21 @@
 //! searches with the sum of all statistics, and the coordinator merges the hits by [`Query::compare`].
 //! `docs/search-queries.md` describes the syntax, the ranking and the limits.
 
+mod comparison;
+mod edismax;
 mod evaluate;
+mod options;
 mod pattern;
 mod phrase;
 mod plan;
+mod search_box;
 mod sort;
 mod statistics;
 mod syntax;
 #[cfg(test)]
 mod tests;
 
+pub use options::{Parser, QueryOptions};
 pub use sort::SortValue;
 pub use statistics::Statistics;
 
@@ -47,6 +52,7 @@ pub struct Query {
     root: Node,
     vocabulary: Vocabulary,
     sort: Sort,
+    field_names: Vec<String>,
 }
 
 /// The order of a query's hits.
@@ -101,24 +107,56 @@ impl Query {
     /// # Errors
     /// If one of them is malformed, does not fit the schema, uses an unsupported feature or exceeds a limit.
     pub fn parse(schema: &Schema, text: &QueryText) -> Result<Self, QueryError> {
-        let parts = [&text.q].into_iter().chain(&text.filters).chain(&text.default_field).chain(&text.sort);
+        Self::parse_with(schema, text, &QueryOptions::default())
+    }
+
+    /// Like [`Query::parse`], with the parser and the parameters of `options`.
+    ///
+    /// # Errors
+    /// As [`Query::parse`], or if an option is malformed or needs a newer format than the schema's.
+    pub fn parse_with(schema: &Schema, text: &QueryText, options: &QueryOptions) -> Result<Self, QueryError> {
+        // The search box cuts a long query instead of refusing it.
+        let q = (options.parser != Parser::SearchBox).then_some(&text.q);
+        let parameters = [
+            &text.default_field,
+            &text.sort,
+            &options.query_fields,
+            &options.phrase_fields,
+            &options.minimum_match,
+        ];
+        let parts =
+            parameters.into_iter().flatten().chain(q).chain(&text.filters).chain(&options.boost_queries);
         check_limit(parts.map(String::len).sum(), QUERY_BYTES_MAX, "bytes")?;
-        let default_field = text.default_field.as_deref().filter(|name| !name.is_empty());
-        let mut planner = Planner::new(schema, default_field.unwrap_or(schema.default_field()));
-        let mut clauses = 0;
-        let mut plan = |query: &str, boost| -> Result<Node, QueryError> {
-            let node = planner.plan(&syntax::parse(query, text.all_terms, &mut clauses)?, boost)?;
-            Ok(node.unwrap_or_else(|| plan::any_of(Vec::new())))
-        };
-        let mut must = vec![plan(&text.q, Some(1.0))?];
-        for filter in text.filters.iter().filter(|filter| !filter.trim().is_empty()) {
-            must.push(plan(filter, None)?);
+        if !(0.0..=1.0).contains(&options.tie) {
+            return Err(QueryError::Parameter { name: "tie", expected: "a number from 0 to 1" });
         }
+
+        let mut planner =
+            Planner::new(schema, schema.resolve_default_field(text.default_field.as_deref()), options);
+        let main = match options.parser {
+            Parser::Standard => planner.standard(&text.q, text.all_terms, Some(1.0))?,
+            Parser::Edismax => planner.edismax(&text.q, text.all_terms)?,
+            Parser::SearchBox => planner.search_box(&text.q)?,
+        };
+        let is_ranked = !main.scores_all_alike();
+
+        let mut must = vec![main];
+        for filter in text.filters.iter().filter(|filter| !filter.trim().is_empty()) {
+            must.push(planner.standard(filter, text.all_terms, None)?);
+        }
+
+        let sort = Sort::parse(&mut planner, text.sort.as_deref().unwrap_or_default(), is_ranked)?;
         Ok(Self {
-            root: Node::Boolean { must, should: Vec::new(), must_not: Vec::new() },
+            root: plan::all_of(must),
             vocabulary: planner.vocabulary,
-            sort: Sort::parse(schema, text.sort.as_deref().unwrap_or_default())?,
+            sort,
+            field_names: planner.field_names.into_iter().collect(),
         })
+    }
+
+    /// The fields that the query, its filters, its options and its sort order name, sorted and each once.
+    pub fn field_names(&self) -> &[String] {
+        &self.field_names
     }
 
     /// Whether scores depend on statistics. If not, [`search`](Self::search) accepts the default ones.

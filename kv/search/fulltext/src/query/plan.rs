@@ -1,17 +1,24 @@
 //! Turns a parsed query into a tree of index operations, by the types and analyzers of the schema.
 //!
-//! The tree depends only on the query text and the schema, so every node derives the same one. [`Statistics`]
+//! The tree depends only on the query, its options and the schema, so every node derives the same one. [`Statistics`]
 //! rely on that: they name fields and terms by their index in [`Vocabulary`].
 //!
 //! [`Statistics`]: crate::Statistics
 
 use super::{
-    check_limit,
+    QueryOptions, check_limit,
+    comparison::{end_of, is_number_or_time, string_key},
+    edismax::WeightedField,
     pattern::Pattern,
-    syntax::{Leaf, Literal, Occur, Piece, Syntax},
+    syntax::{self, Leaf, Literal, Occur, Piece, Syntax},
 };
-use crate::{Analyzer, Kind, QueryError, Schema, Value, preemption::checkpoint, term};
-use std::ops::Bound;
+use crate::{
+    Analyzer, Kind, PREVIOUS_FORMAT, QueryError, Schema,
+    analysis::{continues_word, is_unspaced},
+    preemption::checkpoint,
+    term,
+};
+use std::{collections::BTreeSet, ops::Bound};
 
 /// An operation that selects documents, and gives each a score.
 pub(super) enum Node {
@@ -29,7 +36,30 @@ pub(super) enum Node {
         field: String,
         range: ByteRange,
     },
+    /// The documents with exactly this entry in the field's column. Scores nothing.
+    Cell {
+        field: String,
+        entry: Vec<u8>,
+    },
     Words(Words),
+    /// The documents in which `head` is followed, at `position`, by a term that begins with `prefix`. Scores nothing.
+    PhrasePrefix {
+        head: Words,
+        prefix: Vec<u8>,
+        position: u32,
+    },
+    /// The union of the clauses. A document scores by its best clause, plus `tie` times the others.
+    DisMax {
+        clauses: Vec<Node>,
+        tie: f32,
+    },
+    /// The documents that match at least `count` of the clauses, which is not 0.
+    AtLeast {
+        clauses: Vec<Node>,
+        count: usize,
+    },
+    /// Maps the scores of a node, in their order, to between the given base and that plus 1.
+    Tier(Box<Node>, f32),
     Constant(Box<Node>, f32),
     /// Matches nothing if `must` and `should` are both empty.
     Boolean {
@@ -37,6 +67,41 @@ pub(super) enum Node {
         should: Vec<Node>,
         must_not: Vec<Node>,
     },
+}
+
+impl Node {
+    /// Whether all matches are sure to have the same score.
+    pub(super) fn scores_all_alike(&self) -> bool {
+        match self {
+            Node::Constant(..) => true,
+            Node::Boolean { must, should, .. } => {
+                let has_choice = should.len() > usize::from(must.is_empty());
+                !has_choice && must.iter().chain(should).all(Node::scores_all_alike)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// The planned clauses of a group.
+#[derive(Default)]
+pub(super) struct Group {
+    pub(super) must: Vec<Node>,
+    pub(super) should: Vec<Node>,
+    must_not: Vec<Node>,
+}
+
+impl Group {
+    /// Returns `None` for a group without clauses. With only excluded clauses, it scores `boost`.
+    pub(super) fn into_node(self, boost: Option<f32>) -> Option<Node> {
+        let Group { mut must, mut should, must_not } = self;
+        match (must.len() + should.len(), must_not.len()) {
+            (0 | 1, 0) => return must.pop().or(should.pop()),
+            (0, _) => must.push(constant(Node::All, boost)),
+            _ => {}
+        }
+        Some(Node::Boolean { must, should, must_not })
+    }
 }
 
 pub(super) type ByteRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -67,10 +132,15 @@ pub(super) struct Vocabulary {
 
 /// Plans a query and its filters, and applies the limits that they share.
 pub(super) struct Planner<'a> {
-    schema: &'a Schema,
+    pub(super) schema: &'a Schema,
+    pub(super) options: &'a QueryOptions,
     default_field: &'a str,
+    /// The fields that replace the default field while an edismax query is planned.
+    pub(super) query_fields: Vec<WeightedField<'a>>,
     pub(super) vocabulary: Vocabulary,
-    words: usize,
+    pub(super) field_names: BTreeSet<String>,
+    pub(super) clauses: usize,
+    pub(super) words: usize,
     patterns: usize,
 }
 
@@ -82,48 +152,122 @@ pub(super) struct Field<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(schema: &'a Schema, default_field: &'a str) -> Self {
-        Self { schema, default_field, vocabulary: Vocabulary::default(), words: 0, patterns: 0 }
+    pub(super) fn new(schema: &'a Schema, default_field: &'a str, options: &'a QueryOptions) -> Self {
+        Self {
+            schema,
+            options,
+            default_field,
+            query_fields: Vec::new(),
+            vocabulary: Vocabulary::default(),
+            field_names: BTreeSet::new(),
+            clauses: 0,
+            words: 0,
+            patterns: 0,
+        }
+    }
+
+    /// Parses and plans a query in the standard syntax.
+    pub(super) fn standard(
+        &mut self,
+        query: &str,
+        all_terms: bool,
+        boost: Option<f32>,
+    ) -> Result<Node, QueryError> {
+        let syntax = syntax::parse(query, all_terms, &mut self.clauses)?;
+        Ok(self.plan(&syntax, boost)?.unwrap_or_else(|| any_of(Vec::new())))
+    }
+
+    /// Looks up the named field or the default field, and records a name that the user chose.
+    pub(super) fn field<'n>(&mut self, name: Option<&'n str>) -> Result<Field<'n>, QueryError>
+    where
+        'a: 'n,
+    {
+        let field = Field::resolve(self.schema, name.unwrap_or(self.default_field))?;
+        if name.is_some() || field.name != self.schema.default_field() {
+            self.field_names.insert(field.name.to_owned());
+        }
+        Ok(field)
+    }
+
+    /// Refuses `feature` in the previous format, whose queries must mean the same on nodes of that release.
+    pub(super) fn require_upgrade(&self, feature: &'static str) -> Result<(), QueryError> {
+        if self.schema.format() == PREVIOUS_FORMAT { Err(QueryError::Upgrading(feature)) } else { Ok(()) }
     }
 
     /// Plans `syntax`. `boost` multiplies its scores, and is `None` where scores do not count.
     ///
     /// Returns `None` for a clause without words, such as a stop word. Its group ignores it.
-    pub(super) fn plan(&mut self, syntax: &Syntax, boost: Option<f32>) -> Result<Option<Node>, QueryError> {
+    fn plan(&mut self, syntax: &Syntax, boost: Option<f32>) -> Result<Option<Node>, QueryError> {
         checkpoint();
         match syntax {
             Syntax::All => Ok(Some(constant(Node::All, boost))),
-            Syntax::Group(clauses) => self.group(clauses, boost),
+            Syntax::Group(clauses) => Ok(self.group(clauses, boost)?.into_node(boost)),
             Syntax::Boost(inner, factor) => self.plan(inner, multiply(boost, *factor)?),
             Syntax::Constant(inner, score) => {
                 let score = multiply(boost, *score)?;
                 Ok(self.plan(inner, None)?.map(|node| constant(node, score)))
             }
+            Syntax::Leaf(None, leaf) if !self.query_fields.is_empty() => self.in_query_fields(leaf, boost),
             Syntax::Leaf(name, leaf) => {
-                let field = Field::resolve(self.schema, name.as_deref().unwrap_or(self.default_field))?;
+                let field = self.field(name.as_deref())?;
                 self.leaf(field, leaf, boost)
             }
         }
     }
 
-    fn group(&mut self, clauses: &[(Occur, Syntax)], boost: Option<f32>) -> Result<Option<Node>, QueryError> {
-        let (mut must, mut should, mut must_not) = (Vec::new(), Vec::new(), Vec::new());
+    pub(super) fn group(
+        &mut self,
+        clauses: &[(Occur, Syntax)],
+        boost: Option<f32>,
+    ) -> Result<Group, QueryError> {
+        let mut group = Group::default();
         for (occur, clause) in clauses {
             match occur {
-                Occur::Must => must.extend(self.plan(clause, boost)?),
-                Occur::Should => should.extend(self.plan(clause, boost)?),
-                Occur::MustNot => must_not.extend(self.plan(clause, None)?),
+                _ if self.is_filler(*occur, clause, clauses) => {}
+                Occur::Must => group.must.extend(self.plan(clause, boost)?),
+                Occur::Should => group.should.extend(self.plan(clause, boost)?),
+                Occur::MustNot => group.must_not.extend(self.plan(clause, None)?),
             }
         }
-        match (must.len() + should.len(), must_not.len()) {
-            (0 | 1, 0) => return Ok(must.pop().or(should.pop())),
-            (0, _) => must.push(constant(Node::All, boost)),
-            _ => {}
-        }
-        Ok(Some(Node::Boolean { must, should, must_not }))
+        Ok(group)
     }
 
-    fn leaf(
+    /// Whether `clause` only stands between the words of `group`, as the dash in `rock - paper` does.
+    fn is_filler(&self, occur: Occur, clause: &Syntax, group: &[(Occur, Syntax)]) -> bool {
+        let Syntax::Leaf(name, Leaf::Text(Literal { text, is_quoted: false }, _)) = clause else {
+            return false;
+        };
+        if text.contains(char::is_alphanumeric) || occur == Occur::MustNot {
+            return false;
+        }
+
+        let is_punctuation =
+            text.chars().all(|next| next.is_ascii_punctuation() || PUNCTUATION.contains(next));
+        let is_ignored = |field: Field<'_>| {
+            let is_ignorable = match field.kind {
+                Kind::Auto => is_punctuation && (occur == Occur::Must || name.is_none()),
+                _ => is_punctuation || occur == Occur::Should,
+            };
+            is_ignorable && field.has_no_words_in(text)
+        };
+        let is_word_of_field = |(_, other): &(Occur, Syntax)| match other {
+            Syntax::Leaf(field, Leaf::Text(other, _)) => {
+                field == name && other.text.contains(char::is_alphanumeric)
+            }
+            _ => name.is_none(),
+        };
+
+        let is_ignored = match name {
+            None if !self.query_fields.is_empty() => {
+                is_punctuation || self.query_fields.iter().all(|(field, _)| is_ignored(*field))
+            }
+            _ => Field::resolve(self.schema, name.as_deref().unwrap_or(self.default_field))
+                .is_ok_and(is_ignored),
+        };
+        is_ignored && group.iter().any(is_word_of_field)
+    }
+
+    pub(super) fn leaf(
         &mut self,
         field: Field<'_>,
         leaf: &Leaf,
@@ -134,8 +278,29 @@ impl<'a> Planner<'a> {
             Leaf::Present | Leaf::Range(Bound::Unbounded, Bound::Unbounded) => {
                 Node::Term(term::tagged(field.name, term::PRESENT, &[]))
             }
-            Leaf::Range(low, high) => field.range(low.as_ref(), high.as_ref())?,
-            Leaf::Wildcard(pieces) => self.wildcard(field, pieces)?,
+            Leaf::Range(low, high) => self.range(field, low.as_ref(), high.as_ref())?,
+            Leaf::Comparison(low, high) => {
+                self.require_upgrade("comparisons with `<` and `>`")?;
+                let end = end_of(low.as_ref()).or(end_of(high.as_ref()));
+                if matches!(field.kind, Kind::Text(_)) && end.is_some_and(|end| is_number_or_time(&end.text))
+                {
+                    return Err(field.error("a text field has no numbers or times to compare"));
+                }
+                self.range(field, low.as_ref(), high.as_ref())?
+            }
+            Leaf::Equal(literal) => {
+                self.require_upgrade("exact matches with `:=`")?;
+                self.equality(field, literal)?
+            }
+            Leaf::Wildcard(pieces) => {
+                let mut forms = vec![self.wildcard(field, pieces)?];
+                if let [Piece::Text(text), Piece::Any] | [Piece::Any, Piece::Text(text), Piece::Any] =
+                    &pieces[..]
+                {
+                    forms.extend(self.analyzed_prefix(field, text)?);
+                }
+                any_of(forms)
+            }
             Leaf::Regex(pattern) => {
                 self.count_pattern(pattern.len())?;
                 let pattern = Pattern::regex(pattern, field.normalize("A") != "A");
@@ -149,33 +314,58 @@ impl<'a> Planner<'a> {
         Ok(Some(constant(node, boost)))
     }
 
-    fn text(
+    pub(super) fn text(
         &mut self,
         field: Field<'_>,
         literal: &Literal,
         slop: u32,
         boost: Option<f32>,
     ) -> Result<Option<Node>, QueryError> {
-        let exact = |value: Value| {
-            constant(Node::Term([term::prefix(field.name), term::encode(field.kind, &value)].concat()), boost)
-        };
+        let exact = |key: Vec<u8>| constant(field.term(&key), boost);
         let text = literal.text.as_str();
+        let drops_symbols = self.schema.format() == PREVIOUS_FORMAT;
         match field.kind {
-            Kind::Text(analyzer) => self.words(field, analyzer, text, slop, boost),
+            Kind::Text(analyzer) => match self.words(field, analyzer, text, slop, boost)? {
+                None if !drops_symbols && !text.contains(char::is_alphanumeric) => Err(field.error(format!(
+                    "only words are indexed, and `{text:.40}` has none; name a field that holds it as its whole value"
+                ))),
+                words => Ok(words),
+            },
             Kind::Auto => {
                 let words = self.words(field, Analyzer::STANDARD, text, slop, boost)?;
-                let whole = (words.is_none() && literal.is_quoted).then(|| Value::Text(text.to_owned()));
-                let value = parse_number(text).or(text.parse().ok().map(Value::Boolean)).or(whole);
-                Ok(match (words, value.map(exact)) {
+                let whole = (words.is_none() && (literal.is_quoted || !drops_symbols)).then(|| string_key(text));
+                Ok(match (words, self.inferred_key(field, literal).or(whole).map(exact)) {
                     (Some(words), Some(value)) => Some(any_of(vec![words, value])),
                     (words, value) => words.or(value),
                 })
             }
-            _ => Ok(Some(exact(field.parse(text)?))),
+            _ => Ok(Some(exact(self.typed_key(field, text)?))),
         }
     }
 
-    fn words(
+    /// What `text*` matches besides the terms that begin with `text`, since analysis may split or stem it.
+    fn analyzed_prefix(&mut self, field: Field<'_>, text: &str) -> Result<Vec<Node>, QueryError> {
+        let Some(analyzer) = term::analyzer(field.kind) else { return Ok(Vec::new()) };
+        if self.schema.format() == PREVIOUS_FORMAT || field.has_no_words_in(text) {
+            return Ok(Vec::new());
+        }
+        let literal = Literal { text: text.to_owned(), is_quoted: true };
+        let mut forms = Vec::from_iter(self.text(field, &literal, 0, None)?);
+
+        // An unfinished word must not be stemmed, or dropped as a stop word.
+        let last = Analyzer { stemmer: None, stop_words: None, ..analyzer }.tokens(text).pop();
+        let finished = text.trim_end_matches(|next| continues_word(next) && !is_unspaced(next));
+        if let Some(last) = last.filter(|last| last.position > 0 && finished.len() < text.len()) {
+            let prefix = term::tagged(field.name, term::WORD, last.text.as_bytes());
+            forms.push(match self.words(field, analyzer, finished, 0, None)? {
+                Some(Node::Words(head)) => Node::PhrasePrefix { head, prefix, position: last.position },
+                _ => field.expansion_in(&[term::WORD], &last.text, None),
+            });
+        }
+        Ok(forms)
+    }
+
+    pub(super) fn words(
         &mut self,
         field: Field<'_>,
         analyzer: Analyzer,
@@ -187,9 +377,9 @@ impl<'a> Planner<'a> {
         if tokens.is_empty() {
             return Ok(None);
         }
-        self.words += tokens.len();
         check_limit(tokens.len(), PHRASE_WORDS_MAX, "words in a phrase")?;
-        check_limit(self.words, WORDS_MAX, "words")?;
+        check_limit(self.words + tokens.len(), WORDS_MAX, "words")?;
+        self.words += tokens.len();
         let (mut terms, mut places) = (Vec::new(), Vec::new());
         for token in tokens {
             let term = term::tagged(field.name, term::WORD, token.text.as_bytes());
@@ -245,14 +435,17 @@ impl<'a> Field<'a> {
         QueryError::Field { field: self.name.to_owned(), problem: problem.into() }
     }
 
-    fn parse(self, text: &str) -> Result<Value, QueryError> {
-        if matches!(self.kind, Kind::Date) && is_date_math(text) {
-            return Err(DATE_MATH);
-        }
-        Value::parse(self.kind, text).map_err(|problem| self.error(problem))
+    /// Selects the documents with the term of an encoded value.
+    pub(super) fn term(self, encoded: &[u8]) -> Node {
+        Node::Term([&term::prefix(self.name), encoded].concat())
     }
 
-    fn normalize(self, text: &str) -> String {
+    /// Whether the field has words, and `text` is only symbols or stop words to it.
+    pub(super) fn has_no_words_in(self, text: &str) -> bool {
+        term::analyzer(self.kind).is_some_and(|analyzer| analyzer.tokens(text).is_empty())
+    }
+
+    pub(super) fn normalize(self, text: &str) -> String {
         term::analyzer(self.kind).map_or_else(|| text.to_owned(), |analyzer| analyzer.normalize(text))
     }
 
@@ -268,55 +461,29 @@ impl<'a> Field<'a> {
                 );
             }
         };
-        let range = |&tag: &u8| {
-            let start = term::tagged(self.name, tag, prefix.as_bytes());
-            // UTF-8 has no 0xFF, so this follows every text with the prefix.
-            let end = [&start[..], &[0xFF]].concat();
-            (Bound::Included(start), Bound::Excluded(end))
-        };
-        Ok(self.expansion_of(tags.iter().map(range).collect(), pattern))
+        Ok(self.expansion_in(tags, prefix, pattern))
     }
 
-    fn expansion_of(self, ranges: Vec<ByteRange>, pattern: Option<Pattern>) -> Node {
+    /// Selects the terms with one of `tags` that begin with `prefix` and match `pattern`.
+    pub(super) fn expansion_in(self, tags: &[u8], prefix: &str, pattern: Option<Pattern>) -> Node {
+        let range = |&tag: &u8| prefix_range(&term::tagged(self.name, tag, prefix.as_bytes()));
+        self.expansion_of(tags.iter().map(range).collect(), pattern)
+    }
+
+    pub(super) fn expansion_of(self, ranges: Vec<ByteRange>, pattern: Option<Pattern>) -> Node {
         Node::Expansion { ranges, payload_offset: term::tagged(self.name, term::WORD, &[]).len(), pattern }
     }
+}
 
-    /// Plans a range that is bounded on at least one side.
-    fn range(self, low: Bound<&Literal>, high: Bound<&Literal>) -> Result<Node, QueryError> {
-        let mut ends = [low, high].into_iter().filter_map(|bound| match bound {
-            Bound::Included(end) | Bound::Excluded(end) => Some(end),
-            Bound::Unbounded => None,
-        });
-        let is_numeric = ends.all(|end| !end.is_quoted && parse_number(&end.text).is_some());
-        // An open end stops at the values of another type.
-        let mut tag = 0;
-        let mut encode = |Literal { text, is_quoted }: &Literal| {
-            let encoded = match self.kind {
-                Kind::Text(analyzer) => [&[term::WORD], analyzer.normalize(text).as_bytes()].concat(),
-                Kind::Auto if !is_quoted && is_date_math(text) => return Err(DATE_MATH),
-                Kind::Auto => {
-                    let number = parse_number(text).filter(|_| is_numeric);
-                    term::encode(self.kind, &number.unwrap_or_else(|| Value::Text(text.clone())))
-                }
-                _ => term::encode(self.kind, &self.parse(text)?),
-            };
-            tag = encoded[0];
-            Ok(encoded)
-        };
-        let mut encode_bound = |bound| match bound {
-            Bound::Included(end) => encode(end).map(|end| Some(Bound::Included(end))),
-            Bound::Excluded(end) => encode(end).map(|end| Some(Bound::Excluded(end))),
-            Bound::Unbounded => Ok(None),
-        };
-        let (low, high) = (encode_bound(low)?, encode_bound(high)?);
-        let range =
-            (low.unwrap_or(Bound::Included(vec![tag])), high.unwrap_or(Bound::Excluded(vec![tag + 1])));
-        if tag != term::WORD {
-            return Ok(Node::Values { field: self.name.to_owned(), range });
-        }
-        let to_term = |encoded| [term::prefix(self.name), encoded].concat();
-        Ok(self.expansion_of(vec![(range.0.map(to_term), range.1.map(to_term))], None))
-    }
+/// The range of the words or strings whose terms begin with `start`.
+pub(super) fn prefix_range(start: &[u8]) -> ByteRange {
+    // UTF-8 has no 0xFF, so this follows every text with the prefix.
+    (Bound::Included(start.to_vec()), Bound::Excluded([start, &[0xFF]].concat()))
+}
+
+/// The intersection of `must`.
+pub(super) fn all_of(must: Vec<Node>) -> Node {
+    Node::Boolean { must, should: Vec::new(), must_not: Vec::new() }
 }
 
 /// The union of `should`.
@@ -324,14 +491,14 @@ pub(super) fn any_of(should: Vec<Node>) -> Node {
     Node::Boolean { must: Vec::new(), should, must_not: Vec::new() }
 }
 
-fn constant(node: Node, score: Option<f32>) -> Node {
+pub(super) fn constant(node: Node, score: Option<f32>) -> Node {
     match score {
         Some(score) => Node::Constant(Box::new(node), score),
         None => node,
     }
 }
 
-fn multiply(boost: Option<f32>, factor: f32) -> Result<Option<f32>, QueryError> {
+pub(super) fn multiply(boost: Option<f32>, factor: f32) -> Result<Option<f32>, QueryError> {
     let product = boost.unwrap_or(1.0) * factor;
     if (0.0..=BOOST_MAX as f32).contains(&product) {
         Ok(boost.and(Some(product)))
@@ -348,16 +515,8 @@ fn intern<T: Clone + PartialEq>(items: &mut Vec<T>, item: &T) -> usize {
     })
 }
 
-fn parse_number(text: &str) -> Option<Value> {
-    let float = || text.parse().ok().filter(|float: &f64| float.is_finite()).map(Value::Float);
-    text.parse().ok().map(Value::Integer).or_else(float)
-}
-
-fn is_date_math(text: &str) -> bool {
-    text.strip_prefix("NOW").is_some_and(|rest| rest.is_empty() || rest.starts_with(['+', '-', '/']))
-}
-
-const DATE_MATH: QueryError = QueryError::Unsupported("date expressions with `NOW`");
+/// Punctuation beyond ASCII that is commonly written between spaces.
+const PUNCTUATION: &str = "–—…·•«»“”„‘’、。";
 
 /// Bounds the statistics that nodes exchange: a count for each word and partition.
 const WORDS_MAX: usize = 2048;

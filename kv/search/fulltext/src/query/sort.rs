@@ -3,8 +3,14 @@
 //! Hits that tie are ordered by key. Doc ids ascend with keys, so the selection compares doc ids, and looks up
 //! the keys only of the hits that it returns.
 
-use super::{Hit, check_limit, plan::Field};
-use crate::{Kind, QueryError, Schema, SearchError, Segment, bits::Bits, preemption::sampled_checkpoint};
+use super::{
+    Hit, check_limit,
+    plan::{Field, Planner},
+};
+use crate::{
+    Kind, PREVIOUS_FORMAT, QueryError, SearchError, Segment, bits::Bits, cell::Cell,
+    preemption::sampled_checkpoint, term,
+};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -42,19 +48,20 @@ struct Criterion {
     /// `None` for the score.
     field: Option<String>,
     is_descending: bool,
+    /// Whether an empty string counts as missing, as the empty cell of an imported table should.
+    skips_empty: bool,
 }
 
 impl Sort {
-    /// Parses Solr's `sort` parameter.
-    pub(super) fn parse(schema: &Schema, text: &str) -> Result<Self, QueryError> {
-        if text.contains('(') {
-            return Err(QueryError::Unsupported("sorts by function"));
-        }
+    /// Parses Solr's `sort` parameter. `is_ranked` says whether the scores of the query's matches can differ.
+    pub(super) fn parse(planner: &mut Planner<'_>, text: &str, is_ranked: bool) -> Result<Self, QueryError> {
         let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
         check_limit(parts.len(), CRITERIA_MAX, "sort criteria")?;
-        let mut criteria =
-            parts.iter().map(|part| Criterion::parse(schema, part)).collect::<Result<Vec<_>, _>>()?;
-        if matches!(criteria[..], [Criterion { field: None, is_descending: true }]) {
+        let mut criteria = parts
+            .iter()
+            .map(|part| Criterion::parse(planner, part, is_ranked))
+            .collect::<Result<Vec<_>, _>>()?;
+        if matches!(criteria[..], [Criterion { field: None, is_descending: true, .. }]) {
             criteria.clear();
         }
         Ok(Self(criteria))
@@ -104,8 +111,12 @@ impl Sort {
                 };
                 // Of several values, the one that sorts first counts.
                 value.set_missing();
-                column.values(doc, |encoded| {
-                    other.set(encoded, criterion.is_descending);
+                column.values(doc, |entry| {
+                    let key = Cell::decode(segment.format(), entry).key;
+                    if criterion.skips_empty && key == [term::STRING] {
+                        return;
+                    }
+                    other.set(key, criterion.is_descending);
                     if other < *value {
                         std::mem::swap(value, &mut other);
                     }
@@ -134,7 +145,11 @@ pub(super) fn check_size<'a>(values: impl Iterator<Item = &'a SortValue>) -> Res
 }
 
 impl Criterion {
-    fn parse(schema: &Schema, text: &str) -> Result<Self, QueryError> {
+    fn parse(planner: &mut Planner<'_>, text: &str, is_ranked: bool) -> Result<Self, QueryError> {
+        if text.contains('(') && !text.starts_with("field(") {
+            return Err(QueryError::Unsupported("sorts by function"));
+        }
+
         let malformed = || QueryError::Sort(text.to_owned());
         let (name, direction) = text.rsplit_once(char::is_whitespace).ok_or_else(malformed)?;
         let is_descending = match direction.to_ascii_lowercase().as_str() {
@@ -142,15 +157,25 @@ impl Criterion {
             "desc" => true,
             _ => return Err(malformed()),
         };
+
         let name = name.trim_end();
-        if name == "score" {
-            return Ok(Self { field: None, is_descending });
-        }
-        let field = Field::resolve(schema, name)?;
-        if matches!(field.kind, Kind::Text(_)) {
+        let format = planner.schema.format();
+        let is_untyped = |field: &Field<'_>| field.kind == Kind::Auto && format != PREVIOUS_FORMAT;
+        let field = if let Some(argument) = name.strip_prefix("field(") {
+            planner.require_upgrade("sorts by `field(...)`")?;
+            Some(planner.field(Some(argument.strip_suffix(')').ok_or_else(malformed)?.trim()))?)
+        } else if name == "score" {
+            // Equal scores give no order, so the objects' own field must be meant.
+            Field::resolve(planner.schema, name).ok().filter(|field| !is_ranked && is_untyped(field))
+        } else {
+            Some(planner.field(Some(name))?)
+        };
+
+        if let Some(field @ Field { kind: Kind::Text(_), .. }) = field {
             return Err(field.error("a text field cannot be sorted; copy it to a string field"));
         }
-        Ok(Self { field: Some(name.to_owned()), is_descending })
+        let skips_empty = field.as_ref().is_some_and(is_untyped);
+        Ok(Self { field: field.map(|field| field.name.to_owned()), is_descending, skips_empty })
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `AND` and `OR` have no precedence. As in Lucene, they mark the clauses next to them as required or optional.
 
+use super::comparison::is_number_or_time;
 use crate::QueryError;
 use std::ops::Bound;
 
@@ -39,6 +40,10 @@ pub(super) enum Leaf {
     /// A term, and the number of edits allowed.
     Fuzzy(String, u8),
     Range(Bound<Literal>, Bound<Literal>),
+    /// `field:>value` and the like, as a range with one open end.
+    Comparison(Bound<Literal>, Bound<Literal>),
+    /// `field:=value`
+    Equal(Literal),
 }
 
 #[derive(Debug, PartialEq)]
@@ -64,6 +69,27 @@ pub(super) fn parse(text: &str, all_terms: bool, clauses: &mut usize) -> Result<
     let mut parser = Parser { text, rest: text, all_terms, clauses };
     let query = parser.group(None, 0)?;
     if parser.rest.is_empty() { Ok(query) } else { Err(parser.error("`)` has no matching `(`")) }
+}
+
+/// Reads a malformed query as words, in which only a leading `+` or `-` is special. Restarts the count of `clauses`.
+pub(super) fn plain_words(
+    text: &str,
+    all_terms: bool,
+    clauses: &mut usize,
+) -> Result<Vec<(Occur, Syntax)>, QueryError> {
+    *clauses = text.split_whitespace().count();
+    super::check_limit(*clauses, CLAUSES_MAX, "clauses")?;
+
+    let clause = |word: &str| {
+        let (occur, text) = match word.split_at_checked(1) {
+            Some(("-", rest)) => (Occur::MustNot, rest),
+            Some(("+", rest)) => (Occur::Must, rest),
+            _ => (if all_terms { Occur::Must } else { Occur::Should }, word),
+        };
+        (occur, Syntax::Leaf(None, Leaf::Text(Literal { text: text.to_owned(), is_quoted: false }, 0)))
+    };
+    let words = text.split_whitespace().filter(|word| !word.chars().all(|next| next.is_ascii_punctuation()));
+    Ok(words.map(clause).collect())
 }
 
 struct Parser<'a> {
@@ -131,11 +157,15 @@ impl Parser<'_> {
         } else {
             let field = self.field()?;
             let field = field.as_deref().or(group_field);
+            if field.is_none() && self.is_at_bare_comparison() {
+                return Err(self.error("a comparison needs a field and a colon, as in `born:>1984`"));
+            }
             if self.eat("(") {
                 self.parenthesized(field, depth)?
             } else {
                 self.count_clause()?;
-                match (field, self.leaf()?) {
+                let comparison = if field.is_some() { self.comparison()? } else { None };
+                match (field, comparison.map_or_else(|| self.leaf(), Ok)?) {
                     (None, Leaf::Present) => Syntax::All,
                     (_, leaf) => Syntax::Leaf(field.map(str::to_owned), leaf),
                 }
@@ -172,6 +202,63 @@ impl Parser<'_> {
             Ok([Piece::Text(name)]) => Ok(Some(name)),
             _ => Err(QueryError::Unsupported("wildcards in field names")),
         }
+    }
+
+    /// Consumes `>value`, `>=value`, `<value`, `<=value` or `=value` if one is next.
+    fn comparison(&mut self) -> Result<Option<Leaf>, QueryError> {
+        let operators = [">=", "<=", "!=", "==", ">", "<", "="];
+        let Some(operator) = operators.into_iter().find(|operator| self.rest.starts_with(operator)) else {
+            return Ok(None);
+        };
+
+        // Symbols such as `>` or `=>`, and text in angle brackets such as `<id@host>`, are terms.
+        let after = &self.rest[operator.len()..];
+        let operand = first_operand(after);
+        let is_plain = operand.contains(|next: char| !matches!(next, '<' | '>' | '='))
+            && !(operator == "<" && operand.ends_with('>'))
+            && (after.starts_with(operand) || is_number_or_time(operand));
+        if !is_plain && !operand.starts_with('"') {
+            return Ok(None);
+        }
+        if operator == "!=" {
+            return Err(self.error("write `-field:=value` to exclude a value"));
+        }
+
+        self.rest = after.trim_start();
+        let literal = self.operand()?;
+        Ok(Some(match operator {
+            ">" => Leaf::Comparison(Bound::Excluded(literal), Bound::Unbounded),
+            ">=" => Leaf::Comparison(Bound::Included(literal), Bound::Unbounded),
+            "<" => Leaf::Comparison(Bound::Unbounded, Bound::Excluded(literal)),
+            "<=" => Leaf::Comparison(Bound::Unbounded, Bound::Included(literal)),
+            _ => Leaf::Equal(literal),
+        }))
+    }
+
+    /// Consumes the value of a comparison. The colons of a timestamp need no escape.
+    fn operand(&mut self) -> Result<Literal, QueryError> {
+        if self.eat("\"") {
+            return Ok(Literal { text: self.quoted()?, is_quoted: true });
+        }
+
+        let mut text = String::new();
+        while let Some(next) = self.next_if(|next| !ends_operand(next)) {
+            if matches!(next, '*' | '?' | '(' | '[' | '{') {
+                return Err(
+                    self.error(format!("a comparison takes one value; use quotes if it has a `{next}`"))
+                );
+            }
+            text.push(if next == '\\' { self.escaped()? } else { next });
+        }
+        Ok(Literal { text, is_quoted: false })
+    }
+
+    /// Whether something like `born>1984` or `> 1984` is next, which as words would match the bound itself.
+    fn is_at_bare_comparison(&self) -> bool {
+        let after_name =
+            self.rest.trim_start_matches(|next: char| next.is_alphanumeric() || matches!(next, '_' | '.'));
+        let after_sign = after_name.strip_prefix(['<', '>']);
+        after_sign.is_some_and(|after| is_number_or_time(first_operand(after.trim_start_matches('='))))
     }
 
     fn leaf(&mut self) -> Result<Leaf, QueryError> {
@@ -366,6 +453,14 @@ impl Parser<'_> {
         let at = self.text[..self.text.len() - self.rest.len()].chars().count() + 1;
         QueryError::Syntax { at, problem: problem.into() }
     }
+}
+
+fn first_operand(text: &str) -> &str {
+    text.trim_start().split(ends_operand).next().unwrap_or_default()
+}
+
+fn ends_operand(character: char) -> bool {
+    character.is_whitespace() || matches!(character, ')' | '^')
 }
 
 fn ends_term(character: char) -> bool {

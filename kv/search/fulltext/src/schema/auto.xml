@@ -1,11 +1,12 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Indexes every field by its JSON type. A query that names no field searches all strings, through `text`. -->
+<!-- Indexes every field by its JSON type. A query that names no field searches all strings, through `_text_`. -->
 <schema name="_auto" version="1.5">
   <fields>
     <dynamicField name="*" type="auto"/>
-    <field name="text" type="text_general" multiValued="true"/>
+    <field name="_text_" type="text_general" multiValued="true"/>
   </fields>
-  <copyField source="*" dest="text"/>
+  <copyField source="*" dest="_text_"/>
+  <defaultSearchField>_text_</defaultSearchField>
   <uniqueKey>_yz_id</uniqueKey>
   <types>
     <fieldType name="auto" class="rondel.AutoField"/>

@@ -4,15 +4,18 @@
 //! that it shipped are accepted: `lang/stopwords_XX.txt` is tantivy's list for that language, and the samples
 //! `stopwords.txt`, `synonyms.txt` and `protwords.txt` are empty.
 
-use super::{Kind, SchemaError, parse::Element};
-use crate::analysis::{Analyzer, AsciiFolding, Case, LANGUAGES, Split, stop_word_filter};
+use super::{Kind, SchemaError, language, parse::Element};
+use crate::{
+    PREVIOUS_FORMAT,
+    analysis::{Analyzer, AsciiFolding, Case, LANGUAGES, Split, stop_word_filter},
+};
 use tantivy::tokenizer::Language;
 
 /// The kind of the fields of this type.
-pub(super) fn kind(field_type: Element<'_>) -> Result<Kind, SchemaError> {
+pub(super) fn kind(field_type: Element<'_>, format: u32) -> Result<Kind, SchemaError> {
     let class = field_type.required("class")?;
     let kind = match short_name(class) {
-        "TextField" => return text_analyzer(field_type).map(Kind::Text),
+        "TextField" => return text_analyzer(field_type, format).map(Kind::Text),
         "StrField" | "UUIDField" => Kind::String,
         "BoolField" => Kind::Boolean,
         "TrieIntField" | "TrieLongField" | "IntPointField" | "LongPointField" | "IntField" | "LongField" => {
@@ -30,14 +33,19 @@ pub(super) fn kind(field_type: Element<'_>) -> Result<Kind, SchemaError> {
     }
 }
 
+/// Whether the type is one that Riak's default schema uses and Rondel cannot index. Its fields are only stored.
+pub(super) fn is_unsearchable(field_type: Element<'_>) -> bool {
+    matches!(field_type.attribute("class").map(short_name), Some("LatLonType" | "RandomSortField"))
+}
+
 /// The one analyzer that a text field uses for both documents and queries.
-fn text_analyzer(field_type: Element<'_>) -> Result<Analyzer, SchemaError> {
+fn text_analyzer(field_type: Element<'_>, format: u32) -> Result<Analyzer, SchemaError> {
     let mut common = None;
     for element in field_type.children() {
         if element.tag() != "analyzer" {
             return Err(element.unsupported(format!("<{}> in a field type", element.tag())));
         }
-        let analyzer = analyzer(element)?;
+        let analyzer = analyzer(element, format)?;
         if *common.get_or_insert(analyzer) != analyzer {
             return Err(
                 element.unsupported("a query analyzer that differs from the index analyzer".to_owned())
@@ -47,12 +55,15 @@ fn text_analyzer(field_type: Element<'_>) -> Result<Analyzer, SchemaError> {
     common.ok_or_else(|| field_type.invalid("a solr.TextField needs an <analyzer>".to_owned()))
 }
 
-fn analyzer(element: Element<'_>) -> Result<Analyzer, SchemaError> {
+fn analyzer(element: Element<'_>, format: u32) -> Result<Analyzer, SchemaError> {
     if let Some(class) = element.attribute("class") {
         return Err(element.unsupported(format!("the analyzer class {class}")));
     }
     let mut analyzer = None;
     for step in element.children() {
+        if format != PREVIOUS_FORMAT && language::substitute(step, &mut analyzer)? {
+            continue;
+        }
         match (step.tag(), &mut analyzer) {
             ("tokenizer", None) => analyzer = Some(tokenizer(step)?),
             ("filter", Some(analyzer)) => add_filter(analyzer, step)?,
@@ -156,7 +167,7 @@ fn require_sample_file(filter: Element<'_>, attribute: &str, sample: &str) -> Re
     }
 }
 
-fn set_once(
+pub(super) fn set_once(
     setting: &mut Option<Language>,
     language: Language,
     filter: Element<'_>,
@@ -169,7 +180,7 @@ fn set_once(
 }
 
 /// The name of a Solr or Lucene class without its package. Other classes keep their full names.
-fn short_name(class: &str) -> &str {
+pub(super) fn short_name(class: &str) -> &str {
     let packages = ["solr.", "org.apache.solr.", "org.apache.lucene."];
     match class.rsplit_once('.') {
         Some((_, name)) if packages.iter().any(|package| class.starts_with(package)) => name,

@@ -7,12 +7,12 @@ use super::{
     CopyField, FieldDef, Kind, NAME_BYTES_MAX, Pattern, RESERVED_PREFIX, Rules, SchemaError, TEXT_FIELD,
     field_type,
 };
-use crate::extract::xml;
+use crate::{PREVIOUS_FORMAT, extract::xml, term};
 use roxmltree::Node;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// Parses and checks a schema.
-pub(super) fn rules(bytes: &[u8]) -> Result<Rules, SchemaError> {
+pub(super) fn rules(bytes: &[u8], format: u32) -> Result<Rules, SchemaError> {
     if bytes.len() > SCHEMA_BYTES_MAX {
         return Err(SchemaError::Xml(format!("it is larger than {SCHEMA_BYTES_MAX} bytes")));
     }
@@ -23,12 +23,17 @@ pub(super) fn rules(bytes: &[u8]) -> Result<Rules, SchemaError> {
         return Err(root.invalid(format!("the root element is <{}>, not <schema>", root.tag())));
     }
     let declarations = Declarations::collect(root)?;
-    let mut rules = Rules { default_field: TEXT_FIELD.to_owned(), ..Rules::default() };
+    let mut rules = Rules {
+        default_field: TEXT_FIELD.to_owned(),
+        format,
+        fingerprint: fingerprint(root, format),
+        ..Rules::default()
+    };
     let mut kinds = BTreeMap::new();
     for &element in &declarations.fields {
         let name = element.required("name")?;
         if !name.starts_with(RESERVED_PREFIX) {
-            let field = definition(element, &declarations.types, &mut kinds)?;
+            let field = definition(element, &declarations.types, &mut kinds, format)?;
             add_field(&mut rules, element, name, field)?;
         }
     }
@@ -45,6 +50,19 @@ pub(super) fn rules(bytes: &[u8]) -> Result<Rules, SchemaError> {
         rules.default_field = name.to_owned();
     }
     Ok(rules)
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "both halves of the hash are folded into one")]
+fn fingerprint(root: Element<'_>, format: u32) -> u64 {
+    let describe = |element: Element<'_>| {
+        let attributes: BTreeMap<_, _> =
+            element.0.attributes().map(|attribute| (attribute.name(), attribute.value())).collect();
+        serde_json::json!([element.tag(), attributes, element.text(), element.children().count()]).to_string()
+    };
+    let elements: String = root.0.descendants().filter(Node::is_element).map(Element).map(describe).collect();
+
+    let hash = term::hash(format!("{format}{elements}").as_bytes());
+    (hash ^ (hash >> 64)) as u64
 }
 
 /// An element of a schema, whose errors carry its line.
@@ -145,6 +163,7 @@ fn definition<'a>(
     field: Element<'a>,
     types: &BTreeMap<&str, Element<'a>>,
     kinds: &mut BTreeMap<&'a str, Kind>,
+    format: u32,
 ) -> Result<Option<FieldDef>, SchemaError> {
     let type_name = field.required("type")?;
     let undefined = || field.invalid(format!("the field type `{type_name}` is not defined"));
@@ -160,9 +179,18 @@ fn definition<'a>(
     if flag("sortMissingFirst", false)? {
         return Err(field.unsupported("the attribute `sortMissingFirst`".to_owned()));
     }
+    if format != PREVIOUS_FORMAT && field_type::is_unsearchable(field_type) {
+        let is_multi_valued = flag("multiValued", false)?;
+        return Ok(is_stored.then_some(FieldDef {
+            kind: Kind::String,
+            is_indexed: false,
+            is_stored,
+            is_multi_valued,
+        }));
+    }
     let kind = match kinds.get(type_name) {
         Some(&kind) => kind,
-        None => field_type::kind(field_type)?,
+        None => field_type::kind(field_type, format)?,
     };
     kinds.insert(type_name, kind);
     let is_multi_valued = flag("multiValued", false)? || kind == Kind::Auto;

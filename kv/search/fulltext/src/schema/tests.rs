@@ -124,7 +124,7 @@ fn refusal_names_the_line_and_the_cause() {
     let many_patterns: String =
         (0..257).map(|n| format!(r#"<dynamicField name="*_{n}" type="s"/>"#)).collect();
     for (content, cause) in [
-        (r#"<fieldType name="p" class="solr.LatLonType"/><field name="f" type="p"/>"#, "solr.LatLonType"),
+        (r#"<fieldType name="p" class="solr.PointType"/><field name="f" type="p"/>"#, "solr.PointType"),
         (r#"<fieldType name="p" class="com.example.StrField"/><field name="f" type="p"/>"#, "com.example"),
         (r#"<field name="f" type="nope"/>"#, "`nope` is not defined"),
         (r#"<field name="f"/>"#, "needs the attribute `type`"),
@@ -143,8 +143,8 @@ fn refusal_names_the_line_and_the_cause() {
         (&with_analyzer(r#"<charFilter class="solr.HTMLStripCharFilterFactory"/>"#), "HTMLStrip"),
         (&with_analyzer(""), "needs a <tokenizer>"),
         (&with_filter(r#"class="solr.PhoneticFilterFactory""#), "solr.PhoneticFilterFactory"),
-        (&with_filter(r#"class="solr.SnowballPorterFilterFactory" language="Basque""#), "Basque"),
-        (&with_filter(r#"class="solr.StopFilterFactory" words="lang/stopwords_tr.txt""#), "stopwords_tr.txt"),
+        (&with_filter(r#"class="solr.SnowballPorterFilterFactory" language="Lovins""#), "Lovins"),
+        (&with_filter(r#"class="solr.StopFilterFactory" words="lang/stopwords_xx.txt""#), "stopwords_xx.txt"),
         (&with_filter(r#"class="solr.SynonymFilterFactory" synonyms="mine.txt""#), "mine.txt"),
         (&two_analyzers, "query analyzer"),
         (&many_patterns, "at most 256 dynamic fields"),
@@ -173,4 +173,37 @@ fn mutated_schema_is_refused_or_usable() {
         }
     }
     assert!((100..4_900).contains(&accepted), "{accepted} schemas were accepted");
+}
+
+#[test]
+fn language_filters_of_riak_have_substitutes() {
+    for (filter, expected) in [
+        (r#"class="solr.GermanNormalizationFilterFactory""#, "l gatos grun"),
+        (r#"class="solr.SpanishLightStemFilterFactory""#, "l gat grün"),
+        (r#"class="solr.ElisionFilterFactory""#, "l gatos grün"),
+        (r#"class="solr.HindiStemFilterFactory""#, "l gatos grün"),
+        (r#"class="solr.StopFilterFactory" words="lang/stopwords_ar.txt""#, "l gatos grün"),
+    ] {
+        assert_eq!(terms(&with_filter(filter), "l'gatos grün").join(" "), expected);
+    }
+
+    let schema = parse(r#"<fieldType name="p" class="solr.LatLonType"/><field name="f" type="p"/>"#);
+    assert!(schema.unwrap().field("f").is_some_and(|field| field.is_stored && !field.is_indexed));
+}
+
+#[test]
+fn only_the_current_default_schema_has_all_fields_of_riak() {
+    for name in ["gset", "user_id", "title_hi"] {
+        assert!(Schema::builtin("_yz_default").unwrap().field(name).is_some());
+        assert!(Schema::builtin_in("_yz_default", PREVIOUS_FORMAT).unwrap().field(name).is_none());
+    }
+}
+
+#[test]
+fn fingerprint_ignores_only_layout_and_comments() {
+    let fingerprint = |content| parse(content).unwrap().fingerprint();
+    let original = fingerprint(r#"<field name="f" type="s"/>"#);
+
+    assert_eq!(original, fingerprint("<!-- note -->\n <field type='s'  name='f'> </field>"));
+    assert_ne!(original, fingerprint(r#"<field name="f" type="i"/>"#));
 }

@@ -6,8 +6,13 @@ use super::{
     writer::SegmentWriter,
 };
 use crate::{
-    Analyzer, Document, Kind, Schema, SegmentError, Value, error::catch_panic,
-    preemption::sampled_checkpoint, term,
+    Analyzer, Document, Kind, PREVIOUS_FORMAT, Schema, SegmentError, Value,
+    analysis::without_accents,
+    cell::{self, Cell},
+    error::catch_panic,
+    number,
+    preemption::sampled_checkpoint,
+    term,
 };
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -64,11 +69,11 @@ pub fn build(schema: &Schema, rows: &[Row]) -> Result<Bytes, SegmentError> {
                 }
             }
         }
-        write(table, fields.into_values().flatten().collect())
+        write(table, fields.into_values().flatten().collect(), schema.format())
     })
 }
 
-fn write(table: TableWriter, mut fields: Vec<FieldWriter<'_>>) -> Result<Bytes, SegmentError> {
+fn write(table: TableWriter, mut fields: Vec<FieldWriter<'_>>, format: u32) -> Result<Bytes, SegmentError> {
     fields.sort_by_cached_key(|field| term::prefix(field.name));
     let mut writer = SegmentWriter::new(table, |out| {
         fields.iter().try_for_each(|field| field.postings.write(field.name, out))
@@ -77,13 +82,14 @@ fn write(table: TableWriter, mut fields: Vec<FieldWriter<'_>>) -> Result<Bytes, 
         let encode = |&(doc, words)| (doc, FieldNormReader::fieldnorm_to_id(words));
         writer.add_field(field.name, &field.lengths.iter().map(encode).collect::<Vec<_>>(), field.column);
     }
-    Ok(writer.finish())
+    Ok(writer.finish(format))
 }
 
 /// Collects the values of one field, by ascending doc id.
 struct FieldWriter<'a> {
     name: &'a str,
     kind: Kind,
+    format: u32,
     postings: Postings,
     /// The number of words in each document that has any.
     lengths: Vec<(u32, u32)>,
@@ -99,6 +105,7 @@ impl<'a> FieldWriter<'a> {
         Some(Self {
             name,
             kind: schema.field(name).filter(|field| field.is_indexed)?.kind,
+            format: schema.format(),
             postings: Postings::default(),
             lengths: Vec::new(),
             column: ColumnWriter::default(),
@@ -113,19 +120,38 @@ impl<'a> FieldWriter<'a> {
             self.postings.start_doc(doc);
             self.postings.add(term::PRESENT, &[], 0);
         }
-        match (term::analyzer(self.kind), value) {
-            (Some(analyzer), Value::Text(text)) => self.add_words(doc, analyzer, text),
-            (Some(analyzer), _) if matches!(self.kind, Kind::Text(_)) => {
-                self.add_words(doc, analyzer, &value.to_string());
-            }
-            _ => {}
+
+        match (self.kind, value) {
+            (Kind::Text(analyzer), Value::Text(text)) => self.add_words(doc, analyzer, text),
+            (Kind::Text(analyzer), _) => self.add_words(doc, analyzer, &value.to_string()),
+            _ => self.add_value(doc, value),
         }
-        if !matches!(self.kind, Kind::Text(_)) {
-            let encoded = term::encode(self.kind, value);
-            self.column.push(doc, &encoded);
-            if !term::is_prose(self.kind, value) {
-                self.postings.add(encoded[0], &encoded[1..], 0);
-            }
+    }
+
+    fn add_value(&mut self, doc: u32, value: &Value) {
+        let entry = cell::encode(self.format, self.kind, value);
+        self.column.push(doc, &entry);
+
+        let key = Cell::decode(self.format, &entry).key;
+        let tag = key[0];
+        let (Kind::Auto, Value::Text(text)) = (self.kind, value) else {
+            return self.postings.add(tag, &key[1..], 0);
+        };
+
+        // The words of `-1.5` would match a search for 1, 5 or 1.5.
+        if tag != term::NUMBER || text.trim().bytes().all(|byte| byte.is_ascii_digit()) {
+            self.add_words(doc, Analyzer::STANDARD, text);
+        }
+
+        let is_prose = term::is_prose(self.kind, value);
+        let is_key_a_term = if tag == term::NUMBER { !number::is_padded(text) } else { !is_prose };
+        if is_key_a_term {
+            self.postings.add(tag, &key[1..], 0);
+        }
+
+        // Patterns match a number or a timestamp as it is written.
+        if tag != term::STRING && !is_prose {
+            self.postings.add(term::STRING, &term::encode(self.kind, value)[1..], 0);
         }
     }
 
@@ -134,6 +160,11 @@ impl<'a> FieldWriter<'a> {
         analyzer.for_each_token(text, |word, position| {
             let position = start.saturating_add(position);
             self.postings.add(term::WORD, word.as_bytes(), position);
+            if self.format != PREVIOUS_FORMAT
+                && let Some(plain) = without_accents(word)
+            {
+                self.postings.add(term::UNACCENTED, plain.as_bytes(), position);
+            }
             self.next_position = self.next_position.max(position.saturating_add(1 + POSITION_GAP));
             words = words.saturating_add(1);
         });

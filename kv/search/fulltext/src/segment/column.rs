@@ -1,6 +1,6 @@
 //! Columns: byte strings by ascending doc id, in front-coded blocks.
 //!
-//! A field's column holds its encoded values for ranges and sorting, with any number of entries per document.
+//! A field's column holds its [cells](crate::cell) for ranges and sorting, with any number of entries per document.
 //! Each entry stores the distance from the previous doc id, the length of the prefix that it shares with the
 //! previous value, and the rest of the value. A block is decoded without its neighbours.
 

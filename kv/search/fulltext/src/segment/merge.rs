@@ -26,6 +26,11 @@ use tantivy::{
 /// If an input cannot be read or is corrupt, or there are too many documents.
 pub fn merge(segments: &[LiveSegment]) -> Result<Bytes, SegmentError> {
     catch_panic(|| {
+        let format = segments.first().map_or(crate::FORMAT, |live| live.segment.format);
+        if segments.iter().any(|live| live.segment.format != format) {
+            return Err(SegmentError::Corrupt("the segments of one index differ in format"));
+        }
+
         let (table, new_ids) = merge_tables(segments)?;
         let mut writer = SegmentWriter::new(table, |out| merge_terms(segments, &new_ids, out))?;
         let mut holders = BTreeMap::<&str, Vec<_>>::new();
@@ -35,7 +40,7 @@ pub fn merge(segments: &[LiveSegment]) -> Result<Bytes, SegmentError> {
         for (name, inputs) in holders {
             writer.add_field(name, &merge_lengths(name, &inputs)?, merge_column(name, &inputs)?);
         }
-        Ok(writer.finish())
+        Ok(writer.finish(format))
     })
 }
 

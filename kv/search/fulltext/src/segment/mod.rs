@@ -24,7 +24,7 @@ pub(crate) use column::ColumnCursor;
 pub(crate) use lengths::{Lengths, Total};
 pub use merge::merge;
 
-use crate::{FORMAT, SegmentError, bits::Bits, error::catch_panic};
+use crate::{FORMAT, PREVIOUS_FORMAT, SegmentError, bits::Bits, error::catch_panic};
 use bytes::Bytes;
 use codec::Decoder;
 use column::Block;
@@ -66,6 +66,7 @@ impl SegmentFile for Bytes {
 /// An open segment. It keeps its term and key dictionaries and about 20 bytes per document in memory.
 pub struct Segment {
     file: Arc<dyn SegmentFile>,
+    format: u32,
     table: Table,
     pub(crate) inverted: Arc<InvertedIndexReader>,
     /// The word positions of `inverted`, which a merge decodes a term at a time.
@@ -87,7 +88,7 @@ impl Segment {
     /// If the file cannot be read, is corrupt, or has another format.
     pub fn open(file: Arc<dyn SegmentFile>) -> Result<Self, SegmentError> {
         catch_panic(|| {
-            let metadata = read_metadata(&*file)?;
+            let (format, metadata) = read_metadata(&*file)?;
             let mut input = Decoder(&metadata);
             let name =
                 |input: &mut Decoder<'_>| input.bytes().map(|b| String::from_utf8_lossy(b).into_owned());
@@ -100,8 +101,13 @@ impl Segment {
                 Ok((name, Field { lengths_range, lengths: OnceLock::new(), blocks }))
             })?;
             let (inverted, word_positions) = directory::open(&file, parts, table.docs)?;
-            Ok(Self { file, table, inverted, word_positions, fields: fields.into_iter().collect() })
+            Ok(Self { file, format, table, inverted, word_positions, fields: fields.into_iter().collect() })
         })
+    }
+
+    /// The format of the schema that the segment was built with: [`FORMAT`] or [`PREVIOUS_FORMAT`].
+    pub fn format(&self) -> u32 {
+        self.format
     }
 
     /// The number of doc ids, including those of placeholders.
@@ -249,14 +255,14 @@ impl LiveSegment {
     }
 }
 
-fn read_metadata(file: &dyn SegmentFile) -> Result<Bytes, SegmentError> {
+fn read_metadata(file: &dyn SegmentFile) -> Result<(u32, Bytes), SegmentError> {
     let end = file.len().saturating_sub(16);
     let trailer = read(file, end..file.len())?;
     let fields =
         trailer.strip_suffix(&MAGIC).and_then(|rest| rest.split_first_chunk().zip(rest.last_chunk()));
     let ((offset, _), format) = fields.ok_or(SegmentError::Corrupt("the trailer is missing"))?;
     match u32::from_le_bytes(*format) {
-        FORMAT => read(file, u64::from_le_bytes(*offset)..end),
+        format @ (FORMAT | PREVIOUS_FORMAT) => Ok((format, read(file, u64::from_le_bytes(*offset)..end)?)),
         other => Err(SegmentError::Format(other)),
     }
 }

@@ -7,7 +7,7 @@ use super::{
     directory::{self, Parts},
     table::TableWriter,
 };
-use crate::{FORMAT, SegmentError};
+use crate::SegmentError;
 use bytes::Bytes;
 use tantivy::postings::FieldSerializer;
 
@@ -48,7 +48,7 @@ impl SegmentWriter {
         }
     }
 
-    pub(super) fn finish(self) -> Bytes {
+    pub(super) fn finish(self, format: u32) -> Bytes {
         let mut file = self.file;
         let metadata_offset = file.len() as u64;
         self.table.encode(&mut file);
@@ -60,7 +60,7 @@ impl SegmentWriter {
         put_varint(&mut file, self.field_count);
         file.extend(self.field_list);
         file.extend(metadata_offset.to_le_bytes());
-        file.extend(FORMAT.to_le_bytes());
+        file.extend(format.to_le_bytes());
         file.extend(MAGIC);
         file.into_boxed_slice().into()
     }

@@ -2,10 +2,10 @@
 
 use super::*;
 
-struct Index(Schema, LiveSegment);
+pub(super) struct Index(pub(super) Schema, pub(super) LiveSegment);
 
 impl Index {
-    fn new(schema_name: &str, objects: &[&str]) -> Self {
+    pub(super) fn new(schema_name: &str, objects: &[&str]) -> Self {
         let schema = schema(schema_name);
         let segment = open(build_json(&schema, objects));
         Self(schema, segment)
@@ -16,19 +16,19 @@ impl Index {
     }
 
     /// The keys of the hits, in the query's order.
-    fn ranked(&self, text: &QueryText) -> String {
+    pub(super) fn ranked(&self, text: &QueryText) -> String {
         let matches = self.run(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
         matches.hits.iter().map(|hit| char::from(hit.key[0])).collect()
     }
 
-    fn assert_matches(&self, all_terms: bool, cases: &[(&str, &str)]) {
+    pub(super) fn assert_matches(&self, all_terms: bool, cases: &[(&str, &str)]) {
         for (q, keys) in cases {
             let text = QueryText { all_terms, sort: Some("_yz_rk asc".into()), ..text(q) };
             assert_eq!(self.ranked(&text), *keys, "{q}");
         }
     }
 
-    fn assert_refused(&self, text: &QueryText, cause: &str) {
+    pub(super) fn assert_refused(&self, text: &QueryText, cause: &str) {
         let Err(SearchError::Query(error)) = self.run(text) else { panic!("{text:?} was not refused") };
         assert!(error.to_string().contains(cause), "expected `{cause}` in: {error}");
     }
@@ -148,7 +148,7 @@ fn untyped_fields_match_by_the_type_of_each_value() {
             ("ann", "ab"),
             ("name:ann AND born:[1980 TO 1990]", "a"),
             ("born:1984", "ac"),
-            ("born:1984.0", "a"),
+            ("born:1984.0", "ac"),
             ("born:{1984 TO *]", "b"),
             (r#"born:["1900" TO "2000"]"#, "c"),
             ("admin:false", "b"),
@@ -255,10 +255,11 @@ fn invalid_query_is_refused_with_its_cause() {
 }
 
 #[test]
-fn prefixes_that_select_too_many_terms_are_refused() {
-    let words: Vec<_> = (0..1000).map(|number| format!("w{number}")).collect();
+fn wildcards_that_select_too_many_terms_are_refused_but_prefixes_are_not() {
+    let words: Vec<_> = (0..2000).map(|number| format!("w{number}")).collect();
     let index = Index::new("_yz_default", &[&format!(r#"{{"text":"{}"}}"#, words.join(" "))]);
-    index.assert_refused(&text(&"w* ".repeat(101)), "100000 terms");
+    index.assert_refused(&text(&"w?* ".repeat(51)), "100000 terms");
+    index.assert_matches(false, &[(&"w* ".repeat(51), "a")]);
 }
 
 #[test]

@@ -4,6 +4,8 @@ mod corruption;
 mod cost;
 mod language;
 mod model;
+mod parsers;
+mod values;
 
 use crate::*;
 use bytes::Bytes;
